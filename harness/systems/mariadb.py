@@ -127,6 +127,7 @@ class MariaDB(System):
             read_timeout=node.seconds,
             write_timeout=node.seconds,
             client_flag=CLIENT.FOUND_ROWS,  # a row counts as updated though it had that value before
+            ssl_disabled=True,  # else each connection first reads all certificates of this machine
         )
 
     def read(self, client: Connection[Any], key: str) -> str | None:
