@@ -8,12 +8,13 @@ import typer
 from rich.markup import escape
 
 from splitbrain.harness.adapter_check.kept import try_anew
-from splitbrain.harness.clusters.local import open_local
 from splitbrain.harness.commands.answer import Json, as_json, console
 from splitbrain.harness.commands.run import Set
+from splitbrain.harness.opening import OPENERS
 from splitbrain.harness.phrases import counted
 from splitbrain.harness.progress import watcher
 from splitbrain.harness.systems.catalog import make_ready
+from splitbrain.harness.usage import known
 
 HELP = """Check an adapter: would it blame a correct store?
 
@@ -26,7 +27,7 @@ Exit status: 0 the adapter may be right, 4 it is wrong, or the nodes did not sta
 
 Examples:
   splitbrain try my_store.py
-  splitbrain try my_store.py:OtherClass --json
+  splitbrain try my_store.py:OtherClass --cluster docker --json
 """
 
 WRONG = 4
@@ -38,14 +39,13 @@ def command(
     ],
     build: Annotated[str, typer.Option(help="The version of the store to start, as in `run --build`.")] = "",
     options: Set = [],  # noqa: B006
+    cluster: Annotated[str, typer.Option(help="Where the nodes run: local or docker.")] = "local",
     json: Json = False,
 ) -> None:
-    say = watcher().say
+    say, opened = watcher().say, OPENERS[known("cluster", cluster, OPENERS)]
     # The workload is for programs of Maelstrom, which know one at a time; other adapters do not ask for it.
-    adapter = make_ready(system, build, {"cluster": "local", "seed": 1}, say, tuple(options)).told(
-        workloads=["register"]
-    )
-    trial = try_anew(adapter, open_local, say)
+    adapter = make_ready(system, build, {"cluster": cluster, "seed": 1}, say, tuple(options))
+    trial = try_anew(adapter.told(workloads=["register"]), opened, say)
     right = not trial.findings and not trial.warnings
     if json:
         as_json({"right": right, "system": adapter.describe(), "trial": trial})

@@ -5,10 +5,12 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
+from command_line import Splitbrain
 
 from splitbrain.harness.adapter_check import operations
 from splitbrain.harness.adapter_check.check import STEPS, AdapterCheck, CheckStep, _misspelled, try_out
@@ -213,3 +215,16 @@ def test_adapters_that_ship_pass(name: str) -> None:
     need(name)
     trial = trial_of(name)
     assert (trial.findings, trial.warnings) == ([], [])
+
+
+@pytest.mark.docker
+@pytest.mark.thorough(*SOURCES)
+def test_try_takes_containers(splitbrain: Splitbrain) -> None:
+    done = splitbrain("try", "splitbrain", "--cluster", "docker", "--json")
+    told = json.loads(done.stdout)
+    assert (done.returncode, told["right"], "image" in told["system"]) == (0, True, True)
+
+
+def test_try_needs_nodes_that_it_can_start(splitbrain: Splitbrain) -> None:
+    done = splitbrain("try", "splitbrain", "--cluster", "sim")
+    assert (done.returncode, "unknown cluster 'sim'" in done.stderr) == (2, True)
