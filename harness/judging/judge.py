@@ -144,7 +144,8 @@ def _findings(log: RunLog, raft: RaftCheck, asked: list[Requirement], verdicts: 
     if any(each.outcome == "violation" for each in found) and any(f.family == OUT_OF_CONTRACT for f in log.schedule):
         found.insert(0, Finding("violation", "control"))
     kept = " and ".join(dict.fromkeys(promised(name, log.plan.promises) for name in log.plan.workloads))
-    found = found or [Finding("pass", "kept", promise=kept, evidence=_shown(log))]
+    alone = log.plan.workloads[0] if len(log.plan.workloads) == 1 else ""
+    found = found or [Finding("pass", "kept", subject=alone, promise=kept, evidence=_shown(log))]
     return [each for outcome in OUTCOMES for each in found if each.outcome == outcome]
 
 

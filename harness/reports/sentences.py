@@ -71,6 +71,8 @@ def reason(finding: Finding) -> str:
         if finding.promise not in {LINEARIZABLE, EVENTUAL}:
             broken = f"is not as promised ({finding.promise})"
         return f"safety: {finding.subject} {broken}: {finding.evidence}"
+    if finding.check == "kept" and finding.subject in UNORDERED and finding.promise == LINEARIZABLE:
+        return OF_CHECK["kept"].format(promise="right answers", evidence=finding.evidence)
     if finding.check == "liveness":
         return f"liveness: {'' if finding.rule == 'reads' else f'{finding.rule}: '}{finding.evidence}"
     if finding.check == "exit" and finding.outcome == "violation":

@@ -114,3 +114,9 @@ def test_a_campaign_finds_the_same_groups_and_still_knows_them(
 def test_only_what_is_judged_by_an_order_is_called_linearizable(workload: str, promise: str, words: str) -> None:
     found = Finding("violation", "history", subject=workload, promise=promise, evidence="5 was lost")
     assert sentences.reason(found) == f"safety: {words}: 5 was lost"
+
+
+@pytest.mark.parametrize("workload, words", [("register", "linearizable"), ("echo", "right answers")])
+def test_a_pass_claims_an_order_only_if_one_was_looked_for(workload: str, words: str) -> None:
+    found = Finding("pass", "kept", subject=workload, promise="linearizable", evidence="the run had no faults")
+    assert sentences.reason(found).startswith(f"{words}; the run had no faults")
