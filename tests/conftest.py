@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
+import re
 import shutil
 import signal
 import sys
@@ -44,27 +45,39 @@ class Summary:
         self.long: dict[str, float] = {}
         self.passed: dict[str, tuple[str, ...]] = {}
         self.failed: set[str] = set()
+        self.open: set[str] = set()  # collected, and not over: a test is proved once all its parameters have passed
+
+    def pytest_collection_finish(self, session: pytest.Session) -> None:
+        self.open |= {item.nodeid for item in session.items}
+
+    @pytest.hookimpl(optionalhook=True)
+    def pytest_xdist_node_collection_finished(self, ids: list[str]) -> None:
+        self.open |= set(ids)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if report.when == "call" and report.duration > LONG_SECONDS and not {"slow", "thorough"} & set(report.keywords):
             self.long[report.nodeid] = report.duration
+        if report.when == "call" or not report.passed:
+            self.open.discard(report.nodeid)
         for test, *sources in (value for name, value in report.user_properties if name == PROVES):
             if report.when == "call" and report.passed:
                 self.passed[test] = tuple(sources)
             elif not report.passed:
                 self.failed.add(test)
 
-    def pytest_terminal_summary(
-        self, terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config
-    ) -> None:
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         if self.long:
             terminalreporter.section(f"longer than {LONG_SECONDS} s, and not marked slow")
             for test, seconds in sorted(self.long.items(), key=lambda each: -each[1]):
                 terminalreporter.line(f"{seconds:6.1f} s  {test}")
-        chosen = any(config.getoption(name, None) for name in ("keyword", "markexpr", "deselect", "lf", "maxfail"))
-        whole = exitstatus in {0, 1} and not chosen and not any("[" in word for word in config.args)
+
+    def pytest_unconfigure(self, config: pytest.Config) -> None:
+        """Keeps what has been proved, also after Ctrl-C or a crash of pytest."""
+        chosen = any(config.getoption(name, None) for name in ("keyword", "markexpr", "deselect", "lf"))
+        whole = not chosen and not any("[" in word for word in config.args)
+        unproved = self.failed | {re.split(r"[\[@]", test)[0] for test in self.open}  # xdist puts groups behind an @
         if THOROUGH in os.environ and whole and (self.passed or self.failed):
-            proven.keep({test: of for test, of in self.passed.items() if test not in self.failed}, self.failed)
+            proven.keep({test: of for test, of in self.passed.items() if test not in unproved}, self.failed)
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
