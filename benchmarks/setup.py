@@ -1,62 +1,49 @@
-"""Set-up of a new clone with a cold and with a warm package cache, and what `./splitbrain` adds to later starts.
+"""From `git clone` to the first verdict, with an empty package cache, and beside the same at an earlier revision.
 
-The measured command does very little (`list bugs`), so nearly all of the time is set-up.
-uv and pip keep their caches in a folder that is empty at the start; clones and caches are removed at the end.
+Each revision runs the command that its own README begins with, and this one also `./splitbrain run` without options. Clones and caches are removed at the end.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
-import statistics
+import re
+import shlex
 import subprocess
 import time
 from pathlib import Path
 
 from benchmarks.figures import ROOT, Figure, heading, scratch, table
 
-STARTS = 15
-COMMAND = ("list", "bugs", "--json")
+FIRST_RUN = re.compile(r"(?m)^ *(\./splitbrain run\b(?:.*\\\n)*.*)")
+VERDICTS = {0, 1}  # exit statuses
 
 
 def main() -> None:
     """Prints the table."""
-    argparse.ArgumentParser(description=__doc__).parse_args()
+    options = argparse.ArgumentParser(description=__doc__)
+    options.add_argument("--against", default="626f2bd", metavar="REVISION", help="default: the last release")
+    earlier = options.parse_args().against
     print(heading("setup"))
     with scratch() as folder:
-        env = {**os.environ, "UV_CACHE_DIR": str(folder / "uv"), "PIP_CACHE_DIR": str(folder / "pip")}
-        cold = set_up(folder / "cold", env)
-        warm = set_up(folder / "warm", env)
-        clone = folder / "warm"
-        by_launcher, directly, bare = [], [], []
-        for _ in range(STARTS):  # in turns, so that a busy moment of the machine hits all
-            by_launcher.append(seconds_of(["./splitbrain", *COMMAND], clone, env))
-            directly.append(seconds_of([".venv/bin/python", "-P", "-m", "splitbrain.harness", *COMMAND], clone, env))
-            bare.append(seconds_of(["python3", "-c", "pass"], clone, env))
-    added = statistics.median(by_launcher) - statistics.median(directly)
-    nothing = statistics.median(bare)
-    print(
-        table(
-            [
-                Figure("set-up of a new clone, cold package cache", cold, "s"),
-                Figure("the same, warm package cache", warm, "s", cold, "cold package cache"),
-                Figure("what `./splitbrain` adds to a later start", added, "s", nothing, "`python3 -c pass`"),
-                Figure("a whole later start", statistics.median(by_launcher), "s"),
-            ]
-        )
-    )
+        before = to_verdict(folder / "earlier", earlier)
+        by_readme = to_verdict(folder / "readme", "HEAD")
+        plain = to_verdict(folder / "plain", "HEAD", "./splitbrain run")
+    figures = {"the first command of the README": by_readme, "`./splitbrain run`, 30 s of load": plain}
+    print(table([Figure(f"clone to verdict: {name}", each, "s", before, earlier) for name, each in figures.items()]))
 
 
-def set_up(clone: Path, env: dict[str, str]) -> float:
-    """Seconds from the first start in a new clone to the answer of its command."""
-    subprocess.run(["git", "clone", "-q", str(ROOT), str(clone)], check=True)
-    return seconds_of(["./splitbrain", *COMMAND], clone, env)
-
-
-def seconds_of(command: list[str], folder: Path, env: dict[str, str]) -> float:
-    """Seconds that a command takes; it must succeed."""
-    began = time.monotonic()
-    subprocess.run(command, cwd=folder, env=env, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=True)
+def to_verdict(folder: Path, revision: str, command: str = "") -> float:
+    """Seconds until a run in a new clone has ended, with its report."""
+    caches = {name: str(folder / name) for name in ("UV_CACHE_DIR", "PIP_CACHE_DIR", "XDG_CACHE_HOME")}
+    clone, began = folder / "clone", time.monotonic()
+    subprocess.run(["git", "clone", "-q", "--no-local", "--no-checkout", str(ROOT), str(clone)], check=True)
+    subprocess.run(["git", "checkout", "-q", "--detach", revision], cwd=clone, check=True)
+    command = command or FIRST_RUN.findall((clone / "README.md").read_text(encoding="utf-8"))[0]
+    words = shlex.split(command.replace("\\\n", ""), comments=True)
+    done = subprocess.run(words, cwd=clone, env={**os.environ, **caches}, capture_output=True, text=True, check=False)
+    if done.returncode not in VERDICTS:
+        raise RuntimeError(f"{command} at {revision} came to no verdict:\n{done.stderr}")
     return time.monotonic() - began
 
 

@@ -42,6 +42,7 @@ UV_NAMES = {
     "find-links": "UV_FIND_LINKS",
     "cert": "SSL_CERT_FILE",
 }
+NEVER_IMPORTED = "/site-packages/.*/tests/"  # the libraries' own tests are more than half of their code
 COMMAS = {"UV_FIND_LINKS"}  # several values stand between commas here, between spaces elsewhere
 
 Stamper = Callable[[str], str]
@@ -144,7 +145,7 @@ def _make(root: Path, folder: Path, lock: Path, expected_stamp: Stamper) -> None
     _install(root, folder, lock, uv)
     searched = [root / "packaging", *([] if folder.name == FIRST else [_libraries(root / FIRST)])]
     (_libraries(folder) / "splitbrain.pth").write_text("".join(f"{each}\n" for each in searched), encoding="utf-8")
-    if folder.name == FIRST:
+    if folder.name != FIRST:
         _compile(root, folder)
     draft = folder / f"{STAMP}.new"
     draft.write_text(expected_stamp(str(lock)), encoding="utf-8")
@@ -220,10 +221,13 @@ def _install(root: Path, folder: Path, whole: Path, uv: Path | None) -> None:
     lock = _beyond_the_first(root, folder, whole)
     count = len(_packages(lock))
     if uv is not None:
-        with _step(f"installing {count} locked packages with uv, and compiling them"):
-            words = ["--require-hashes", "--compile-bytecode", "--python", str(folder / "bin" / "python"), str(lock)]
-            done = _call([str(uv), "pip", "sync", *words], _uv_environment(root / FIRST / "bin" / "python"))
+        python = str(folder / "bin" / "python")
+        with _step(f"installing {count} locked packages with uv"):
+            words = ["pip", "sync", "--require-hashes", "--python", python, str(lock)]
+            done = _call([str(uv), *words], _uv_environment(root / FIRST / "bin" / "python"))
         if done.returncode == 0:
+            with _step("compiling them to bytecode"):  # what fails here is compiled when it is imported
+                _call([python, "-m", "compileall", "-qq", "-j0", "-x", NEVER_IMPORTED, str(_libraries(folder))])
             return
         _say(f"  uv failed ({last_words(done.stdout)}): trying pip\n")
     with _step(f"installing {count} locked packages with pip"):
@@ -235,16 +239,16 @@ def _install(root: Path, folder: Path, whole: Path, uv: Path | None) -> None:
 
 
 def _compile(root: Path, folder: Path) -> None:
-    """Compiles the checker's search ahead, for all environments of the clone: else the first large history would wait for it.
+    """Compiles the checker's search ahead of the tests, which would each do it at once. Users wait for it with their first large history.
 
-    Whatever is amiss with that is no reason to be without an environment: it is compiled when it is needed, or done without.
+    Whatever is amiss with that is no reason to be without an environment.
     """
     if not (root / "checker" / "search" / "build.py").exists():
         return  # a revision from before there was anything to compile
     with _step("compiling the checker's search"):
         done = _call([str(folder / "bin" / "python"), "-P", "-m", "splitbrain.checker.search.build"])
     if done.returncode != 0:
-        _say(f"  that failed ({last_words(done.stdout)}): the first large history compiles it\n")
+        _say(f"  that failed ({last_words(done.stdout)}): the first tests compile it\n")
 
 
 def _pip(root: Path, folder: Path, lock: Path) -> subprocess.CompletedProcess[str]:

@@ -197,6 +197,18 @@ class TestSetUp:
         assert done.stdout.startswith('{"arguments"')
         assert done.stdout.count("\n") == 1
 
+    def test_libraries_are_compiled_to_bytecode_but_not_their_tests(self, ready: Path) -> None:
+        assert list((ready / ".venv").glob("lib/python3*/site-packages/idna/__pycache__/core.*.pyc"))
+        assert re.search(bootstrap.NEVER_IMPORTED, "/clone/.venv/lib/python3.11/site-packages/pandas/tests/io/x.py")
+        assert not re.search(bootstrap.NEVER_IMPORTED, "/tests/clone/.venv/lib/python3.11/site-packages/pandas/x.py")
+
+    def test_a_first_run_does_not_wait_for_the_compiled_search(self, tmp_path: Path) -> None:
+        folder = clone(tmp_path / "clone")
+        (folder / "checker" / "search").mkdir(parents=True)
+        (folder / "checker" / "search" / "build.py").touch()
+        done = start(folder)
+        assert (done.returncode, "search" in done.stderr) == (0, False)
+
     def test_later_starts_say_nothing_and_pass_on_arguments_and_exit_status(self, ready: Path) -> None:
         done = start(ready, "run", "--time", "30")
         assert (done.returncode, done.stderr) == (3, "")
