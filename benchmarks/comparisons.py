@@ -1,7 +1,7 @@
 """What `compare` can see: how often it reports a difference between equal builds, and how often it finds a slower one, within four minutes.
 
-It draws comparisons from recorded pairs of runs, which `--make PAIRS` records first: of equal builds, and of one that takes longer to answer, each on a
-quiet machine and beside a process that keeps one core busy.
+It draws comparisons from the pairs of runs in `comparisons.json`. `--make COUNT` records those anew, by real comparisons of equal builds and with one that
+answers later, each on a quiet machine and beside a process that keeps one core busy.
 """
 
 from __future__ import annotations
@@ -9,34 +9,36 @@ from __future__ import annotations
 import argparse
 import math
 import os
-import statistics
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 from random import Random
+from statistics import geometric_mean, median
 
 import msgspec
 
-from benchmarks.figures import ROOT, Figure, heading, table
-from splitbrain.harness.campaigns.compare import Question, both
-from splitbrain.harness.campaigns.comparison import Pairs, is_decided, ratios_of
-from splitbrain.harness.campaigns.jobs import run_beside
+from benchmarks.figures import ROOT, Figure, heading, scratch, table
+from splitbrain.harness.campaigns.compare import SEE, SEEDS, Question, compare, planned
+from splitbrain.harness.campaigns.comparison import MAIN, Pairs, is_decided, ratios_of
 from splitbrain.harness.campaigns.ratios import POWER, WRONG
 from splitbrain.harness.campaigns.samples import Sample, sample_of
 from splitbrain.harness.plan import SIDES, Plan
-from splitbrain.harness.results import RunResult
+from splitbrain.harness.progress import Quiet
+from splitbrain.harness.results import result_of
 
-POOL = ROOT / "results" / "comparisons.json"
+RECORDED = Path(__file__).with_suffix(".json")
 DRAWS = 200
 SECONDS = 240.0  # that a comparison may take
 SLOWER = {"quiet": 0.05, "busy": 0.1}  # so much longer the slower build takes, on a quiet machine and beside other work
-OWN_SHARE = 2.0  # clients spend half of an answer's time outside of the node, so that has to take so much more
-BURN = "while True: pass"
-# Behind the server's module: every answer leaves later by a share of the time that it took the node. Timers count whole milliseconds.
+OWN_SHARE = 2.0  # an operation spends half of its time outside of the node, so the node has to take so much more
+# Behind the server's module: the node works on for a share of the time that it took, before each answer leaves.
 SLOWNESS = """
 
-_ask, _reply, _came, _owed = ask, reply, {}, [0.0]
+_ask, _reply, _came = ask, reply, {}
 
 
 def ask(node, asked, connection):
@@ -47,105 +49,133 @@ def ask(node, asked, connection):
 
 def reply(node, token, outcome):
     now = time.monotonic()
-    _owed[0] += SHARE * (now - _came.pop(token, now))
-    late = int(1000 * _owed[0]) / 1000
-    _owed[0] -= late
-    node.loop.call_later(late, _reply, node, token, outcome) if late else _reply(node, token, outcome)
+    until = now + SHARE * min(now - _came.pop(token, now), 0.01)
+    while time.monotonic() < until:
+        pass
+    _reply(node, token, outcome)
 """
+
+Figures = dict[str, float | None]
 
 
 class Recorded(msgspec.Struct, frozen=True):
-    """A pair of runs of the pool: the figures of both sides, and how long the pair took."""
+    """A real comparison: what it said, how long it took, and the figures of both sides in each pair of runs."""
 
     machine: str  # quiet or busy
     slower: bool  # whether B is the slower build
+    sentence: str
     seconds: float
-    figures: tuple[dict[str, float | None], dict[str, float | None]]
+    pairs: list[tuple[Figures, Figures]]
 
 
-class Pool(msgspec.Struct, frozen=True):
-    """The pairs, and how they were made."""
+class Record(msgspec.Struct, frozen=True):
+    """The comparisons, and where they were made."""
 
     heading: str
-    pairs: list[Recorded]
+    comparisons: list[Recorded]
 
 
 def main() -> None:
-    """Prints the figures of the kept pool, or makes another one."""
+    """Prints the figures of what is recorded, after recording it anew if that is asked for."""
     options = argparse.ArgumentParser(description=__doc__)
-    options.add_argument("--make", type=int, metavar="PAIRS", help="record so many pairs of each kind anew: 80 s each")
-    if pairs := options.parse_args().make:
-        make(pairs)
-    elif not POOL.exists():
-        options.error("nothing is recorded yet: add --make 40, which takes an hour")
-    pool = msgspec.json.decode(POOL.read_bytes(), type=Pool)
-    print(pool.heading)
-    print(f"{len(pool.pairs)} pairs, {statistics.median(each.seconds for each in pool.pairs):.0f} s each.\n")
-    print(table([each for machine in SLOWER for each in figures(pool, machine)]))
+    options.add_argument("--make", type=int, metavar="COUNT", help="so many real comparisons of each of four kinds")
+    if count := options.parse_args().make:
+        make(count)
+    record = read_record()
+    print(record.heading)
+    for each in record.comparisons:
+        print(f"- {_kind(each.machine, slower=each.slower)}, {each.seconds:.0f} s: {each.sentence}")
+    print(f"\n{table([each for machine in SLOWER for each in figures(record, machine)])}")
 
 
-def figures(pool: Pool, machine: str) -> list[Figure]:
+def read_record() -> Record:
+    return msgspec.json.decode(RECORDED.read_bytes(), type=Record)
+
+
+def _kind(machine: str, *, slower: bool) -> str:
+    return f"{machine} machine, {f'{SLOWER[machine]:.0%} slower' if slower else 'equal builds'}"
+
+
+def figures(record: Record, machine: str) -> Iterator[Figure]:
     """How often comparisons on such a machine report something."""
-    found = []
     for slower in (False, True):
-        pairs = [each for each in pool.pairs if (each.machine, each.slower) == (machine, slower)]
-        draw = Random(machine)
-        seen = [drawn(pairs, draw) for _ in range(DRAWS)]
-        what = (
-            f"a build that takes {SLOWER[machine]:.0%} longer is found"
-            if slower
-            else "equal builds are called different"
-        )
-        limit = (POWER, "expected") if slower else (WRONG, "allowed")
-        found.append(Figure(f"{machine} machine: {what}", sum(seen) / DRAWS, "of comparisons", *limit))
-    return found
+        name, real = _kind(machine, slower=slower), of_kind(record, machine, slower=slower)
+        ratios = [b[MAIN] / a[MAIN] for each in real for a, b in each.pairs if a[MAIN] and b[MAIN]]  # type: ignore[operator]
+        yield Figure(f"{name}: median latency of B over that of A, {len(ratios)} pairs", geometric_mean(ratios), "")
+        yield Figure(f"{name}: a real comparison takes", median(each.seconds for each in real), "s")
+        limit = (POWER * DRAWS, "expected") if slower else (WRONG * DRAWS, "allowed")
+        yield Figure(f"{name}: {'found' if slower else 'false alarms'}", reported(real), f"of {DRAWS}", *limit)
 
 
-def drawn(pool: list[Recorded], draw: Random) -> bool:
-    """Whether a comparison out of pairs of the pool reports a difference. It ends as `compare` does, or when its time is over."""
+def of_kind(record: Record, machine: str, *, slower: bool) -> list[Recorded]:
+    return [each for each in record.comparisons if (each.machine, each.slower) == (machine, slower)]
+
+
+def reported(real: list[Recorded]) -> int:
+    """How many comparisons out of these pairs report a difference: of equal builds in any figure, of a slower one in the median latency."""
+    pool, draw = [pair for each in real for pair in each.pairs], Random(1)
+    most = min(len(SEEDS), int(SECONDS * len(pool) / sum(each.seconds for each in real)))
+    count = 0
+    for _ in range(DRAWS):
+        chosen = draw.sample(pool, most)
+        if real[0].slower:
+            main = ratios_of(_until_decided(chosen))[MAIN]
+            count += main.low is not None and main.low > 1
+        else:  # equal builds can change their places
+            turned = [(b, a) if draw.random() < 0.5 else (a, b) for a, b in chosen]
+            count += any(each.differs for each in ratios_of(_until_decided(turned)).values())
+    return count
+
+
+def _until_decided(chosen: list[tuple[Figures, Figures]]) -> Pairs:
+    """As many of them as `compare` would make."""
     runs: list[tuple[str, Sample]] = []
-    pairs, spent = Pairs("A", "B", runs), 0.0
-    for seed, pair in enumerate(draw.sample(pool, len(pool))):
-        spent += pair.seconds
-        if spent > SECONDS or is_decided(pairs, {}, 0.0 if pair.slower else SLOWER[pair.machine]):
+    pairs = Pairs("A", "B", runs)
+    for seed, pair in enumerate(chosen):
+        for side, kept in zip(SIDES, pair, strict=True):
+            known = {name: math.nan if value is None else value for name, value in kept.items()}
+            runs.append((side, Sample(result_of(Plan(seed=seed), "pass", [""]), known)))
+        if is_decided(pairs, {}, SEE):
             break
-        turned = not pair.slower and draw.random() < 0.5  # equal builds can change their places
-        for side, figures_of in zip(SIDES, pair.figures[::-1] if turned else pair.figures, strict=True):
-            record = RunResult("pass", [""], "", seed, "", "local", [], [], {}, 0.0, None, "")
-            known = {name: math.nan if value is None else value for name, value in figures_of.items()}
-            runs.append((side, Sample(record, known)))
-    return any(each.differs for each in ratios_of(pairs).values())
+    return pairs
 
 
 def make(count: int) -> None:
-    """Records so many pairs of each kind, in turns."""
-    title, pairs = heading("Comparisons of builds"), list[Recorded]()
-    plan = Plan(seconds=15.0, rate=0.0, nodes=3, out=str(ROOT / "results"), name="pool")
+    """Records so many comparisons of each kind, in turns."""
+    record = Record(heading("comparisons"), [])
     slow = {machine: slowed(share) for machine, share in SLOWER.items()}
-    for seed in range(1, count + 1):
+    for number in range(count):
+        seeds = range(1 + number * len(SEEDS), 1 + (number + 1) * len(SEEDS))
         for machine in SLOWER:
-            other = subprocess.Popen([sys.executable, "-c", BURN]) if machine == "busy" else None
-            for slower in (False, True):
-                begun = time.monotonic()
-                builds = f"git:{slow[machine]}~1", f"git:{slow[machine]}{'' if slower else '~1'}"
-                done = both(msgspec.structs.replace(plan, seed=seed), Question(plan, *builds, (seed,)), run_beside)
-                taken = time.monotonic() - begun
-                of_both = [
-                    sample_of(each, msgspec.structs.replace(plan, side=side)).figures
-                    for side, each in zip(SIDES, done, strict=True)
-                ]
-                known = [
-                    {name: value if math.isfinite(value) else None for name, value in each.items()} for each in of_both
-                ]
-                pairs.append(Recorded(machine, slower, taken, (known[0], known[1])))
-                print(
-                    f"{len(pairs)} of {4 * count}: {machine}, {slower}, {taken:.0f} s, {[each.outcome for each in done]}",
-                    file=sys.stderr,
-                )
-            if other:
-                other.kill()
-                other.wait()
-    POOL.write_bytes(msgspec.json.format(msgspec.json.encode(Pool(title, pairs)), indent=0) + b"\n")
+            for slower in (True, False):
+                with _beside(machine), scratch() as out:
+                    builds = f"git:{slow[machine]}~1", f"git:{slow[machine]}{'' if slower else '~1'}"
+                    plan = Plan(seconds=0.0, rate=0.0, nodes=3, out=str(out))
+                    made = _compared(Question(plan, *builds, seeds), machine, slower=slower)
+                print(f"{_kind(machine, slower=slower)}, {made.seconds:.0f} s: {made.sentence}", file=sys.stderr)
+                record.comparisons.append(made)
+                RECORDED.write_bytes(msgspec.json.encode(record) + b"\n")
+
+
+def _compared(question: Question, machine: str, *, slower: bool) -> Recorded:
+    began = time.monotonic()
+    found = compare(question, Quiet())
+    seconds, plan = time.monotonic() - began, msgspec.structs.replace(planned(question, Quiet()), side=SIDES[0])
+    kept: list[Figures] = [
+        {name: float(f"{value:.5g}") if math.isfinite(value) else None for name, value in each.figures.items()}
+        for each in (sample_of(run, plan) for run in found.runs)
+    ]
+    return Recorded(machine, slower, found.sentence, round(seconds), list(zip(kept[::2], kept[1::2], strict=True)))
+
+
+@contextmanager
+def _beside(machine: str) -> Iterator[None]:
+    """Keeps one core busy meanwhile, if the machine is to be a busy one."""
+    with subprocess.Popen([sys.executable, "-c", "while True: pass" if machine == "busy" else ""]) as other:
+        try:
+            yield
+        finally:
+            other.kill()
 
 
 def slowed(share: float) -> str:
@@ -159,12 +189,8 @@ def slowed(share: float) -> str:
             )
             return done.stdout.strip()
 
-        changed = git(
-            "hash-object",
-            "-w",
-            "--stdin",
-            given=git("show", "HEAD:raftnode/server.py") + SLOWNESS.replace("SHARE", str(share * OWN_SHARE)),
-        )
+        server = git("show", "HEAD:raftnode/server.py") + SLOWNESS.replace("SHARE", str(share * OWN_SHARE))
+        changed = git("hash-object", "-w", "--stdin", given=server)
         git("read-tree", "HEAD")
         git("update-index", "--cacheinfo", f"100644,{changed},raftnode/server.py")
         return git("commit-tree", git("write-tree"), "-p", "HEAD", "-m", "Answer later")

@@ -34,7 +34,7 @@ MOST_SEEDS = 2**63 - 1  # as many as a range can have
 CHAOS = "chaos"  # in place of families of faults: whatever the simulator can do, drawn from the seed
 SHORTEST_SECONDS = 10.0
 SIDES = ("a", "b")  # of a comparison
-CALM = 0.6  # of the runs of a comparison are without faults
+CALM, MOST_CALM = 0.6, 9.0  # the share of a comparison's run that has no faults, and its seconds at most
 MOST_NODES = 25
 PREFERRED = (
     *(
@@ -136,7 +136,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if CHAOS in self.faults:
             return 0
         if self.side:
-            return round((CALM if self.faults else 1.0) * self.end)
+            return round(min(CALM * self.seconds, MOST_CALM) * NANOSECONDS) if self.faults else self.end
         return round(min(3.0, max(1.5, 0.1 * self.seconds)) * NANOSECONDS)
 
     @property

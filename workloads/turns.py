@@ -2,6 +2,8 @@
 
 So both builds of a comparison meet the same moods of the machine, and what is left between them is the builds' own. The turns follow from the
 seed and the time alone, so both runs know them, as long as they have begun at the same moment.
+
+At first only one operation is under way at a time: its latency is the store's, and no time in a queue. Then all clients ask at once, which shows throughput.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from splitbrain.workloads.arrivals import MILLISECOND, NANOSECONDS, Arrivals, As
 from splitbrain.workloads.generator import Op
 
 TURN = 100 * MILLISECOND
+ALONE = 0.6  # of the time of turns has one operation at a time
 SHARE = 0.5  # of what was answered in turns is asked later, when both ask at once
 LEAST_RATE = 20.0
 
@@ -31,8 +34,13 @@ class Turns:
         if now >= self._until:
             self._usual.rate = self._usual.rate or max(LEAST_RATE, SHARE * self._answered * NANOSECONDS / self._until)
             return self._usual.take(now, free)
-        asking = [number for number in free if number in self._clients]
-        return self._calm.take(now, asking) if self._asks(now // TURN) else None
+        return self._calm.take(now, self._asking(free))
+
+    def _asking(self, free: Sequence[int]) -> list[int]:
+        """The clients that may ask now, the one that has rested longest first."""
+        idle = [number for number in free if number in self._clients]
+        waits = self._now < ALONE * self._until and len(idle) < len(self._clients)
+        return idle if not waits and self._asks(self._now // TURN) else []
 
     def _asks(self, turn: int) -> bool:
         """Of each two turns one belongs to either run, in an order that is drawn: nothing that comes regularly favours one."""
@@ -42,9 +50,7 @@ class Turns:
     def due(self, free: Sequence[int]) -> int:
         if self._now >= self._until:
             return self._usual.due(free)
-        turn = self._now // TURN
-        asking = [number for number in free if number in self._clients]
-        return min((turn + 1) * TURN, self._calm.due(asking) if self._asks(turn) else self._until)
+        return min((self._now // TURN + 1) * TURN, self._calm.due(self._asking(free)), self._until)
 
     def observe(self, op: Op) -> None:
         self._answered += op.type == "ok"

@@ -18,6 +18,7 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.campaigns.cells import Cell, cells_of, label
+from splitbrain.harness.campaigns.compare import Question, compare, limits_of, planned
 from splitbrain.harness.campaigns.found import FACTS
 from splitbrain.harness.campaigns.jobs import Job, JobResult, is_interrupted
 from splitbrain.harness.campaigns.journal import (
@@ -75,7 +76,10 @@ def run_campaign(
         progress.say(
             f"{file.parent / campaign.regressions} does not exist yet: there are no kept failures to begin with"
         )
-    digest = _digest(cells_of(campaign, file, campaign.name), progress)
+    cells = cells_of(campaign, file, campaign.name)
+    for question in _questions(cells, out):
+        planned(question, progress)
+    digest = _digest(cells, progress)
     must_be_writable(out)
     crew = crew or Processes(seconds_of(campaign.timeout, "timeout"))
     try:
@@ -85,6 +89,7 @@ def run_campaign(
             night = work.to_its_end()
             if night.ended:
                 find_smallest(night, progress)
+                night = _compared(night, progress)
             try:
                 write_results(night)
             except OSError as error:
@@ -100,6 +105,28 @@ def run_campaign(
             thin_out(night, campaign.keep, progress)
     except OSError as error:
         raise StoreError(f"cannot write the campaign's results below {out}: {error.strerror or error}") from error
+    return night
+
+
+def _questions(cells: Sequence[Cell], out: Path) -> list[Question]:
+    """What the campaign compares at its end: the builds of cells with another one."""
+    questions = []
+    for cell in cells:
+        if cell.against:
+            rate = cell.plan.rate if cell.plan.cluster == "sim" else 0.0
+            plan = msgspec.structs.replace(cell.plan, seconds=0.0, rate=rate, out=str(out.absolute()))
+            questions.append(Question(plan, cell.against, cell.plan.build, limits=limits_of(cell.limit)))
+    return questions
+
+
+def _compared(night: CampaignReport, progress: Watcher) -> CampaignReport:
+    """With the comparisons; somebody who interrupts one stops the campaign."""
+    for question in _questions(night.facts.cells, night.folder.parent):
+        progress.say(f"comparing {question.b} with {question.a}")
+        found = compare(question, progress)
+        night = msgspec.structs.replace(night, compared=(*night.compared, found), ended=not found.interrupted)
+        if found.interrupted:
+            break
     return night
 
 

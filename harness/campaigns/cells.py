@@ -43,6 +43,8 @@ class Cell(msgspec.Struct, frozen=True):
     enough: int = 0
     regression: bool = False  # something that failed once
     scenario: str = ""  # the file that is run again, whatever the seed
+    against: str = ""  # the build that this one is compared with at the end
+    limit: str = ""  # by how much it may be worse
 
     @property
     def in_memory(self) -> bool:
@@ -145,8 +147,13 @@ def _of(campaign: Campaign, folder: str, file: Path) -> Iterator[Cell]:
 
 
 def _cell(matrix: Matrix, plan: Plan, folder: str) -> Cell:
+    if matrix.limit and not matrix.against:
+        raise UsageError(
+            '`limit` needs `against` in the same [[matrix]]: the build to compare with, such as "git:v1.4"'
+        )
     more: dict[str, object] = {}
-    cell = Cell(plan, 0, weight=matrix.weight, least=matrix.least, enough=matrix.enough)
+    asked = {name: getattr(matrix, name) for name in ("weight", "least", "enough", "against", "limit")}
+    cell = Cell(plan, 0, **asked)
     if isinstance(matrix.seeds, tuple):
         first, count, more["listed"] = matrix.seeds[0] if matrix.seeds else 0, len(matrix.seeds), matrix.seeds
     elif fresh := FRESH.fullmatch(matrix.seeds):

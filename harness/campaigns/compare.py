@@ -7,6 +7,7 @@ wanted size would show. What they say is decided in `comparison.py`.
 from __future__ import annotations
 
 import datetime as dt
+import re
 from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -14,7 +15,15 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.comparison import Comparison, Pairs, is_decided, judge, render_page, render_table
+from splitbrain.harness.campaigns.comparison import (
+    KEYS,
+    Comparison,
+    Pairs,
+    is_decided,
+    judge,
+    render_page,
+    render_table,
+)
 from splitbrain.harness.campaigns.jobs import Job, Runner, carry_out, failed, run_beside
 from splitbrain.harness.campaigns.pool import Processes
 from splitbrain.harness.campaigns.samples import Sample, sample_of
@@ -23,24 +32,43 @@ from splitbrain.harness.files import write_whole
 from splitbrain.harness.judging.earlier import is_interrupted
 from splitbrain.harness.judging.findings import INTERRUPTED
 from splitbrain.harness.other_node import is_elsewhere, must_fit
-from splitbrain.harness.plan import SIDES, Plan, checked
+from splitbrain.harness.plan import MOST_CALM, SIDES, Plan, checked
 from splitbrain.harness.progress import Watcher
 from splitbrain.harness.reports.index import write_index
 from splitbrain.harness.results import RunResult
 from splitbrain.harness.store import StoreError
-from splitbrain.harness.systems.catalog import digest_of
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.systems.catalog import OWN, digest_of, make_ready
+from splitbrain.harness.usage import UsageError, known
+
+PERCENT = re.compile(r"(\d+(?:\.\d+)?)\s*%?")
+
+SEEDS = range(1, 13)
+SEE = 0.05
+FAULTY_SECONDS = 6.0  # of each run, for a store that elects a leader within a second
 
 
 class Question(msgspec.Struct, frozen=True):
     """What is to be compared."""
 
-    plan: Plan  # rate 0: half of what each build answers
+    plan: Plan  # rate 0: half of what each build answers; seconds 0: as long as the store needs
     a: str
     b: str
-    seeds: Sequence[int]  # one pair of runs each, at most
+    seeds: Sequence[int] = SEEDS  # one pair of runs each, at most
     limits: Mapping[str, float] = {}  # by how much a figure of B may be worse: 0.2 is a fifth
-    see: float = 0.05  # a difference of this size is to show
+    see: float = SEE  # a difference of this size is to show
+
+
+def limits_of(text: str) -> dict[str, float]:
+    """By how much each figure may be worse: `20%`, or `p99=20%,failover=50%`. Raises `UsageError`."""
+    limits = {}
+    for part in filter(None, map(str.strip, text.split(","))):
+        key, equals, percent = part.rpartition("=")
+        number = PERCENT.fullmatch(percent.strip())
+        if number is None:
+            raise UsageError(f"a limit must be like 20% or p99=20%, not {part!r}")
+        for each in [known("figure", key.strip(), KEYS)] if equals else KEYS:
+            limits[each] = float(number[1]) / 100
+    return limits
 
 
 def compare(question: Question, progress: Watcher, runner: Runner = run_beside) -> Comparison:
@@ -51,15 +79,7 @@ def compare(question: Question, progress: Watcher, runner: Runner = run_beside) 
         ClusterError: a build cannot be had, or this machine cannot run such a cluster.
         StoreError: results cannot be written.
     """
-    plan = question.plan
-    if not question.seeds:
-        raise UsageError("a comparison needs at least one seed")
-    for build in (question.a, question.b):
-        checked(replace(plan, build=build))
-        digest_of(plan.system, build, plan.cluster, progress.say)
-        if plan.cluster == "sim" and is_elsewhere(build):
-            must_fit(build)
-    require_files(plan)
+    plan = planned(question, progress)
     name = f"compare-{dt.datetime.now(dt.UTC):%Y%m%dT%H%M%S.%fZ}"
     plan = replace(plan, name=name)
     found: list[tuple[str, Sample]] = []
@@ -76,7 +96,7 @@ def compare(question: Question, progress: Watcher, runner: Runner = run_beside) 
             progress.say("compare: a difference that matters would have shown by now")
             break
     folder = Path(plan.out).absolute() / name
-    result = judge(pairs, folder, question.limits, plan.rate)
+    result = judge(pairs, folder, question.limits, plan.rate, question.see)
     try:
         write_whole(folder / "compare.json", msgspec.json.format(msgspec.json.encode(result), indent=1).decode() + "\n")
         write_whole(folder / "compare.md", render_table(result))
@@ -85,6 +105,23 @@ def compare(question: Question, progress: Watcher, runner: Runner = run_beside) 
     except OSError as error:
         raise StoreError(f"cannot write the comparison to {folder}: {error.strerror or error}") from error
     return result
+
+
+def planned(question: Question, progress: Watcher) -> Plan:
+    """The plan of the runs, with their length. Raises what `compare` raises before its first run."""
+    plan = replace(question.plan, seconds=question.plan.seconds or MOST_CALM + FAULTY_SECONDS)
+    if not question.seeds:
+        raise UsageError("a comparison needs at least one seed")
+    for build in (question.a, question.b):
+        checked(replace(plan, build=build))
+        digest_of(plan.system, build, plan.cluster, progress.say, plan.options)
+        if plan.cluster == "sim" and is_elsewhere(build):
+            must_fit(build)
+    require_files(plan)
+    if question.plan.seconds or plan.system == OWN or not plan.faults:
+        return plan
+    adapter = make_ready(plan.system, question.b, {"cluster": plan.cluster, "seed": 1}, progress.say, plan.options)
+    return replace(plan, seconds=MOST_CALM + FAULTY_SECONDS * max(1.0, adapter.offer.tempo))
 
 
 def _of_side(plan: Plan, side: str) -> Plan:

@@ -27,6 +27,7 @@ PROVED = {"pass", "violation"}
 KEYS = [figure.key for figure in FIGURES]
 MAIN = "p50"  # the figure whose smallest visible difference the sentence tells
 LEAST_PAIRS = 6  # fewer may agree by chance
+MOST_TOLD = 3  # figures that differ, in the sentence
 TENFOLD = 10.0
 LEAST_REACH = 1.25  # of the drawing, to both sides of 1
 SELDOM = 0.01  # what chance alone does less often is a difference
@@ -60,9 +61,17 @@ class Comparison(msgspec.Struct, frozen=True):
     runs: list[RunResult]
     folder: str
     wall_seconds: float
-    rate: float = (
-        0.0  # operations a second that were asked of both during the faults; 0: half of what each had answered
-    )
+    rate: float = 0.0  # operations a second during the faults; 0: half of what each build had answered
+
+    @property
+    def page(self) -> str:
+        """As seen from the folder of a campaign with the same results."""
+        return f"../{Path(self.folder).name}/compare.html"
+
+    @property
+    def told(self) -> str:
+        """In one line."""
+        return f"{self.b} against {self.a}: {self.outcome}, {self.sentence}"
 
 
 class Side:
@@ -101,11 +110,14 @@ class Pairs(msgspec.Struct, frozen=True):
         return [(sample, by_seed[sample.record.seed]) for sample in self.side("a") if sample.record.seed in by_seed]
 
 
-def judge(pairs: Pairs, folder: Path, limits: Mapping[str, float], rate: float = 0.0) -> Comparison:
-    """The outcome, the sentence and the table; `limits`: by how much each figure may be worse, 0.2 for a fifth."""
+def judge(
+    pairs: Pairs, folder: Path, limits: Mapping[str, float], rate: float = 0.0, see: float = math.inf
+) -> Comparison:
+    """The outcome, the sentence and the table; `limits`: by how much each figure may be worse, 0.2 for a fifth; `see`: what was to show."""
     records, (a, b) = [sample.record for _, sample in pairs.runs], pairs.sides
     ratios = ratios_of(pairs)
     outcome, sentence = _judged(pairs, ratios, limits)
+    sentence += _more_pairs(pairs, ratios[MAIN], see) if outcome in PROVED else ""
     return Comparison(
         outcome=outcome,
         sentence=sentence,
@@ -125,10 +137,11 @@ def judge(pairs: Pairs, folder: Path, limits: Mapping[str, float], rate: float =
 
 
 def ratios_of(pairs: Pairs) -> dict[str, Ratio]:
-    """Each figure of B against A. Whoever looks at several figures must ask more of each."""
+    """Each figure of B against A. They share the chance of a false alarm: the main one gets half of it, so that it sees most."""
     matched = [pair for pair in pairs.matched if not any(map(_is_silent, pair))]
     a, b = ([pair[side].figures for pair in matched] for side in (0, 1))
-    return {key: ratio([each[key] for each in a], [each[key] for each in b], WRONG / len(KEYS)) for key in KEYS}
+    wrong = {key: WRONG / 2 / (1 if key == MAIN else len(KEYS) - 1) for key in KEYS}
+    return {key: ratio([each[key] for each in a], [each[key] for each in b], wrong[key]) for key in KEYS}
 
 
 def is_decided(pairs: Pairs, limits: Mapping[str, float], see: float) -> bool:
@@ -157,24 +170,37 @@ def _judged(pairs: Pairs, ratios: Mapping[str, Ratio], limits: Mapping[str, floa
         outcome = "violation"
     else:
         outcome = "inconclusive" if None in kept.values() or (limits and not kept) else "pass"
-    differing = [figure for figure in FIGURES if ratios[figure.key].differs]
+    differing = sorted((each for each in FIGURES if ratios[each.key].differs), key=lambda each: each.key != MAIN)
     said = [_safety(a, b, new)]
     if a.silent or b.silent:
         runs = counted(a.runs, "run")
         said.append(f"{a.name} answered hardly anything in {a.silent} of {runs}, {b.name} in {b.silent} of {b.runs}")
-    for figure in differing:
+    for figure in differing[:MOST_TOLD]:
         found = ratios[figure.key]
-        said.append(f"{figure.name} is {found.value:.2g} times that of {a.name} [{found.low:.2g}, {found.high:.2g}]")
+        said.append(f"{figure.name} is {found.value:.3g} times that of {a.name} [{found.low:.3g}, {found.high:.3g}]")
     if beyond := [name for name, held in kept.items() if held is False]:
         said.append(f"beyond the limit: {joined(beyond)}")
     if undecided := [name for name, held in kept.items() if held is None]:
         said.append(f"more --seeds are needed to decide the limit of {joined(undecided)}")
     if limits and not kept:
         said.append("no run has a figure for what has a limit")
-    said.append("nothing else differs" if differing else "no figure differs")
+    if more := differing[MOST_TOLD:]:
+        said.append(f"the table has {counted(len(more), 'more difference')}")
+    else:
+        said.append("nothing else differs" if differing else "no figure differs")
     if ratios[MAIN].visible is not None:
         said.append(f"a difference of less than {_seen(ratios[MAIN])} in the median latency would not show")
     return outcome, f"{_verdict(a, b, ratios, differing)}: {'; '.join(said)}"
+
+
+def _more_pairs(pairs: Pairs, found: Ratio, see: float) -> str:
+    """How much longer it takes until a difference of that size shows: half the difference needs four times as many pairs."""
+    if found.visible is None or found.visible <= 1 + see:
+        return ""
+    needed = math.ceil(found.pairs * (math.log(found.visible) / math.log1p(see)) ** 2)
+    seconds = sum(max(a.record.wall_seconds, b.record.wall_seconds) for a, b in pairs.matched) / len(pairs.matched)
+    minutes = counted(math.ceil(needed * seconds / 60), "minute")
+    return f"; {_percent(see)} would show after {needed} pairs of runs, in some {minutes}: --seeds {needed}"
 
 
 def _verdict(a: Side, b: Side, ratios: Mapping[str, Ratio], differing: Sequence[Figure]) -> str:

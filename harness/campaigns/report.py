@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.campaigns.cells import label
+from splitbrain.harness.campaigns.comparison import Comparison
 from splitbrain.harness.campaigns.found import KNOWN, Earlier, Found, earlier, note_on, status_in, when
 from splitbrain.harness.campaigns.journal import Facts
 from splitbrain.harness.campaigns.tallies import CampaignResults, Group
@@ -30,15 +31,17 @@ class CampaignReport(msgspec.Struct, frozen=True):
     known: tuple[KnownFailure, ...]
     groups: list[Group]
     missing: tuple[str, ...] = ()  # clusters that nobody could run, though there were runs left for them
+    compared: tuple[Comparison, ...] = ()  # with other builds
 
     @property
     def outcome(self) -> str:
         """The worst outcome but for known failures; a campaign that has not ended is at best inconclusive."""
-        found = worst(
+        outcomes = [
             tally.outcome(cell, self.expected(place))
             for place, (tally, cell) in enumerate(zip(self.findings.tallies, self.facts.cells, strict=True))
             if tally.runs
-        )
+        ]
+        found = worst(outcomes + [each.outcome for each in self.compared])
         return found if self.ended and not self.missing else worst([found, "inconclusive"])
 
     def expected(self, place: int) -> set[str]:

@@ -12,6 +12,7 @@ from splitbrain.harness.plan import Plan
 from splitbrain.harness.recording import recorded_events
 from splitbrain.harness.results import RunResult
 from splitbrain.workloads.generator import READS
+from splitbrain.workloads.turns import ALONE
 
 MILLISECOND, SECOND = 1e6, 1e9  # in nanoseconds
 KIBIBYTE = 1024
@@ -73,8 +74,10 @@ def sample_of(record: RunResult, plan: Plan) -> Sample:
     calm = operations[answered & operations["start"].between(since, until)]
     if not len(calm):
         return Sample(record, figures)
-    figures["throughput"] = len(calm) / (until - since) * SECOND * (2 if plan.side else 1)
-    ok = calm[calm["type"] == "ok"]
+    alone, together = (ALONE * until, ALONE * until) if plan.side else (until, since)  # until when, and from when
+    own_time = (until - together) / (2 if plan.side else 1)
+    figures["throughput"] = (calm["start"] >= together).sum() / own_time * SECOND
+    ok = calm[(calm["type"] == "ok") & (calm["start"] <= alone)]
     latencies = (ok["latency"].astype("float64") / MILLISECOND).groupby(ok["f"].isin(READS))
     for percent in (50, 90, 99):
         # Reads and updates may take times of their own: a quantile of both together would lie anywhere between them.

@@ -44,6 +44,8 @@ class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     weight: Annotated[float, msgspec.Meta(gt=0)] = 1.0  # its share of the budget, against that of other cells
     least: Count = 1  # runs that each cell gets before weights count
     enough: Count = 0  # violations after which a cell gets no more runs; 0: it goes on
+    against: str = ""  # a build that those of the cells are compared with at the end, as the last release
+    limit: str = ""  # by how much they may be worse than that one, as "p99=20%"
 
 
 class Repeated(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

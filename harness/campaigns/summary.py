@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 
 from splitbrain.harness.campaigns.found import BACK, KNOWN, NEW, Found, share
 from splitbrain.harness.campaigns.report import CampaignReport, gone_since
@@ -105,11 +104,12 @@ def cell_names(night: CampaignReport) -> Iterator[tuple[str, ...]]:
         yield plan.tested, cluster, ", ".join(workloads or plan.workloads), ", ".join(plan.faults) or "none"
 
 
-def github_lines(found: Sequence[Found], folder: Path) -> list[str]:
+def github_lines(night: CampaignReport, found: Sequence[Found]) -> list[str]:
     """What GitHub shows beside a change: a line for each failure."""
-    return [
+    worse = [each for each in night.compared if each.outcome == "violation"]
+    return [f"::error title=comparison::{_data(each.told)}" for each in worse] + [
         f"::{'notice' if each.status == KNOWN else 'error'} title={_escaped(f'{each.status} failure {each.id}')}::"
-        + _data(f"{each.reason}\n{each.command}\n{folder / 'summary.md'}")
+        + _data(f"{each.reason}\n{each.command}\n{night.folder / 'summary.md'}")
         for each in found
     ]
 

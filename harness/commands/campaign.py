@@ -98,6 +98,7 @@ def command(
                 "groups": found,
                 "seeds": night.findings.runs,
                 "runs": night.findings.records,
+                "compared": night.compared,
                 "store": copied,
             }
         )
@@ -111,6 +112,8 @@ def _tell(night: CampaignReport, found: list[Found], outcome: str) -> None:
     screen.print(f"[{COLOURS[outcome]}]{outcome}[/]  {night.findings.share} done")
     for each in found:
         screen.print(f"{each.status:<11} {each.id}  {escape(each.words)}  ({counted(each.runs, 'run')})")
+    for compared in night.compared:
+        screen.print(f"compared    {escape(compared.told)}")
     if any(each.status != KNOWN for each in found):
         screen.print(f"triage      {PROGRAM} triage {escape(from_here(night.folder))}")
     if not night.ended:
@@ -122,7 +125,7 @@ def _tell(night: CampaignReport, found: list[Found], outcome: str) -> None:
 
 def _annotate(night: CampaignReport, found: list[Found]) -> None:
     """Annotations go to standard error: GitHub reads both, and standard output may be one JSON object."""
-    for line in github_lines(found, night.folder):
+    for line in github_lines(night, found):
         sys.stderr.write(f"{line}\n")
     if place := os.environ.get("GITHUB_STEP_SUMMARY"):
         with Path(place).open("a", encoding="utf-8") as file:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 from typing import Annotated
 
@@ -10,31 +9,32 @@ import typer
 from rich.markup import escape
 from rich.table import Column, Table
 
-from splitbrain.harness.campaigns.compare import Question, compare
-from splitbrain.harness.campaigns.comparison import KEYS, MAIN, Comparison, table_of
+from splitbrain.harness.campaigns.compare import PERCENT, Question, compare, limits_of
+from splitbrain.harness.campaigns.comparison import KEYS, Comparison, table_of
 from splitbrain.harness.commands import run
 from splitbrain.harness.commands.answer import COLOURS, Json, Results, as_json, console, split
-from splitbrain.harness.commands.run import Clients, Faults, Nodes, Seconds, Set, System, Workloads
+from splitbrain.harness.commands.run import Clients, Faults, Nodes, Set, System, Workloads
 from splitbrain.harness.judging.findings import EXIT_STATUS
 from splitbrain.harness.plan import Plan, seeds_of
 from splitbrain.harness.progress import watcher
-from splitbrain.harness.usage import UsageError, known
+from splitbrain.harness.usage import UsageError
 
 HELP = """Compare two builds of a store under the same load and faults.
 
-Both builds get the same seeds and faults, in turns. One sentence says which build is better, and how small a difference the runs could have shown. A table has
-outcomes, availability, throughput and latencies, each with its interval; in 19 of 20 comparisons all intervals are right.
+Both builds run at the same time, with the same seeds and faults; before the faults their clients take turns. One sentence says which build is better, and how
+small a difference the runs could have shown. A table has outcomes, latencies, throughput, processor time and more, each with its interval; in 19 of 20
+comparisons all intervals are right.
 
 Exit status: 0 B is no worse, 1 B has a violation that A does not have, or is worse than --limit allows, 3 the runs do not decide it, or Ctrl-C.
 
 Examples:
   splitbrain compare current bug:read-without-quorum
   splitbrain compare git:HEAD~20 current --seeds 40 --limit p99=20%
+  splitbrain compare git:HEAD~1 current --faults none --see 2% --seeds 60
   splitbrain compare image:store:1.4 image:store:1.5 --cluster docker --json
 """
 
 DEFAULTS = Plan()
-PERCENT = re.compile(r"(\d+(?:\.\d+)?)\s*%?")
 
 
 def command(
@@ -53,7 +53,9 @@ def command(
         typer.Option(help="Operations per second under faults.", show_default="half of what it answers without"),
     ] = None,
     concurrency: Clients = DEFAULTS.concurrency,
-    seconds: Seconds = 15.0,
+    seconds: Annotated[
+        float, typer.Option("--time", help="Seconds of each run.", show_default="15, and more for a slow store")
+    ] = 0.0,
     faults: Faults = run.USUAL_FAULTS,
     seeds: Annotated[
         str, typer.Option(rich_help_panel="Comparison", help="Number of seeds (N means 1..N), or a range A..B.")
@@ -92,7 +94,7 @@ def command(
         b=b,
         seeds=_chosen(seeds),
         limits=limits_of(limit),
-        see=limits_of(see)[MAIN],
+        see=_size(see),
     )
     result = compare(question, watcher())
     as_json(result) if json else _tell(result)
@@ -101,25 +103,19 @@ def command(
     raise typer.Exit(EXIT_STATUS[outcome])
 
 
+def _size(text: str) -> float:
+    number = PERCENT.fullmatch(text.strip())
+    if number is None or not float(number[1]):
+        raise UsageError(f"--see must be a difference like 5%, above 0, not {text!r}")
+    return float(number[1]) / 100
+
+
 def _chosen(text: str) -> range:
     if ".." in text:
         return seeds_of(text)
     if not text.isdecimal() or int(text) < 1:
         raise UsageError(f"--seeds must be a number (1 or more) or a range A..B, not {text!r}")
     return range(1, int(text) + 1)
-
-
-def limits_of(text: str) -> dict[str, float]:
-    """By how much each figure may be worse: `20%`, or `p99=20%,failover=50%`. Raises `UsageError`."""
-    limits = {}
-    for part in split(text):
-        key, equals, percent = part.rpartition("=")
-        number = PERCENT.fullmatch(percent.strip())
-        if number is None:
-            raise UsageError(f"--limit must be like 20% or p99=20%, not {part!r}")
-        for each in [known("figure", key.strip(), KEYS)] if equals else KEYS:
-            limits[each] = float(number[1]) / 100
-    return limits
 
 
 def _tell(result: Comparison) -> None:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from splitbrain.workloads.arrivals import NANOSECONDS, Arrivals, Patience
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.mix import Mix
-from splitbrain.workloads.turns import LEAST_RATE, TURN, Turns
+from splitbrain.workloads.turns import ALONE, LEAST_RATE, TURN, Turns
 
 UNTIL = 4 * NANOSECONDS
 
@@ -34,6 +34,13 @@ def test_only_a_few_clients_ask_and_who_rests_is_woken_at_the_next_turn() -> Non
         assert asked is None or asked.worker < 3
         assert turns.take(now, range(3, 10)) is None
         assert turns.due(range(3, 10)) == now + TURN
+
+
+def test_at_first_one_operation_is_under_way_at_a_time() -> None:
+    turns, without_the_first = load(first=True), range(1, 10)
+    asks = [now for now in range(0, UNTIL, TURN) if turns.take(now, without_the_first)]
+    assert min(asks) >= ALONE * UNTIL
+    assert len(asks) == pytest.approx((1 - ALONE) * UNTIL / TURN / 2)
 
 
 def test_later_both_ask_at_half_the_rate_at_which_each_was_answered() -> None:

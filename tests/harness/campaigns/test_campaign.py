@@ -18,11 +18,13 @@ from fake_cluster import FakeCluster
 from splitbrain.harness import opening
 from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns import cells as cells_module
+from splitbrain.harness.campaigns import compare as compare_module
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.cells import Cell, cells_of
 from splitbrain.harness.campaigns.jobs import carry_out
 from splitbrain.harness.campaigns.journal import left_over, read_journal
 from splitbrain.harness.campaigns.report import CampaignReport
+from splitbrain.harness.campaigns.samples import FIGURES, Sample
 from splitbrain.harness.campaigns.settings import Campaign, Matrix, read_campaign
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.failures.replay import renamed
@@ -524,3 +526,47 @@ def test_real_runs_over_a_cluster_in_memory_make_a_campaign(tmp_path: Path, monk
     assert all("--name" not in record.command for record in night.findings.records), (
         "made again, they leave this folder alone"
     )
+
+
+class TestAgainstAnotherBuild:
+    @staticmethod
+    def compared(out: Path, monkeypatch: pytest.MonkeyPatch, *, times: float, limit: str) -> CampaignReport:
+        """A campaign whose own runs pass, of a build that takes so many times as long as the other one."""
+
+        def sample_of(record: RunResult, _plan: Plan) -> Sample:
+            latency = (1.01, 0.99)[record.seed % 2] * times if record.build == "current" else 1.0
+            return Sample(record, {**{figure.key: 1.0 for figure in FIGURES}, "p50": latency})
+
+        monkeypatch.setattr(compare_module, "sample_of", sample_of)
+        monkeypatch.setattr(campaign_module, "compare", partial(compare_module.compare, runner=Runner()))
+        matrix = Matrix(seeds=(1,), faults=("none",), against="bug:no-dedup", limit=limit)
+        return campaign(out, Runner(), Campaign("bar", (matrix,)))
+
+    @pytest.mark.parametrize("times, outcome", [(1.1, "pass"), (1.3, "violation")])
+    def test_a_build_beyond_the_limit_fails_the_campaign(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, times: float, outcome: str
+    ) -> None:
+        night = self.compared(tmp_path, monkeypatch, times=times, limit="p50=20%")
+        (found,) = night.compared
+        assert (night.outcome, found.a, found.b) == (outcome, "bug:no-dedup", "current")
+        assert (night.folder / found.page).is_file()
+        for name in ("summary.md", "index.html"):
+            text = (night.folder / name).read_text()
+            assert (found.page in text, f"{times} times that of" in text) == (True, True)
+        assert ("<failure" in (night.folder / "junit.xml").read_text()) == (outcome == "violation")
+
+    @pytest.mark.parametrize(
+        "given, words",
+        [
+            ({"against": "bug:no-dedupe"}, "did you mean no-dedup"),
+            ({"against": "current", "limit": "p98=5%"}, "unknown figure 'p98'"),
+            ({"limit": "5%"}, "`limit` needs `against`"),
+        ],
+    )
+    def test_what_cannot_be_compared_is_refused_before_the_night(
+        self, tmp_path: Path, given: dict[str, str], words: str
+    ) -> None:
+        runner = Runner()
+        with pytest.raises(UsageError, match=words):
+            campaign(tmp_path, runner, Campaign("bar", (Matrix(seeds=(1,), **given),)))
+        assert runner.ran == []

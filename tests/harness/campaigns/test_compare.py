@@ -13,10 +13,11 @@ import fake_cluster
 import msgspec
 import pandas as pd
 import pytest
+from command_line import Splitbrain
 from fake_cluster import FakeCluster, right_answer
 
 from splitbrain.harness import opening
-from splitbrain.harness.campaigns.compare import Question, compare
+from splitbrain.harness.campaigns.compare import Question, compare, planned
 from splitbrain.harness.campaigns.comparison import (
     Comparison,
     Pairs,
@@ -41,6 +42,15 @@ STALE = "safety: register is not linearizable: a read saw 1"
 LOST = "safety: append is not linearizable: an element was lost"
 DEAD = "liveness: after all faults had healed, 2 of 9 keys could not be read"
 BUG = "bug:no-dedup"
+SLOW_STORE = """
+from splitbrain.systems import System
+
+class Slow(System):
+    tempo = 3.0
+
+    def command(self, node, nodes):
+        return ["sleep", "1"]
+"""
 
 
 def record(outcome: str, reason: str = "because", *, build: str = "current", seed: int = 1, run: str = "") -> RunResult:
@@ -170,14 +180,14 @@ class TestTheFigures:
         result = judged(*slower(1.2), tmp_path)
         assert result.outcome == "pass"
         assert "bug:no-dedup is worse" in result.sentence
-        assert "latency p50 is 1.2 times that of current [1.2, 1.2]; nothing else differs" in result.sentence
+        assert "latency p50 is 1.2 times that of current [1.19, 1.21]; nothing else differs" in result.sentence
 
     def test_equal_builds_differ_in_nothing_and_it_is_said_what_could_not_have_been_seen(self, tmp_path: Path) -> None:
         result = judged(*slower(1.0), tmp_path)
         assert result.sentence.startswith(
             "no difference: neither current nor bug:no-dedup had a violation; no figure differs; a "
         )
-        assert result.sentence.endswith("1.6 % in the median latency would not show")
+        assert result.sentence.endswith("1.2 % in the median latency would not show")
 
     @pytest.mark.parametrize(
         "times, pairs, outcome",
@@ -190,6 +200,21 @@ class TestTheFigures:
         assert result.outcome == outcome
         assert ("beyond the limit: latency p50" in result.sentence) == (outcome == "violation")
         assert ("more --seeds are needed" in result.sentence) == (outcome == "inconclusive")
+
+    def test_of_many_differences_the_sentence_tells_the_main_one_first(self, tmp_path: Path) -> None:
+        first, second = slower(1.05)
+        for each in second:
+            each.figures.update(dict.fromkeys(("reads", "updates", "p90", "cpu"), 3.0))
+        said = judged(first, second, tmp_path).sentence.split("; ")
+        assert said[1] == "latency p50 is 1.05 times that of current [1.04, 1.06]"
+        assert said[4] == "the table has 2 more differences"
+
+    def test_it_says_how_much_longer_a_smaller_difference_takes(self, tmp_path: Path) -> None:
+        pairs = pairs_of(*slower(1.0))
+        assert "would show after" not in judge(pairs, tmp_path, {}, see=0.05).sentence
+        needed = [int(judge(pairs, tmp_path, {}, see=see).sentence.rpartition("--seeds ")[2]) for see in (0.004, 0.002)]
+        assert needed[0] > 10
+        assert needed[1] == pytest.approx(4 * needed[0], rel=0.05)
 
     def test_the_first_words_say_no_more_than_was_shown(self, tmp_path: Path) -> None:
         first, second = slower(1.2)
@@ -263,7 +288,7 @@ class TestTheTable:
         rows = [
             ("read", "ok", "", 2e6, 2e9, 2e9),
             ("write", "ok", "", 8e6, 3e9, 3e9),
-            ("cas", "fail", "cas-mismatch", 2e6, 4e9, 4e9),  # the store did answer
+            ("cas", "fail", "cas-mismatch", 2e6, 4e9, 4e9),  # the store did answer; from 3.6 s on all clients ask
             ("read", "ok", "", 4e6, 7e9, 7e9),
             ("read", "ok", "", 6e6, 8e9, 8e9),
             ("write", "fail", "no-leader", 1e6, 8e9, 8e9),
@@ -286,7 +311,7 @@ class TestTheTable:
         assert (seen["reads"], seen["updates"]) == (reads, 8.0)
         assert seen["p50"] == pytest.approx(math.sqrt(reads * 8)), "neither reads nor updates decide alone"
         if side:
-            assert seen["throughput"] == pytest.approx(3 / 5 * 2), "half of five seconds was its own"
+            assert seen["throughput"] == pytest.approx(1 / 2.4 * 2), "half of the time was its own"
             assert (seen["cpu"], seen["written"]) == (pytest.approx(200), 8.0)
 
 
@@ -380,6 +405,22 @@ def test_what_cannot_be_compared_is_refused_before_anything_starts(
     with pytest.raises(UsageError, match=words):
         compare(Question(runs.plan, a, b, seeds), Quiet(), runs)
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("asked, faults, seconds", [(0.0, ("kill",), 27.0), (0.0, (), 15.0), (20.0, ("kill",), 20.0)])
+def test_a_slow_store_gets_more_time_for_its_faults(
+    tmp_path: Path, asked: float, faults: tuple[str, ...], seconds: float
+) -> None:
+    """In the six seconds that suffice for the built-in store, it would get no fault, and every run would be inconclusive."""
+    (tmp_path / "slow.py").write_text(SLOW_STORE)
+    plan = Plan(system=str(tmp_path / "slow.py"), seconds=asked, faults=faults)
+    assert planned(Question(plan, "current", "current"), Quiet()).seconds == seconds
+
+
+@pytest.mark.parametrize("see", ["", "0%", "p99=5%", "little"])
+def test_a_difference_that_is_none_cannot_be_seen(splitbrain: Splitbrain, see: str) -> None:
+    done = splitbrain("compare", "current", "current", "--see", see)
+    assert (done.returncode, "--see must be a difference like 5%" in done.stderr) == (2, True)
 
 
 def test_the_table_shows_builds_whole_however_narrow_the_screen(
