@@ -1,4 +1,4 @@
-"""Three processes on loopback of each store that is measured: Splitbrain's node, etcd behind its HTTP gateway, PySyncObj."""
+"""Three processes on loopback of each store that is measured: Splitbrain's node, and etcd behind its HTTP gateway."""
 
 from __future__ import annotations
 
@@ -69,35 +69,23 @@ class Cluster:
         except (OSError, KeyError):
             return None
 
-    def memory(self, node: str) -> int:
-        """The resident memory of a node, in bytes."""
-        pages = Path(f"/proc/{self.processes[node].pid}/statm").read_text(encoding="ascii").split()[1]
-        return int(pages) * os.sysconf("SC_PAGE_SIZE")
-
     @staticmethod
     def _environment() -> dict[str, str]:
         return {**os.environ, "ETCD_UNSUPPORTED_ARCH": os.uname().machine}
 
 
 @contextmanager
-def ending(cluster: Cluster) -> Iterator[Cluster]:
-    """None of its processes is left at the end."""
+def running(cluster: Cluster) -> Iterator[Cluster]:
+    """All of its nodes, with a leader; none of its processes is left at the end."""
     try:
+        for node in cluster.commands:
+            cluster.start(node)
+        cluster.leader()
         yield cluster
     finally:
         for process in cluster.processes.values():
             process.kill()
             process.wait()
-
-
-@contextmanager
-def running(cluster: Cluster) -> Iterator[Cluster]:
-    """All of its nodes, with a leader."""
-    with ending(cluster):
-        for node in cluster.commands:
-            cluster.start(node)
-        cluster.leader()
-        yield cluster
 
 
 def free_ports(count: int) -> list[int]:
@@ -109,17 +97,17 @@ def free_ports(count: int) -> list[int]:
     return ports
 
 
-def raft_nodes(folder: Path, nodes: Sequence[str] = NODES, limits: str = "") -> Cluster:
+def raft_nodes(folder: Path, limits: str = "") -> Cluster:
     """Nodes of this clone, with defaults but for `limits`."""
-    clients, peers = (dict(zip(nodes, free_ports(len(nodes)), strict=True)) for _ in range(2))
+    clients, peers = (dict(zip(NODES, free_ports(len(NODES)), strict=True)) for _ in range(2))
     commands = {
         node: [
             *(sys.executable, "-P", "-m", "raftnode", "--id", node, "--data", str(folder / node), "--cluster", "bench"),
             *("--client", f"127.0.0.1:{clients[node]}", "--peer", f"127.0.0.1:{peers[node]}", "--limits", limits),
-            *("--members", ",".join(nodes)),
-            *("--peers", ",".join(f"{other}=127.0.0.1:{peers[other]}" for other in nodes if other != node)),
+            *("--members", ",".join(NODES)),
+            *("--peers", ",".join(f"{other}=127.0.0.1:{peers[other]}" for other in NODES if other != node)),
         ]
-        for node in nodes
+        for node in NODES
     }
 
     def role(port: int) -> Role:
@@ -159,25 +147,3 @@ def etcd(folder: Path) -> Cluster:
         return request("POST", "/v3/kv/range", msgspec.json.encode({"key": text(key)}))
 
     return Cluster("etcd", commands, clients, put, get, role)
-
-
-def pysyncobj(folder: Path, python: str, how: str) -> Cluster:
-    """PySyncObj with its defaults and a journal; `how`: batch (its default) or unbatched. `python` has it installed."""
-    clients, peers = (dict(zip(NODES, free_ports(len(NODES)), strict=True)) for _ in range(2))
-    folder.mkdir(parents=True)
-    gateway = str(ROOT / "benchmarks" / "pysyncobj_gateway.py")
-    commands = {
-        node: [
-            *(python, gateway, str(clients[node]), str(folder / node), how, f"127.0.0.1:{peers[node]}"),
-            *(f"127.0.0.1:{peers[other]}" for other in NODES if other != node),
-        ]
-        for node in NODES
-    }
-
-    def role(port: int) -> Role:
-        return msgspec.convert(ask(port, "GET", "/")[1], Role)
-
-    def put(key: str, value: str) -> bytes:
-        return request("PUT", key, value.encode())
-
-    return Cluster(f"PySyncObj, {how}", commands, clients, put, lambda key: request("GET", key), role)
