@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator, Mapping
+from itertools import chain, islice
 from typing import Any
 
 import numpy as np
@@ -13,6 +14,8 @@ from ..values import freeze, looks, thaw
 from .base import Model, show
 
 _READS = frozenset({"read", "get"})
+_BATCH = 64
+"""So many values are taken apart at once: few enough that they are gone before the garbage collector looks at them."""
 
 
 def remarks(history: History, model: Model) -> list[str]:
@@ -22,14 +25,45 @@ def remarks(history: History, model: Model) -> list[str]:
 
 def twins(history: History) -> list[str]:
     """A value that was answered and never asked, where the same was asked in another type: often all that is wrong."""
-    asked = {leaf for op in history for leaf in leaves([thaw(op.key), op.value])}
-    texts = {looks(leaf): leaf for leaf in asked}
-    for op in history:
-        for leaf in leaves(op.result):
-            if leaf not in asked and looks(leaf) in texts:
-                pair = show(leaf), show(texts[looks(leaf)])
-                return [f"the answer {pair[0]} and the value {pair[1]} are different: types are never converted"]
-    return []
+    asked = _all_leaves(chain(_field(history, "key"), _field(history, "value")))
+    unasked = _all_leaves(_field(history, "result")) - asked
+    texts = {looks(leaf): leaf for leaf in asked} if unasked else {}
+    alike = {leaf for leaf in unasked if looks(leaf) in texts}
+    if not alike:
+        return []
+    first = next(leaf for op in history for leaf in leaves(op.result) if leaf in alike)
+    return [
+        f"the answer {show(first)} and the value {show(texts[looks(first)])} are different: types are never converted"
+    ]
+
+
+def _field(history: History, name: str) -> Iterator[Any]:
+    """Each key, value or result of the operations at least once. If the history has columns, no operation is made."""
+    if isinstance(history.operations, Operations):
+        columns = history.columns
+        return map(columns.values.__getitem__, np.flatnonzero(np.bincount(getattr(columns, name))).tolist())
+    return (thaw(op.key) if name == "key" else getattr(op, name) for op in history)
+
+
+def _all_leaves(values: Iterator[Any]) -> set[Hashable]:
+    """The `leaves` of many values. Lists are taken apart level by level: a call for each element takes longer than the verdict."""
+    found: set[Hashable] = set()
+    while level := list(islice(values, _BATCH)):
+        while not (kinds := set(map(type, level))) <= {int, str, type(None)}:
+            if not kinds <= {list, tuple}:
+                nested = []
+                for item in level:
+                    kind = type(item)
+                    if kind is int or kind is str or item is None:
+                        found.add(item)
+                    elif kind is list or kind is tuple:
+                        nested.append(item)
+                    else:
+                        found.update(leaves(item))
+                level = nested
+            level = list(chain.from_iterable(level))
+        found.update(level)
+    return found - {None}
 
 
 def _untested(history: History, model: Model) -> list[str]:

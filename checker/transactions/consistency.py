@@ -19,6 +19,8 @@ from .constraints import ANY_CYCLE, NONADJACENT, PROCESS, REALTIME, SINGLE
 
 STRICT = "strict-serializable"
 SUFFIXES = ("", PROCESS, REALTIME)
+SERIAL = {"": "serializable", PROCESS: "strong-session-serializable", REALTIME: STRICT}
+"""The models that forbid every cycle, by the edges that they add to the dependencies."""
 CYCLES = ("G0", "G1c", "G-single", "G-nonadjacent", "G2-item")
 
 WEAKER: dict[str, tuple[str, ...]] = {

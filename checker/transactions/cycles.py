@@ -32,6 +32,8 @@ _WORK = 20_000_000
 """Edges looked at in one search: a component that is the whole history shows a short cycle early, the shortest one perhaps never."""
 _PLAIN_WORK = 400_000
 _LARGE = 4_096
+_FEW_STARTS = 64
+"""From so many edges cycles are searched in one go; more of them are taken in rounds (`_Component.cycle`)."""
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -223,28 +225,55 @@ class _Component:
         self.found = found
         self.meter = meter
         self.walk = _Walk(self.part)
+        self.invoked = np.full(len(nodes), -1, np.int64)
+        self.invoked[: self.part.real] = graph.table.invoked[nodes[: self.part.real]]
 
     def cycle(self, kind: str) -> Cycle | None:
-        """A shortest cycle of this kind, if one was found."""
+        """A shortest cycle of this kind, if one was found.
+
+        One stale read ties all transactions since the write that it missed into a component, and a search from each of their edges
+        takes quadratic time. So the edges that lead furthest back in time go first. When all cycles through an edge have been seen, it is
+        taken out, and only edges that still lie on a cycle are left to search from.
+        """
         part, sought = self.part, _SOUGHT[kind]
-        component, count = part.components(sought.level | self.extra)
-        if count == part.nodes:
-            return None
-        starts = np.flatnonzero((part.kind == sought.start) & (component[part.source] == component[part.target]))
-        if not len(starts):
-            return None
-        limit = _WORK if len(part.target) > _LARGE else _PLAIN_WORK
-        never = np.full(len(starts), -1)
-        base = sought.base | self.extra
-        edges, start = self.walk.shortest(
-            part.target[starts], part.source[starts], never, component, sought, base, limit
-        )
-        self.meter.spend(1 + self.walk.looked_at // 64)
-        if self.walk.looked_at >= limit:
+        level, base = sought.level | self.extra, sought.base | self.extra
+        component, starts = self._on_cycles(part, level, np.flatnonzero(part.kind == sought.start))
+        size = len(starts)
+        # A search for adjacent rw sees only the cycles in which its edge is the first of the two: no edge can be taken out.
+        if size > _FEW_STARTS and sought.mode != PAIR:
+            ahead = self.invoked[part.target[starts]] - self.invoked[part.source[starts]]
+            size, starts = 1, starts[np.argsort(ahead, kind="stable")]
+        left = limit = _WORK if len(part.target) > _LARGE else _PLAIN_WORK
+        kinds = part.kind.copy()
+        best: list[int] = []
+        length = NEVER
+        while len(starts) and left > 0:
+            some, starts = starts[:size], starts[size:]
+            ends = part.target[some], part.source[some], np.full(len(some), -1)
+            edges, start = self.walk.shortest(*ends, component, sought, base, left)
+            left -= self.walk.looked_at
+            self.meter.spend(1 + self.walk.looked_at // 64)
+            if edges and (steps := np.count_nonzero(part.kind[edges] != FREE)) < length:
+                best, length = [int(some[start]), *edges], int(steps)
+            if length <= 1:
+                break  # no cycle is shorter than one of two transactions
+            if len(starts):
+                kinds[some] = 0
+                rest = Rows(part.source, part.target, kinds, part.nodes, part.real)
+                _spend(self.meter, rest)
+                component, starts = self._on_cycles(rest, level, starts)
+                size *= 4
+        if left <= 0:
             self.found.capped.append(
                 f"the search for {kind} in a component of {part.real:,} transactions ended after {limit:,} edges"
             )
-        return self._closed([int(starts[start]), *edges]) if edges else None
+        return self._closed(best) if best else None
+
+    @staticmethod
+    def _on_cycles(rows: Rows, mask: int, edges: Ints) -> tuple[Ints, Ints]:
+        """The components over edges of these kinds, and those of the given edges that lie inside one."""
+        component, _ = rows.components(mask)
+        return component, edges[component[rows.source[edges]] == component[rows.target[edges]]]
 
     def any_cycle(self, mask: int) -> Cycle:
         """Some cycle, named by its edges."""

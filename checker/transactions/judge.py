@@ -102,7 +102,10 @@ def decide(analysis: Analysis, asked: str, meter: Meter) -> Decision:
     if question.instead and any(consistency.forbids(question.instead, kind) for kind in kinds):
         return Decision(UNKNOWN, _undecided(asked, question.instead, f"there are {_listed(kinds)}"))
     # Appends that nobody read can stand in the order of any serial execution, and without a cycle there is one.
-    serial = findings.position is not None and (question.kind == ANY_CYCLE or not kinds)
+    # Cycles that need an edge which this model does not ask about, as that of a stale read may, leave such an execution.
+    stronger = consistency.SERIAL[question.suffix]
+    has_serial = question.kind == ANY_CYCLE or not any(consistency.forbids(stronger, kind) for kind in kinds)
+    serial = findings.position is not None and has_serial
     if not question.kind or findings.facts is None or serial:
         return Decision(VALID)
     try:

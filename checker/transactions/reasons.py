@@ -64,10 +64,10 @@ def closing_last(cycle: Cycle) -> tuple[Step, ...]:
 
 def because(step: Step, findings: Findings, names: dict[int, str]) -> str:
     table, one, other = findings.table, names[step.source], names[step.target]
-    before, after = table.operations[step.source], table.operations[step.target]
     if step.kind == PROCESS:
-        return f"process {before.process} ran {one} before {other}"
+        return f"process {table.operations[step.source].process} ran {one} before {other}"
     if step.kind == REALTIME:
+        before, after = table.operations[step.source], table.operations[step.target]
         ended = _moment(before.return_time, before.return_index, before.returned)
         return f"{one} returned {ended}, before {other} was invoked {_began(after)}"
     wrote = "appended" if findings.position is not None else "wrote"
