@@ -16,12 +16,12 @@ from splitbrain.workloads.generator import Op
 
 TURN = 100 * MILLISECOND
 ALONE = 0.6  # of the time of turns has one operation at a time
-SHARE = 0.5  # of what was answered in turns is asked later, when both ask at once
+SHARE = 0.25  # of what a build can answer is asked of it later, when both are asked at once
 LEAST_RATE = 20.0
 
 
 class Turns:
-    """A `Load` in turns at first, by a few clients that never rest in their own; later the usual one, at half the rate if it has none."""
+    """A `Load` in turns at first, by a few clients that never rest in their own; later the usual one, at a rate that it can answer if it has none."""
 
     def __init__(self, calm: Arrivals, usual: Arrivals, seed: int, *, first: bool, until: int, clients: range) -> None:
         """`first`: which of the two runs this is; `until`: when the turns end; `clients`: those that ask in turns."""
@@ -32,7 +32,8 @@ class Turns:
     def take(self, now: int, free: Sequence[int]) -> Ask | None:
         self._now = now
         if now >= self._until:
-            self._usual.rate = self._usual.rate or max(LEAST_RATE, SHARE * self._answered * NANOSECONDS / self._until)
+            own_seconds = (1 - ALONE) * self._until / 2 / NANOSECONDS
+            self._usual.rate = self._usual.rate or max(LEAST_RATE, SHARE * self._answered / own_seconds)
             return self._usual.take(now, free)
         return self._calm.take(now, self._asking(free))
 
@@ -53,7 +54,7 @@ class Turns:
         return min((self._now // TURN + 1) * TURN, self._calm.due(self._asking(free)), self._until)
 
     def observe(self, op: Op) -> None:
-        self._answered += op.type == "ok"
+        self._answered += op.type == "ok" and self._now >= ALONE * self._until
         self._usual.observe(op)
 
     def final_ops(self) -> list[Op]:

@@ -13,13 +13,14 @@ import datetime as dt
 import hashlib
 import time
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 import msgspec
 
 from splitbrain.harness.campaigns.cells import Cell, cells_of, label
-from splitbrain.harness.campaigns.compare import Question, compare, limits_of, planned
-from splitbrain.harness.campaigns.found import FACTS
+from splitbrain.harness.campaigns.compare import Question, compare, limits_of, planned, takes_turns
+from splitbrain.harness.campaigns.found import COMPARED, FACTS
 from splitbrain.harness.campaigns.jobs import Job, JobResult, is_interrupted
 from splitbrain.harness.campaigns.journal import (
     VERSION,
@@ -40,11 +41,14 @@ from splitbrain.harness.campaigns.smallest import find_smallest
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.file_need import require_files
-from splitbrain.harness.failures.known import misspelt, read_known
+from splitbrain.harness.failures.known import misspelt, read_known, status_of
 from splitbrain.harness.files import as_text, locked
 from splitbrain.harness.interrupts import held_back
+from splitbrain.harness.judging.earlier import findings_in
+from splitbrain.harness.judging.signature import signatures_of
 from splitbrain.harness.phrases import counted
 from splitbrain.harness.progress import Watcher
+from splitbrain.harness.results import RunResult
 from splitbrain.harness.store import StoreError, must_be_writable, new_folder
 from splitbrain.harness.systems.catalog import digest_of
 from splitbrain.harness.systems.splitbrain_builds import ROOT, this_tree
@@ -77,8 +81,8 @@ def run_campaign(
             f"{file.parent / campaign.regressions} does not exist yet: there are no kept failures to begin with"
         )
     cells = cells_of(campaign, file, campaign.name)
-    for question in _questions(cells, out):
-        planned(question, progress)
+    for cell in filter(lambda cell: cell.against, cells):
+        planned(_question(cell, out), progress)
     digest = _digest(cells, progress)
     must_be_writable(out)
     crew = crew or Processes(seconds_of(campaign.timeout, "timeout"))
@@ -108,22 +112,31 @@ def run_campaign(
     return night
 
 
-def _questions(cells: Sequence[Cell], out: Path) -> list[Question]:
-    """What the campaign compares at its end: the builds of cells with another one."""
-    questions = []
-    for cell in cells:
-        if cell.against:
-            rate = cell.plan.rate if cell.plan.cluster == "sim" else 0.0
-            plan = msgspec.structs.replace(cell.plan, seconds=0.0, rate=rate, out=str(out.absolute()))
-            questions.append(Question(plan, cell.against, cell.plan.build, limits=limits_of(cell.limit)))
-    return questions
+def _question(cell: Cell, folder: Path) -> Question:
+    """The comparison of a cell's build with the one that it names."""
+    rate = 0.0 if takes_turns(cell.plan) else cell.plan.rate
+    plan = msgspec.structs.replace(cell.plan, seconds=0.0, rate=rate, block=1, out=str(folder / COMPARED))
+    return Question(plan, cell.against, cell.plan.build, limits=limits_of(cell.limit))
 
 
 def _compared(night: CampaignReport, progress: Watcher) -> CampaignReport:
-    """With the comparisons; somebody who interrupts one stops the campaign."""
-    for question in _questions(night.facts.cells, night.folder.parent):
-        progress.say(f"comparing {question.b} with {question.a}")
-        found = compare(question, progress)
+    """With the comparisons. If one is interrupted or cannot be made, the campaign has not ended, and what it has found stands."""
+
+    def new_in(place: int, run: RunResult) -> list[str]:
+        signatures = [night.findings.signature(place, each) for each in signatures_of(findings_in(run))]
+        return [each for each in signatures if status_of(night.known, each, run.build) != "known"]
+
+    for place, cell in enumerate(night.facts.cells):
+        if not cell.against:
+            continue
+        progress.say(f"comparing {label(cell.plan)} with {cell.against}")
+        unfinished = msgspec.structs.replace(night, ended=False)
+        try:
+            write_results(unfinished)
+            found = compare(_question(cell, night.folder), progress, new_in=partial(new_in, place))
+        except (KeyboardInterrupt, ClusterError, UsageError, StoreError, OSError) as error:
+            progress.say(f"the comparison was not made: {str(error) or 'interrupted'}")
+            return unfinished
         night = msgspec.structs.replace(night, compared=(*night.compared, found), ended=not found.interrupted)
         if found.interrupted:
             break

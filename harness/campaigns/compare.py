@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns.comparison import (
     KEYS,
     Comparison,
+    NewIn,
     Pairs,
     is_decided,
     judge,
@@ -32,7 +33,7 @@ from splitbrain.harness.files import write_whole
 from splitbrain.harness.judging.earlier import is_interrupted
 from splitbrain.harness.judging.findings import INTERRUPTED
 from splitbrain.harness.other_node import is_elsewhere, must_fit
-from splitbrain.harness.plan import MOST_CALM, SIDES, Plan, checked
+from splitbrain.harness.plan import CHAOS, MOST_CALM, SIDES, Plan, checked
 from splitbrain.harness.progress import Watcher
 from splitbrain.harness.reports.index import write_index
 from splitbrain.harness.results import RunResult
@@ -50,12 +51,13 @@ FAULTY_SECONDS = 6.0  # of each run, for a store that elects a leader within a s
 class Question(msgspec.Struct, frozen=True):
     """What is to be compared."""
 
-    plan: Plan  # rate 0: half of what each build answers; seconds 0: as long as the store needs
+    plan: Plan  # rate 0: a quarter of what each build can answer; seconds 0: as long as the store needs
     a: str
     b: str
     seeds: Sequence[int] = SEEDS  # one pair of runs each, at most
     limits: Mapping[str, float] = {}  # by how much a figure of B may be worse: 0.2 is a fifth
     see: float = SEE  # a difference of this size is to show
+    early: bool = True  # whether it ends before the last seed, once that would show and the limits are decided
 
 
 def limits_of(text: str) -> dict[str, float]:
@@ -71,8 +73,10 @@ def limits_of(text: str) -> dict[str, float]:
     return limits
 
 
-def compare(question: Question, progress: Watcher, runner: Runner = run_beside) -> Comparison:
-    """Runs the plan on both builds, seed by seed; writes compare.html, compare.md and compare.json beside the runs.
+def compare(
+    question: Question, progress: Watcher, runner: Runner = run_beside, new_in: NewIn | None = None
+) -> Comparison:
+    """Runs the plan on both builds, seed by seed; writes compare.html, compare.md and compare.json beside the runs. `new_in`: see `Pairs`.
 
     Raises:
         UsageError: the plan makes no sense, a build does not exist, or there is no seed.
@@ -83,7 +87,7 @@ def compare(question: Question, progress: Watcher, runner: Runner = run_beside) 
     name = f"compare-{dt.datetime.now(dt.UTC):%Y%m%dT%H%M%S.%fZ}"
     plan = replace(plan, name=name)
     found: list[tuple[str, Sample]] = []
-    pairs = Pairs(question.a, question.b, found)
+    pairs = Pairs(question.a, question.b, found, new_in)
     for number, seed in enumerate(question.seeds, start=1):
         progress.say(f"compare: pair {number} of {len(question.seeds)}, seed {seed}")
         records = both(replace(plan, seed=seed), question, runner)
@@ -92,7 +96,7 @@ def compare(question: Question, progress: Watcher, runner: Runner = run_beside) 
             found.append((side, sample_of(record, _of_side(plan, side))))
         if any(map(is_interrupted, records)):
             break
-        if is_decided(pairs, question.limits, question.see):
+        if question.early and is_decided(pairs, question.limits, question.see):
             progress.say("compare: a difference that matters would have shown by now")
             break
     folder = Path(plan.out).absolute() / name
@@ -124,9 +128,14 @@ def planned(question: Question, progress: Watcher) -> Plan:
     return replace(plan, seconds=MOST_CALM + FAULTY_SECONDS * max(1.0, adapter.offer.tempo))
 
 
+def takes_turns(plan: Plan) -> bool:
+    """Whether the runs begin with turns. Simulated time has no moods that would call for them, and chaos no time without faults."""
+    return plan.cluster != "sim" and CHAOS not in plan.faults
+
+
 def _of_side(plan: Plan, side: str) -> Plan:
-    """The plan of one of the two runs. Simulated time has no moods in which builds would have to take turns."""
-    return plan if plan.cluster == "sim" else replace(plan, side=side)
+    """The plan of one of the two runs."""
+    return replace(plan, side=side) if takes_turns(plan) else plan
 
 
 def both(plan: Plan, question: Question, runner: Runner) -> list[RunResult]:

@@ -7,7 +7,7 @@ has kept, or if it is shown to be beyond a limit. All intervals together miss th
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Literal
 from urllib.parse import quote
@@ -61,17 +61,7 @@ class Comparison(msgspec.Struct, frozen=True):
     runs: list[RunResult]
     folder: str
     wall_seconds: float
-    rate: float = 0.0  # operations a second during the faults; 0: half of what each build had answered
-
-    @property
-    def page(self) -> str:
-        """As seen from the folder of a campaign with the same results."""
-        return f"../{Path(self.folder).name}/compare.html"
-
-    @property
-    def told(self) -> str:
-        """In one line."""
-        return f"{self.b} against {self.a}: {self.outcome}, {self.sentence}"
+    rate: float = 0.0  # operations a second during the faults; 0: a quarter of what each build can answer
 
 
 class Side:
@@ -87,12 +77,19 @@ class Side:
         self.silent = sum(map(_is_silent, samples))
 
 
+NewIn = Callable[[RunResult], Sequence[str]]
+
+
 class Pairs(msgspec.Struct, frozen=True):
-    """The runs so far, with the names of the builds."""
+    """The runs so far, with the names of the builds.
+
+    A campaign has a list of known failures. `new_in` names those of a run that are not in it; then these count against B, whatever A does.
+    """
 
     a: str
     b: str
     runs: Sequence[tuple[str, Sample]]  # "a" or "b", and what was seen
+    new_in: NewIn | None = None
 
     def side(self, which: str) -> list[Sample]:
         return [sample for side, sample in self.runs if side == which]
@@ -137,23 +134,23 @@ def judge(
 
 
 def ratios_of(pairs: Pairs) -> dict[str, Ratio]:
-    """Each figure of B against A. They share the chance of a false alarm: the main one gets half of it, so that it sees most."""
+    """Each figure of B against A. They share the chance of a false alarm, and the main one gets most, so that it sees most.
+
+    A sixth of that chance is left over for the early end: a comparison ends sooner if its pairs happen to agree, and its intervals are then a little too narrow.
+    """
     matched = [pair for pair in pairs.matched if not any(map(_is_silent, pair))]
     a, b = ([pair[side].figures for pair in matched] for side in (0, 1))
-    wrong = {key: WRONG / 2 / (1 if key == MAIN else len(KEYS) - 1) for key in KEYS}
+    wrong = {key: WRONG / 3 if key == MAIN else WRONG / 2 / (len(KEYS) - 1) for key in KEYS}
     return {key: ratio([each[key] for each in a], [each[key] for each in b], wrong[key]) for key in KEYS}
 
 
 def is_decided(pairs: Pairs, limits: Mapping[str, float], see: float) -> bool:
-    """Whether a difference that matters would have shown: one of size `see`, or of each limit.
-
-    That depends on how much the pairs differ from each other, not on whether the builds do. So the comparison may stop here, and its intervals stay right.
-    """
+    """Whether a difference of size `see` would have shown, and each limit is kept or broken. Whether the builds differ plays no part."""
     if len(pairs.matched) < LEAST_PAIRS:
         return False
     ratios = ratios_of(pairs)
-    wanted = {key: ratios[key].visible for key in limits if ratios[key].value} or {MAIN: ratios[MAIN].visible}
-    return all(found is not None and found - 1 <= limits.get(key, see) for key, found in wanted.items())
+    seen = ratios[MAIN].visible is not None and ratios[MAIN].visible <= 1 + see
+    return seen and None not in _kept(*pairs.sides, ratios, limits).values()
 
 
 # --- the sentence -----------------------------------------------------------------------------------------------------------
@@ -162,7 +159,8 @@ def is_decided(pairs: Pairs, limits: Mapping[str, float], see: float) -> bool:
 def _judged(pairs: Pairs, ratios: Mapping[str, Ratio], limits: Mapping[str, float]) -> tuple[str, str]:
     """The outcome and the sentence."""
     a, b = pairs.sides
-    new = [promise for promise in b.broken if promise not in a.broken]
+    other = [promise for promise in b.broken if promise not in a.broken]
+    new = sorted({name for each in b.samples for name in pairs.new_in(each.record)}) if pairs.new_in else other
     kept = _kept(a, b, ratios, limits)
     if not new and (unproved := _unproved(pairs)):
         return unproved
@@ -171,7 +169,9 @@ def _judged(pairs: Pairs, ratios: Mapping[str, Ratio], limits: Mapping[str, floa
     else:
         outcome = "inconclusive" if None in kept.values() or (limits and not kept) else "pass"
     differing = sorted((each for each in FIGURES if ratios[each.key].differs), key=lambda each: each.key != MAIN)
-    said = [_safety(a, b, new)]
+    said = [_safety(a, b, other)]
+    if pairs.new_in and b.broken:
+        said.append(f"not marked as known: {', '.join(new)}" if new else f"those of {b.name} are known")
     if a.silent or b.silent:
         runs = counted(a.runs, "run")
         said.append(f"{a.name} answered hardly anything in {a.silent} of {runs}, {b.name} in {b.silent} of {b.runs}")
@@ -182,8 +182,9 @@ def _judged(pairs: Pairs, ratios: Mapping[str, Ratio], limits: Mapping[str, floa
         said.append(f"beyond the limit: {joined(beyond)}")
     if undecided := [name for name, held in kept.items() if held is None]:
         said.append(f"more --seeds are needed to decide the limit of {joined(undecided)}")
-    if limits and not kept:
-        said.append("no run has a figure for what has a limit")
+    lacking = [figure.key for figure in FIGURES if figure.key in limits and figure.name not in kept]
+    if lacking and (not kept or len(limits) < len(KEYS)):  # a limit for all figures asks for none of them
+        said.append(f"no run has a figure for the limit of {joined(lacking)}")
     if more := differing[MOST_TOLD:]:
         said.append(f"the table has {counted(len(more), 'more difference')}")
     else:
@@ -266,11 +267,15 @@ def _unproved(pairs: Pairs) -> tuple[str, str] | None:
 
 def _kept(a: Side, b: Side, ratios: Mapping[str, Ratio], limits: Mapping[str, float]) -> dict[str, bool | None]:
     """Whether B keeps each limit, None where that is not shown. What no run has, as a failover without a killed leader, has none."""
-    found = {
-        figure.name: _keeps(figure, ratios[figure.key], limits[figure.key])
-        for figure in FIGURES
-        if figure.key in limits and any(sample.figures[figure.key] > 0 for sample in (*a.samples, *b.samples))
-    }
+    found: dict[str, bool | None] = {}
+    for figure in (each for each in FIGURES if each.key in limits):
+        first, second = ({sample.figures[figure.key] for sample in side.samples} for side in (a, b))
+        if not any(value > 0 for value in first | second):
+            continue
+        if {0} in (first, second):  # no ratio says how much more something is than nothing
+            found[figure.name] = (first == {0}) == figure.more_is_better
+        else:
+            found[figure.name] = _keeps(figure, ratios[figure.key], limits[figure.key])
     if limits and b.silent > a.silent:
         found["runs that answer"] = False if _chances(a, b, "silent")[0] < SELDOM else None
     return found

@@ -16,6 +16,7 @@ from splitbrain.harness.reports.sentences import named
 FACTS = "campaign.json"  # what a campaign is; `journal.py` writes it
 JOURNAL = "runs.jsonl"  # a line for each errand that has come to its end
 SUMMARY = "findings.json"  # what later nights read of this one
+COMPARED = "compared"  # the folder of its comparisons with other builds
 MOST_NIGHTS = 60  # that are looked back on
 NEW, KNOWN, BACK = "new", "known", "back"
 
@@ -75,6 +76,7 @@ class Earlier(msgspec.Struct, frozen=True):
     folder: str = ""
     without_result: int = 0  # runs that were inconclusive or could not be made, and the first reason for that
     why: str = ""
+    worse: list[str] = []  # comparisons with other builds that failed, a line each
 
 
 def read_found(folder: Path) -> Earlier:

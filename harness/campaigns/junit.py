@@ -11,7 +11,6 @@ from collections.abc import Iterator, Sequence
 from xml.etree import ElementTree as ET
 
 from splitbrain.harness.campaigns.cells import Cell
-from splitbrain.harness.campaigns.comparison import Comparison
 from splitbrain.harness.campaigns.found import KNOWN
 from splitbrain.harness.campaigns.jobs import reasons_of
 from splitbrain.harness.campaigns.report import CampaignReport
@@ -61,16 +60,8 @@ def _cases(night: CampaignReport) -> Iterator[ET.Element]:
             said = [*dict.fromkeys([*new, *record.reasons]), f"run: {record.run}", f"again: {record.command}"]
             outcome = KNOWN if failures and not new else record.outcome
             yield _case(night, cell, f"seed {record.seed}", record.wall_seconds, outcome, said)
-    for compared in night.compared:
-        yield _of_comparison(night, compared)
-
-
-def _of_comparison(night: CampaignReport, found: Comparison) -> ET.Element:
-    run = found.runs[0]
-    name = f"{'+'.join(run.workload)} {'+'.join(run.faults) or 'none'} against {found.a}"
-    return _judged(
-        f"{night.facts.campaign}.{run.cluster}.{found.b}", name, found.wall_seconds, found.outcome, [found.sentence]
-    )
+    for cell, found in night.comparisons:
+        yield _case(night, cell, f"against {found.a}", found.wall_seconds, found.outcome, [found.sentence])
 
 
 def _of_cell(night: CampaignReport, place: int, tally: CellTally) -> ET.Element:
@@ -94,10 +85,7 @@ def _case(
     """One test case. `outcome`: that of a run, or `known` for a violation that is expected."""
     plan, kept = cell.plan, " regression" if cell.regression else ""
     name = f"{'+'.join(plan.workloads)} {'+'.join(plan.faults) or 'none'} {seeds}{unusual(plan)}{kept}"
-    return _judged(f"{night.facts.campaign}.{plan.cluster}.{plan.tested}", name, seconds, outcome, said)
-
-
-def _judged(classname: str, name: str, seconds: float, outcome: str, said: Sequence[str]) -> ET.Element:
+    classname = f"{night.facts.campaign}.{plan.cluster}.{plan.tested}"
     case = ET.Element("testcase", classname=_clean(classname), name=_clean(name), time=f"{seconds:.3f}")
     if outcome == KNOWN:
         ET.SubElement(case, "skipped", message=_clean(said[0]))

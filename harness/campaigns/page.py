@@ -29,7 +29,7 @@ def render_page(night: CampaignReport, found: Sequence[Found]) -> str:
         scripts=["copy.js"],
         title=f"{night.facts.campaign}: {night.outcome}",
         word=WORDS[night.outcome] if night.ended else "Not finished",
-        sentence=sentence(found),
+        sentence=sentence(night, found),
         night=night,
         urgent=[each for each in found if each.status != KNOWN],
         known=[each for each in found if each.status == KNOWN],

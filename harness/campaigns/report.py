@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.campaigns.cells import label
+from splitbrain.harness.campaigns.cells import Cell, label
 from splitbrain.harness.campaigns.comparison import Comparison
 from splitbrain.harness.campaigns.found import KNOWN, Earlier, Found, earlier, note_on, status_in, when
 from splitbrain.harness.campaigns.journal import Facts
@@ -31,7 +31,23 @@ class CampaignReport(msgspec.Struct, frozen=True):
     known: tuple[KnownFailure, ...]
     groups: list[Group]
     missing: tuple[str, ...] = ()  # clusters that nobody could run, though there were runs left for them
-    compared: tuple[Comparison, ...] = ()  # with other builds
+    compared: tuple[Comparison, ...] = ()  # of the cells that ask for it, in their order
+
+    @property
+    def comparisons(self) -> list[tuple[Cell, Comparison]]:
+        return list(zip((cell for cell in self.facts.cells if cell.against), self.compared, strict=False))
+
+    @property
+    def said_of_comparisons(self) -> list[tuple[str, str, str]]:
+        """Of each its outcome, a line, and its page as seen from the campaign's folder."""
+        return [
+            (
+                found.outcome,
+                f"{label(cell.plan)}, against {found.a}: {found.outcome}, {found.sentence}",
+                f"{Path(found.folder).relative_to(self.folder)}/compare.html",
+            )
+            for cell, found in self.comparisons
+        ]
 
     @property
     def outcome(self) -> str:

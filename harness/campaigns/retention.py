@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.campaigns.found import folders_of
+from splitbrain.harness.campaigns.found import COMPARED, folders_of
 from splitbrain.harness.campaigns.journal import read_kept
 from splitbrain.harness.campaigns.report import CampaignReport
 from splitbrain.harness.campaigns.settings import Retention
@@ -69,11 +69,8 @@ def _runs(night: CampaignReport) -> list[_Folder]:
             continue
         with locked(campaign, wait=False) as alone:
             if alone:
-                found += [
-                    run
-                    for path in campaign.glob("*/run.json")
-                    if str(path.parent) not in shown and (run := _read(path))
-                ]
+                paths = [*campaign.glob("*/run.json"), *campaign.glob(f"{COMPARED}/*/*/run.json")]
+                found += [run for path in paths if str(path.parent) not in shown and (run := _read(path))]
     return found
 
 

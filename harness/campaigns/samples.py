@@ -68,15 +68,16 @@ def sample_of(record: RunResult, plan: Plan) -> Sample:
     refused = (operations["type"] == "fail") & operations["error"].isin(["cas-mismatch", "cas-refused"])
     answered = (operations["type"] == "ok") | refused
     outages = gaps.loc[gaps["kind"] == "leader-kill", "seconds"].astype("float64")
-    figures["availability"] = answered.mean()
+    troubled = operations["start"] >= (plan.calibration if plan.side and plan.faults else 0)
+    figures["availability"] = answered[troubled].mean() if troubled.any() else answered.mean()
     figures["failover"] = outages.median()
     since, until = (WARM, float(plan.calibration)) if plan.side else (0.0, float(operations["end"].max()))
     calm = operations[answered & operations["start"].between(since, until)]
     if not len(calm):
         return Sample(record, figures)
-    alone, together = (ALONE * until, ALONE * until) if plan.side else (until, since)  # until when, and from when
-    own_time = (until - together) / (2 if plan.side else 1)
-    figures["throughput"] = (calm["start"] >= together).sum() / own_time * SECOND
+    alone = ALONE * until if plan.side else until
+    together = calm[calm["start"] >= alone] if plan.side else calm
+    figures["throughput"] = len(together) / (_under_way(together) if plan.side else until) * SECOND
     ok = calm[(calm["type"] == "ok") & (calm["start"] <= alone)]
     latencies = (ok["latency"].astype("float64") / MILLISECOND).groupby(ok["f"].isin(READS))
     for percent in (50, 90, 99):
@@ -86,6 +87,13 @@ def sample_of(record: RunResult, plan: Plan) -> Sample:
     figures["reads"], figures["updates"] = medians.get(True, UNKNOWN), medians.get(False, UNKNOWN)
     figures["cpu"], figures["written"] = _taken(Path(record.run), calm["start"], since, until)
     return Sample(record, figures)
+
+
+def _under_way(operations: pd.DataFrame) -> float:
+    """For how long any of them was under way: a build's turns, and what its last operations took of the other one's."""
+    start, end = (operations.sort_values("start")[name].astype("float64") for name in ("start", "end"))
+    reached = end.cummax()
+    return float((reached - np.fmax(start, reached.shift())).sum()) or UNKNOWN
 
 
 def _taken(run: Path, starts: pd.Series[int], since: float, until: float) -> tuple[float, float]:

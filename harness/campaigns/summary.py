@@ -25,7 +25,7 @@ def render_summary(night: CampaignReport, found: Sequence[Found]) -> str:
     return document_of(
         "summary.markdown",
         night=night,
-        sentence=sentence(found),
+        sentence=sentence(night, found),
         done=", ".join(f"{count:,} {name}" for name, count in counts.items() if count) or "none",
         seconds=sum(tally.wall_seconds for tally in tallies),
         proof=proof(night),
@@ -51,17 +51,19 @@ def pages_of_example(night: CampaignReport, each: Found) -> dict[str, str]:
     return {name: os.path.relpath(file, night.folder) for name, file in there.items()}
 
 
-def sentence(found: Sequence[Found]) -> str:
+def sentence(night: CampaignReport, found: Sequence[Found]) -> str:
     """What a person needs to know first."""
+    worse = sum(each.outcome == "violation" for each in night.compared)
+    compared = f"{counted(worse, 'comparison')} failed." if worse else ""
     if not found:
-        return "Nothing failed."
+        return compared or "Nothing failed."
     new, back, known = (sum(each.status == status for each in found) for status in (NEW, BACK, KNOWN))
     there = sum(each.status == NEW and bool(each.nights) for each in found)
     before = f" ({there} of them seen before, but not marked as known)" if there else ""
     told = [f"{counted(new, 'new failure')}{before}" if new else "Nothing new failed"]
     told += [f"{back} back that had been marked as fixed"] if back else []
     told += [f"{known} known"] if known else []
-    return f"{joined(told)}."
+    return f"{compared} {joined(told)}.".lstrip()
 
 
 def proof(night: CampaignReport) -> list[str]:
@@ -106,8 +108,8 @@ def cell_names(night: CampaignReport) -> Iterator[tuple[str, ...]]:
 
 def github_lines(night: CampaignReport, found: Sequence[Found]) -> list[str]:
     """What GitHub shows beside a change: a line for each failure."""
-    worse = [each for each in night.compared if each.outcome == "violation"]
-    return [f"::error title=comparison::{_data(each.told)}" for each in worse] + [
+    worse = [line for outcome, line, _ in night.said_of_comparisons if outcome == "violation"]
+    return [f"::error title=comparison::{_data(line)}" for line in worse] + [
         f"::{'notice' if each.status == KNOWN else 'error'} title={_escaped(f'{each.status} failure {each.id}')}::"
         + _data(f"{each.reason}\n{each.command}\n{night.folder / 'summary.md'}")
         for each in found

@@ -112,8 +112,8 @@ def _tell(night: CampaignReport, found: list[Found], outcome: str) -> None:
     screen.print(f"[{COLOURS[outcome]}]{outcome}[/]  {night.findings.share} done")
     for each in found:
         screen.print(f"{each.status:<11} {each.id}  {escape(each.words)}  ({counted(each.runs, 'run')})")
-    for compared in night.compared:
-        screen.print(f"compared    {escape(compared.told)}")
+    for _, line, _ in night.said_of_comparisons:
+        screen.print(f"compared    {escape(line)}")
     if any(each.status != KNOWN for each in found):
         screen.print(f"triage      {PROGRAM} triage {escape(from_here(night.folder))}")
     if not night.ended:

@@ -6,10 +6,11 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
+from msgspec.structs import replace
 from rich.markup import escape
 from rich.table import Column, Table
 
-from splitbrain.harness.campaigns.compare import PERCENT, Question, compare, limits_of
+from splitbrain.harness.campaigns.compare import PERCENT, SEE, SEEDS, Question, compare, limits_of, takes_turns
 from splitbrain.harness.campaigns.comparison import KEYS, Comparison, table_of
 from splitbrain.harness.commands import run
 from splitbrain.harness.commands.answer import COLOURS, Json, Results, as_json, console, split
@@ -25,7 +26,7 @@ Both builds run at the same time, with the same seeds and faults; before the fau
 small a difference the runs could have shown. A table has outcomes, latencies, throughput, processor time and more, each with its interval; in 19 of 20
 comparisons all intervals are right.
 
-Exit status: 0 B is no worse, 1 B has a violation that A does not have, or is worse than --limit allows, 3 the runs do not decide it, or Ctrl-C.
+Exit status: 0 B keeps every limit and has no new violation, 1 B has a violation that A does not have, or is worse than --limit allows, 3 the runs do not decide it, or Ctrl-C.
 
 Examples:
   splitbrain compare current bug:read-without-quorum
@@ -50,7 +51,7 @@ def command(
     workload: Workloads = run.USUAL_WORKLOADS,
     rate: Annotated[
         float | None,
-        typer.Option(help="Operations per second under faults.", show_default="half of what it answers without"),
+        typer.Option(help="Operations per second under faults.", show_default="a quarter of what a build can answer"),
     ] = None,
     concurrency: Clients = DEFAULTS.concurrency,
     seconds: Annotated[
@@ -58,14 +59,17 @@ def command(
     ] = 0.0,
     faults: Faults = run.USUAL_FAULTS,
     seeds: Annotated[
-        str, typer.Option(rich_help_panel="Comparison", help="Number of seeds (N means 1..N), or a range A..B.")
-    ] = "12",
+        str | None,
+        typer.Option(
+            help="Number of seeds (N means 1..N), or a range A..B. All of them are run, unless --see is given, too.",
+            show_default="up to 12",
+        ),
+    ] = None,
     see: Annotated[
-        str, typer.Option(metavar="P%", help="Stop before the last seed once a difference of this size would show.")
-    ] = "5%",
-    until_clear: Annotated[  # noqa: ARG001 - of earlier releases
-        bool, typer.Option("--until-clear", help="Has no effect any more: --see decides when to stop.")
-    ] = False,
+        str | None,
+        typer.Option(metavar="P%", help="Stop once a difference of this size would show.", show_default="5%"),
+    ] = None,
+    until_clear: Annotated[bool, typer.Option("--until-clear", help="The same as --see 5%.")] = False,
     limit: Annotated[
         str,
         typer.Option(
@@ -84,17 +88,18 @@ def command(
         workloads=split(workload),
         faults=split(faults),
         seconds=seconds,
-        rate=(DEFAULTS.rate if cluster == "sim" else 0.0) if rate is None else rate,
         concurrency=concurrency,
         out=str(Path(out).absolute()),
     )
+    usual_rate = 0.0 if takes_turns(plan) else DEFAULTS.rate
     question = Question(
-        plan=plan,
+        plan=replace(plan, rate=usual_rate if rate is None else rate),
         a=a,
         b=b,
-        seeds=_chosen(seeds),
+        seeds=SEEDS if seeds is None else _chosen(seeds),
         limits=limits_of(limit),
-        see=_size(see),
+        see=SEE if see is None else _size(see),
+        early=seeds is None or see is not None or until_clear,
     )
     result = compare(question, watcher())
     as_json(result) if json else _tell(result)

@@ -81,7 +81,9 @@ def command(
     if json:
         as_json({"campaign": str(folder), "known": str(place), "groups": groups})
         return
-    if not groups:
+    for line in night.worse:
+        console().print(f"[red]compared[/]  {escape(line)}")
+    if not groups and not night.worse:
         unknown = f", but {counted(night.without_result, 'run')} of {night.runs:,} gave no result: {night.why}"
         console().print(escape(f"{folder.name}: nothing failed{unknown if night.without_result else ''}"))
     _tell(folder, place, groups, marked=len(marks))

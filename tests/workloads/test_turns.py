@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from splitbrain.workloads.arrivals import NANOSECONDS, Arrivals, Patience
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.mix import Mix
-from splitbrain.workloads.turns import ALONE, LEAST_RATE, TURN, Turns
+from splitbrain.workloads.turns import ALONE, TURN, Turns
 
 UNTIL = 4 * NANOSECONDS
 
@@ -43,10 +43,10 @@ def test_at_first_one_operation_is_under_way_at_a_time() -> None:
     assert len(asks) == pytest.approx((1 - ALONE) * UNTIL / TURN / 2)
 
 
-def test_later_both_ask_at_half_the_rate_at_which_each_was_answered() -> None:
-    turns = load(first=True)
-    asked = [ask for now in range(0, UNTIL, TURN // 10) if (ask := turns.take(now, range(10)))]
-    for ask in asked:
-        turns.observe(replace(ask.op, type="ok"))
+def test_later_both_ask_at_a_quarter_of_the_rate_that_each_can_answer() -> None:
+    turns, per_second = load(first=True), 200
+    for now in range(0, UNTIL, NANOSECONDS // per_second):
+        if ask := turns.take(now, range(10)):
+            turns.observe(replace(ask.op, type="ok"))
     later = [now for now in range(UNTIL, 5 * UNTIL, TURN // 100) if turns.take(now, range(10))]
-    assert len(later) / 4 == pytest.approx(max(4 * LEAST_RATE, len(asked) / 2), rel=0.2)
+    assert len(later) / 16 == pytest.approx(per_second / 4, rel=0.1)

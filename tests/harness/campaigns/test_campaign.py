@@ -27,8 +27,9 @@ from splitbrain.harness.campaigns.report import CampaignReport
 from splitbrain.harness.campaigns.samples import FIGURES, Sample
 from splitbrain.harness.campaigns.settings import Campaign, Matrix, read_campaign
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.failures.known import KnownFailure, write_known
 from splitbrain.harness.failures.replay import renamed
-from splitbrain.harness.judging.findings import INTERRUPTED
+from splitbrain.harness.judging.findings import INTERRUPTED, Finding
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.progress import Quiet, Watcher
 from splitbrain.harness.results import RunResult
@@ -530,30 +531,55 @@ def test_real_runs_over_a_cluster_in_memory_make_a_campaign(tmp_path: Path, monk
 
 class TestAgainstAnotherBuild:
     @staticmethod
-    def compared(out: Path, monkeypatch: pytest.MonkeyPatch, *, times: float, limit: str) -> CampaignReport:
+    def compared(out: Path, monkeypatch: pytest.MonkeyPatch, times: float, runner: Runner) -> CampaignReport:
         """A campaign whose own runs pass, of a build that takes so many times as long as the other one."""
 
         def sample_of(record: RunResult, _plan: Plan) -> Sample:
             latency = (1.01, 0.99)[record.seed % 2] * times if record.build == "current" else 1.0
+            if record.outcome == "violation":
+                record.findings = [Finding("violation", "history", "stale-read", promise="linearizable")]
             return Sample(record, {**{figure.key: 1.0 for figure in FIGURES}, "p50": latency})
 
         monkeypatch.setattr(compare_module, "sample_of", sample_of)
-        monkeypatch.setattr(campaign_module, "compare", partial(compare_module.compare, runner=Runner()))
-        matrix = Matrix(seeds=(1,), faults=("none",), against="bug:no-dedup", limit=limit)
-        return campaign(out, Runner(), Campaign("bar", (matrix,)))
+        monkeypatch.setattr(campaign_module, "compare", partial(compare_module.compare, runner=runner))
+        matrix = Matrix(seeds=(1,), faults=("none",), against="bug:no-dedup", limit="p50=20%")
+        return campaign(out, Runner(), Campaign("bar", (matrix,), known=str(out / "known.toml")))
 
     @pytest.mark.parametrize("times, outcome", [(1.1, "pass"), (1.3, "violation")])
     def test_a_build_beyond_the_limit_fails_the_campaign(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, times: float, outcome: str
     ) -> None:
-        night = self.compared(tmp_path, monkeypatch, times=times, limit="p50=20%")
-        (found,) = night.compared
+        night = self.compared(tmp_path, monkeypatch, times, Runner())
+        (found,), ((_, _, page),) = night.compared, night.said_of_comparisons
         assert (night.outcome, found.a, found.b) == (outcome, "bug:no-dedup", "current")
-        assert (night.folder / found.page).is_file()
+        assert (night.folder / page).is_file()
         for name in ("summary.md", "index.html"):
             text = (night.folder / name).read_text()
-            assert (found.page in text, f"{times} times that of" in text) == (True, True)
+            assert (page in text, f"{times} times that of" in text) == (True, True)
+            assert ("1 comparison failed." if outcome == "violation" else "Nothing failed.") in text
         assert ("<failure" in (night.folder / "junit.xml").read_text()) == (outcome == "violation")
+
+    def test_a_violation_in_its_runs_counts_unless_it_is_known(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        """Whether the other build has it as well is chance."""
+        night = self.compared(tmp_path, monkeypatch, 1.0, Runner(lambda plan: "violation"))
+        assert (night.outcome, "not marked as known: stale-read" in night.compared[0].sentence) == ("violation", True)
+        write_known(tmp_path / "known.toml", [KnownFailure(signature="stale-read", status="known")])
+        only_ours = Runner(lambda plan: "violation" if plan.build == "current" else "pass")
+        assert self.compared(tmp_path, monkeypatch, 1.0, only_ours).outcome == "pass"
+
+    def test_what_the_night_has_found_stands_if_the_comparison_is_interrupted(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        def interrupted(*_: object, **__: object) -> None:
+            raise KeyboardInterrupt
+
+        monkeypatch.setattr(campaign_module, "compare", interrupted)
+        what = Campaign("bar", (Matrix(seeds=(1,), against="bug:no-dedup"),))
+        night = campaign(tmp_path, Runner(lambda plan: "violation"), what)
+        assert (night.outcome, night.ended) == ("violation", False)
+        assert "<failure" in (night.folder / "junit.xml").read_text()
 
     @pytest.mark.parametrize(
         "given, words",

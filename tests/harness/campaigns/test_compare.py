@@ -27,7 +27,7 @@ from splitbrain.harness.campaigns.comparison import (
     render_table,
     table_of,
 )
-from splitbrain.harness.campaigns.samples import FIGURES, Sample, sample_of
+from splitbrain.harness.campaigns.samples import FIGURES, Sample, _under_way, sample_of
 from splitbrain.harness.cluster import Attempt, Request
 from splitbrain.harness.commands import compare as compare_command
 from splitbrain.harness.judging.findings import INTERRUPTED
@@ -187,7 +187,7 @@ class TestTheFigures:
         assert result.sentence.startswith(
             "no difference: neither current nor bug:no-dedup had a violation; no figure differs; a "
         )
-        assert result.sentence.endswith("1.2 % in the median latency would not show")
+        assert result.sentence.endswith("1.3 % in the median latency would not show")
 
     @pytest.mark.parametrize(
         "times, pairs, outcome",
@@ -240,7 +240,18 @@ class TestTheFigures:
             each.figures["failover"] = math.nan
         assert judged(first, second, tmp_path, p50=0.2, failover=0.2).outcome == "pass"
         alone = judged(first, second, tmp_path, failover=0.2)
-        assert (alone.outcome, "no run has a figure for what has a limit" in alone.sentence) == ("inconclusive", True)
+        assert (alone.outcome, "no run has a figure for the limit of failover" in alone.sentence) == (
+            "inconclusive",
+            True,
+        )
+        assert "the limit of failover" in judged(first, second, tmp_path, p50=0.2, failover=0.2).sentence
+
+    def test_something_is_beyond_every_limit_of_nothing(self, tmp_path: Path) -> None:
+        first, second = slower(1.0)
+        for each in first:
+            each.figures["written"] = 0.0
+        assert judged(first, second, tmp_path, written=0.2).outcome == "violation"
+        assert judged(second, first, tmp_path, written=0.2).outcome == "pass"
 
     def test_fewer_answers_are_worse(self, tmp_path: Path) -> None:
         first, second = ([sample("pass", seed=seed) for seed in range(10)] for _ in "ab")
@@ -254,8 +265,8 @@ class TestTheFigures:
             assert is_decided(pairs_of(*slower(times)), {}, 0.05)
             assert not is_decided(pairs_of(*slower(times)), {}, 0.005)
             assert not is_decided(pairs_of(*slower(times, 5)), {}, 0.05), "few pairs may agree by chance"
-        assert is_decided(pairs_of(*slower(1.0)), {"p50": 0.05}, 0.005), "only the limit matters"
-        assert not is_decided(pairs_of(*slower(1.0)), {"p50": 0.005}, 0.05)
+        assert is_decided(pairs_of(*slower(1.0)), {"p50": 0.05}, 0.05)
+        assert not is_decided(pairs_of(*slower(1.05)), {"p50": 0.05}, 0.05), "the limit is neither kept nor broken"
 
 
 class TestTheTable:
@@ -288,7 +299,7 @@ class TestTheTable:
         rows = [
             ("read", "ok", "", 2e6, 2e9, 2e9),
             ("write", "ok", "", 8e6, 3e9, 3e9),
-            ("cas", "fail", "cas-mismatch", 2e6, 4e9, 4e9),  # the store did answer; from 3.6 s on all clients ask
+            ("cas", "fail", "cas-mismatch", 2e6, 4e9, 4.25e9),  # the store did answer; from 3.6 s on all clients ask
             ("read", "ok", "", 4e6, 7e9, 7e9),
             ("read", "ok", "", 6e6, 8e9, 8e9),
             ("write", "fail", "no-leader", 1e6, 8e9, 8e9),
@@ -307,12 +318,18 @@ class TestTheTable:
         (tmp_path / "cluster.jsonl").write_text("".join(json.dumps(line) + "\n" for line in lines))
         seen = sample_of(record("pass", run=str(tmp_path)), Plan(seconds=10.0, side=side)).figures
         assert seen.keys() == {figure.key for figure in FIGURES}
-        assert (seen["availability"], seen["failover"]) == (5 / 8, 0.7)
+        assert (seen["availability"], seen["failover"]) == (2 / 5 if side else 5 / 8, 0.7)
         assert (seen["reads"], seen["updates"]) == (reads, 8.0)
         assert seen["p50"] == pytest.approx(math.sqrt(reads * 8)), "neither reads nor updates decide alone"
         if side:
-            assert seen["throughput"] == pytest.approx(1 / 2.4 * 2), "half of the time was its own"
+            assert seen["throughput"] == pytest.approx(4), "an answer in a quarter of a second"
             assert (seen["cpu"], seen["written"]) == (pytest.approx(200), 8.0)
+
+
+def test_throughput_counts_the_time_that_operations_took_of_the_next_turn() -> None:
+    """Two rounds of 66 ms begin in a turn of 100 ms, as do two of 50 ms."""
+    rounds = [(turn + at, turn + at + 66) for turn in (0, 200) for at in (0, 0, 66, 66)]
+    assert _under_way(pd.DataFrame(rounds, columns=["start", "end"])) == 4 * 66
 
 
 def test_the_page_draws_one_line_a_figure(tmp_path: Path) -> None:
@@ -415,6 +432,27 @@ def test_a_slow_store_gets_more_time_for_its_faults(
     (tmp_path / "slow.py").write_text(SLOW_STORE)
     plan = Plan(system=str(tmp_path / "slow.py"), seconds=asked, faults=faults)
     assert planned(Question(plan, "current", "current"), Quiet()).seconds == seconds
+
+
+@pytest.mark.parametrize(
+    "options, early, rate",
+    [
+        ("", True, 0),
+        ("--seeds 40", False, 0),
+        ("--seeds 40 --see 2%", True, 0),
+        ("--seeds 40 --until-clear", True, 0),
+        ("--faults chaos", True, 600),
+    ],
+)
+def test_seeds_that_are_asked_for_are_all_run(
+    splitbrain: Splitbrain, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, options: str, *, early: bool, rate: float
+) -> None:
+    """Who asks for forty looks for a rare violation. Chaos has no turns from which a rate could follow."""
+    asked: list[Question] = []
+    found = judged([], [], tmp_path)
+    monkeypatch.setattr(compare_command, "compare", lambda question, _: asked.append(question) or found)
+    splitbrain("compare", "current", "current", *options.split())
+    assert (asked[0].early, asked[0].plan.rate) == (early, rate)
 
 
 @pytest.mark.parametrize("see", ["", "0%", "p99=5%", "little"])
