@@ -21,7 +21,7 @@ from ..budget import Meter
 from . import kernels
 from .graph import Graph, Rows
 from .kernels import ANY, FREE, NONADJACENT, ONE, PAIR, PROCESS, REALTIME, RW, WR, WW
-from .loops import run
+from .loops import parts_of, run
 from .table import NEVER, Ints
 
 _COMPONENTS = 1_000
@@ -107,7 +107,8 @@ def find(graph: Graph, committed: Ints, found: Cycles, meter: Meter) -> None:
     """Finds the kinds of cycles of the graph. Raises `OutOfBudgetError` where the budget ends; what was `found` stays."""
     _spend(meter, graph)
     if graph.components(_ALL)[1] < graph.nodes:
-        _in_components(graph, list(_SOUGHT), 0, found, meter)
+        with parts_of(len(graph.target)):
+            _in_components(graph, list(_SOUGHT), 0, found, meter)
     closable = _closable(graph, 0)
     late = _late(graph, closable)
     if not late:
@@ -118,7 +119,8 @@ def find(graph: Graph, committed: Ints, found: Cycles, meter: Meter) -> None:
     with_processes = _closable(chained, PROCESS)
     closed = [kind for kind in late if kind not in with_processes]
     if closed:
-        _in_components(chained, closed, PROCESS, found, meter)
+        with parts_of(len(chained.target)):
+            _in_components(chained, closed, PROCESS, found, meter)
     for kind in late:
         if kind in with_processes:
             _in_real_time(graph, kind, found, meter)

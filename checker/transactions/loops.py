@@ -23,6 +23,11 @@ def compiling_from(entries: int) -> Iterator[None]:
         _WORTH_COMPILING.pop()
 
 
+def parts_of(entries: int) -> contextlib.AbstractContextManager[None]:
+    """Inside, loops run on parts of columns with so many entries. If the whole was worth compiled code, that is loaded, and they use it."""
+    return compiling_from(0 if entries >= _WORTH_COMPILING[-1] else _WORTH_COMPILING[-1])
+
+
 def run(loop: Callable[..., int], *arguments: Any) -> int:
     """Calls the loop with columns (arrays, alone or in named tuples; filled in place) and numbers; returns what it returns."""
     arrays = [each for argument in arguments for each in _parts(argument) if isinstance(each, np.ndarray)]
