@@ -5,6 +5,9 @@ wall time of the check alone, and the peak memory of the process with the histor
 
     .venv/bin/python -m benchmarks.checker [--rows 1,2,16] [--histories FOLDER] [--porcupine PROGRAM]
 
+Row 19 is what verdict and explanation of stale reads in transactions take, as a ratio to the verdict on the valid history.
+`--rows 19` measures it alone, in less than a minute.
+
 `benchmarks/porcupine/main.go` says how to build the program for `--porcupine`. Without it there is no comparison.
 """
 
@@ -127,6 +130,7 @@ def _others() -> Iterator[Work]:
     yield Work(row=17, name="1M events of JSON lines loaded", job="load_json", operations=500_000)
     yield Work(row=17, name="1M events of EDN loaded", job="load_edn", operations=500_000)
     yield Work(row=18, name="user's model of 15 lines, compared with the built-in register", job="own_model")
+    yield Work(row=19, name="list-append 50k, explained, compared with the valid history", job="explained")
 
 
 # --- running -------------------------------------------------------------------------------------------------------------
@@ -262,7 +266,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     options.add_argument("--histories", type=Path, default=ROOT / "tests/checker/porcupine")
     options.add_argument("--porcupine", type=Path, help="the built program")
     chosen = options.parse_args(arguments)
-    rows = {int(number) for number in chosen.rows.split(",") if number} or set(range(1, 19))
+    rows = {int(number) for number in chosen.rows.split(",") if number} or set(range(1, 20))
     print(heading("checker"))
     print("| " + " | ".join(COLUMNS) + " |\n|" + "---|" * len(COLUMNS))
     with tempfile.TemporaryDirectory(prefix="benchmark-checker-") as name:

@@ -6,6 +6,7 @@ import gc
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -114,14 +115,48 @@ def folder(path: Path) -> Result:
 
 def transactions(path: Path) -> Result:
     """Transactions of appends and reads of lists."""
-    small = histories.list_append(WARM_UP, 5)
-    model = make_model("list-append")
-    warm = path.with_suffix(".small.jsonl")
-    histories.write_lines(warm, histories.transaction_lines(small))
-    check(files.load(warm), model, workers=1)
-    warm.unlink()
+    model = _warm_list_append()
     history = files.load(path)
     return measured(lambda: verdict_of(history, model))
+
+
+def explained() -> Result:
+    """Verdict and explanation of histories with stale reads, each as a ratio to the verdict on the same history without them."""
+    model, count = _warm_list_append(), 50_000
+    valid = several = histories.list_append(count, 20, unanswered=0.01, seed=1)
+    for tenth in range(1, 10):
+        several = histories.with_old_read(several, tenth / 10, count // 30)
+    invalid = {
+        "a late read": histories.with_late_read(valid, 0.98),
+        "a read that is 45,000 transactions old": histories.with_old_read(valid, 0.95, 45_000),
+        "nine old reads": several,
+    }
+
+    def judged(given: list[histories.Transaction]) -> Result:
+        history = _through_file(given)
+        return measured(lambda: verdict_of(history, model))
+
+    base = judged(valid)
+    notes = []
+    for name, given in invalid.items():
+        result = judged(given)
+        notes.append(f"{name}: {result.verdict}, {(result.cpu or 0) / (base.cpu or 1):.1f} times")
+    return Result(verdict="; ".join([base.verdict, *notes]), way=base.way, cpu=base.cpu)
+
+
+def _warm_list_append() -> Model:
+    """The model, after it has loaded the compiled code for verdicts and for explanations."""
+    model = make_model("list-append")
+    small = histories.list_append(10 * WARM_UP, 5)
+    check(_through_file(histories.with_old_read(small, 0.9, len(small))), model, workers=1)
+    return model
+
+
+def _through_file(given: list[histories.Transaction]) -> History:
+    with tempfile.TemporaryDirectory(prefix="benchmark-checker-") as folder:
+        path = Path(folder, "history.jsonl")
+        histories.write_lines(path, histories.transaction_lines(given))
+        return files.load(path)
 
 
 def loading(path: Path) -> Result:
@@ -260,6 +295,7 @@ JOBS: dict[str, Callable[[Path, Work], Result]] = {
     "published": lambda path, _: strings(path),
     "folder": lambda path, _: folder(path),
     "transactions": lambda path, _: transactions(path),
+    "explained": lambda _path, _work: explained(),
     "load_json": lambda path, _: loading(path),
     "load_edn": lambda path, _: loading(path),
     "imports": lambda _path, _work: imports(),

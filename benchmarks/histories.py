@@ -384,6 +384,27 @@ def with_late_read(given: list[Transaction], where: float = 0.5) -> list[Transac
     raise ValueError("no read of a list is later than the answer of its last append")
 
 
+def with_old_read(given: list[Transaction], where: float, back: int) -> list[Transaction]:
+    """The transactions with one more read in one that appends: of a list as it was some `back` transactions earlier.
+
+    Its dependencies then close cycles without real time, through all transactions in between.
+    """
+    late = next(
+        number
+        for number in range(int(len(given) * where), len(given))
+        if any(f == "append" for f, _, _ in given[number].answered or ())
+    )
+    each = given[late]
+    used = {key for _, key, _ in each.asked}
+    for earlier in given[max(0, late - back) : late]:
+        for f, key, values in earlier.answered or ():
+            if f == "r" and values and key not in used and earlier.returned < each.invoked:
+                answered = [*(each.answered or ()), ["r", key, values[:-1]]]
+                old = each._replace(asked=[*each.asked, ["r", key, None]], answered=answered)
+                return [*given[:late], old, *given[late + 1 :]]
+    raise ValueError("no list was read before the transaction began")
+
+
 # --- files ---------------------------------------------------------------------------------------------------------------
 
 
