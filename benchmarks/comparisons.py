@@ -17,14 +17,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from random import Random
-from statistics import geometric_mean, median
+from statistics import median
 
 import msgspec
 
 from benchmarks.figures import ROOT, Figure, heading, scratch, table
 from splitbrain.harness.campaigns.compare import SEE, SEEDS, Question, compare, planned
 from splitbrain.harness.campaigns.comparison import MAIN, Pairs, is_decided, ratios_of
-from splitbrain.harness.campaigns.ratios import POWER, WRONG
+from splitbrain.harness.campaigns.ratios import POWER, WRONG, Ratio, ratio
 from splitbrain.harness.campaigns.samples import Sample, sample_of
 from splitbrain.harness.plan import SIDES, Plan
 from splitbrain.harness.progress import Quiet
@@ -34,7 +34,7 @@ RECORDED = Path(__file__).with_suffix(".json")
 DRAWS = 200
 SECONDS = 240.0  # that a comparison may take
 SLOWER = {"quiet": 0.05, "busy": 0.1}  # so much longer the slower build takes, on a quiet machine and beside other work
-OWN_SHARE = 2.0  # an operation spends half of its time outside of the node, so the node has to take so much more
+OWN_SHARE = 1.5  # an operation spends a third of its time outside of the node, so the node has to take so much more
 # Behind the server's module: the node works on for a share of the time that it took, before each answer leaves.
 SLOWNESS = """
 
@@ -100,8 +100,8 @@ def figures(record: Record, machine: str) -> Iterator[Figure]:
     """How often comparisons on such a machine report something."""
     for slower in (False, True):
         name, real = _kind(machine, slower=slower), of_kind(record, machine, slower=slower)
-        ratios = [b[MAIN] / a[MAIN] for each in real for a, b in each.pairs if a[MAIN] and b[MAIN]]  # type: ignore[operator]
-        yield Figure(f"{name}: median latency of B over that of A, {len(ratios)} pairs", geometric_mean(ratios), "")
+        whole = of_all_pairs(real)
+        yield Figure(f"{name}: median latency of B over that of A, {whole.pairs} pairs", whole.value or math.nan, "")
         yield Figure(f"{name}: a real comparison takes", median(each.seconds for each in real), "s")
         limit = (POWER * DRAWS, "expected") if slower else (WRONG * DRAWS, "allowed")
         yield Figure(f"{name}: {'found' if slower else 'false alarms'}", reported(real), f"of {DRAWS}", *limit)
@@ -109,6 +109,12 @@ def figures(record: Record, machine: str) -> Iterator[Figure]:
 
 def of_kind(record: Record, machine: str, *, slower: bool) -> list[Recorded]:
     return [each for each in record.comparisons if (each.machine, each.slower) == (machine, slower)]
+
+
+def of_all_pairs(real: list[Recorded]) -> Ratio:
+    """How much slower B really is, as far as all pairs together tell."""
+    first, second = ([pair[side][MAIN] or math.nan for each in real for pair in each.pairs] for side in (0, 1))
+    return ratio(first, second)
 
 
 def reported(real: list[Recorded]) -> int:
