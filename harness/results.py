@@ -221,7 +221,7 @@ def _harmless(what: str, progress: Watcher, said: str) -> Iterator[None]:
 
 def _draw(folder: RunFolder, whole: dict[str, Any], outcome: str, progress: Watcher) -> None:
     """Tables, report and the list of runs."""
-    progress.say("writing tables and report")
+    progress.say(f"the outcome is {outcome}; writing tables and report")
     said = f"the report could not be written; try again: {PROGRAM} report {shlex.quote(str(folder.path))}"
     with _harmless(f"the report of {folder.path} could not be drawn", progress, said):
         write_tables(folder.path)
