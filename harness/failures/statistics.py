@@ -29,7 +29,8 @@ def wilson(hits: int, tries: int) -> Estimate:
     spread = Z_95 * math.sqrt(rate * (1 - rate) / tries + Z_95**2 / (4 * tries**2))
     middle = rate + Z_95**2 / (2 * tries)
     scale = 1 + Z_95**2 / tries
-    return Estimate(rate, max(0.0, (middle - spread) / scale), min(1.0, (middle + spread) / scale))
+    low, high = (middle - spread) / scale, (middle + spread) / scale
+    return Estimate(rate, low if hits else 0.0, high if hits < tries else 1.0)  # not 3e-17, by rounding
 
 
 def more_often(hits: tuple[int, int], tries: tuple[int, int]) -> float:

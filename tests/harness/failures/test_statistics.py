@@ -23,6 +23,10 @@ def test_wilsons_interval(hits: int, tries: int, low: float, high: float) -> Non
     assert (estimate.low, estimate.high) == (pytest.approx(low, abs=5e-5), pytest.approx(high, abs=5e-5))
 
 
+def test_never_begins_at_nothing_and_always_ends_at_one() -> None:
+    assert {(wilson(0, tries).low, wilson(tries, tries).high) for tries in range(1, 50)} == {(0, 1)}
+
+
 def test_nothing_tried_is_no_rate() -> None:
     assert wilson(0, 0) == Estimate(None)
 
