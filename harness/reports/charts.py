@@ -6,7 +6,8 @@ come from the page (`page/page.js`), which knows whether it is light or dark.
 
 from __future__ import annotations
 
-import functools
+import contextlib
+from importlib.metadata import version
 from random import Random
 from typing import Any
 
@@ -14,6 +15,9 @@ import altair as alt
 import vl_convert
 from altair.utils.schemapi import debug_mode
 
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.files import write_whole
+from splitbrain.harness.leftovers import cache_folder
 from splitbrain.harness.reports.reading import Operation, RunFiles
 from splitbrain.harness.reports.timeline import FAMILY_COLOURS, OTHER_FAMILY
 
@@ -28,12 +32,18 @@ POWERS = (0.1, 1, 10, 100, 1_000, 10_000, 100_000)
 IMPOSSIBLE = "#B8152E"
 
 
-@functools.cache
 def vega_bundle() -> str:
-    """Vega, Vega-Lite and Vega-Embed as one script (made once: it takes two seconds)."""
-    bundle: str = vl_convert.javascript_bundle("window.vegaEmbed = vegaEmbed;")
+    """Vega, Vega-Lite and Vega-Embed as one script. To make it takes two seconds, so it is kept in the cache, if there is one."""
+    name, unkept = f"vega-{version('vl-convert-python')}.js", contextlib.suppress(OSError, ClusterError)
+    with unkept:
+        if kept := (cache_folder() / name).read_text(encoding="utf-8"):
+            return kept
     # Its names stay its own: a page has several scripts.
-    return "(() => {" + bundle + "\n})();"
+    bundle = f"(() => {{{vl_convert.javascript_bundle('window.vegaEmbed = vegaEmbed;')}\n}})();"
+    with unkept:
+        cache_folder().mkdir(parents=True, exist_ok=True)
+        write_whole(cache_folder() / name, bundle)
+    return bundle
 
 
 @debug_mode(False)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import altair as alt
 import pytest
+import vl_convert
 from jsonschema import ValidationError
 from source_tree import ROOT
 
-from splitbrain.harness.reports.charts import charts
+from splitbrain.harness.reports.charts import charts, vega_bundle
 from splitbrain.harness.reports.reading import read_run
 
 
@@ -19,3 +22,15 @@ def test_the_charts_follow_the_schema_of_vega_lite() -> None:
         alt.LayerChart.from_dict(specification)
         with pytest.raises(ValidationError):
             alt.LayerChart.from_dict({**specification, "layer": [{"mark": "no such mark"}]})
+
+
+@pytest.mark.parametrize("cache, made", [("cache", 1), ("a-file/cache", 2)])
+def test_the_script_that_draws_them_is_made_once_where_it_can_be_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cache: str, made: int
+) -> None:
+    asked: list[str] = []
+    (tmp_path / "a-file").touch()
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / cache))
+    monkeypatch.setattr(vl_convert, "javascript_bundle", lambda script: asked.append(script) or "draw()")
+    assert vega_bundle() == vega_bundle() == "(() => {draw()\n})();"
+    assert len(asked) == made
