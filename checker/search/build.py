@@ -1,7 +1,7 @@
 """`python -m checker.search.build`: compiles the searches and the loops over transactions ahead of time.
 
-Set-up runs it, so that no command has to compile; one that still does says so. Numba keeps the result beside the modules, or where
-NUMBA_CACHE_DIR says; each kernel is compiled for the types that it is called with.
+A command compiles what it needs at first use, and says so. The set-up of the tests runs this module instead, and users may. Numba keeps
+the result beside the modules, or where NUMBA_CACHE_DIR says; each kernel is compiled for the types that it is called with.
 """
 
 from __future__ import annotations
