@@ -96,10 +96,8 @@ class Container:
             raise ClusterError(f"{self.node} could not be started: {_refusal(words_of(error), self.spec)}") from error
         self.pid = int(self._engine.api.inspect_container(self._id)["State"]["Pid"])
         if self.pid:
-            try:
+            with suppress(GroundError):
                 self._process = NodeProcess(self.pid, self._id)
-            except GroundError:
-                self._process = None
             self._moved(self.address, self.pid)
 
     def _let_go(self) -> None:

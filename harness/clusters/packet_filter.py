@@ -12,6 +12,7 @@ import socket
 import struct
 import threading
 from collections.abc import Collection, Iterable, Sequence
+from contextlib import closing, suppress
 
 import msgspec
 
@@ -199,16 +200,12 @@ def sweep_tables(prefix: str, runs: Collection[str]) -> list[str]:
     except GroundError:
         return []  # whoever cannot list tables made none
     gone = []
-    try:
+    with closing(netlink), suppress(NetlinkError):
         for family, number in FAMILIES.items():
             bodies = netlink.dump(_message(number, GET_TABLE))
             names = [dict(attributes_in(body[4:]))[1].rstrip(b"\0").decode() for body in bodies]
             left = [name for name in names if name.startswith(prefix) and name.removeprefix(prefix) not in runs]
             gone += [f"table {family} {name}" for name in left if _remove(netlink, number, name)]
-    except NetlinkError:
-        return gone
-    finally:
-        netlink.close()
     return gone
 
 

@@ -11,6 +11,7 @@ import ipaddress
 import os
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -175,10 +176,8 @@ def remove_container(engine: Engine, container_id: str) -> None:
 
 def remove_network(engine: Engine, network_id: str) -> None:
     """Removes a network; it may be gone already."""
-    try:
+    with suppress(NotFound):
         engine.api.remove_network(network_id)
-    except NotFound:
-        return
 
 
 def make_network(engine: Engine, run: str) -> DockerNetwork:

@@ -11,6 +11,7 @@ import queue
 import signal
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, BinaryIO, Protocol
 
 import msgspec
@@ -134,11 +135,8 @@ class ClientProcess:
     def close(self) -> None:
         """Ends it; what its clients are doing is not completed."""
         self._closed = True
-        with self._writing:
-            try:
-                self._output.close()
-            except BrokenPipeError:
-                return
+        with self._writing, suppress(BrokenPipeError):
+            self._output.close()
 
 
 def how_it_ended(status: int | None) -> str:
