@@ -163,28 +163,24 @@ def _fixed(member: tarfile.TarInfo) -> tarfile.TarInfo:
 
 
 def _pack(archives: Sequence[Path], names: Sequence[str], path: Path) -> None:
+    """Packs all packages, with their top folders merged under usr/, and what every system has."""
     with path.open("wb") as file, contextlib.closing(FixedTar(file)) as tree:
-        _fill(tree, archives, names)
-
-
-def _fill(tree: FixedTar, archives: Sequence[Path], names: Sequence[str]) -> None:
-    """Adds all packages, with their top folders merged under usr/, and what every system has."""
-    tree.folder("usr")
-    for name in MERGED:
-        tree.folder(f"usr/{name}")
-        tree.link(name, f"usr/{name}")
-    for archive in archives:
-        _unpack_into(tree, archive)
-    for name in ("dev", "etc", "proc", "root", "run", "sys", "var"):
-        tree.folder(name)
-    tree.folder("tmp", 0o1777)
-    tree.file("etc/passwd", PASSWORDS)
-    tree.file("etc/group", b"root:x:0:\nnogroup:x:65534:\n")
-    tree.file("etc/splitbrain-packages", "".join(f"{name}\n" for name in names).encode())
-    for program in [found for name in sorted(tree.names) if (found := JAVAS.fullmatch(name))]:
-        tree.link(f"usr/bin/{program[1]}", f"/{program[0]}")
-    for applet in APPLETS:
-        tree.link(f"usr/bin/{applet}", "busybox")
+        tree.folder("usr")
+        for name in MERGED:
+            tree.folder(f"usr/{name}")
+            tree.link(name, f"usr/{name}")
+        for archive in archives:
+            _unpack_into(tree, archive)
+        for name in ("dev", "etc", "proc", "root", "run", "sys", "var"):
+            tree.folder(name)
+        tree.folder("tmp", 0o1777)
+        tree.file("etc/passwd", PASSWORDS)
+        tree.file("etc/group", b"root:x:0:\nnogroup:x:65534:\n")
+        tree.file("etc/splitbrain-packages", "".join(f"{name}\n" for name in names).encode())
+        for program in [found for name in sorted(tree.names) if (found := JAVAS.fullmatch(name))]:
+            tree.link(f"usr/bin/{program[1]}", f"/{program[0]}")
+        for applet in APPLETS:
+            tree.link(f"usr/bin/{applet}", "busybox")
 
 
 def _unpack_into(tree: FixedTar, archive: Path) -> None:
