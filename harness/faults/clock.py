@@ -23,7 +23,7 @@ from splitbrain.harness.faults.family import (
     shuffled,
     somebody,
 )
-from splitbrain.harness.faults.life import NOBODY_UP, Evidence, FaultLife
+from splitbrain.harness.faults.life import NOBODY_UP, Evidence, FaultLife, Found
 from splitbrain.harness.faults.words import milliseconds, who
 from splitbrain.harness.ground.clocks import MONOTONIC, WALL, Busy, Clocks, with_children
 from splitbrain.harness.ground.fault_context import FaultContext, Hit
@@ -79,20 +79,19 @@ def _refusal(stage: FaultContext) -> str:
     return ""
 
 
-def _each_clock(node: ClusterNode, act: Callable[[Clocks], object]) -> list[int]:
-    """Does something to the clocks of each process of a node, which is stopped meanwhile; those processes.
+def _each_clock(node: ClusterNode, act: Callable[[Clocks], Found]) -> dict[int, Found]:
+    """Does something to the clocks of each process of a node, which is stopped meanwhile; process -> what came of it.
 
     Raises `GroundError`.
     """
-    done: list[int] = []
+    done: dict[int, Found] = {}
     for last in range(TRIES, -1, -1):
         with node.held() as serves:
             try:
                 for pid in with_children(node.pid) if serves else ():
                     if pid not in done:
                         with closing(Clocks(pid)) as clocks:
-                            act(clocks)
-                        done.append(pid)
+                            done[pid] = act(clocks)
             except Busy:
                 if not last:
                     raise
@@ -126,17 +125,9 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
         return True if bent else None
 
     def mend() -> None:
-        late = 0
-
-        def set_right(clocks: Clocks) -> None:
-            nonlocal late
-            late = max(late, clocks.mend())
-
         for _ in range(2):
-            late = 0
-            for each in {node.node: node for node in bent.values()}.values():
-                _each_clock(each, set_right)
-            life.rest(late)
+            mended = [_each_clock(each, Clocks.mend) for each in dict.fromkeys(bent.values())]
+            life.rest(max((late for of_node in mended for late in of_node.values()), default=0))
 
     def ahead() -> Evidence:
         """In milliseconds, of those nodes whose processes are still there."""
@@ -170,9 +161,8 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
 
 def _each_ahead(node: ClusterNode) -> int:
     """How far the clock of a node's first process is ahead of the true one, or behind; ns."""
-    found: list[int] = []
-    _each_clock(node, lambda clocks: found.append(clocks.ahead(MONOTONIC)))
-    return found[0] if found else 0
+    found = _each_clock(node, lambda clocks: clocks.ahead(MONOTONIC))
+    return next(iter(found.values()), 0)
 
 
 def _bend(scene: SimulatedFaultContext, done: Installed) -> None:
