@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -82,29 +83,24 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
         def changed() -> Evidence | None:
             return operator.brought_to(voters, learners, index)
 
-        def all_home() -> Evidence | None:
-            return operator.brought_to(operator.nodes, (), -1)
-
         def by_one(count: int) -> None:
             """So many nodes of those that leave are out, in the end."""
             left = [node for node in operator.nodes if node not in hit.nodes[:count]]
             life.tries(lambda: operator.brought_to(left, (), -1), 0)
 
-        with life.undone_by(all_home):
-            life.tell(
-                "installed",
-                mechanism="another configuration, asked of the leader",
-                voters=sorted(voters),
-                configured_before=index,
-            )
-            if life.fault.kind == HASTY:
-                _ask_for_two(operator, voters)
-            for count in range(1, len(hit.nodes)) if life.fault.kind == SHRINK else ():
-                by_one(count)
-            life.until_ended(changed, PATIENCE_SECONDS)
-            for count in range(len(hit.nodes) - 1, 0, -1) if life.fault.kind == SHRINK else ():
-                by_one(count)
-        life.until_healed(all_home, lambda: {"membership": operator.membership()})
+        life.tell(
+            "installed",
+            mechanism="another configuration, asked of the leader",
+            voters=sorted(voters),
+            configured_before=index,
+        )
+        if life.fault.kind == HASTY:
+            _ask_for_two(operator, voters)
+        for count in range(1, len(hit.nodes)) if life.fault.kind == SHRINK else ():
+            by_one(count)
+        life.until_ended(changed, PATIENCE_SECONDS)
+        for count in range(len(hit.nodes) - 1, 0, -1) if life.fault.kind == SHRINK else ():
+            by_one(count)
 
 
 def _ask_for_two(operator: Operator, voters: Sequence[str]) -> None:
@@ -126,11 +122,14 @@ def _ask_for_two(operator: Operator, voters: Sequence[str]) -> None:
 
 @contextmanager
 def in_turn(life: FaultLife, operator: Operator) -> Iterator[None]:
-    """Waits until nobody else changes the members. Raises `Abandoned`."""
+    """Waits until nobody else changes the members, and brings all nodes back at the end. Raises `Abandoned`."""
+    all_home = partial(operator.brought_to, operator.nodes, (), -1)
     while not operator.takes_turn():
         life.wait_for_end(0)
     try:
-        yield
+        with life.undone_by(all_home):
+            yield
+        life.until_healed(all_home, lambda: {"membership": operator.membership()})
     finally:
         operator.turn.release()
 

@@ -27,9 +27,6 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
     def left() -> Evidence | None:
         return operator.brought_to(others, (), -1)
 
-    def all_home() -> Evidence | None:
-        return operator.brought_to(operator.nodes, (), -1)
-
     def wipe() -> Evidence:
         program = stage.program(each.node, TO_JOIN)
         with each.between_lives():
@@ -38,12 +35,10 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
         return {"files_gone": files}
 
     with in_turn(life, operator):
-        with life.undone_by(all_home):
-            life.tell("installed", mechanism="it leaves by another configuration, and starts anew with an empty folder")
-            gone = life.tries(left, PATIENCE_SECONDS)
-            life.tell("not-bitten" if gone is None else "bitten", **({} if gone is None else {**gone, **wipe()}))
-            life.wait_for_end()
-        life.until_healed(all_home, lambda: {"membership": operator.membership()})
+        life.tell("installed", mechanism="it leaves by another configuration, and starts anew with an empty folder")
+        gone = life.tries(left, PATIENCE_SECONDS)
+        life.tell("not-bitten" if gone is None else "bitten", **({} if gone is None else {**gone, **wipe()}))
+        life.wait_for_end()
 
 
 def _begin(scene: SimulatedFaultContext, done: Installed) -> None:
