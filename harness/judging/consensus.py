@@ -17,6 +17,7 @@ from splitbrain.harness.cluster import NANOSECONDS, Edge, Fault
 from splitbrain.harness.faults.catalog import DOWN, FATAL
 from splitbrain.harness.faults.members import MEMBERS
 from splitbrain.harness.faults.partition import PARTITION, WHOLE
+from splitbrain.harness.faults.words import who
 from splitbrain.harness.judging.raft_events import RaftCheck
 from splitbrain.harness.judging.run_log import RunLog
 from splitbrain.harness.phrases import counted, joined
@@ -189,7 +190,7 @@ def _consistency(log: RunLog, done: Sequence[AnsweredOperation], *, by_majority:
                 if each.type == "ok" and not broken:
                     broken = (
                         f"{each.node} acknowledged {each.f} of {each.key} at {each.end / NANOSECONDS:.3f} s, cut off"
-                        f" with {_others(nodes, each.node)} from the majority since {since / NANOSECONDS:.3f} s"
+                        f" with {who(sorted(nodes - {each.node}))} from the majority since {since / NANOSECONDS:.3f} s"
                     )
     if broken and not by_majority:
         return Promise(JUDGED, says, None, f"this store works in another way, or is broken: {broken}")
@@ -203,10 +204,6 @@ def diverged(log: RunLog) -> str:
         return ""
     promise = _consistency(log, list(_operations(log.history)), by_majority=True)
     return promise.seen if promise.holds is False else ""
-
-
-def _others(nodes: frozenset[str], node: str) -> str:
-    return joined(sorted(nodes - {node})) or "nobody"
 
 
 def _minorities(log: RunLog) -> Iterator[tuple[int, int, frozenset[str]]]:
@@ -259,16 +256,13 @@ def _durability(log: RunLog, lists: Objects) -> Promise:
                 kept += _plain(each.asked) in held
                 if _plain(each.asked) not in held:
                     lost = lost or f"{each.asked} was acknowledged in {key}, and the last read of it lacks it"
-    hit = [step for step in log.progress if step.phase == "installed" and _family(log, step.fault) in DOWN]
+    down = {fault.id for fault in log.schedule if fault.family in DOWN}
+    hit = [step for step in log.progress if step.phase == "installed" and step.fault in down]
     everybody = len(log.plan.node_ids)
     downs = sum(len(step.resolved.get("nodes", ())) == everybody for step in hit) if everybody > 1 else 0
     through = f", through {counted(downs, 'moment')} with all nodes down" if downs else ""
     seen = f"{counted(kept, 'acknowledged append')} in the last reads{through}"
     return Promise("durability", says, _holds(kept, lost), lost or seen)
-
-
-def _family(log: RunLog, fault: str) -> str:
-    return next((each.family for each in log.schedule if each.id == fault), "")
 
 
 def _exactly_once(lists: Objects, done: Sequence[AnsweredOperation]) -> Promise:
