@@ -30,7 +30,7 @@ from splitbrain.harness.faults.words import are, who
 from splitbrain.harness.ground.fault_context import FaultContext, Hit
 from splitbrain.harness.parallel import in_parallel
 from splitbrain.harness.phrases import joined
-from splitbrain.harness.systems.administration import PATIENCE_SECONDS, Operator
+from splitbrain.harness.systems.administration import AGAIN_SECONDS, PATIENCE_SECONDS, Operator
 from splitbrain.harness.world.conditions import MILLISECOND
 from splitbrain.harness.world.host import Host
 from splitbrain.harness.world.operators import AGAIN, ask_for_members, call_home, configured, leads
@@ -124,7 +124,7 @@ def _ask_for_two(operator: Operator, voters: Sequence[str]) -> None:
 def in_turn(life: FaultLife, operator: Operator) -> Iterator[None]:
     """Waits until nobody else changes the members, and brings all nodes back at the end. Raises `Abandoned`."""
     all_home = partial(operator.brought_to, operator.nodes, (), -1)
-    while not operator.takes_turn():
+    while not operator.turn.acquire(timeout=AGAIN_SECONDS):
         life.wait_for_end(0)
     try:
         with life.undone_by(all_home):

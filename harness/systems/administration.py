@@ -104,10 +104,6 @@ class Operator:
         name = leader[0]
         return "" if works(name) else f"{name} does not take the requests of {family} faults"
 
-    def takes_turn(self) -> bool:
-        """Whether nobody else changes the members now; waits for a moment. `turn` is to be released then."""
-        return self.turn.acquire(timeout=AGAIN_SECONDS)
-
     def brought_to(self, voters: Collection[str], learners: Collection[str], index: int) -> dict[str, Any] | None:
         """Asks for these members until they are in force by a configuration behind `index`; then says so."""
         present = self.membership()
