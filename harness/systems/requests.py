@@ -36,10 +36,6 @@ that it had."""
 _encode = msgspec.json.encode
 
 
-def _get(key: str) -> HttpRequest:
-    return HttpRequest("GET", _path(key))
-
-
 def _cas(key: str, value: Any) -> HttpRequest:
     expect, new = value
     return HttpRequest("POST", _path(key) + "/cas", _encode({"expect": expect, "value": new}))
@@ -85,7 +81,7 @@ def _update(request: Callable[[str, Any], HttpRequest]) -> Callable[[str, Any], 
 
 
 def _read(key: str, _value: Any = None) -> Program:
-    found = yield _get(key)
+    found = yield HttpRequest("GET", _path(key))
     return found["value"] if found else None
 
 
