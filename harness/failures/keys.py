@@ -64,9 +64,9 @@ def _starts(fault: Fault, moments: Moments, told: WatchedRun) -> Iterator[tuple[
         yield fault.at, fault.targets
         return
     named = _without_actor(fault, moments, told)
-    for trigger in _rare(moments.start, moments.nodes, told):
+    for trigger, of_anybody in _rare(moments.start, moments.nodes, told):
         if set(named) <= {trigger.node, "leader"} and named:  # whoever it is there
-            yield _of_anybody(trigger, told), ("actor",)
+            yield of_anybody, ("actor",)
         yield trigger, named
     for trigger in _asked(moments.start, told):
         yield trigger, named
@@ -79,26 +79,20 @@ def _ends(fault: Fault, moments: Moments, told: WatchedRun) -> Iterator[Moment]:
         return
     end = fault.until if isinstance(fault.until, int) else moments.end
     yield Trigger(on="installed", after=max(MILLISECOND, end - moments.start))
-    yield from (_of_anybody(trigger, told) for trigger in _rare(end, moments.nodes, told))
+    yield from (of_anybody for _, of_anybody in _rare(end, moments.nodes, told))
 
 
 def _without_actor(fault: Fault, moments: Moments, told: WatchedRun) -> tuple[str, ...]:
     """The targets for a fault that follows nobody's event any more: the leader, or whom it hit by name."""
     if "actor" not in fault.targets:
         return fault.targets
-    leader = next(
-        (event["node"] for event in reversed(told.events) if _is(event, "leader-elected", moments.start)),
-        "",
-    )
+    elected = [event for event in told.events if event["kind"] == "leader-elected" and event["t"] <= moments.start]
+    leader = elected[-1]["node"] if elected else ""
     return ("leader",) if moments.nodes == (leader,) else moments.nodes
 
 
-def _is(event: dict[str, object], kind: str, before: int) -> bool:
-    return event["kind"] == kind and isinstance(at := event["t"], int) and at <= before
-
-
-def _rare(moment: int, nodes: Sequence[str], told: WatchedRun) -> Iterator[Trigger]:
-    """The nearest rare event of these nodes before a moment, by the count of its node; none if there is none so near."""
+def _rare(moment: int, nodes: Sequence[str], told: WatchedRun) -> Iterator[tuple[Trigger, Trigger]]:
+    """The nearest rare event of these nodes before a moment, by the count of its node and by that of all; none if there is none so near."""
     near = [
         place
         for place, event in enumerate(told.events)
@@ -107,17 +101,8 @@ def _rare(moment: int, nodes: Sequence[str], told: WatchedRun) -> Iterator[Trigg
     for place in near[-1:]:
         event = told.events[place]
         nth = _count(told, place, event["node"])
-        yield Trigger(on=event["kind"], nth=nth, after=moment - event["t"], node=event["node"])
-
-
-def _of_anybody(trigger: Trigger, told: WatchedRun) -> Trigger:
-    """The same moment, by the events of all nodes."""
-    places = [
-        place
-        for place, event in enumerate(told.events)
-        if (event["kind"], event["node"]) == (trigger.on, trigger.node) and event["t"] > 0
-    ]
-    return msgspec.structs.replace(trigger, node="", nth=_count(told, places[trigger.nth - 1], ""))
+        own = Trigger(on=event["kind"], nth=nth, after=moment - event["t"], node=event["node"])
+        yield own, msgspec.structs.replace(own, node="", nth=_count(told, place, ""))
 
 
 def _count(told: WatchedRun, place: int, node: str) -> int:
