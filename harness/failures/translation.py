@@ -13,7 +13,7 @@ Each family says what stands for it (`stand_in` in `harness/faults/`).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
@@ -52,9 +52,10 @@ def translated(faults: Sequence[Fault], nodes: int) -> Translated:
         kept.append(counterpart)
         if why:
             changed.setdefault(why, []).append(fault.id)
-    for fault, needed in _orphans(kept, {fault.id for fault in faults}):
-        left_out.setdefault(f"waits for {needed}, which is left out", []).append(fault.id)
-        kept.remove(fault)
+    while orphans := _orphans(kept, faults):
+        for name, needed in orphans.items():
+            left_out.setdefault(f"waits for {needed}, which is left out", []).append(name)
+        kept = [fault for fault in kept if fault.id not in orphans]
     return Translated(tuple(kept), _told(changed), _told(left_out))
 
 
@@ -77,17 +78,10 @@ def recurs(expected: Failure | None, found: Sequence[Failure]) -> bool:
     return expected in found
 
 
-def _orphans(kept: Sequence[Fault], known: Collection[str]) -> Iterator[tuple[Fault, str]]:
-    """The faults that wait for, or act on whom was hit by, one that was there and is not any more; with that one's id."""
-    left = list(kept)
-    while True:
-        ids = {fault.id for fault in left}
-        lost = [(fault, needed) for fault in left for needed in _needed(fault) if needed in known and needed not in ids]
-        if not lost:
-            return
-        gone = dict.fromkeys(fault.id for fault, _ in lost)
-        yield from {fault.id: (fault, needed) for fault, needed in lost}.values()
-        left = [fault for fault in left if fault.id not in gone]
+def _orphans(kept: Sequence[Fault], before: Sequence[Fault]) -> dict[str, str]:
+    """The ids of faults that wait for, or act on whom was hit by, one that was there and is not any more; with that one's id."""
+    gone = {fault.id for fault in before} - {fault.id for fault in kept}
+    return {fault.id: needed for fault in kept for needed in _needed(fault) if needed in gone}
 
 
 def _needed(fault: Fault) -> list[str]:
