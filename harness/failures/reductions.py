@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import combinations
+from itertools import combinations, islice
 from typing import Any
 
 from msgspec.structs import replace
@@ -132,9 +132,7 @@ def smaller_clusters(scenario: Scenario) -> Iterator[Scenario]:
     ids = scenario.plan.node_ids
     for size in range(1, len(ids)):
         most = len(ids) if size == len(ids) - 1 else MOST_SUBSETS
-        for number, kept in enumerate(combinations(ids, size)):
-            if number == most:
-                break
+        for kept in islice(combinations(ids, size), most):
             yield with_nodes(scenario, kept)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import groupby
 from typing import Any
 
 import msgspec
@@ -121,13 +122,8 @@ def _fitting(happened: Sequence[StoryEvent], most: int) -> list[str]:
 
 def _lines(happened: Sequence[StoryEvent]) -> Iterator[str]:
     """Neighbours of one kind as one line."""
-    place = 0
-    while place < len(happened):
-        group = [happened[place]]
-        while place + len(group) < len(happened) and happened[place + len(group)].kind == group[0].kind:
-            group.append(happened[place + len(group)])
-        place += len(group)
-        yield from _told(group)
+    for _, group in groupby(happened, key=lambda each: each.kind):
+        yield from _told(list(group))
 
 
 def _told(group: list[StoryEvent]) -> Iterator[str]:
