@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
+from splitbrain.harness.failures.reductions import replaced
 from splitbrain.harness.failures.statistics import Estimate, wilson
 from splitbrain.harness.failures.translation import recurs, translated
 from splitbrain.harness.failures.validate import require_sense
@@ -233,15 +234,8 @@ def replay_simulated(original: Original, out: Path, build: str, progress: Watche
 
 def _placed(scenario: Scenario, cluster: str, out: Path, build: str) -> Scenario:
     """The scenario on another cluster, perhaps of another build, with a folder among the replays."""
-    plan = msgspec.structs.replace(
-        scenario.plan,
-        cluster=cluster,
-        build=build or scenario.plan.build,
-        out=str(out),
-        name=FOLDER,
-        stop_at_violation=False,
-    )
-    return msgspec.structs.replace(scenario, plan=plan)
+    build = build or scenario.plan.build
+    return replaced(scenario, cluster=cluster, build=build, out=str(out), name=FOLDER, stop_at_violation=False)
 
 
 def _command(original: Original, out: Path, **options: str) -> str:
