@@ -20,7 +20,7 @@ from splitbrain.checker import rules
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError
 from splitbrain.harness.failures.reductions import replaced, with_nodes
 from splitbrain.harness.failures.replay import SCENARIO, Original, replay_real
-from splitbrain.harness.failures.shrink import Rate, Shrunk, digest, size_of
+from splitbrain.harness.failures.shrink import BudgetOver, Rate, Shrunk, digest, size_of
 from splitbrain.harness.failures.statistics import is_often
 from splitbrain.harness.faults.schedule import postponed
 from splitbrain.harness.judging.earlier import is_interrupted
@@ -51,10 +51,6 @@ SHORT = "r"  # the folder with runs of candidates: the path of a socket among a 
 MOST_TROUBLE = 3  # runs in a row that could not be made
 
 
-class _BudgetOver(Exception):
-    """The time is over."""
-
-
 def shrink_real(
     scenario: Scenario, run: Path, trials: Path, budget: float, progress: Watcher, *, only_measure: bool = False
 ) -> tuple[Shrunk, Path]:
@@ -71,7 +67,7 @@ def shrink_real(
     try:
         if not only_measure:
             search.to_the_end()
-    except _BudgetOver:
+    except BudgetOver:
         ended_by = "budget"
     except KeyboardInterrupt:
         ended_by = "interrupt"
@@ -274,12 +270,12 @@ class _Search:
         return False
 
     def _fails(self, scenario: Scenario, state: str, share: float) -> bool:
-        """Whether a run of it fails in the same way. Raises _BudgetOver if there is no time for it, and KeyboardInterrupt."""
+        """Whether a run of it fails in the same way. Raises BudgetOver if there is no time for it, and KeyboardInterrupt."""
         for left in reversed(range(MOST_TROUBLE)):
             began = time.monotonic()
             self._progress.clock(began - self.begun, self._budget, state)
             if began - self.begun + scenario.plan.seconds + self._beside > share * self._budget:
-                raise _BudgetOver
+                raise BudgetOver
             plan = replace(scenario.plan, out=str(self._out), name=SHORT, stop_at_violation=self._stops)
             record = run_scenario(replace(scenario, plan=plan), Quiet(), draw=False)
             if is_interrupted(record):
@@ -306,7 +302,7 @@ class _Search:
                 while tried < MEASURED:
                     failed += self._fails(self.best, f"measuring how often it fails: in {failed} of {tried}", 1.0)
                     tried += 1
-            except (_BudgetOver, KeyboardInterrupt):
+            except (BudgetOver, KeyboardInterrupt):
                 return Rate(failed, tried)
             if failed >= HALF * tried or len(self._accepted) < 2:
                 return Rate(failed, tried)

@@ -52,7 +52,7 @@ Thing = TypeVar("Thing")
 Result = TypeVar("Result")
 
 
-class _BudgetOver(Exception):
+class BudgetOver(Exception):
     """The time is over."""
 
 
@@ -194,7 +194,7 @@ def shrink(scenario: Scenario, budget: float, progress: Watcher, processes: int 
         ended_by = ""
         try:
             search.to_the_end()
-        except _BudgetOver:
+        except BudgetOver:
             ended_by = "budget"
         except KeyboardInterrupt:
             ended_by = "interrupt"
@@ -236,12 +236,12 @@ class _Cores:
         self._pool.shutdown(wait=True, cancel_futures=True)
 
     def result(self, future: Future[Result], state: str) -> Result:
-        """What a run came to; `state` is told meanwhile. Raises _BudgetOver."""
+        """What a run came to; `state` is told meanwhile. Raises BudgetOver."""
         while True:
             now = time.monotonic()
             self._progress.clock(now - self._begun, self._deadline - self._begun, state)
             if now >= self._deadline:
-                raise _BudgetOver
+                raise BudgetOver
             if wait([future], timeout=0.5, return_when=FIRST_COMPLETED).done:
                 return future.result()
 
