@@ -21,7 +21,7 @@ import msgspec
 
 from benchmarks.figures import revision
 from splitbrain.harness.cluster import NANOSECONDS
-from splitbrain.harness.failures.detections import Detection, plan_of, read_detections, write_detections
+from splitbrain.harness.failures.detections import MEASURED, Detection, plan_of, read_detections
 from splitbrain.harness.faults.chaos import STRATEGIES
 from splitbrain.harness.judging.findings import Failure
 from splitbrain.harness.simulation.scenario import scenario_of
@@ -71,6 +71,10 @@ def main() -> None:
         new[name] = msgspec.structs.replace(row, story=old[name].story if name in old else None)
     rows = [(old | new)[name] for name in BUGS if name in old | new]
     write_detections(rows)
+
+
+def write_detections(rows: list[Detection]) -> None:
+    MEASURED.write_bytes(msgspec.json.format(msgspec.json.encode(rows), indent=1) + b"\n")
 
 
 def measure(names: list[str], tries: int, seconds: float, strategy: str = "") -> list[Detection]:

@@ -73,10 +73,6 @@ def read_detections() -> list[Detection]:
     return msgspec.json.decode(MEASURED.read_bytes(), type=list[Detection])
 
 
-def write_detections(rows: list[Detection]) -> None:
-    MEASURED.write_bytes(msgspec.json.format(msgspec.json.encode(rows), indent=1) + b"\n")
-
-
 def plan_of(bug: str, seed: int, strategy: str = "") -> Plan:
     """One seed of a hunt: chaos, and nothing that the seed does not draw. `bug` "": the right node."""
     build = f"bug:{bug}" if bug else "current"
