@@ -72,7 +72,7 @@ def collect_messages(folder: Path) -> str:
     sources = [*clients, *sorted(folder.glob(f"nodes/*/{NODES}"))]
     halves: dict[tuple[str, int], _Entry] = {}  # messages of which only one end is known yet
     with (folder / MESSAGES).open("wb") as file:
-        for entry in heapq.merge(*map(_entries, sources), key=lambda each: each.at):
+        for entry in heapq.merge(*(decoded(path, _Entry) for path in sources), key=lambda each: each.at):
             name = entry.src, entry.sent or entry.at
             other = halves.pop(name, None)
             if other is None:
@@ -88,10 +88,6 @@ def collect_messages(folder: Path) -> str:
     return _figures(run)
 
 
-def _entries(path: Path) -> Iterator[_Entry]:
-    return decoded(path, msgspec.json.Decoder(_Entry))
-
-
 def _line(entry: _Entry, start: int, arrived: int | None) -> bytes:
     received = None if arrived is None else arrived - start
     message = Message(entry.src, entry.dest, entry.at - start, entry.body, received, entry.op)
@@ -104,7 +100,7 @@ def _start(run: RunFiles, clients: Iterable[Path]) -> int:
     If there was no operation, the first message.
     """
     invoked = {operation.asked.op: operation.start for operation in run.operations}
-    sent = [entry for path in clients for entry in _entries(path) if entry.dest]
+    sent = [entry for path in clients for entry in decoded(path, _Entry) if entry.dest]
     known = [entry.at - invoked[entry.op] for entry in sent if entry.op in invoked]
     return min(known or [entry.at for entry in sent], default=0)
 
@@ -126,7 +122,7 @@ def choose(run: RunFiles) -> MessageExtract | None:
     uses = Counter(value for each in run.operations for value in _values(each))
     values = {value for each in chosen for value in _values(each) if uses[value] <= MOST_USES}
     end = max(each.end or each.start for each in chosen) + grace
-    early = (message for message in _messages(run.folder / MESSAGES) if message.sent <= end)
+    early = (message for message in decoded(run.folder / MESSAGES, Message) if message.sent <= end)
     found = sorted(_about(names, values, early), key=attrgetter("sent"))
     # Of many nodes, those that clients asked, and the first to hear of it.
     ways = sorted(map(_way, found), key=lambda way: CLIENTS_TOGETHER not in way)
@@ -136,7 +132,7 @@ def choose(run: RunFiles) -> MessageExtract | None:
 
 def _figures(run: RunFiles) -> str:
     """What the nodes' messages cost, and how fast they spread what clients added: the figures by which Maelstrom's users compare programs."""
-    between = sum(CLIENTS_TOGETHER not in _way(each) for each in _messages(run.folder / MESSAGES))
+    between = sum(CLIENTS_TOGETHER not in _way(each) for each in decoded(run.folder / MESSAGES, Message))
     # Behind the last update, the harness alone reads, until all nodes agree.
     updates = (place for place, each in enumerate(run.operations, 1) if not is_read(each.asked.f, each.asked.value))
     told = f"{between / max(updates, default=max(1, len(run.operations))):.1f} messages between nodes per operation"
@@ -223,7 +219,3 @@ def _carried(value: Any, wanted: set[Any]) -> Iterator[Any]:
             yield from _carried(each, wanted)
     elif value in wanted:
         yield value
-
-
-def _messages(path: Path) -> Iterator[Message]:
-    return decoded(path, msgspec.json.Decoder(Message))

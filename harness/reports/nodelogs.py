@@ -151,8 +151,9 @@ def clock_offset(run: RunFiles, logs: dict[str, list[dict[str, Any]]]) -> int | 
     return max((t - seen[key] for key, t in keyed if key in seen), default=None)
 
 
-def decoded(path: Path, decoder: msgspec.json.Decoder[T], is_read: Callable[[bytes], object] = bool) -> Iterator[T]:
+def decoded(path: Path, kind: type[T], is_read: Callable[[bytes], object] = bool) -> Iterator[T]:
     """The lines of a file that `is_read` lets through; none if there is no file. A line that a kill has torn is skipped."""
+    decoder = msgspec.json.Decoder(kind)
     if path.is_file():
         with path.open("rb") as file:
             for line in filter(is_read, file):
@@ -172,7 +173,7 @@ def unpacked(path: Path, kind: type[T]) -> list[T]:
 
 def events_of(folder: Path, node: str, is_read: Callable[[bytes], object] = bool) -> Iterator[dict[str, Any]]:
     """What a node of a run wrote."""
-    events = decoded(folder / "nodes" / node / "events.jsonl", EVENT, is_read)
+    events = decoded(folder / "nodes" / node / "events.jsonl", dict[str, Any], is_read)
     return (event for event in events if isinstance(event.get("t"), int))
 
 
