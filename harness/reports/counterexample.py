@@ -55,9 +55,7 @@ def rows(run: RunFiles) -> list[CounterexampleRow]:
     """
     verdict = run.violated or {}
     first = verdict.get("first_impossible") or {}
-    states = {
-        (step.get("op") or {}).get("invoke_index"): str(step.get("state")) for step in verdict.get("prefix") or []
-    }
+    states = dict(_prefix(verdict))
     possible = " or ".join(shorten_state(str(state)) for state in verdict.get("possible_states") or [])
     if possible and not verdict.get("possible_states_complete", True):
         possible += " or others"
@@ -220,7 +218,8 @@ def porcupine(run: RunFiles) -> dict[str, Any]:
     and annotations stand between those. Operations that certainly did nothing are left out, reads without an answer too.
     """
     verdict = run.violated or {}
-    known = _known(verdict)
+    prefix = _prefix(verdict)
+    known = {index for index, _ in prefix} | {operation.asked.i for operation in core_operations(run)}
     shown = [
         operation
         for operation in run.operations
@@ -244,15 +243,14 @@ def porcupine(run: RunFiles) -> dict[str, Any]:
     between = [
         Mark(2 * bisect_right(moments, start), 2 * bisect_right(moments, end), more) for start, end, more in marks
     ]
-    partial = _partial(verdict, shown)
+    partial = _partial(prefix, shown)
     return visualisation([Partition(operations, [partial] if partial else [])], between)
 
 
-def _known(verdict: dict[str, Any]) -> set[Any]:
-    """The events' numbers of the operations that the verdict itself names."""
-    ops = [*(verdict.get("core") or []), *((step.get("op") or {}) for step in verdict.get("prefix") or [])]
-    ops.append(verdict.get("first_impossible") or {})
-    return {op.get("invoke_index") for op in ops}
+def _prefix(verdict: dict[str, Any]) -> list[tuple[Any, str]]:
+    """The longest order that fits: the number of each operation's event, and the state that it left."""
+    steps = verdict.get("prefix") or []
+    return [((step.get("op") or {}).get("invoke_index"), str(step.get("state"))) for step in steps]
 
 
 def _counts(operation: Operation, key: Any) -> bool:
@@ -262,14 +260,12 @@ def _counts(operation: Operation, key: Any) -> bool:
 
 
 def _returned(operation: Operation, places: dict[int, int]) -> int:
-    unknown = operation.done is None or operation.type == "info"
-    return NEVER if unknown or operation.done is None else places[operation.done.i]
+    return NEVER if operation.done is None or operation.type == "info" else places[operation.done.i]
 
 
-def _partial(verdict: dict[str, Any], shown: list[Operation]) -> list[dict[str, Any]]:
+def _partial(prefix: list[tuple[Any, str]], shown: list[Operation]) -> list[dict[str, Any]]:
     places = {operation.asked.i: place for place, operation in enumerate(shown)}
-    steps = [((step.get("op") or {}).get("invoke_index"), step.get("state")) for step in verdict.get("prefix") or []]
-    return [{"Index": places[index], "StateDescription": str(state)} for index, state in steps if index in places]
+    return [{"Index": places[index], "StateDescription": state} for index, state in prefix if index in places]
 
 
 def _annotations(run: RunFiles) -> list[tuple[int, int, dict[str, Any]]]:
