@@ -208,7 +208,6 @@ class SimulatedFiles:
         self.next_sync_fails = False  # the next sync, of a file or a directory, raises EIO, and what it covered is lost
         self.lying = False  # a sync says that it is done, and is not: out of Raft's contract
         self.room: int | None = None  # so many more bytes fit: a longer write does so much of itself, then ENOSPC
-        self.unreadable: dict[str, str] = {}  # path -> why: reading it raises EIO
         self.failed_syncs = self.full_writes = 0  # so often a fault has made an operation fail
         self.unsynced: dict[str, int] = {}  # appends to each file that waited for a sync when the power went
         # By path. Directories themselves are durable as soon as they are made.
@@ -293,8 +292,6 @@ class SimulatedFiles:
         return directory is not None and name in directory.cached
 
     def read(self, path: str) -> bytes:
-        if path in self.unreadable:
-            raise OSError(errno.EIO, self.unreadable[path], path)
         return bytes(self._file(path).cached)
 
     def read_part(self, path: str, offset: int, size: int) -> bytes:

@@ -514,15 +514,21 @@ def test_a_disk_with_room_takes_what_fits() -> None:
     assert files.read("f") == b"abcde"
 
 
-def test_a_log_that_cannot_be_read_stops_the_start() -> None:
+def test_a_log_that_cannot_be_read_stops_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
     files, _ = written()
     files.kill()
-    files.unreadable[LOG] = "a latent sector error"
+
+    def read(path: str) -> bytes:
+        if path == LOG:
+            raise OSError(errno.EIO, "a latent sector error", path)
+        return SimulatedFiles.read(files, path)
+
+    monkeypatch.setattr(files, "read", read)
     with pytest.raises(OSError, match="a latent sector error") as error:
         opened(files)
     assert error.value.errno == errno.EIO
     files.kill()
-    del files.unreadable[LOG]
+    monkeypatch.undo()
     assert recovered(files) == len(BATCHES)
 
 
