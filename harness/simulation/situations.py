@@ -186,6 +186,7 @@ class Situations:
     ) -> None:
         ids = network.ids
         tally = RunTally(coverage)
+        self.saw = tally.saw  # for situations that the cluster itself recognizes
         self._run = ObservedCluster(tally.saw, tally.reached, hosts, network, len(ids) // 2 + 1, dict.fromkeys(ids, 0))
         for node, host in hosts.items():
             host.onlooker = self._run.nodes[node] = ObservedNode(self._run, host)
@@ -235,10 +236,6 @@ class Situations:
     def completed(self, completion: Completion) -> None:
         """A client's operation is over."""
         look_at_attempts(self._run, completion.attempts)
-
-    def saw(self, name: str) -> None:
-        """A situation that the cluster itself recognizes."""
-        self._run.saw(name)
 
     def stopped(self, host: Host) -> None:
         """A node ends itself, or does not start, since its disk fails."""
