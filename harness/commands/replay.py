@@ -11,7 +11,7 @@ import typer
 from rich.markup import escape
 
 from splitbrain.harness.commands.answer import Json, Results, as_json, console
-from splitbrain.harness.commands.run import tell
+from splitbrain.harness.commands.run import exit_status, tell
 from splitbrain.harness.failures.replay import (
     Recurrence,
     Replay,
@@ -22,7 +22,7 @@ from splitbrain.harness.failures.replay import (
     replay_worlds,
 )
 from splitbrain.harness.failures.validate import require_ours
-from splitbrain.harness.judging.findings import EXIT_STATUS, worst
+from splitbrain.harness.judging.findings import EXIT_STATUS
 from splitbrain.harness.phrases import counted
 from splitbrain.harness.plan import CLUSTERS
 from splitbrain.harness.progress import watcher
@@ -126,8 +126,7 @@ def _conclude(found: Recurrence, *, json: bool) -> None:
         for record in found.runs if found.cluster != "sim" else ():
             screen.print(f"{record.outcome:14}  {escape(record.reasons[0])}\n                {escape(record.run)}")
         screen.print(escape(_rate(found)))
-    outcome = worst(record.outcome for record in found.runs)
-    raise typer.Exit(EXIT_STATUS["inconclusive" if found.interrupted and outcome != "violation" else outcome])
+    raise typer.Exit(exit_status(found.runs))
 
 
 def _rate(found: Recurrence) -> str:

@@ -247,7 +247,7 @@ def _require_sense(seed: int | None, seeds: str | None, budget: float | None) ->
 def _once(plan: Plan, *, json: bool, with_promises: bool) -> NoReturn:
     record = run(plan, watcher(), sys.argv[1:])
     as_json(record) if json else tell(record, with_promises=with_promises)
-    raise typer.Exit(_status([record]))
+    raise typer.Exit(exit_status([record]))
 
 
 def _tell_story(given: Collection[str], workload: str, *, json: bool) -> NoReturn:
@@ -288,7 +288,7 @@ def _several(plan: Plan, chosen: range, budget: float | None, *, json: bool, sit
     else:
         for record in records:
             tell(record)
-    raise typer.Exit(_status(records))
+    raise typer.Exit(exit_status(records))
 
 
 def _given(context: typer.Context, names: Sequence[str]) -> tuple[str, ...]:
@@ -297,7 +297,7 @@ def _given(context: typer.Context, names: Sequence[str]) -> tuple[str, ...]:
     return tuple(name for name in names if (found := source(name)) is not None and found.name == "COMMANDLINE")
 
 
-def _status(records: list[RunResult]) -> int:
+def exit_status(records: list[RunResult]) -> int:
     """That of the worst outcome; after Ctrl-C 1 if a violation was proved, else 3."""
     outcome = worst(record.outcome for record in records)
     interrupted = any(map(is_interrupted, records))
