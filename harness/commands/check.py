@@ -118,7 +118,8 @@ class Shown:
 
     def followed(self, followed: Followed) -> None:
         """So many operations were read."""
-        self._show(followed.operations, None, f"operations, {_waiting(followed.lag)} for older operations to end")
+        waiting = counted(followed.lag, "event waits", "events wait")
+        self._show(followed.operations, None, f"operations, {waiting} for older operations to end")
 
     def stop(self) -> None:
         """Takes the bar away."""
@@ -135,10 +136,6 @@ class Shown:
             return
         self._next = now + 0.1
         self._bar.clock(done, whole, state)
-
-
-def _waiting(events: int) -> str:
-    return counted(events, "event waits", "events wait")
 
 
 # The first option of a group names it.
