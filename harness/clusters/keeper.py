@@ -48,11 +48,8 @@ class ProcessKeeper(Launcher):
 
     def act(self, call: RpcCall, streams: list[int]) -> Any:
         """See `RpcServer.serve`."""
-        match call.method:
-            case "start":
-                return self._start(call, streams)
-            case "signal":
-                return self.signal(*call.arguments)
+        if call.method == "start":
+            return self._start(call, streams)
         act = partial(getattr(self._network, call.method), *call.arguments)
         return answer_apart(call.number, act, self.tell)
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import IO
 
 from splitbrain.harness.clusters.rpc import RpcCall
-from splitbrain.harness.clusters.rpc_client import RemoteNetwork, RpcClient, RpcServerProcess
+from splitbrain.harness.clusters.rpc_client import RemoteNetwork, RpcServerProcess
 from splitbrain.harness.ground.ground import GroundError, Network
 
 KILLED = -signal.SIGKILL
@@ -27,10 +27,8 @@ KILLED = -signal.SIGKILL
 class ProcessInNetwork:
     """See `Process`."""
 
-    def __init__(self, pid: int, number: int, calls: RpcClient, status: Future[int]) -> None:
-        """`number` is how the process that started it knows it."""
-        self.pid = pid
-        self._number, self._calls, self._status = number, calls, status
+    def __init__(self, pid: int, status: Future[int]) -> None:
+        self.pid, self._status = pid, status
 
     def poll(self) -> int | None:
         return self.wait(0)
@@ -42,10 +40,6 @@ class ProcessInNetwork:
             return None
         except GroundError:
             return KILLED  # what had started it is gone, and the kernel has killed all of that
-
-    def send(self, number: signal.Signals) -> None:
-        if self.poll() is None:
-            self._calls.ask("signal", self._number, int(number))
 
 
 class LocalNetwork(RpcServerProcess):
@@ -88,7 +82,7 @@ class LocalNetwork(RpcServerProcess):
             self.send(RpcCall(asked, "start", [number, address, words, variables, os.fsencode(folder)]), streams)
         except OSError as error:
             raise GroundError(f"{command[0]} cannot be started: {error.strerror}") from error
-        return ProcessInNetwork(self.calls.result_of(started), number, self.calls, status)
+        return ProcessInNetwork(self.calls.result_of(started), status)
 
 
 class NamespaceNetwork(LocalNetwork):

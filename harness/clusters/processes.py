@@ -14,7 +14,7 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import IO
 
@@ -125,11 +125,6 @@ class Child:
             return self._popen.wait(seconds)
         except subprocess.TimeoutExpired:
             return None
-
-    def send(self, number: signal.Signals) -> None:
-        if self._popen.poll() is None:
-            with suppress(ProcessLookupError):
-                os.killpg(self.pid, number)
 
 
 class Children:

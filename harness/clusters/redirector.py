@@ -83,8 +83,6 @@ class Redirector(Launcher):
 
                 run = partial(become, command, environment, folder, streams, self._files)
                 self.running[self._start(address, run, started)] = number
-            case "signal":
-                return self.signal(*call.arguments)
             case "passing" | "times":
                 self._probe(*call.arguments, answer=later)
             case "connects":

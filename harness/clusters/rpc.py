@@ -18,7 +18,6 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from splitbrain.harness.clusters import process_tree
 from splitbrain.harness.clusters.event_loop import EventLoop
 from splitbrain.harness.ground.ground import GroundError
 
@@ -126,12 +125,6 @@ class Launcher(RpcServer):
         signal.signal(signal.SIGCHLD, lambda *_: None)  # else nobody is woken
         signal.set_wakeup_fd(waking.detach())
         self.loop.when_readable(woken.fileno(), lambda: self._reap(woken))
-
-    def signal(self, number: int, which: int) -> None:
-        """Sends a signal to a program and all that it has started, unless it has ended."""
-        for pid, known_as in self.running.items():
-            if known_as == number:
-                process_tree.send(pid, which)
 
     def _reap(self, woken: socket.socket) -> None:
         """Takes the exit status of all that have ended, also of those whose parents ended before them."""

@@ -6,7 +6,6 @@ is, and which faults come when.
 
 from __future__ import annotations
 
-import signal
 import socket
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
@@ -117,13 +116,6 @@ class Process(Protocol):
 
     def wait(self, seconds: float) -> int | None:
         """Its exit status once it has ended; None if it has not after so many seconds."""
-        ...
-
-    def send(self, number: signal.Signals) -> None:
-        """Sends a signal to it and its group; what no program can answer (stop, continue, kill) reaches all that it has started.
-
-        Does nothing once it has ended.
-        """
         ...
 
 

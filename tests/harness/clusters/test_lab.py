@@ -15,6 +15,7 @@ import msgspec
 import pytest
 
 import splitbrain
+from splitbrain.harness.clusters import process_tree
 from splitbrain.harness.clusters.local_networks import NamespaceNetwork, ProcessInNetwork
 from splitbrain.harness.ground.ground import FIRST_HOME, FIRST_NODE, GroundError
 
@@ -87,9 +88,8 @@ def test_exit_statuses_are_known(site: Site) -> None:
     sleeping = site.start(address, "sleep", "1000")
     assert sleeping.poll() is None
     assert sleeping.wait(0.01) is None
-    sleeping.send(signal.SIGKILL)
+    process_tree.send(sleeping.pid, signal.SIGKILL)
     assert sleeping.wait(PATIENCE) == sleeping.poll() == -9
-    sleeping.send(signal.SIGTERM)  # of no effect
 
 
 def test_a_process_is_known_by_the_id_that_it_has_outside(site: Site) -> None:
@@ -103,9 +103,9 @@ def test_signals_reach_the_whole_group(site: Site) -> None:
     outer = site.start(site.nodes[0], "sh", "-c", "sleep 1000 & echo started; wait", output=output)
     until(lambda: output.exists() and output.read_text())
     (child,) = children_of(outer.pid)
-    outer.send(signal.SIGSTOP)
+    process_tree.send(outer.pid, signal.SIGSTOP)
     until(lambda: state_of(outer.pid) == state_of(child) == "T")
-    outer.send(signal.SIGKILL)
+    process_tree.send(outer.pid, signal.SIGKILL)
     until(lambda: not state_of(child))
 
 
@@ -124,11 +124,11 @@ def test_what_a_program_starts_in_other_sessions_is_stopped_and_killed_with_it(s
     until(lambda: output.exists() and output.read_text())
     (child,) = children_of(outer.pid)
     assert os.getsid(child) == child
-    outer.send(signal.SIGSTOP)
+    process_tree.send(outer.pid, signal.SIGSTOP)
     until(lambda: state_of(outer.pid) == state_of(child) == "T")
-    outer.send(signal.SIGCONT)
+    process_tree.send(outer.pid, signal.SIGCONT)
     until(lambda: state_of(outer.pid) == state_of(child) == "S")
-    outer.send(signal.SIGKILL)
+    process_tree.send(outer.pid, signal.SIGKILL)
     assert outer.wait(PATIENCE) == -9
     until(lambda: not state_of(child))
 

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from splitbrain.harness.clusters import process_tree
 from splitbrain.harness.clusters.local_networks import ProcessInNetwork, RedirectedNetwork
 from splitbrain.harness.engine.engine import labels_of
 from splitbrain.harness.engine.node_image import ROOT, ensure_image
@@ -310,10 +311,9 @@ def test_exit_statuses_and_signals(site: Site) -> None:
     assert os.getsid(child) == group.pid
     assert group.poll() is None
     assert group.wait(0.01) is None
-    group.send(signal.SIGKILL)
+    process_tree.send(group.pid, signal.SIGKILL)
     assert group.wait(PATIENCE) == group.poll() == -9
     until(lambda: not is_there(child))
-    group.send(signal.SIGKILL)  # of no effect
 
 
 def test_a_signal_reaches_what_has_left_the_group(site: Site) -> None:
@@ -322,7 +322,7 @@ def test_a_signal_reaches_what_has_left_the_group(site: Site) -> None:
     until(lambda: site.said("grandchild"))
     child = int(site.said("grandchild")[0])
     assert os.getsid(child) != group.pid
-    group.send(signal.SIGKILL)
+    process_tree.send(group.pid, signal.SIGKILL)
     assert group.wait(PATIENCE) == -9
     until(lambda: not is_there(child))
 

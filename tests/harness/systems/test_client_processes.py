@@ -85,7 +85,7 @@ def test_every_worker_stands_beside_its_home(nodes: ScriptedNodes, beside: Besid
 
 def test_the_death_of_clients_is_told_and_nothing_more_is_asked_of_them(beside: Beside, tmp_path: Path) -> None:
     """Whatever they were doing would never be completed, and the run would wait for it."""
-    beside.processes["n2"].send(signal.SIGSEGV)  # as of a library in C
+    os.killpg(beside.processes["n2"].pid, signal.SIGSEGV)  # as of a library in C
     words = r"the process that runs the clients of n2 died \(SIGSEGV\); adapter.log"
     with pytest.raises(ClusterError, match=words):
         raise beside.broken.get(timeout=PATIENCE)
