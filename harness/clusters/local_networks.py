@@ -13,7 +13,6 @@ import os
 import signal
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
-from concurrent.futures import TimeoutError as FutureTimeoutError
 from pathlib import Path
 from typing import IO
 
@@ -36,7 +35,7 @@ class ProcessInNetwork:
     def wait(self, seconds: float) -> int | None:
         try:
             return self._status.result(seconds)
-        except FutureTimeoutError:
+        except TimeoutError:
             return None
         except GroundError:
             return KILLED  # what had started it is gone, and the kernel has killed all of that

@@ -14,7 +14,6 @@ import sys
 import threading
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
-from concurrent.futures import TimeoutError as FutureTimeoutError
 from typing import IO, Any
 
 import msgspec
@@ -63,7 +62,7 @@ class RpcClient:
         """Awaits an answer."""
         try:
             return future.result(ANSWER_SECONDS + seconds)
-        except FutureTimeoutError as error:
+        except TimeoutError as error:
             raise GroundError(f"{self._name} did not answer in {ANSWER_SECONDS + seconds:g} s") from error
 
     def answered(self, reply: RpcReply) -> None:
