@@ -35,15 +35,13 @@ Ask = Callable[[str, str, Sequence[Any], float], Any]
 class RemoteMachine:
     """A node elsewhere. See `Machine`; its `pid` only tells one life from the next."""
 
+    in_sight = False
+
     def __init__(self, node: str, address: str, ask: Ask) -> None:
         """`address`: HOST:PORT of its clients."""
         self._node, self._address, self._ask = node, address, ask
         self._killed = self._paused = self._leaving = False  # what was asked for, whether or not the answer came
         self.pid = 0
-
-    @property
-    def in_sight(self) -> bool:
-        return False
 
     def becomes(self, program: Program) -> None:
         raise ClusterError(f"{program.name} runs elsewhere, where Splitbrain cannot start another program")

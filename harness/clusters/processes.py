@@ -32,6 +32,8 @@ PARENT_DEATH = Path(__file__).with_name("parent_death.py")
 class LocalMachine:
     """A program that runs on this machine. See `Machine`."""
 
+    in_sight = True
+
     def __init__(self, program: Program, starter: Starter, ledger: Ledger, disks: KeptDisks | None = None) -> None:
         """`disks`: who is to hear of its syncs."""
         self._program, self._starter, self._ledger, self._disks = program, starter, ledger, disks
@@ -41,10 +43,6 @@ class LocalMachine:
     @property
     def pid(self) -> int:
         return self._process.pid if self._process else 0
-
-    @property
-    def in_sight(self) -> bool:
-        return True
 
     def becomes(self, program: Program) -> None:
         self._program = program
