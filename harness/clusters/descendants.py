@@ -7,7 +7,6 @@ There is no namespace of processes here that would do both. Not here: what their
 
 from __future__ import annotations
 
-import ctypes
 import os
 import resource
 import socket
@@ -16,20 +15,10 @@ import traceback
 from collections.abc import Callable, Mapping, Sequence
 
 from splitbrain.harness.clusters.connect_reports import CONNECTS
-from splitbrain.harness.clusters.first_process import end_rest
+from splitbrain.harness.clusters.first_process import NOT_STARTED, end_rest
 from splitbrain.harness.clusters.parent_death import die_with
 from splitbrain.harness.clusters.reported_calls import execute, report
 from splitbrain.harness.clusters.rpc import words_of
-
-PR_SET_CHILD_SUBREAPER = 36
-NOT_STARTED = 127
-
-_libc = ctypes.CDLL(None, use_errno=True)
-
-
-def adopt_orphans() -> None:
-    """From now on what this process's descendants leave behind is its own child."""
-    _libc.prctl(PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
 def start_reported(run: Callable[[], None]) -> tuple[int, socket.socket]:

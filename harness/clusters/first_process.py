@@ -26,6 +26,11 @@ COMMAND_LINE = slice(
 _libc = ctypes.CDLL(None)
 
 
+def adopt_orphans() -> None:
+    """From now on what this process's descendants leave behind is its own child."""
+    _libc.prctl(PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+
+
 def become(command: list[str]) -> None:
     """Turns this process into the program, which leads a session and dies with its parent."""
     os.setsid()
@@ -110,7 +115,7 @@ def hide_words() -> None:
 
 
 def main(*command: str) -> None:
-    _libc.prctl(PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+    adopt_orphans()
     signal.signal(signal.SIGTERM, stop)
     program = os.fork()
     if not program:

@@ -17,8 +17,9 @@ from functools import partial
 from typing import Any
 
 from splitbrain.harness.clusters.connect_reports import Connect, ConnectReports
-from splitbrain.harness.clusters.descendants import adopt_orphans, become, outlive, start_reported
+from splitbrain.harness.clusters.descendants import become, outlive, start_reported
 from splitbrain.harness.clusters.file_limit import raise_file_limit
+from splitbrain.harness.clusters.first_process import adopt_orphans
 from splitbrain.harness.clusters.parent_death import die_with
 from splitbrain.harness.clusters.probe_streams import probe
 from splitbrain.harness.clusters.relays import Relays
