@@ -46,12 +46,11 @@ ROOT = Path(__file__).resolve().parents[2]
 DOCKERFILE = ROOT / "docker" / "Dockerfile"
 
 
-def ensure_image(source: Path, say: Say, engine: Engine | None = None) -> str:
+def ensure_image(source: Path, say: Say, engine: Engine) -> str:
     """The tag of the image of the node in `source` (the folder that holds raftnode/), built if the engine lacks it.
 
-    Raises `ClusterError` where there is no engine, no base, or the build fails.
+    Raises `ClusterError` where there is no base, or the build fails.
     """
-    engine = engine or connect()
     if not (source / "raftnode" / "__main__.py").is_file():
         raise ClusterError(f"{source} holds no raftnode package: there is no node to build an image of")
     lock = node_lock((source / LOCK if (source / LOCK).is_file() else ROOT / LOCK).read_text(encoding="utf-8"))

@@ -33,7 +33,6 @@ from splitbrain.harness.judging.succession import SILENCING, absence, silences_l
 from splitbrain.harness.phrases import joined
 from splitbrain.harness.plan import CHAOS, Plan
 
-PHASES = ("not-reached", "triggered", "requested", "refused", "failed", "installed", "not-bitten", "bitten")
 SPOILED = {
     "refused": "it was refused",
     "failed": "it could not be started",

@@ -42,7 +42,6 @@ MODULE = "splitbrain.harness.systems.client_server"
 class SpawnedProcess(Protocol):
     """As a cluster starts it."""
 
-    def poll(self) -> int | None: ...
     def wait(self, seconds: float) -> int | None: ...
 
 

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 
-from docker.errors import APIError
 from requests.exceptions import RequestException
 
 from splitbrain.harness.engine.engine import connect
@@ -63,5 +62,5 @@ def said_inside(image: str, words: tuple[str, ...], seconds: float) -> str:
     try:
         with contextlib.closing(connect()) as engine:
             return said_by_image(engine, image, others, seconds, program)
-    except (APIError, RequestException):
+    except RequestException:
         return ""
