@@ -14,7 +14,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -131,10 +131,12 @@ def resolve_build(text: str, cluster: str) -> Build:
         raise UsageError(f"the build `current` takes no name, {text!r} has one")
     if kind != "current" and not name:
         raise UsageError(f"the build {text!r} lacks a name; expected git:<rev>, bug:<name> or image:<tag>")
-    return _RESOLVERS[kind](text, name, cluster)
+    if kind == "image":
+        return _image(text, name, cluster)
+    return _revision(text, name) if kind == "git" else _this_tree(text, name)
 
 
-def _this_tree(text: str, name: str, _cluster: str) -> Build:
+def _this_tree(text: str, name: str) -> Build:
     if name:
         known("bug", name, BUGS)
     return _from_source(text, ROOT, ("--build", text) if name else (), {**this_tree(), "digest": digest_of(ROOT)})
@@ -149,7 +151,7 @@ def _image(text: str, name: str, cluster: str) -> Build:
     return Build(text=text, argv=(), env={}, source=None, node_options=(), image=image, facts=facts, events=events)
 
 
-def _revision(text: str, name: str, _cluster: str) -> Build:
+def _revision(text: str, name: str) -> Build:
     commit = _clone().commit(name)
     present = _clone().git("ls-tree", "--name-only", commit, "--", *NODE_PARTS).stdout.split()
     if "raftnode" not in present:
@@ -161,14 +163,6 @@ def _revision(text: str, name: str, _cluster: str) -> Build:
     facts = {"revision": commit, "dirty": False, "digest": digest_of(folder)}
     build = _from_source(text, folder, (), facts)
     return msgspec.structs.replace(build, events=_agree_on_formats(text, _said_by_process(build)))
-
-
-_RESOLVERS: dict[str, Callable[[str, str, str], Build]] = {
-    "current": _this_tree,
-    "git": _revision,
-    "bug": _this_tree,
-    "image": _image,
-}
 
 
 def _from_source(text: str, source: Path, node_options: tuple[str, ...], facts: dict[str, Any]) -> Build:
