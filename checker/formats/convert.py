@@ -20,7 +20,6 @@ from ..printable import say, show_codes
 from . import files
 from .edn import written
 from .files import FORMATS
-from .source import Progress
 from .writing import events_of, require_json
 
 
@@ -42,7 +41,6 @@ def convert(
     target_format: str | None = None,
     *,
     allow_torn_tail: bool = False,
-    progress: Progress | None = None,
 ) -> Conversion:
     """Writes the history in a file into another file, which it makes or replaces; on an error that stays as it was.
 
@@ -56,7 +54,7 @@ def convert(
     writer = FORMATS[name].write if name in FORMATS else None
     if writer is None:
         raise HistoryError(f"can't write the format {name!r}, expected one of {', '.join(writable())}")
-    found, history = files.recognized(source, source_format, allow_torn_tail=allow_torn_tail, progress=progress)
+    found, history = files.recognized(source, source_format, allow_torn_tail=allow_torn_tail)
     parts = _by_key(history, str(target)) if KEY in Path(target).name else {str(target): history}
     places = {part: _place_of(Path(part), source) for part in parts}
     drafts = {part: place.with_name(f".{place.name}.new") for part, place in places.items()}

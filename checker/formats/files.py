@@ -24,7 +24,7 @@ from ..history import INVOKE, NEMESIS, History, HistoryError, Op, process_of
 from . import etcd, jepsen, jsonl, limo, porcupine, rows, sheets, tables, times
 from .quick import DoubtfulError, asks_for_keys
 from .reading import Numbered, TornError, is_transaction, paired, plain, with_own_keys
-from .source import Progress, Source
+from .source import Source
 
 _HALF = re.compile(r"\\u[dD][89a-fA-F]")
 _ETCD = re.compile(r'\s*\{\s*"ClientId"\s*:')
@@ -71,34 +71,24 @@ FORMATS: dict[str, Format] = {
 """The formats by name."""
 
 
-def load(
-    path: str | Path,
-    format_name: str | None = None,
-    *,
-    allow_torn_tail: bool = False,
-    progress: Progress | None = None,
-) -> History:
+def load(path: str | Path, format_name: str | None = None, *, allow_torn_tail: bool = False) -> History:
     """The history in a file or a folder (`folders`). Raises `HistoryError` on what is not well formed, `OSError` where there is none.
 
     `format_name` is one of `FORMATS`; None finds it by content. With `allow_torn_tail` a last event that was cut off in the middle is
-    dropped, and `History.warnings` says so. `progress` is called with the bytes done and the bytes there are.
+    dropped, and `History.warnings` says so.
     """
-    return recognized(path, format_name, allow_torn_tail=allow_torn_tail, progress=progress)[1]
+    return recognized(path, format_name, allow_torn_tail=allow_torn_tail)[1]
 
 
 def recognized(
-    path: str | Path,
-    format_name: str | None = None,
-    *,
-    allow_torn_tail: bool = False,
-    progress: Progress | None = None,
+    path: str | Path, format_name: str | None = None, *, allow_torn_tail: bool = False
 ) -> tuple[str, History]:
     """The name of the format in which a history is, and the history; see `load`."""
     places = _files_in(path)
     if len(places) > 1:
-        return "etcd", etcd.load(*(Source(place, progress) for place in places))
+        return "etcd", etcd.load(*map(Source, places))
     try:
-        source = Source(places[0], progress)
+        source = Source(places[0])
         name = format_name or format_of(source)
         return name, read(source, name, allow_torn_tail=allow_torn_tail)
     except HistoryError as error:

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import io
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import BinaryIO, TypeAlias
+from typing import BinaryIO
 
 from ..history import HistoryError
-
-Progress: TypeAlias = Callable[[int, int], None]
-"""Called with the bytes that are read and the bytes that there are."""
 
 BLOCK_BYTES = 1 << 20
 HEAD_BYTES = 1 << 16
@@ -25,7 +22,7 @@ _WIDE = re.compile(
 class Source:
     """Bytes that can be read from their beginning as often as somebody needs them."""
 
-    def __init__(self, data: str | Path | bytes, progress: Progress | None = None) -> None:
+    def __init__(self, data: str | Path | bytes) -> None:
         """`data` is the path of a file, or the bytes themselves. Raises `OSError` where there is no such file.
 
         UTF-16 and UTF-32, as PowerShell and Excel write them, become UTF-8 here; all readers know only that. Raises `HistoryError`.
@@ -42,7 +39,6 @@ class Source:
             except UnicodeDecodeError as error:
                 name = wide.lastgroup.replace("_", "-").upper()
                 raise HistoryError(f"not text: it begins as {name}, but byte {error.start} does not fit") from None
-        self._progress = progress
         self.size = len(data) if isinstance(data, bytes) else Path(data).stat().st_size
 
     def open(self) -> BinaryIO:
@@ -60,21 +56,19 @@ class Source:
 
     def blocks(self) -> Iterator[bytes]:
         """Blocks of whole lines, without a byte order mark; the last line may lack its end."""
-        done = 0
+        begun = False
         rest = b""
         with self.open() as file:
             while block := file.read(BLOCK_BYTES):
-                if not done:
+                if not begun:
                     block = block.removeprefix(_MARK)
-                done += len(block)
+                begun = True
                 cut = block.rfind(b"\n") + 1
                 if cut:
                     yield rest + block[:cut]
                     rest = block[cut:]
                 else:
                     rest += block
-                if self._progress is not None:
-                    self._progress(done, self.size)
         if rest:
             yield rest
 

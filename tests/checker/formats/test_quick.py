@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import tracemalloc
-from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -239,18 +238,6 @@ def test_what_is_not_one_object_a_line_is_left_to_the_general_reader(lines: str)
 def test_edn_that_is_not_sure_to_be_one_map_a_line_is_left_to_the_general_reader(line: str) -> None:
     with pytest.raises(DoubtfulError):
         jepsen.quick(Source(f"{line}\n{{:type :ok, :process 0, :f :read, :value 1}}\n".encode()))
-
-
-def test_long_loads_tell_how_far_they_are(tmp_path: Path) -> None:
-    path = tmp_path / "history.jsonl"
-    path.write_text("".join(json.dumps(event) + "\n" for event in usual(20_000)))
-    told: list[Sequence[int]] = []
-    assert len(load(path, progress=lambda done, size: told.append((done, size)))) == 20_000
-    size = path.stat().st_size
-    assert [each[1] for each in told] == [size] * len(told)
-    assert [each[0] for each in told] == sorted({each[0] for each in told})
-    assert told[-1][0] == size
-    assert len(told) > 1
 
 
 @pytest.mark.parametrize("line", [json.dumps, edn_line])
