@@ -7,7 +7,7 @@ from collections.abc import Hashable, Mapping
 from itertools import islice
 from typing import Any
 
-from ..budget import Budget, Meter
+from ..budget import Meter
 from ..history import OK, History, Op, freeze
 from ..values import by_keys, is_list
 from ..verdict import Verdict
@@ -61,21 +61,10 @@ class Dependencies(BuiltIn):
 
     def judge(self, history: History, meter: Meter) -> Verdict:
         """The verdict for the consistency model, by Elle's way. Raises `HistoryError` where an operation is no such transaction."""
-        verdict: Verdict = _judge().verdict(self.analysis(history, meter), self.name, self.consistency, meter)
-        return verdict
-
-    def drawn(self, history: History, kind: str | None = None) -> Any:
-        """The shortest cycle of a kind of anomaly (None: the one that the verdict tells of) as a `networkx.DiGraph`, None if there is none.
-
-        Nodes have a `name` and a `label`, edges a `kind` and a sentence, `because`.
-        """
-        meter = Meter(Budget())
-        return _judge().drawn(self.analysis(history, meter), self.consistency, kind, meter)
-
-    def analysis(self, history: History, meter: Meter) -> Any:
-        """The dependencies that the answers of these transactions tell of."""
         of_lists = isinstance(self, ListAppend)
-        return _judge().analyse(history, meter, of_lists=of_lists, linearizable_keys=self.linearizable_keys)
+        analysis = _judge().analyse(history, meter, of_lists=of_lists, linearizable_keys=self.linearizable_keys)
+        verdict: Verdict = _judge().verdict(analysis, self.name, self.consistency, meter)
+        return verdict
 
 
 class ListAppend(Dependencies):

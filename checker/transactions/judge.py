@@ -126,7 +126,9 @@ def decide(analysis: Analysis, asked: str, meter: Meter) -> Decision:
 def verdict(analysis: Analysis, model: str, asked: str, meter: Meter) -> Verdict:
     """The verdict for the consistency model that was asked for, with its explanation."""
     decision = decide(analysis, asked, meter)
-    analysis = _explained(analysis, asked, decision, meter)
+    if decision.without_order is not None:  # no anomaly refutes the model
+        refutation = Refutation(analysis.findings, decision.without_order, asked, meter)
+        analysis = Analysis(analysis.findings, analysis.cycles, "", refutation)
     if decision.verdict == INVALID and consistency.forbids(asked, rules.LOST_WRITE):
         lost = losses.find(analysis.findings, meter)
         analysis.anomalies |= {lost.kind: lost} if lost else {}
@@ -161,29 +163,6 @@ def verdict(analysis: Analysis, model: str, asked: str, meter: Meter) -> Verdict
 
 def _undecided(asked: str, stronger: str, why: str) -> str:
     return f"the checker can't find all that {asked} forbids, and the stronger {stronger} does not hold: {why}"
-
-
-def _explained(analysis: Analysis, asked: str, decision: Decision, meter: Meter) -> Analysis:
-    """The analysis with what refutes the model, if no anomaly does."""
-    if decision.without_order is None:
-        return analysis
-    refutation = Refutation(analysis.findings, decision.without_order, asked, meter)
-    return Analysis(analysis.findings, analysis.cycles, "", refutation)
-
-
-def drawn(analysis: Analysis, asked: str, kind: str | None, meter: Meter) -> Any:
-    """The shortest cycle of a kind, or the one that the verdict tells of, as a graph of networkx; None if there is none.
-
-    Where each order of some versions closes a cycle, it is the last one that the verdict tells of.
-    """
-    if kind is None:
-        analysis = _explained(analysis, asked, decide(analysis, asked, meter), meter)
-        cycle = _shown(analysis, [each for each in analysis.kinds() if consistency.forbids(asked, each)])
-        if analysis.refutation and analysis.refutation.proof:
-            cycle = analysis.refutation.proof[-1].cycle
-    else:
-        cycle = analysis.cycles.shortest.get(kind)
-    return None if cycle is None else reasons.drawn(cycle, analysis.findings)
 
 
 def _shown(analysis: Analysis, broken: list[str]) -> Cycle | None:

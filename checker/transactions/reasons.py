@@ -1,4 +1,4 @@
-"""Explains a cycle of transactions in words, "T1 < T2, because ...", and as a graph of networkx; and why no order of versions fits.
+"""Explains a cycle of transactions in words, "T1 < T2, because ...", and why no order of versions fits.
 
 No order fits if each order of a pair of writes closes a cycle. The transactions are few (`orders.core`). For each two writes of a key both
 orders are tried; if only one of them closes a cycle, the other order is a fact from then on. In the end there are two writes neither of
@@ -7,7 +7,6 @@ which can have come first.
 
 from __future__ import annotations
 
-import importlib
 import itertools
 from typing import Any, NamedTuple
 
@@ -148,19 +147,6 @@ def _began(op: Op) -> str:
 
 def _moment(time: int | None, index: int | None, place: int | None) -> str:
     return f"at {time / 1e9:.6f} s" if time is not None else f"at event {place if index is None else index}"
-
-
-def drawn(cycle: Cycle, findings: Findings) -> Any:
-    """The cycle as a `networkx.DiGraph`: nodes are rows of the history with their `label`, edges carry `kind` and `because`."""
-    # Imported only here: nothing but a picture needs it, and it takes longer to import than most checks.
-    networkx = importlib.import_module("networkx")
-    graph = networkx.DiGraph()
-    steps, names = _named(cycle)
-    for row, name in names.items():
-        graph.add_node(row, name=name, label=transaction(findings.table, row))
-    for step in steps:
-        graph.add_edge(step.source, step.target, kind=_NAMES[step.kind], because=because(step, findings, names))
-    return graph
 
 
 def as_rows(cycle: Cycle, findings: Findings) -> list[dict[str, Any]]:

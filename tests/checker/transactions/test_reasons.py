@@ -6,7 +6,6 @@ import json
 from random import Random
 from typing import Any
 
-import networkx as nx
 import pytest
 import stores
 from stores import at_once, op, registers, serial
@@ -14,10 +13,9 @@ from stores import at_once, op, registers, serial
 from splitbrain.checker import History, check, make_model
 from splitbrain.checker.budget import Budget, Meter
 from splitbrain.checker.history import Op
-from splitbrain.checker.models.transactions import Dependencies
 from splitbrain.checker.transactions import kernels, reasons
 from splitbrain.checker.transactions.cycles import name_of
-from splitbrain.checker.transactions.judge import Analysis, analyse
+from splitbrain.checker.transactions.judge import Analysis, analyse, decide
 
 
 def _steps(op: Op, function: str) -> list[list[Any]]:
@@ -113,18 +111,17 @@ def test_registers_and_real_time_are_told_alike() -> None:
     assert set(skew.anomalies) == {"G2-item"}
 
 
-def test_a_cycle_can_be_drawn() -> None:
-    model = make_model("list-append")
-    assert isinstance(model, Dependencies)
-    graph = model.drawn(at_once("ax1 ay1", "rx1 ry"))
-    assert isinstance(graph, nx.DiGraph)
-    assert sorted(kind for _, _, kind in graph.edges(data="kind")) == ["rw", "wr"]
-    assert list(nx.simple_cycles(graph)) == [[0, 1]]
-    assert model.drawn(serial("ax1", "rx1")) is None
-    model = make_model("rw-register")
-    assert isinstance(model, Dependencies)
-    graph = model.drawn(serial("wx1", "wx2", "rx1", read=registers))
-    assert sorted(kind for _, _, kind in graph.edges(data="kind")) == ["realtime", "ww"]
+def test_the_cycles_that_are_told_have_these_edges() -> None:
+    meter = Meter(Budget())
+    cycle = analyse(at_once("ax1 ay1", "rx1 ry"), meter, of_lists=True).cycles.shortest["G-single"]
+    assert sorted(step.kind for step in cycle.steps) == [kernels.WR, kernels.RW]
+    assert sorted((step.source, step.target) for step in cycle.steps) == [(0, 1), (1, 0)]
+    assert analyse(serial("ax1", "rx1"), meter, of_lists=True).cycles.shortest == {}
+    analysis = analyse(serial("wx1", "wx2", "rx1", read=registers), meter, of_lists=False)
+    facts = decide(analysis, "strict-serializable", meter).without_order
+    assert facts is not None
+    cycle = reasons.Refutation(analysis.findings, facts, "strict-serializable", meter).proof[-1].cycle
+    assert sorted(step.kind for step in cycle.steps) == [kernels.WW, kernels.REALTIME]
 
 
 def test_a_valid_history_with_allowed_anomalies_says_so() -> None:
