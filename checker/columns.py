@@ -63,7 +63,7 @@ class Columns(msgspec.Struct, kw_only=True, eq=False):
 
     def arrays(self) -> dict[str, Integers | None]:
         """The columns by name."""
-        return {name: getattr(self, name) for name in self.__struct_fields__ if name not in {"names", "values"}}
+        return {name: getattr(self, name) for name in FIELDS}
 
     def process_of(self, number: int) -> int | str:
         """The process that a number in `process` stands for."""
@@ -75,28 +75,8 @@ class Columns(msgspec.Struct, kw_only=True, eq=False):
         return self.names.index(name) if name in self.names else -1
 
 
-class Row(msgspec.Struct, frozen=True):
-    """The numbers of one operation, as `Columns` has them."""
-
-    process: int
-    f: int
-    key: int
-    value: int
-    result: int
-    error: int
-    type: int
-    invoked: int
-    returned: int
-    invoke_index: int
-    return_index: int
-    invoke_time: int
-    return_time: int
-    line: int
-    node: int
-    op: int
-    workload: int
-
-
+FIELDS = tuple(name for name in Columns.__struct_fields__ if name not in {"names", "values"})
+"""The names of the columns, in the order in which a row has its numbers."""
 OPTIONAL = ("node", "op", "workload")
 
 
@@ -106,11 +86,11 @@ class ColumnsBuilder:
     def __init__(self) -> None:
         self.values = Values()
         self.names: dict[str, int] = {}
-        self.columns = {name: array("b" if name == "type" else "q") for name in Row.__struct_fields__}
+        self.columns = {name: array("b" if name == "type" else "q") for name in FIELDS}
         self._append = [column.append for column in self.columns.values()]
 
     def add(self, row: Sequence[int]) -> None:
-        """Takes the numbers of an operation, in the order of `Row`."""
+        """Takes the numbers of an operation, in the order of `FIELDS`."""
         for append, number in zip(self._append, row, strict=True):
             append(number)
 
@@ -123,7 +103,7 @@ class ColumnsBuilder:
 
         The arrays are handed over, not copied: the builder must not be used any more.
         """
-        arrays = {name: self._taken(name) for name in Row.__struct_fields__}
+        arrays = {name: self._taken(name) for name in FIELDS}
         invoked = arrays["invoked"]
         assert invoked is not None
         order = None if bool(np.all(invoked[:-1] <= invoked[1:])) else np.argsort(invoked, kind="stable")

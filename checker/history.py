@@ -17,7 +17,7 @@ from typing import Any, overload
 import msgspec
 import numpy as np
 
-from .columns import FAIL_CODE, INFO_CODE, NAMED, NEVER, OK_CODE, UNKNOWN, Columns, ColumnsBuilder, Row
+from .columns import FAIL_CODE, FIELDS, INFO_CODE, NAMED, NEVER, OK_CODE, UNKNOWN, Columns, ColumnsBuilder
 from .values import Integers, Truth, freeze, short, thaw
 
 __all__ = [
@@ -249,9 +249,9 @@ class Operations(Sequence[Op]):
         length = min(stop, len(self)) - start
         nothing = [0] * length
         arrays = columns.arrays()
-        lists = [nothing if (column := arrays[name]) is None else column[start:stop].tolist() for name in _FIELDS]
+        lists = [nothing if (column := arrays[name]) is None else column[start:stop].tolist() for name in FIELDS]
         rows = zip(*lists, strict=True)
-        return [self._kept.get(number) or operation_of(Row(*row), columns) for number, row in enumerate(rows, start)]
+        return [self._kept.get(number) or operation_of(row, columns) for number, row in enumerate(rows, start)]
 
 
 class HistoryBuilder:
@@ -438,32 +438,33 @@ def require_history(history: object) -> None:
 
 _TYPE_CODES = {OK: OK_CODE, FAIL: FAIL_CODE, INFO: INFO_CODE}
 _TYPE_NAMES = (OK, FAIL, INFO)
-_FIELDS = Row.__struct_fields__
 BLOCK = 4096
 """How many operations are made at once where all are walked through."""
 
 
-def operation_of(row: Row, columns: Columns) -> Op:
+def operation_of(row: Sequence[int], columns: Columns) -> Op:
     """The operation that a row of columns stands for."""
+    process, f, key, value, result, error, kind, invoked, returned = row[:9]
+    invoke_index, return_index, invoke_time, return_time, line, node, op, workload = row[9:]
     values = columns.values
     return Op(
-        process=columns.process_of(row.process),
-        f=columns.names[row.f],
-        key=values.frozen(row.key),
-        value=values[row.value],
-        type=_TYPE_NAMES[row.type],
-        result=values[row.result],
-        error=values[row.error],
-        invoked=row.invoked,
-        returned=None if row.returned == NEVER else row.returned,
-        invoke_index=_known(row.invoke_index),
-        return_index=_known(row.return_index),
-        invoke_time=_known(row.invoke_time),
-        return_time=_known(row.return_time),
-        node=values[row.node],
-        op=values[row.op],
-        workload=values[row.workload] or "",
-        line=_known(row.line),
+        process=columns.process_of(process),
+        f=columns.names[f],
+        key=values.frozen(key),
+        value=values[value],
+        type=_TYPE_NAMES[kind],
+        result=values[result],
+        error=values[error],
+        invoked=invoked,
+        returned=None if returned == NEVER else returned,
+        invoke_index=_known(invoke_index),
+        return_index=_known(return_index),
+        invoke_time=_known(invoke_time),
+        return_time=_known(return_time),
+        node=values[node],
+        op=values[op],
+        workload=values[workload] or "",
+        line=_known(line),
     )
 
 

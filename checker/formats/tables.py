@@ -14,7 +14,7 @@ from typing import Any, BinaryIO
 import msgspec
 import numpy as np
 
-from ..columns import NAMED, NEVER, OPTIONAL, UNKNOWN, Columns, Row
+from ..columns import NAMED, NEVER, OPTIONAL, UNKNOWN, Columns
 from ..history import INFO, TYPES, History, HistoryError, Op
 from ..values import Values, freeze, thaw
 from .edn import read_forms, written
@@ -217,7 +217,6 @@ def _columns(table: Any) -> Columns:
             arrays[name] = np.array(codes, dtype=np.int64)[places]
     for name in _NUMBERS:
         arrays[name] = table[name].fill_null(NEVER if name == "returned" else UNKNOWN).to_numpy()
-    assert set(arrays) <= set(Row.__struct_fields__)
     return Columns(names=names[:-1], values=values, **arrays)
 
 
