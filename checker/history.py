@@ -18,24 +18,8 @@ import msgspec
 import numpy as np
 
 from .columns import FAIL_CODE, FIELDS, INFO_CODE, NAMED, NEVER, OK_CODE, UNKNOWN, Columns, ColumnsBuilder
-from .values import Integers, Truth, freeze, short, thaw
-
-__all__ = [
-    "FAIL",
-    "INFO",
-    "INVOKE",
-    "NEMESIS",
-    "OK",
-    "TYPES",
-    "History",
-    "HistoryBuilder",
-    "HistoryError",
-    "Op",
-    "Operations",
-    "Pairing",
-    "Truth",
-    "freeze",
-]
+from .values import Integers, short, thaw
+from .values import freeze as freeze  # noqa: PLC0414 - most modules take it from here
 
 INVOKE, OK, FAIL, INFO = "invoke", "ok", "fail", "info"
 TYPES = (INVOKE, OK, FAIL, INFO)

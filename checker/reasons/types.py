@@ -13,11 +13,12 @@ import msgspec
 
 from .. import algorithms
 from ..budget import Meter
-from ..history import Op, Truth
+from ..history import Op
 from ..models.base import Model
 from ..models.etcd import Etcd
 from ..models.remarks import leaves
 from ..selections import Selected
+from ..values import Truth
 from ..verdict import Valid
 from . import phrases
 
