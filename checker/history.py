@@ -200,15 +200,11 @@ class Operations(Sequence[Op]):
     """
 
     def __init__(self, columns: Columns, kept: Mapping[int, Op]) -> None:
-        self._columns = columns
+        self.columns = columns
         self._kept = kept
 
-    @property
-    def columns(self) -> Columns:
-        return self._columns
-
     def __len__(self) -> int:
-        return len(self._columns)
+        return len(self.columns)
 
     @overload
     def __getitem__(self, place: int) -> Op: ...
@@ -229,7 +225,7 @@ class Operations(Sequence[Op]):
         return chain.from_iterable(self._made(start, start + BLOCK) for start in range(0, len(self), BLOCK))
 
     def _made(self, start: int, stop: int) -> list[Op]:
-        columns = self._columns
+        columns = self.columns
         length = min(stop, len(self)) - start
         nothing = [0] * length
         arrays = columns.arrays()

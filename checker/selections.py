@@ -22,28 +22,24 @@ class Selected(Sequence[Op]):
     """Some operations of a history that is kept as columns, in its order; an operation is made when it is asked for."""
 
     def __init__(self, columns: Columns, kept: Mapping[int, Op], rows: Integers | None) -> None:
-        self._columns, self._kept, self._rows = columns, kept, rows
+        self.history = columns  # of the whole history
+        self._kept, self._rows = kept, rows
         self._size = len(columns) if rows is None else len(rows)
 
     @property
     def columns(self) -> Columns:
         """The columns of these operations alone."""
-        return self._columns if self._rows is None else self._columns.take(self._rows)
-
-    @property
-    def history(self) -> Columns:
-        """The columns of the whole history."""
-        return self._columns
+        return self.history if self._rows is None else self.history.take(self._rows)
 
     @property
     def rows(self) -> Integers:
         """Where these operations stand in the history."""
-        return np.arange(len(self._columns), dtype=np.int64) if self._rows is None else self._rows
+        return np.arange(len(self.history), dtype=np.int64) if self._rows is None else self._rows
 
     @property
     def returned(self) -> Integers:
         """Their returns alone, without the other columns."""
-        return self._columns.returned if self._rows is None else self._columns.returned[self._rows]
+        return self.history.returned if self._rows is None else self.history.returned[self._rows]
 
     @property
     def exact(self) -> bool:
@@ -54,7 +50,7 @@ class Selected(Sequence[Op]):
         """The operations in these places, in the order given."""
         rows = places if self._rows is None else self._rows[places]
         kept = {place: self._kept[row] for place, row in enumerate(rows.tolist()) if row in self._kept}
-        return tuple(Operations(self._columns.take(rows), kept))
+        return tuple(Operations(self.history.take(rows), kept))
 
     def __len__(self) -> int:
         return self._size
@@ -72,7 +68,7 @@ class Selected(Sequence[Op]):
 
     def __iter__(self) -> Iterator[Op]:
         if self._rows is None:
-            return iter(Operations(self._columns, self._kept))
+            return iter(Operations(self.history, self._kept))
         return iter(self.pick(np.arange(len(self), dtype=np.int64)))
 
 
