@@ -21,8 +21,7 @@ from .findings import Anomaly, Example, Findings
 from .graph import Graph
 from .kernels import RW
 from .reasons import Refutation
-from .table import Table, lists
-from .table import registers as register_table
+from .table import Table, table_of
 
 WAY = "dependency graph"
 _CALLED = {
@@ -65,7 +64,7 @@ def analyse(history: History, meter: Meter, *, of_lists: bool, linearizable_keys
     found = Cycles()
     findings = Findings(Table(history.operations))
     try:
-        table = lists(history, meter) if of_lists else register_table(history, meter)
+        table = table_of(history, meter, of_lists=of_lists)
         # A dozen columns of micro-operations, and as many of edges, are held at once.
         meter.spend(1, 8 * (len(table.elements) + 16 * len(table.kind)))
         findings = Findings(table)

@@ -63,13 +63,10 @@ class Table:
         self.elements: Ints = np.zeros(0, np.int64)
         self.revisions: dict[tuple[int, int], int] = {}
 
-    def micro_operations(self, transaction: int) -> range:
-        """The places of the micro-operations of a transaction."""
-        return range(int(self.first[transaction]), int(self.first[transaction + 1]))
-
     def steps(self, transaction: int, kind: int, key: int) -> list[int]:
         """The reads or the writes of a key by a transaction, as places of micro-operations."""
-        return [mop for mop in self.micro_operations(transaction) if self.kind[mop] == kind and self.key[mop] == key]
+        mops = range(int(self.first[transaction]), int(self.first[transaction + 1]))
+        return [mop for mop in mops if self.kind[mop] == kind and self.key[mop] == key]
 
     def versions(self) -> Ints:
         """The value that tells which version each micro-operation wrote or read: of a list the last element, `NIL` if it is empty."""
@@ -202,20 +199,12 @@ class _Column:
         return np.concatenate(self._done)
 
 
-def lists(history: History, meter: Meter) -> Table:
-    """The table of a history of appends to lists and reads of whole lists.
+def table_of(history: History, meter: Meter, *, of_lists: bool) -> Table:
+    """The table of a history of appends to lists and reads of whole lists, or of writes and reads of registers.
 
     Raises `HistoryError` on what is none, `OutOfBudgetError`.
     """
-    return _table(history, APPENDS, meter)
-
-
-def registers(history: History, meter: Meter) -> Table:
-    """The table of a history of writes and reads of registers. Raises `HistoryError` on what is none, `OutOfBudgetError`."""
-    return _table(history, WRITES, meter)
-
-
-def _table(history: History, writes: frozenset[str], meter: Meter) -> Table:
+    writes = APPENDS if of_lists else WRITES
     try:
         return _walked(Table(history.operations), _Numbers(), writes, meter)
     except _NotNumbersError:
