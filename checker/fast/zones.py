@@ -136,7 +136,7 @@ def chain(given: Arrays, found: Blocks, initial: int, evidence: Column) -> int:
 
 def decide(arrays: Arrays, *, witness: bool = False) -> Ordered | Refuted | GaveUp:
     """Decides the problem, or gives up at once where the conditions of the theorem do not hold."""
-    found = _laid_out(arrays)
+    found = laid_out(arrays)
     if not isinstance(found, Blocks):
         return found
     # By the lesser of `ends` and `starts`, at equal places those with `starts` <= `ends` first, the blocks are in a right order if
@@ -151,14 +151,8 @@ def decide(arrays: Arrays, *, witness: bool = False) -> Ordered | Refuted | Gave
     return Ordered(_witness(arrays, found, order) if witness else None)
 
 
-def blocks_of(arrays: Arrays) -> Blocks | None:
-    """The blocks, None where there are none; whether they fit together is not asked."""
-    found = _laid_out(arrays)
-    return found if isinstance(found, Blocks) else None
-
-
-def _laid_out(arrays: Arrays) -> Blocks | Refuted | GaveUp:
-    """The blocks; refuted where the operations on one value have no order already."""
+def laid_out(arrays: Arrays) -> Blocks | Refuted | GaveUp:
+    """The blocks; refuted where the operations on one value have no order already. Whether the blocks fit together is not asked."""
     if not arrays.assignment:
         return GaveUp("some operation does not simply require one value and leave one")
     if (arrays.returned == NEVER).any():

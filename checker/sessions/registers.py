@@ -120,8 +120,8 @@ def placed(model: Model, operations: Sequence[Op], until: int = NEVER) -> tuple[
     settled = settling.settle(form._replace(rows=np.arange(len(form.rows)), invoked=np.zeros_like(form.invoked)))
     assert not isinstance(settled, Refuted)
     why = _repeated(register, settled)
-    blocks = None if why else zones.blocks_of(settled)
-    if blocks is None:
+    blocks = None if why else zones.laid_out(settled)
+    if not isinstance(blocks, zones.Blocks):
         return undecided(why or "the updates have no order: cas in a ring"), None
     found = _versions(form, settled, blocks)
     stale = _stale(register, found, until) if found.in_time else None

@@ -34,7 +34,7 @@ def contradiction(facts: Facts, kind: str, suffix: str, meter: Meter) -> Facts |
     for stronger in dict.fromkeys((ANY_CYCLE, ANY_CYCLE if kind == ANY_CYCLE else NONADJACENT)):
         for more in dict.fromkeys((REALTIME, suffix)):
             constraints = Constraints(facts, stronger, more)
-            left = constraints.rows_of(schedule.left_over(constraints, meter))
+            left = constraints.rows_of(schedule.Schedule(constraints, meter).left_over())
             if not left:
                 return None
     few = len(facts.rows()) <= _FEW

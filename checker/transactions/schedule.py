@@ -19,12 +19,7 @@ _FAR = 32
 """So many nodes are looked at to see whether another writer has to come first; a wrong guess may leave the search stuck."""
 
 
-def left_over(constraints: Constraints, meter: Meter) -> list[int]:
-    """The nodes that could not be run, the earliest first: none if an order was found. Raises `OutOfBudgetError`."""
-    return _Schedule(constraints, meter).run()
-
-
-class _Schedule:
+class Schedule:
     """Which nodes are done, and what the others wait for."""
 
     def __init__(self, constraints: Constraints, meter: Meter) -> None:
@@ -58,8 +53,8 @@ class _Schedule:
         self._before[other].append(one)
         self._after[one].append(other)
 
-    def run(self) -> list[int]:
-        """Runs what it can, and returns the others."""
+    def left_over(self) -> list[int]:
+        """Runs what it can, and returns the other nodes, the earliest first: none if an order was found. Raises `OutOfBudgetError`."""
         left = len(self._ranks)
         for node, waits in enumerate(self._waits):
             if not waits:
