@@ -85,8 +85,7 @@ def longest_reads(kind: Column, key: Column, length: Column, longest: Column) ->
 def compare_reads(
     kind: Column, key: Column, start: Column, length: Column, elements: Column, longest: Column, mismatch: Column
 ) -> int:
-    """Fills `mismatch`: where a read stops being a prefix of the longest read of its key, or -1. Returns how many do."""
-    found = 0
+    """Fills `mismatch`: where a read stops being a prefix of the longest read of its key, or -1."""
     for each in range(len(kind)):
         mismatch[each] = -1
         if kind[each] != 0:
@@ -96,9 +95,8 @@ def compare_reads(
         for place in range(length[each]):
             if elements[here + place] != elements[there + place]:
                 mismatch[each] = place
-                found += 1
                 break
-    return found
+    return 0
 
 
 def index_writes(
@@ -128,18 +126,15 @@ def index_writes(
 def find_writes(
     key: Column, value: Column, slots: Column, wanted_key: Column, wanted_value: Column, found: Column
 ) -> int:
-    """Fills `found`: the write of each wanted key and value, or -1 where nobody wrote it. Returns how many are missing."""
+    """Fills `found`: the write of each wanted key and value, or -1 where nobody wrote it."""
     last = len(slots) - 1
-    missing = 0
     for each in range(len(wanted_key)):
         mixed = wanted_value[each] * 0x1E3779B97F4A7C15 + wanted_key[each] * 0x2545F4914F6CDD1D
         slot = (mixed ^ (mixed >> 31)) & last
         while slots[slot] >= 0 and (value[slots[slot]] != wanted_value[each] or key[slots[slot]] != wanted_key[each]):
             slot = (slot + 1) & last
         found[each] = slots[slot]
-        if slots[slot] < 0:
-            missing += 1
-    return missing
+    return 0
 
 
 def look_inside(steps: Steps, position: Column, seen: Inside) -> int:
