@@ -43,13 +43,11 @@ Trial = Callable[[Sequence[Op]], bool]
 class Core(NamedTuple):
     """Operations that are impossible together, as they are taken.
 
-    `anywhere`: whatever the state was before them; else they begin as the model does. `checked`: the independent search found
-    no order either.
+    `anywhere`: whatever the state was before them; else they begin as the model does.
     """
 
     operations: list[Op]
     anywhere: bool = False
-    checked: bool = False
 
 
 def starting(model: Model, state: State) -> Model:
@@ -118,13 +116,8 @@ def searched(model: Model, first: Break, meter: Meter) -> Core | None:
 
 def _checked(model: Model, core: Core) -> Core | None:
     """The core, if the independent search agrees or is not done in time; a core that has an order is none."""
-    answers = [
-        _fits(model, core.operations, state)
-        for state in (required(model, core.operations) if core.anywhere else [model.init])
-    ]
-    if True in answers:
-        return None
-    return core._replace(checked=None not in answers)
+    states = required(model, core.operations) if core.anywhere else [model.init]
+    return None if any(_fits(model, core.operations, state) for state in states) else core
 
 
 def contradicts(model: Model, operations: Sequence[Op]) -> bool:
