@@ -41,7 +41,7 @@ def find(model: Model, impossible: Op, prefix: Sequence[Op], everything: Sequenc
     if isinstance(model, OwnerLock | FencingLock):
         return _owned(model, impossible, prefix)
     if isinstance(model, UniqueIds):
-        twin = next(op for op in prefix if op is not impossible and _same(op.result, impossible.result))
+        twin = next(op for op in prefix if op is not impossible and freeze(op.result) == freeze(impossible.result))
         because = f"{phrases.named(twin)} had been given {phrases.value(twin.result)} as well"
         return Finding(because, [twin, impossible], rule=rules.TWICE)
     return None
@@ -244,7 +244,3 @@ def _owned(model: OwnerLock | FencingLock, impossible: Op, prefix: Sequence[Op])
             because = f"{phrases.named(op)} had it, and did not release it"
             return Finding(because, [op, *held[-1:], impossible], rule=rules.HELD_BY_TWO)
     return None
-
-
-def _same(one: object, other: object) -> bool:
-    return freeze(one) == freeze(other)

@@ -12,8 +12,9 @@ import msgspec
 
 from ..history import FAIL, OK, Op, freeze
 from ..models.base import Model
+from ..models.sets import members
 from . import phrases, rules
-from .registers import Finding
+from .registers import Finding, distinct
 
 _List = tuple[Hashable, ...]
 
@@ -22,7 +23,7 @@ def find(model: Model, impossible: Op, prefix: Sequence[Op], everything: Sequenc
     """Why `impossible`, a read and the last event of `prefix`, fits no order; None if it takes a search to see."""
     if impossible.f != "read":
         return None
-    got = _read(impossible)
+    got = members(impossible)
     appends = _appends(everything)
     reads = [op for op in prefix if op.f == "read" and op.returned is not None and op is not impossible]
     return (
@@ -47,10 +48,6 @@ def projected(model: Model, core: Sequence[Op], prefix: Sequence[Op]) -> list[Op
             left = [item for item in op.result or () if freeze(item) not in other]
             reads.append(op if left == op.result else msgspec.structs.replace(op, result=left))
     return sorted(appends + reads, key=lambda op: op.invoked)
-
-
-def _read(op: Op) -> _List:
-    return tuple(freeze(item) for item in op.result or ())
 
 
 def _appends(everything: Sequence[Op]) -> dict[Hashable, list[Op]]:
@@ -101,7 +98,7 @@ def _times(count: int) -> str:
 def _diverging(got: _List, impossible: Op, reads: Sequence[Op], appends: dict[Hashable, list[Op]]) -> Finding | None:
     """Another read that is no prefix of this one, nor this one of it; or a longer one that was over before this began."""
     for other in sorted(reads, key=lambda op: -len(op.result or ())):
-        theirs = _read(other)
+        theirs = members(other)
         same = next((place for place, (a, b) in enumerate(zip(got, theirs, strict=False)) if a != b), None)
         who = f"the read by process {other.process} ({phrases.end(other)})"
         if same is not None:
@@ -127,7 +124,7 @@ def _diverging(got: _List, impossible: Op, reads: Sequence[Op], appends: dict[Ha
 def missing(got: Collection[Hashable], impossible: Op, everything: Sequence[Op]) -> Finding | None:
     """Elements of a list or a set whose updates were acknowledged before the read began; named is one that no later read has, if there is one."""
     later = [op for op in everything if op.f == "read" and op.type == OK and op.invoked > impossible.invoked]
-    again = {element for op in later for element in _read(op)}
+    again = {element for op in later for element in members(op)}
     updates = [op for op in everything if op.f != "read" and op.type == OK and (op.returned or 0) < impossible.invoked]
     lost = [op for op in updates if freeze(op.value) not in got]
     if not lost:
@@ -161,8 +158,4 @@ def _some(elements: Sequence[Hashable]) -> str:
 
 def _with_appends(operations: list[Op], appends: dict[Hashable, list[Op]], elements: Sequence[Hashable]) -> list[Op]:
     """The operations and the appends of these elements, in the order of their invocations."""
-    found = {op.invoked: op for op in operations}
-    for element in elements:
-        for op in _done(appends, element):
-            found[op.invoked] = op
-    return [found[place] for place in sorted(found)]
+    return distinct([*operations, *(op for element in elements for op in _done(appends, element))])

@@ -52,7 +52,7 @@ def find(impossible: Op, told: Story, everything: Sequence[Op]) -> Finding | Non
     others = [op for op in mine.witnesses if op is not impossible and told.takes(op)]
     if others and told.takes(impossible):
         took = f"{phrases.named(others[0])} replaced {model.describe(wanted)} as well, and nothing brought it back"
-        return Finding(took, _distinct([mine.producer, others[0], impossible]), rule=rules.REPLACED_TWICE)
+        return Finding(took, distinct([mine.producer, others[0], impossible]), rule=rules.REPLACED_TWICE)
     return _overwritten(told, impossible, wanted) or _outlived(told, impossible, mine.producers)
 
 
@@ -77,7 +77,7 @@ def _outlived(told: Story, impossible: Op, producers: Sequence[Op]) -> Finding |
                     f"{'the read' if impossible.f in _READS else 'it'} began"
                 )
                 rule = rules.STALE if impossible.f in _READS else rules.REPLACED_TWICE
-                return Finding(because, _distinct([newest, op, impossible]), anywhere=True, rule=rule)
+                return Finding(because, distinct([newest, op, impossible]), anywhere=True, rule=rule)
     return None
 
 
@@ -122,7 +122,7 @@ def _overwritten(told: Story, impossible: Op, wanted: State) -> Finding | None:
         ends = _least(other, impossible.invoked)
         starts = None if ends is None else _greatest(other, there_at or 0)
         if ends is not None and starts is not None:
-            core = _distinct([mine.producer, settled, *other.producers, starts, ends, impossible])
+            core = distinct([mine.producer, settled, *other.producers, starts, ends, impossible])
             found.append((len(core), -ends.invoked, state, ends, starts))
     if not found:
         return None
@@ -130,7 +130,7 @@ def _overwritten(told: Story, impossible: Op, wanted: State) -> Finding | None:
     other = told.values[state]
     describe = told.model.describe
     why = _sentence(_Pair(describe(wanted), describe(state), mine, other), impossible, ends, starts)
-    core = _distinct([mine.producer, settled, *other.producers, starts, ends, impossible])
+    core = distinct([mine.producer, settled, *other.producers, starts, ends, impossible])
     rule = rules.STALE_VALUE if impossible.type == FAIL else rules.REPLACED_TWICE
     rule = rules.STALE if impossible.f in _READS else rule
     return Finding(why + _fate(told.model, impossible, state, other), core, rule=rule)
@@ -183,7 +183,7 @@ def _fate(model: Model, impossible: Op, state: State, other: While) -> str:
     return ""
 
 
-def _distinct(operations: Sequence[Op | None]) -> list[Op]:
+def distinct(operations: Sequence[Op | None]) -> list[Op]:
     """The operations without repetition, in the order of their invocations."""
     found = {op.invoked: op for op in operations if op is not None}
     return [found[place] for place in sorted(found)]
