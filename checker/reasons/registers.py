@@ -7,7 +7,8 @@ repeat there is no finding, and `cores.py` searches.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+from itertools import chain
 from typing import NamedTuple
 
 from ..history import FAIL, Op, freeze
@@ -128,21 +129,11 @@ def _overwritten(told: Story, impossible: Op, wanted: State) -> Finding | None:
         return None
     _, _, state, ends, starts = min(found, key=lambda each: each[:2])
     other = told.values[state]
-    describe = told.model.describe
-    why = _sentence(_Pair(describe(wanted), describe(state), mine, other), impossible, ends, starts)
+    why = _sentence(told, wanted, state, impossible, ends, starts)
     core = distinct([mine.producer, settled, *other.producers, starts, ends, impossible])
     rule = rules.STALE_VALUE if impossible.type == FAIL else rules.REPLACED_TWICE
     rule = rules.STALE if impossible.f in _READS else rule
     return Finding(why + _fate(told.model, impossible, state, other), core, rule=rule)
-
-
-class _Pair(NamedTuple):
-    """The value that was seen and the one that should have been, in words, and what is known of each."""
-
-    old: str
-    new: str
-    mine: While
-    other: While
 
 
 def _first_end(mine: While, but: Op) -> Op | None:
@@ -153,26 +144,24 @@ def _first_end(mine: While, but: Op) -> Op | None:
 
 def _least(other: While, before: int) -> Op | None:
     """One that shows that the other value was there before this place; the producer itself where it does."""
-    return next((op for op in _each(other) if op.returned is not None and op.returned < before), None)
+    return next(
+        (op for op in chain(other.producers, other.witnesses) if op.returned is not None and op.returned < before), None
+    )
 
 
 def _greatest(other: While, after: int) -> Op | None:
     """One that shows that the other value was there after this place; the producer itself where it does."""
-    return next((op for op in _each(other) if op.invoked > after), None)
+    return next((op for op in chain(other.producers, other.witnesses) if op.invoked > after), None)
 
 
-def _each(known: While) -> Iterable[Op]:
-    yield from known.producers
-    yield from known.witnesses
-
-
-def _sentence(pair: _Pair, impossible: Op, ends: Op, starts: Op) -> str:
-    what = f"the {impossible.f}"
-    if ends is starts is pair.other.producer:
-        return f"{phrases.named(ends)} had overwritten {pair.old} before {what} began"
-    first = f"{pair.old} was there before {phrases.seen(starts)}, and " if pair.mine.producers else ""
+def _sentence(told: Story, seen: State, expected: State, impossible: Op, ends: Op, starts: Op) -> str:
+    """That the value that should have been seen had overwritten the one that was."""
+    what, old, new = f"the {impossible.f}", told.model.describe(seen), told.model.describe(expected)
+    if ends is starts is told.of(expected).producer:
+        return f"{phrases.named(ends)} had overwritten {old} before {what} began"
+    first = f"{old} was there before {phrases.seen(starts)}, and " if told.of(seen).producers else ""
     last = "that" if first and ends is starts else phrases.seen(ends)
-    return f"{pair.new} had overwritten {pair.old}: {first}{last} was over before {what} began"
+    return f"{new} had overwritten {old}: {first}{last} was over before {what} began"
 
 
 def _fate(model: Model, impossible: Op, state: State, other: While) -> str:
