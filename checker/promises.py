@@ -27,7 +27,6 @@ whatever the guarantee says that the replica must have.
 from __future__ import annotations
 
 from collections.abc import Hashable, Mapping, Sequence
-from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import msgspec
@@ -72,11 +71,7 @@ def placed(model: Model, operations: Sequence[Op], lost: int = NEVER) -> Placed:
 
 
 def judge(
-    model: Model,
-    broken: Mapping[Hashable, Sequence[Op]],
-    *,
-    undecided_keys: int = 0,
-    lost: Mapping[Hashable, int] = MappingProxyType({}),
+    model: Model, broken: Mapping[Hashable, Sequence[Op]], *, undecided_keys: int, lost: Mapping[Hashable, int]
 ) -> dict[str, Any]:
     """The field `promises` of an invalid verdict: what held on the objects that are not linearizable; on the others all do.
 

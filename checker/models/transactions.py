@@ -102,8 +102,7 @@ class Transactions(Model):
         pairs = [(freeze(key), freeze(value)) for key, value in (init or {}).items()]
         self._init = init
         self._objects = objects
-        self._pairs = tuple(sorted(pairs, key=repr))
-        self.init = self._pairs
+        self.init = tuple(sorted(pairs, key=repr))
 
     def prepared(self, history: History) -> Model:
         """The same, knowing which keys are joined by transactions (union-find)."""
