@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
-from functools import lru_cache
+from collections.abc import Iterator, Sequence
+from functools import lru_cache, partial
 from typing import Any, BinaryIO
 
 import msgspec
@@ -286,27 +286,20 @@ def _parts_of(text: str) -> tuple[str, str, Any, str]:
     return kind.strip(), f.strip(), value, "".join([more, *error]).strip()
 
 
-def _writer(name: str, before: str) -> Callable[[History, BinaryIO], list[str]]:
-    """What writes such lines, each with some text before it, and says what is lost."""
-
-    def write(history: History, file: BinaryIO) -> list[str]:
-        paired = keys_as_pairs(history)
-        if not paired and history.columns.key.any():
-            raise HistoryError(f"{name} can hold keys only if every operation has one and reads have no other value")
-        history, renamed = with_numbers(history, name)
-        for event in events_of(history, echo=True):
-            process, f = event["process"], event["f"]
-            if not _KEYWORD.fullmatch(f):
-                raise HistoryError(f"{name} can't hold the function {f!r}")
-            value = with_step_names(f, event.get("value"), keywords=True)
-            told = written([event["key"], value] if paired else value)
-            file.write(f"{before}{process}\t:{event['type']}\t:{f}\t{told}\n".encode())
-        return [*losses(history, name), *renamed]
-
-    return write
-
-
-_write_lines = _writer("jepsen-log", "INFO  jepsen.util - ")
+def _write_lines(history: History, file: BinaryIO, name: str, before: str) -> list[str]:
+    """Writes such lines, each with some text before it, and says what is lost."""
+    paired = keys_as_pairs(history)
+    if not paired and history.columns.key.any():
+        raise HistoryError(f"{name} can hold keys only if every operation has one and reads have no other value")
+    history, renamed = with_numbers(history, name)
+    for event in events_of(history, echo=True):
+        process, f = event["process"], event["f"]
+        if not _KEYWORD.fullmatch(f):
+            raise HistoryError(f"{name} can't hold the function {f!r}")
+        value = with_step_names(f, event.get("value"), keywords=True)
+        told = written([event["key"], value] if paired else value)
+        file.write(f"{before}{process}\t:{event['type']}\t:{f}\t{told}\n".encode())
+    return [*losses(history, name), *renamed]
 
 
 def write_log(history: History, file: BinaryIO) -> list[str]:
@@ -315,10 +308,11 @@ def write_log(history: History, file: BinaryIO) -> list[str]:
     These take a failed cas for one that met another value, and know no other failures: what failed otherwise would stay open.
     """
     register = Register()
+    write = partial(_write_lines, name="jepsen-log", before="INFO  jepsen.util - ")
     if not register.functions.issuperset(history.functions()):
-        return _write_lines(history, file)
+        return write(history, file)
     kept = History(op for op in history if op.type != FAIL or register.observes(op))
-    told = _write_lines(kept, file)
+    told = write(kept, file)
     if len(kept) < len(history):
         told.append(f"jepsen-log: {len(history) - len(kept):,} failed operations are left out, which changes nothing")
     values = (each for op in kept for each in (op.value if op.f == "cas" else (op.value, op.result)))
@@ -327,4 +321,4 @@ def write_log(history: History, file: BinaryIO) -> list[str]:
     return told
 
 
-write_columns = _writer("jepsen-txt", "")
+write_columns = partial(_write_lines, name="jepsen-txt", before="")
