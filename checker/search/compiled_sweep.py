@@ -9,7 +9,7 @@ import numpy as np
 from ..budget import Meter, Pace
 from ..verdict import GaveUp
 from . import frontier as layout
-from .arrays import NONE, SLOTS, Arrays, Int64, Ordered, Refuted, Table, events_of, steps_of
+from .arrays import NONE, SLOTS, Arrays, Ordered, Refuted, Table, events_of, steps_of
 from .frontier import Input, Memory
 from .problem import Kind
 from .sweep import ALL, ONLY_RELAXED, Reductions, Stopped
@@ -99,11 +99,6 @@ class CompiledSweep:
         """Bytes of the sweep's memory beside the arrays of the problem."""
         own = (*self._memory[:5], self._input.events, self._input.slot_of, self._input.by_class)
         return sum(each.nbytes for each in own) + (0 if self.table is None else self.table.held)
-
-    @property
-    def states(self) -> Int64:
-        """The state of each configuration of the frontier; all states that nobody will ask for are one, the last."""
-        return self._memory.rows[: self._memory.numbers[layout.CONFIGURATIONS], layout.STATE]
 
     def _help(self, status: int) -> None:
         """Removes what the kernel was stopped by."""

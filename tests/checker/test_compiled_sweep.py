@@ -41,6 +41,12 @@ def forms(problem: Problem) -> Iterator[tuple[Arrays, Table | None]]:
     yield form._replace(table_classes=classes), Table(problem.transitions, int(classes.max(initial=0)) + 1)
 
 
+def states_of(compiled: CompiledSweep) -> arrays.Int64:
+    """The state of each configuration of the frontier; all states that nobody will ask for are one, the last."""
+    memory = compiled._memory
+    return memory.rows[: memory.numbers[frontier.CONFIGURATIONS], frontier.STATE]
+
+
 def complaints(model: Model, operations: Sequence[Op], reductions: Reductions = ALL) -> list[str]:
     """What is wrong with what the three sweeps say of these operations."""
     problem = Problem(model, operations)
@@ -174,8 +180,8 @@ def test_its_frontier_is_that_of_its_readable_twin(seed: int) -> None:
         reductions = ALL._replace(merging=False)
         compiled = CompiledSweep(arrays.of_problem(problem), None, meter(), 1 << 16, reductions=reductions)
         assert twin.run().impossible is compiled.run().impossible is None
-        assert len(compiled.states) <= len(twin.frontier)
-        assert len(np.unique(compiled.states)) == len({state for state, *_ in twin.frontier})
+        assert len(states_of(compiled)) <= len(twin.frontier)
+        assert len(np.unique(states_of(compiled))) == len({state for state, *_ in twin.frontier})
 
 
 def test_a_sweep_is_carried_on_from_where_it_stopped() -> None:
@@ -187,7 +193,7 @@ def test_a_sweep_is_carried_on_from_where_it_stopped() -> None:
     for upto in range(0, len(form.invoked) + len(form.invoked), 7):
         parts.run(upto)
     assert parts.run() == whole.run()
-    assert parts.states.tolist() == whole.states.tolist()
+    assert states_of(parts).tolist() == states_of(whole).tolist()
 
 
 def test_each_reduction_saves_work_somewhere() -> None:
