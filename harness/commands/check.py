@@ -233,26 +233,29 @@ def command(
     json: Json = False,
 ) -> None:
     _require_positive(budget=seconds, idle=idle, steps=steps, workers=workers)
-    options = Options(
-        model,
-        workload,
-        init,
-        _given(
-            consistency=consistency,
-            linearizable_keys=linearizable_keys,
-            linearizable=linearizable,
-            negative_balances=negative_balances,
-        ),
-        format_,
-        Budget(steps=steps, seconds=seconds, bytes=_amount(memory)),
-        workers,
-        witness,
-        allow_torn_tail,
-        idle=idle if follow_ else None,
-        order=order,
-        pages=Path(out) if report else None,
-    )
-    _require_sense(options, files)
+    try:
+        options = Options(
+            model,
+            workload,
+            init,
+            _given(
+                consistency=consistency,
+                linearizable_keys=linearizable_keys,
+                linearizable=linearizable,
+                negative_balances=negative_balances,
+            ),
+            format_,
+            Budget(steps=steps, seconds=seconds, bytes=bytes_of(memory)),
+            workers,
+            witness,
+            allow_torn_tail,
+            idle=idle if follow_ else None,
+            order=order,
+            pages=Path(out) if report else None,
+        )
+        _require_sense(options, files)
+    except ModelError as error:  # of an option, so it is no fault of a file
+        raise UsageError(str(error)) from error
     asked = [part for file in files for part in _parts(file, options)]
     _require_one(options, asked)
     status = _answer(asked, options, json=json)
@@ -267,13 +270,6 @@ def _given(**options: str | bool | None) -> dict[str, Any]:
     return {name: value for name, value in options.items() if value}
 
 
-def _amount(memory: str) -> int:
-    try:
-        return bytes_of(memory)
-    except ModelError as error:
-        raise UsageError(str(error)) from error
-
-
 def _require_positive(**numbers: float | None) -> None:
     """Raises UsageError for an option that must be above 0, before anything is made of it."""
     for name, number in numbers.items():
@@ -282,7 +278,7 @@ def _require_positive(**numbers: float | None) -> None:
 
 
 def _require_sense(options: Options, files: list[Path]) -> None:
-    """Raises UsageError for what no check can be made with."""
+    """Raises UsageError for what no check can be made with; ModelError for an initial value or an option that the model can't have."""
     for name, value, table in (
         ("model", None if is_own(options.model or "") else options.model, MODELS),
         ("workload", options.workload, WORKLOADS),
@@ -293,19 +289,11 @@ def _require_sense(options: Options, files: list[Path]) -> None:
             known(name, value, table)
     if options.pages is not None and options.idle is not None:
         raise UsageError("--report draws a whole history: leave --follow out, or check again when the file has its end")
-    _require_model(options)
+    initial = options.initial()
+    if (model := options.model_name()) is not None:
+        model_of(model, initial, options.model_options())
     if len(files) > 1 and (which := _of_one(options)):
         raise UsageError(f"{which} takes one file, not {len(files)}")
-
-
-def _require_model(options: Options) -> None:
-    """Raises UsageError for an initial value or an option that the model can't have, which is no fault of a file."""
-    try:
-        initial = options.initial()
-        if (name := options.model_name()) is not None:
-            model_of(name, initial, options.model_options())
-    except ModelError as error:
-        raise UsageError(str(error)) from error
 
 
 def _of_one(options: Options) -> str:
