@@ -12,7 +12,7 @@ from typing import Any
 import pandas as pd
 
 from splitbrain.harness.files import DAMAGED
-from splitbrain.harness.reports.index import entries_of, table_of
+from splitbrain.harness.reports.index import Shelf, table_of
 from splitbrain.harness.reports.reading import read_run
 from splitbrain.harness.reports.tables import operations_table, typed
 
@@ -100,4 +100,4 @@ def runs(results: str | Path = "results") -> pd.DataFrame:
     place = Path(results)
     if not place.is_dir():
         raise ValueError(f"there is no folder {results}")
-    return table_of(entries_of(place))
+    return table_of(Shelf(place).entries())

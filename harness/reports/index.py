@@ -74,16 +74,11 @@ def write_index(results: Path) -> Path:
         OSError: the folder cannot be written.
     """
     with locked(results, wait=True):  # whoever writes last has seen every run that ended before
-        entries = entries_of(results)
+        entries = Shelf(results).entries()
         draft = draft_of(results / "runs.parquet")
         table_of(entries).to_parquet(draft, index=False)
         draft.replace(results / "runs.parquet")
         return write_whole(results / "index.html", render_index(entries))
-
-
-def entries_of(results: Path) -> list[Entry]:
-    """All runs that can be read, failures first, the newest of them on top."""
-    return Shelf(results).entries()
 
 
 class IndexEntry(msgspec.Struct, frozen=True, array_like=True):
