@@ -1,12 +1,7 @@
-"""Converts histories from one format into another, and says what the other one can't hold.
-
-`python -m checker.formats.convert SOURCE TARGET` does so without the rest of the product.
-"""
+"""Converts histories from one format into another, and says what the other one can't hold."""
 
 from __future__ import annotations
 
-import argparse
-import sys
 from collections.abc import Hashable
 from pathlib import Path
 from typing import Any
@@ -16,7 +11,6 @@ import msgspec
 
 from ..history import History, HistoryError, Op
 from ..models.base import show
-from ..printable import say, show_codes
 from . import files
 from .edn import written
 from .files import FORMATS
@@ -135,36 +129,3 @@ def format_for(path: str | Path) -> str:
         known = ", ".join(f"{FORMATS[name].suffix} ({name})" for name in writable())
         raise HistoryError(f"the name {Path(path).name} has no known ending: expected one of {known}, or --to")
     return suffixes[max(fitting, key=len)]
-
-
-def main(arguments: list[str] | None = None) -> int:
-    """Converts a file and returns the exit status: 0 converted, 2 usage, bad input, or what the target can't hold."""
-    parser = argparse.ArgumentParser(prog="python -m checker.formats.convert", description="Converts a history.")
-    parser.add_argument("source")
-    parser.add_argument("target")
-    parser.add_argument(
-        "--from", dest="source_format", choices=list(FORMATS), help="default: recognized by the content"
-    )
-    parser.add_argument("--to", choices=writable(), help="default: by the end of the target's name")
-    parser.add_argument("--json", action="store_true", help="print what was done as one JSON object")
-    given = parser.parse_args(arguments)
-    show_codes()
-    try:
-        done = convert(given.source, given.target, given.source_format, given.to)
-    except OSError as error:
-        say(f"cannot convert {given.source} to {given.target}: {error.filename}: {error.strerror}")
-        return 2
-    except HistoryError as error:
-        say(f"{given.source}: {error}")
-        return 2
-    for warning in (*done.warnings, *done.lost):
-        say(f"{given.source}: {warning}")
-    if given.json:
-        print(msgspec.json.encode(done).decode())
-    else:
-        print(f"{done.operations:,} operations from {done.source_format} to {done.target_format}: {given.target}")
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
