@@ -28,6 +28,7 @@ KEYS = [figure.key for figure in FIGURES]
 MAIN = "p50"  # the figure whose smallest visible difference the sentence tells
 LEAST_PAIRS = 6  # fewer may agree by chance
 MOST_TOLD = 3  # figures that differ, in the sentence
+LONGEST_NAME = 40
 TENFOLD = 10.0
 LEAST_REACH = 1.25  # of the drawing, to both sides of 1
 SELDOM = 0.01  # what chance alone does less often is a difference
@@ -96,8 +97,8 @@ class Pairs(msgspec.Struct, frozen=True):
 
     @property
     def sides(self) -> tuple[Side, Side]:
-        """Both; the sentence calls them by their builds, unless that is the same one."""
-        names = ("A", "B") if self.a == self.b else (self.a, self.b)
+        """Both; the sentence calls them by their builds, unless that is the same one, or their names are too long to read."""
+        names = ("A", "B") if self.a == self.b or max(len(self.a), len(self.b)) > LONGEST_NAME else (self.a, self.b)
         return Side(names[0], self.side("a")), Side(names[1], self.side("b"))
 
     @property
@@ -315,12 +316,16 @@ def _rows(a: Side, b: Side, ratios: Mapping[str, Ratio]) -> list[ComparisonRow]:
     return rows
 
 
-def table_of(result: Comparison) -> list[tuple[str, str, str, str, str]]:
-    """The table as text, its head first: what, A, B, B against A, and from which difference on it would have been seen."""
+def table_of(result: Comparison, *, brief: bool = False) -> list[tuple[str, str, str, str, str]]:
+    """The table as text, its head first: what, A, B, B against A, and from which difference on it would have been seen.
+
+    `brief`: for a terminal, where only the ratios have room for their intervals.
+    """
     table = [("", f"A: {result.a}", f"B: {result.b}", "B / A", "visible from")]
     for row in result.rows:
         name = f"{row.name} ({row.unit})" if row.unit else row.name
-        table.append((name, _shown(row.a), _shown(row.b), _shown(row.ratio), _seen(row.ratio)))
+        a, b = (_shown(Estimate(each.value) if brief else each) for each in (row.a, row.b))
+        table.append((name, a, b, _shown(row.ratio), _seen(row.ratio)))
     return table
 
 

@@ -125,9 +125,9 @@ def _chosen(text: str) -> range:
 
 def _tell(result: Comparison) -> None:
     screen = console()
-    head, *rows = table_of(result)
-    # Long names are folded and not cut: builds are told apart by their ends.
-    table = Table(*(Column(escape(word), overflow="fold") for word in head), box=None, pad_edge=False)
+    (_, a, b, *head), *rows = table_of(result, brief=True)
+    screen.print(escape(f"{a}\n{b}"))
+    table = Table("", *(Column(word, no_wrap=True) for word in ("A", "B", *head)), box=None, pad_edge=False)
     for row in rows:
         table.add_row(*(escape(word) for word in row))
     screen.print(table)

@@ -201,6 +201,11 @@ class TestTheFigures:
         assert ("beyond the limit: latency p50" in result.sentence) == (outcome == "violation")
         assert ("more --seeds are needed" in result.sentence) == (outcome == "inconclusive")
 
+    def test_whole_hashes_stand_in_the_table_and_not_in_the_sentence(self, tmp_path: Path) -> None:
+        result = judge(Pairs("current", f"git:{'e6' * 20}", pairs_of(*slower(1.2)).runs), tmp_path, {})
+        assert result.sentence.startswith("B is worse: neither A nor B")
+        assert table_of(result)[0][2] == f"B: git:{'e6' * 20}"
+
     def test_of_many_differences_the_sentence_tells_the_main_one_first(self, tmp_path: Path) -> None:
         first, second = slower(1.05)
         for each in second:
