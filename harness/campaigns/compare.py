@@ -63,7 +63,7 @@ class Question(msgspec.Struct, frozen=True):
 def limits_of(text: str) -> dict[str, float]:
     """By how much each figure may be worse: `20%`, or `p99=20%,failover=50%`. Raises `UsageError`."""
     limits = {}
-    for part in filter(None, map(str.strip, text.split(","))):
+    for part in sorted(filter(None, map(str.strip, text.split(","))), key=lambda part: "=" in part):  # named ones win
         key, equals, percent = part.rpartition("=")
         number = PERCENT.fullmatch(percent.strip())
         if number is None:

@@ -7,8 +7,9 @@ has kept, or if it is shown to be beyond a limit. All intervals together miss th
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
+from statistics import fmean
 from typing import Literal
 from urllib.parse import quote
 
@@ -114,18 +115,18 @@ def judge(
     """The outcome, the sentence and the table; `limits`: by how much each figure may be worse, 0.2 for a fifth; `see`: what was to show."""
     records, (a, b) = [sample.record for _, sample in pairs.runs], pairs.sides
     ratios = ratios_of(pairs)
-    outcome, sentence = _judged(pairs, ratios, limits)
-    sentence += _more_pairs(pairs, ratios[MAIN], see) if outcome in PROVED else ""
+    outcome, sentence = _judged(pairs, ratios, limits, see)
+    interrupted = any(map(is_interrupted, records))
     return Comparison(
         outcome=outcome,
-        sentence=sentence,
+        sentence=f"{sentence}; it was interrupted" if interrupted else sentence,
         a=pairs.a,
         b=pairs.b,
         seeds=list(dict.fromkeys(record.seed for record in records)),
         broken_by_a=a.broken,
         broken_by_b=b.broken,
         same_schedules=all(_schedule(x) == _schedule(y) for x, y in pairs.matched),
-        interrupted=any(map(is_interrupted, records)),
+        interrupted=interrupted,
         rows=_rows(a, b, ratios),
         runs=records,
         folder=str(folder),
@@ -157,7 +158,7 @@ def is_decided(pairs: Pairs, limits: Mapping[str, float], see: float) -> bool:
 # --- the sentence -----------------------------------------------------------------------------------------------------------
 
 
-def _judged(pairs: Pairs, ratios: Mapping[str, Ratio], limits: Mapping[str, float]) -> tuple[str, str]:
+def _judged(pairs: Pairs, ratios: Mapping[str, Ratio], limits: Mapping[str, float], see: float) -> tuple[str, str]:
     """The outcome and the sentence."""
     a, b = pairs.sides
     other = [promise for promise in b.broken if promise not in a.broken]
@@ -190,19 +191,23 @@ def _judged(pairs: Pairs, ratios: Mapping[str, Ratio], limits: Mapping[str, floa
         said.append(f"the table has {counted(len(more), 'more difference')}")
     else:
         said.append("nothing else differs" if differing else "no figure differs")
-    if ratios[MAIN].visible is not None:
-        said.append(f"a difference of less than {_seen(ratios[MAIN])} in the median latency would not show")
-    return outcome, f"{_verdict(a, b, ratios, differing)}: {'; '.join(said)}"
+    said += _unseen(pairs, ratios[MAIN], see)
+    verdict = f"{b.name} has a new failure" if pairs.new_in and new else _verdict(a, b, ratios, differing)
+    return outcome, f"{verdict}: {'; '.join(said)}"
 
 
-def _more_pairs(pairs: Pairs, found: Ratio, see: float) -> str:
-    """How much longer it takes until a difference of that size shows: half the difference needs four times as many pairs."""
-    if found.visible is None or found.visible <= 1 + see:
-        return ""
-    needed = math.ceil(found.pairs * (math.log(found.visible) / math.log1p(see)) ** 2)
-    seconds = sum(max(a.record.wall_seconds, b.record.wall_seconds) for a, b in pairs.matched) / len(pairs.matched)
-    minutes = counted(math.ceil(needed * seconds / 60), "minute")
-    return f"; {_percent(see)} would show after {needed} pairs of runs, in some {minutes}: --seeds {needed}"
+def _unseen(pairs: Pairs, found: Ratio, see: float) -> Iterator[str]:
+    """What would not have shown, and how much longer it takes until `see` does: half the difference needs four times as many pairs."""
+    if found.value and found.pairs < LEAST_PAIRS and not found.differs:
+        yield f"the median latency was {found.value:.3g} times that of A, but it takes {LEAST_PAIRS} pairs of runs to tell"
+    if found.visible is None or found.pairs < LEAST_PAIRS:
+        return
+    yield f"a difference of less than {_seen(found)} in the median latency would not show"
+    if found.visible > 1 + see and not pairs.new_in:  # a campaign has no such option
+        needed = math.ceil(found.pairs * (math.log(found.visible) / math.log1p(see)) ** 2)
+        seconds = fmean(max(a.record.wall_seconds, b.record.wall_seconds) for a, b in pairs.matched)
+        minutes = counted(math.ceil(needed * seconds / 60), "minute")
+        yield f"{_percent(see)} would show after {needed} pairs of runs, in some {minutes}: --seeds {needed}"
 
 
 def _verdict(a: Side, b: Side, ratios: Mapping[str, Ratio], differing: Sequence[Figure]) -> str:
@@ -214,7 +219,8 @@ def _verdict(a: Side, b: Side, ratios: Mapping[str, Ratio], differing: Sequence[
     better = "is better" if min(less) < SELDOM or False in slower else "may be better" if gone else ""
     if worse and better:
         return f"{b.name} {worse} in one way and {better} in another"
-    return f"{b.name} {worse or better}" if worse or better else "no difference"
+    alike = "no difference shown" if 0 < ratios[MAIN].pairs < LEAST_PAIRS else "no difference"
+    return f"{b.name} {worse or better}" if worse or better else alike
 
 
 def _safety(a: Side, b: Side, new: Sequence[str]) -> str:
@@ -333,7 +339,7 @@ def _seen(found: Ratio | None) -> str:
     """From which difference on it would have been seen; with two or three pairs that may be any number."""
     if found is None or found.visible is None:
         return ""
-    return _percent(found.visible - 1) if found.visible < TENFOLD else "a factor of ten"
+    return _percent(found.visible - 1) if found.visible < TENFOLD else "over tenfold"
 
 
 def _shown(estimate: Estimate | None) -> str:

@@ -103,6 +103,6 @@ def _taken(run: Path, starts: pd.Series[int], since: float, until: float) -> tup
     nodes = seen[seen["t"].between(since, until)].groupby("node")
     if not len(seen) or (nodes.size() < 2).any():
         return UNKNOWN, UNKNOWN
-    taken = (nodes.last() - nodes.first()).sum()
+    taken = nodes.diff().clip(lower=0).sum()  # a node that restarts counts from nothing again
     count = starts.between(nodes["t"].first().mean(), nodes["t"].last().mean()).sum()
     return taken["cpu_seconds"] * 1000 / count, taken["written_bytes"] / KIBIBYTE / count

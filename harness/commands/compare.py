@@ -120,7 +120,7 @@ def _chosen(text: str) -> range:
         return seeds_of(text)
     if not text.isdecimal() or int(text) < 1:
         raise UsageError(f"--seeds must be a number (1 or more) or a range A..B, not {text!r}")
-    return range(1, int(text) + 1)
+    return seeds_of(f"1..{text}")
 
 
 def _tell(result: Comparison) -> None:

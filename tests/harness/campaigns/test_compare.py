@@ -17,7 +17,7 @@ from command_line import Splitbrain
 from fake_cluster import FakeCluster, right_answer
 
 from splitbrain.harness import opening
-from splitbrain.harness.campaigns.compare import Question, compare, planned
+from splitbrain.harness.campaigns.compare import Question, compare, limits_of, planned
 from splitbrain.harness.campaigns.comparison import (
     Comparison,
     Pairs,
@@ -27,7 +27,7 @@ from splitbrain.harness.campaigns.comparison import (
     render_table,
     table_of,
 )
-from splitbrain.harness.campaigns.samples import FIGURES, Sample, _under_way, sample_of
+from splitbrain.harness.campaigns.samples import FIGURES, Sample, _taken, _under_way, sample_of
 from splitbrain.harness.cluster import Attempt, Request
 from splitbrain.harness.commands import compare as compare_command
 from splitbrain.harness.judging.findings import INTERRUPTED
@@ -201,6 +201,11 @@ class TestTheFigures:
         assert ("beyond the limit: latency p50" in result.sentence) == (outcome == "violation")
         assert ("more --seeds are needed" in result.sentence) == (outcome == "inconclusive")
 
+    def test_too_few_pairs_say_what_they_measured_and_that_it_proves_nothing(self, tmp_path: Path) -> None:
+        sentence = judge(pairs_of(*slower(3.4, 1)), tmp_path, {}, see=0.05).sentence
+        assert sentence.startswith("no difference shown: ")
+        assert sentence.endswith("the median latency was 3.43 times that of A, but it takes 6 pairs of runs to tell")
+
     def test_whole_hashes_stand_in_the_table_and_not_in_the_sentence(self, tmp_path: Path) -> None:
         result = judge(Pairs("current", f"git:{'e6' * 20}", pairs_of(*slower(1.2)).runs), tmp_path, {})
         assert result.sentence.startswith("B is worse: neither A nor B")
@@ -331,6 +336,18 @@ class TestTheTable:
             assert (seen["cpu"], seen["written"]) == (pytest.approx(200), 8.0)
 
 
+def test_a_node_that_restarts_takes_nothing_back(tmp_path: Path) -> None:
+    taken = [(1, 1.0), (2, 1.5), (3, 0.1), (4, 0.6)]
+    lines = [{"t": at, "node": "n1", "kind": "resources", "cpu_seconds": cpu, "written_bytes": 0} for at, cpu in taken]
+    (tmp_path / "cluster.jsonl").write_text("".join(json.dumps(line) + "\n" for line in lines))
+    assert _taken(tmp_path, pd.Series([2, 3]), 0, 5) == (pytest.approx(500), 0)
+
+
+def test_a_limit_for_all_figures_leaves_the_named_ones_alone() -> None:
+    limits = limits_of("p99=50%,10%")
+    assert (limits["p99"], limits["p50"]) == (0.5, 0.1)
+
+
 def test_throughput_counts_the_time_that_operations_took_of_the_next_turn() -> None:
     """Two rounds of 66 ms begin in a turn of 100 ms, as do two of 50 ms."""
     rounds = [(turn + at, turn + at + 66) for turn in (0, 200) for at in (0, 0, 66, 66)]
@@ -400,10 +417,8 @@ class TestWholeComparisons:
     @pytest.mark.thorough("harness/campaigns", "harness/run.py")
     def test_a_build_against_itself(self, runs: Runs) -> None:
         result = compare(Question(runs.plan, "current", "current", (1,)), Quiet(), runs)
-        assert (result.outcome, result.sentence) == (
-            "pass",
-            "no difference: neither A nor B had a violation; no figure differs",
-        )
+        assert result.outcome == "pass"
+        assert result.sentence.startswith("no difference shown: neither A nor B had a violation; no figure differs; ")
 
     @pytest.mark.thorough("harness/campaigns", "harness/run.py")
     def test_an_interrupted_comparison_tells_what_there_is(self, runs: Runs) -> None:
@@ -411,6 +426,7 @@ class TestWholeComparisons:
         result = compare(Question(runs.plan, "current", BUG, (1, 2, 3)), Quiet(), runs)
         assert len(result.runs) == 4
         assert (result.interrupted, result.outcome) == (True, "violation")
+        assert result.sentence.endswith("; it was interrupted")
 
 
 @pytest.mark.parametrize(
