@@ -47,7 +47,7 @@ def revision(*changes: tuple[str, str]) -> str:
     return git("commit-tree", git("mktree", given=f"040000 tree {node}\traftnode\n".encode()), "-m", "A node")
 
 
-@pytest.mark.slow
+@pytest.mark.thorough("harness/other_node.py", "harness/systems", "harness/simulation", "harness/run.py")
 def test_the_same_node_from_another_revision_goes_the_same_way(tmp_path: Path) -> None:
     plan = Plan(cluster="sim", faults=("chaos",), seed=3, out=str(tmp_path))
     here = run(plan, Quiet())
@@ -56,7 +56,7 @@ def test_the_same_node_from_another_revision_goes_the_same_way(tmp_path: Path) -
     assert (Path(there.run) / "report.html").is_file()
 
 
-@pytest.mark.slow
+@pytest.mark.thorough("harness/other_node.py", "harness/systems", "harness/simulation", "harness/run.py")
 def test_a_wrong_revision_is_told_from_a_right_one_and_from_one_that_does_not_fit(tmp_path: Path) -> None:
     wrong = run(
         Plan(cluster="sim", faults=("chaos",), build="bug:vote-twice", seed=5_000_003, out=str(tmp_path)), Quiet()

@@ -130,7 +130,7 @@ def test_threads_are_clients_of_their_own() -> None:
     assert sorted(event["process"] for event in history.events) == ["client 0", "client 0", "client 1", "client 1"]
 
 
-@pytest.mark.slow
+@pytest.mark.thorough("harness/testing.py", "harness/clusters", "harness/faults")
 @pytest.mark.parametrize("build, right", [("bug:read-without-quorum", False), ("current", True)])
 def test_a_fault_hits_a_leader_whose_stale_answers_are_seen(tmp_path: Path, build: str, *, right: bool) -> None:
     """The test itself begins with the fault, and never reads: who leads is awaited, and every node is read before the cut ends."""

@@ -483,7 +483,7 @@ ground.close()
 
 
 @pytest.mark.docker
-@pytest.mark.slow
+@pytest.mark.thorough("harness/clusters")
 @pytest.mark.parametrize("user", ["0:0", "65534:65534"])
 def test_a_default_container_can_do_all_this(engine: Any, user: str) -> None:
     said = engine.containers.run(

@@ -198,7 +198,7 @@ def compose_command() -> list[str]:
 
 
 @pytest.mark.docker
-@pytest.mark.slow
+@pytest.mark.thorough("harness/engine", "raftnode", "docker/Dockerfile", "docker/compose.yaml")
 def test_compose_brings_up_three_answering_nodes(engine: Any) -> None:
     """Quote: '`docker/compose.yaml` brings up three answering nodes'."""
     engine.images.get(ensure_image(ROOT, print, engine)).tag(NODE_REPOSITORY, "latest")

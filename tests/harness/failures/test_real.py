@@ -214,7 +214,7 @@ def of_a_store(folder: Path, **changes: Any) -> Scenario:
     return Scenario(plan, Conditions(), (), None, failure=Failure("history", "read-write"), recurs=(8, 8))
 
 
-@pytest.mark.slow
+@pytest.mark.thorough("harness/failures", "harness/testing.py", "harness/systems")
 def test_the_folder_works_wherever_the_store_is_cloned(
     failed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -277,7 +277,7 @@ def test_a_failure_of_a_revision_becomes_a_test_of_what_is_checked_out(
     assert " --build git:" in (folder / "issue.md").read_text()
 
 
-@pytest.mark.slow
+@pytest.mark.thorough("harness/failures", "harness/testing.py", "harness/systems")
 def test_the_test_fails_until_the_store_is_repaired(
     failed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -78,7 +78,7 @@ def test_a_failure_is_known_by_the_same_signature(bug: str, reworded: Callable[[
     assert sentences.reasons(wrong[0].findings) != sentences.reasons(after[before.index(wrong[0])].findings)
 
 
-@pytest.mark.slow
+@pytest.mark.thorough("harness/judging", "harness/campaigns", "harness/reports/sentences.py")
 def test_a_campaign_finds_the_same_groups_and_still_knows_them(
     splitbrain: Splitbrain, reworded: Callable[[], None], tmp_path: Path
 ) -> None:

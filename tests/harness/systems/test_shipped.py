@@ -22,7 +22,7 @@ from splitbrain.harness.usage import UsageError
 
 STORES = (
     "etcd",
-    "redis",
+    pytest.param("redis", marks=pytest.mark.thorough("harness/systems", "harness/clusters")),
     *(pytest.param(name, marks=pytest.mark.thorough) for name in ("zookeeper-sync", "pysyncobj-logged", "mariadb")),
 )
 SECONDS = 30.0
