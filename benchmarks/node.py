@@ -122,7 +122,7 @@ def _sync(folder: Path, writers: int) -> float:
                 count += 1
         return count
 
-    return SECONDS / statistics.mean(in_parallel(write, range(writers)))
+    return SECONDS / statistics.fmean(in_parallel(write, range(writers)))
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ have replaced the value to the return of the read.
 from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Mapping, Sequence
-from itertools import accumulate, pairwise
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 import msgspec
@@ -142,7 +142,11 @@ def _list_read(op: Op, replaced: Update, ordered: Sequence[Update], have: set[Ha
 
 def _first_ends(updates: Sequence[Update]) -> list[Update]:
     """For each place in the order of invocations the update that had taken effect first among those from there on."""
-    return [*accumulate(reversed(updates), lambda later, own: later if later.end < own.end else own)][::-1]
+    best: list[Update] = list(updates)
+    for place in range(len(updates) - 2, -1, -1):
+        if best[place + 1].end < best[place].end:
+            best[place] = best[place + 1]
+    return best
 
 
 def _by_time(look: _Look) -> int:

@@ -151,7 +151,7 @@ def is_decided(pairs: Pairs, limits: Mapping[str, float], see: float) -> bool:
     if len(pairs.matched) < LEAST_PAIRS:
         return False
     ratios = ratios_of(pairs)
-    seen = ratios[MAIN].visible is not None and ratios[MAIN].visible <= 1 + see
+    seen = (ratios[MAIN].visible or math.inf) <= 1 + see
     return seen and None not in _kept(*pairs.sides, ratios, limits).values()
 
 

@@ -64,11 +64,11 @@ class CommitLedger(Watching):
 
 def scene(build: str) -> WithdrawalProblem:
     """Plays it on that build, in the first world with the right leader."""
-    for seed in count(1):
-        ledger = CommitLedger()
-        history = simulate(withdrawals(build, seed), watch=ledger).history
-        if list(ledger.leaders.values()) == [LEADS]:
-            break
+    ledger, history = next(
+        (ledger, history)
+        for ledger, history in (_played(build, seed) for seed in count(1))
+        if list(ledger.leaders.values()) == [LEADS]
+    )
     ends = sorted((event for event in history if _withdraws(event)), key=lambda event: event["worker"])
     paid = sum(event["value"]["amount"] for event in ends if event["type"] == "ok")
     verdict = judge_history(BANK, history, LINEARIZABLE, check_in_steps).verdict
@@ -85,6 +85,12 @@ def withdrawals(build: str, seed: int) -> Scenario:
             asked.append(Planned(at, worker, BANK, "transfer", KEY, order))
     plan = Plan(cluster="sim", nodes=3, concurrency=3, seconds=2, workloads=(BANK,), faults=(), seed=seed, build=build)
     return Scenario(plan, SLOW, (), tuple(asked), by_lines=True)
+
+
+def _played(build: str, seed: int) -> tuple[CommitLedger, Events]:
+    """What was committed and answered in one world."""
+    ledger = CommitLedger()
+    return ledger, simulate(withdrawals(build, seed), watch=ledger).history
 
 
 def _withdraws(event: dict[str, Any]) -> bool:
