@@ -455,7 +455,7 @@ def test_nothing_is_left_of_a_harness_that_was_killed() -> None:
 
 
 IN_CONTAINER = f"""
-import os, sys
+import os, sys, time
 from pathlib import Path
 from splitbrain.harness.clusters.local_networks import RedirectedNetwork
 broken = []
@@ -477,7 +477,10 @@ print(ground.network.connects(one, two, {PORT}), client.poll())
 ground.network.heal([(one, two)])
 print(answers.read().split(), server.readline().split()[1] == one, broken)
 _, answers = start(one, "import ctypes; ctypes.CDLL(None).prctl(4, 0, 0, 0, 0)" + {DIAL!r})
-print(answers.read().splitlines(), *broken)
+refused, end = answers.read().splitlines(), time.monotonic() + 60
+while not broken and time.monotonic() < end:  # the program hears of it before the harness does
+    time.sleep(0.01)
+print(refused, *broken)
 ground.close()
 """
 
