@@ -40,7 +40,7 @@ untried = "nobody can wait so long"
 """
 
 
-@pytest.mark.slow
+@pytest.mark.thorough("harness/commands/repeat.py", "harness/commands/run.py", "harness/results.py")
 def test_each_claim_is_tried_until_it_shows(tmp_path: Path, splitbrain: Splitbrain) -> None:
     (tmp_path / "report.toml").write_text(REPORT)
     done = splitbrain("repeat", str(tmp_path / "report.toml"), "--out", str(tmp_path), "--json")

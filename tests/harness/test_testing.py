@@ -65,7 +65,9 @@ def test_values_come_back_as_they_were_written(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("workers", ["0", "2"], ids=["alone", "xdist"])
+@pytest.mark.parametrize(
+    "workers", ["0", pytest.param("2", marks=pytest.mark.thorough("harness/testing.py"))], ids=["alone", "xdist"]
+)
 def test_it_works_in_a_project_of_their_own(tmp_path: Path, workers: str) -> None:
     write_store(tmp_path)
     (tmp_path / "test_theirs.py").write_text(THEIRS, encoding="utf-8")
