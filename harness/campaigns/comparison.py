@@ -27,7 +27,8 @@ from splitbrain.harness.results import RunResult
 PROVED = {"pass", "violation"}
 KEYS = [figure.key for figure in FIGURES]
 MAIN = "p50"  # the figure whose smallest visible difference the sentence tells
-LEAST_PAIRS = 6  # fewer may agree by chance
+LEAST_PAIRS = 8  # fewer may agree by chance
+LEAST_SPREAD = 0.025  # of the times of real clusters that are started anew; pairs that agree better do so by chance
 MOST_TOLD = 3  # figures that differ, in the sentence
 LONGEST_NAME = 40
 TENFOLD = 10.0
@@ -142,8 +143,12 @@ def ratios_of(pairs: Pairs) -> dict[str, Ratio]:
     """
     matched = [pair for pair in pairs.matched if not any(map(_is_silent, pair))]
     a, b = ([pair[side].figures for pair in matched] for side in (0, 1))
-    wrong = {key: WRONG / 3 if key == MAIN else WRONG / 2 / (len(KEYS) - 1) for key in KEYS}
-    return {key: ratio([each[key] for each in a], [each[key] for each in b], wrong[key]) for key in KEYS}
+    real, found = any(sample.record.cluster != "sim" for _, sample in pairs.runs), {}
+    for key in KEYS:
+        wrong = WRONG / 3 if key == MAIN else WRONG / 2 / (len(KEYS) - 1)
+        least = LEAST_SPREAD if real and key not in {"availability", "written"} else 0.0
+        found[key] = ratio([each[key] for each in a], [each[key] for each in b], wrong, least)
+    return found
 
 
 def is_decided(pairs: Pairs, limits: Mapping[str, float], see: float) -> bool:
