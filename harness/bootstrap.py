@@ -19,9 +19,11 @@ import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 import time
 import urllib.parse
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
@@ -42,7 +44,9 @@ UV_NAMES = {
     "find-links": "UV_FIND_LINKS",
     "cert": "SSL_CERT_FILE",
 }
-NEVER_IMPORTED = "/site-packages/.*/tests/"  # the libraries' own tests are more than half of their code
+# What every run imports, in two halves for two processors. It is a tenth of the libraries' code.
+IMPORTED = ("pandas, pyarrow.parquet", "altair, splitbrain.harness.__main__, splitbrain.harness.commands.run")
+PIP = '#!/bin/sh\nexec "$(dirname "$0")/python" -m pip "$@"\n'
 COMMAS = {"UV_FIND_LINKS"}  # several values stand between commas here, between spaces elsewhere
 
 Stamper = Callable[[str], str]
@@ -141,11 +145,15 @@ def _make(root: Path, folder: Path, lock: Path, expected_stamp: Stamper) -> None
     else:
         _say(f"splitbrain: first use: setting up {folder}\n")
         _make_empty(root, folder)
-    uv = _find_uv(root)
-    _install(root, folder, lock, uv)
+    with ThreadPoolExecutor() as beside:  # pip keeps only one processor busy
+        beside.submit(_call, [str(python), "-m", "compileall", "-qq", *map(str, (root / "packaging").glob("*/*"))])
+        _install(root, folder, lock, _find_uv(root))
     searched = [root / "packaging", *([] if folder.name == FIRST else [_libraries(root / FIRST)])]
     (_libraries(folder) / "splitbrain.pth").write_text("".join(f"{each}\n" for each in searched), encoding="utf-8")
-    if folder.name != FIRST:
+    if folder.name == FIRST:
+        with _step("compiling what a run imports"), ThreadPoolExecutor() as halves:  # what fails is compiled later
+            halves.map(lambda names: _call([str(python), "-P", "-c", f"import {names}"]), IMPORTED)
+    else:
         _compile(root, folder)
     draft = folder / f"{STAMP}.new"
     draft.write_text(expected_stamp(str(lock)), encoding="utf-8")
@@ -173,13 +181,23 @@ def _make_empty(root: Path, folder: Path) -> None:
         _say(f"  {folder.name} was there already, but not made by this command: moved to {aside.name}\n")
     folder.mkdir()
     (folder / STAMP).write_text(UNFINISHED, encoding="utf-8")
+    # The others rest on the Python of the first one, whose compiled packages they use.
+    python, wheel = (sys.executable, _pip_wheel()) if folder.name == FIRST else (root / FIRST / "bin" / "python", None)
     with _step(f"making a virtual environment with Python {platform.python_version()}"):
-        # The others rest on the Python of the first one, whose compiled packages they use.
-        first = [sys.executable, "-m", "venv"]
-        made_by = first if folder.name == FIRST else [str(root / FIRST / "bin" / "python"), *first[1:], "--without-pip"]
-        done = _call([*made_by, str(folder)])
+        without = ["--without-pip"] if wheel or folder.name != FIRST else []
+        done = _call([str(python), "-m", "venv", *without, str(folder)])
     if done.returncode != 0:
         raise SetupError(f"a virtual environment could not be made in {folder}: {last_words(done.stdout)}")
+    if wheel:
+        shutil.unpack_archive(wheel, _libraries(folder), "zip")
+        (folder / "bin" / "pip").write_text(PIP, encoding="utf-8")
+        (folder / "bin" / "pip").chmod(0o755)
+
+
+def _pip_wheel() -> Path | None:
+    """The pip that comes with this Python. Unpacking it takes a twentieth of the time that `venv` takes to install it."""
+    places = (sysconfig.get_config_var("WHEEL_PKG_DIR"), Path(sysconfig.get_path("stdlib"), "ensurepip", "_bundled"))
+    return next((wheel for place in filter(None, places) for wheel in Path(place).glob("pip-*.whl")), None)
 
 
 def _find_uv(root: Path) -> Path | None:
@@ -221,13 +239,10 @@ def _install(root: Path, folder: Path, whole: Path, uv: Path | None) -> None:
     lock = _beyond_the_first(root, folder, whole)
     count = len(_packages(lock))
     if uv is not None:
-        python = str(folder / "bin" / "python")
         with _step(f"installing {count} locked packages with uv"):
-            words = ["pip", "sync", "--require-hashes", "--python", python, str(lock)]
+            words = ["pip", "sync", "--require-hashes", "--python", str(folder / "bin" / "python"), str(lock)]
             done = _call([str(uv), *words], _uv_environment(root / FIRST / "bin" / "python"))
         if done.returncode == 0:
-            with _step("compiling them to bytecode"):  # what fails here is compiled when it is imported
-                _call([python, "-m", "compileall", "-qq", "-j0", "-x", NEVER_IMPORTED, str(_libraries(folder))])
             return
         _say(f"  uv failed ({last_words(done.stdout)}): trying pip\n")
     with _step(f"installing {count} locked packages with pip"):
@@ -243,8 +258,6 @@ def _compile(root: Path, folder: Path) -> None:
 
     Whatever is amiss with that is no reason to be without an environment.
     """
-    if not (root / "checker" / "search" / "build.py").exists():
-        return  # a revision from before there was anything to compile
     with _step("compiling the checker's search"):
         done = _call([str(folder / "bin" / "python"), "-P", "-m", "splitbrain.checker.search.build"])
     if done.returncode != 0:
@@ -271,9 +284,10 @@ def _uv_environment(python: Path) -> dict[str, str]:
 
 
 def _call(command: list[str], environment: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
+    """Runs a tool to its end. What it compiles is kept, as an installer would keep it."""
     return subprocess.run(
         command,
-        env=environment,
+        env={**(environment or os.environ), "PYTHONDONTWRITEBYTECODE": ""},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
