@@ -266,9 +266,9 @@ def _compile(root: Path, folder: Path) -> None:
 
 def _pip(root: Path, folder: Path, lock: Path) -> subprocess.CompletedProcess[str]:
     """The first environment's pip, working on any of them."""
-    into = [str(root / FIRST / "bin" / "python"), "-m", "pip", "--python", str(folder / "bin" / "python")]
+    other = [] if folder.name == FIRST else ["--python", str(folder / "bin" / "python")]
     words = ["install", "--no-input", "--disable-pip-version-check", "--retries", "2", "--no-deps", "--require-hashes"]
-    return _call([*into, *words, "-r", str(lock)])
+    return _call([str(root / FIRST / "bin" / "python"), "-m", "pip", *other, *words, "-r", str(lock)])
 
 
 def _uv_environment(python: Path) -> dict[str, str]:

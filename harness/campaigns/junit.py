@@ -60,7 +60,7 @@ def _cases(night: CampaignReport) -> Iterator[ET.Element]:
             said = [*dict.fromkeys([*new, *record.reasons]), f"run: {record.run}", f"again: {record.command}"]
             outcome = KNOWN if failures and not new else record.outcome
             yield _case(night, cell, f"seed {record.seed}", record.wall_seconds, outcome, said)
-    for cell, found in night.comparisons:
+    for cell, found in ((each.cell, each.found) for each in night.comparisons):
         yield _case(night, cell, f"against {found.a}", found.wall_seconds, found.outcome, [found.sentence])
 
 

@@ -20,6 +20,18 @@ from splitbrain.harness.reports.counterexample import under_way
 from splitbrain.harness.reports.reading import read_run
 
 
+class Compared(msgspec.Struct, frozen=True):
+    """A cell's comparison with another build."""
+
+    cell: Cell
+    found: Comparison
+    page: str  # as seen from the campaign's folder
+
+    @property
+    def line(self) -> str:
+        return f"{label(self.cell.plan)}, against {self.found.a}: {self.found.outcome}, {self.found.sentence}"
+
+
 class CampaignReport(msgspec.Struct, frozen=True):
     """A campaign, finished or not."""
 
@@ -34,20 +46,13 @@ class CampaignReport(msgspec.Struct, frozen=True):
     compared: tuple[Comparison, ...] = ()  # of the cells that ask for it, in their order
 
     @property
-    def comparisons(self) -> list[tuple[Cell, Comparison]]:
-        return list(zip((cell for cell in self.facts.cells if cell.against), self.compared, strict=False))
+    def comparisons(self) -> list[Compared]:
+        made = zip((cell for cell in self.facts.cells if cell.against), self.compared, strict=False)
+        return [Compared(cell, each, f"{Path(each.folder).relative_to(self.folder)}/compare.html") for cell, each in made]
 
     @property
-    def said_of_comparisons(self) -> list[tuple[str, str, str]]:
-        """Of each its outcome, a line, and its page as seen from the campaign's folder."""
-        return [
-            (
-                found.outcome,
-                f"{label(cell.plan)}, against {found.a}: {found.outcome}, {found.sentence}",
-                f"{Path(found.folder).relative_to(self.folder)}/compare.html",
-            )
-            for cell, found in self.comparisons
-        ]
+    def failed_comparisons(self) -> list[str]:
+        return [each.line for each in self.comparisons if each.found.outcome == "violation"]
 
     @property
     def outcome(self) -> str:

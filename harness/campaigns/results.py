@@ -48,7 +48,7 @@ def write_results(night: CampaignReport) -> None:
             found,
             without_result=sum(each.outcomes["infrastructure"] + each.outcomes["inconclusive"] for each in tallies),
             why=next((reason for each in tallies for reason in each.why), ""),
-            worse=[line for outcome, line, _ in night.said_of_comparisons if outcome == "violation"],
+            worse=night.failed_comparisons,
         )
         write_whole(folder / SUMMARY, msgspec.json.format(msgspec.json.encode(kept), indent=1).decode() + "\n")
     write_index(folder.parent)

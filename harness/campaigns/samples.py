@@ -91,9 +91,9 @@ def sample_of(record: RunResult, plan: Plan) -> Sample:
 
 def _under_way(operations: pd.DataFrame) -> float:
     """For how long any of them was under way: a build's turns, and what its last operations took of the other one's."""
-    start, end = (operations.sort_values("start")[name].astype("float64") for name in ("start", "end"))
-    reached = end.cummax()
-    return float((reached - np.fmax(start, reached.shift())).sum()) or UNKNOWN
+    spans = operations[["start", "end"]].astype("float64").sort_values("start")
+    reached = spans["end"].cummax()
+    return float((reached - np.fmax(spans["start"], reached.shift())).sum()) or UNKNOWN
 
 
 def _taken(run: Path, starts: pd.Series[int], since: float, until: float) -> tuple[float, float]:

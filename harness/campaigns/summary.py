@@ -53,7 +53,7 @@ def pages_of_example(night: CampaignReport, each: Found) -> dict[str, str]:
 
 def sentence(night: CampaignReport, found: Sequence[Found]) -> str:
     """What a person needs to know first."""
-    worse = sum(each.outcome == "violation" for each in night.compared)
+    worse = len(night.failed_comparisons)
     compared = f"{counted(worse, 'comparison')} failed." if worse else ""
     if not found:
         return compared or "Nothing failed."
@@ -70,7 +70,7 @@ def proof(night: CampaignReport) -> list[str]:
     """How much was tried, and what was never seen: what a green night is worth."""
     findings = night.findings
     simulated = sum(tally.simulated_seconds for tally in findings.tallies)
-    lines = []
+    lines = [] if night.ended else ["The campaign has not ended: the same command continues it."]
     if night.untried:
         lines.append(f"Not run: {counted(night.untried, 'seed')} of the file.")
     if night.missing:
@@ -108,8 +108,7 @@ def cell_names(night: CampaignReport) -> Iterator[tuple[str, ...]]:
 
 def github_lines(night: CampaignReport, found: Sequence[Found]) -> list[str]:
     """What GitHub shows beside a change: a line for each failure."""
-    worse = [line for outcome, line, _ in night.said_of_comparisons if outcome == "violation"]
-    return [f"::error title=comparison::{_data(line)}" for line in worse] + [
+    return [f"::error title=comparison::{_data(line)}" for line in night.failed_comparisons] + [
         f"::{'notice' if each.status == KNOWN else 'error'} title={_escaped(f'{each.status} failure {each.id}')}::"
         + _data(f"{each.reason}\n{each.command}\n{night.folder / 'summary.md'}")
         for each in found

@@ -112,8 +112,8 @@ def _tell(night: CampaignReport, found: list[Found], outcome: str) -> None:
     screen.print(f"[{COLOURS[outcome]}]{outcome}[/]  {night.findings.share} done")
     for each in found:
         screen.print(f"{each.status:<11} {each.id}  {escape(each.words)}  ({counted(each.runs, 'run')})")
-    for _, line, _ in night.said_of_comparisons:
-        screen.print(f"compared    {escape(line)}")
+    for compared in night.comparisons:
+        screen.print(f"compared    {escape(compared.line)}")
     if night.ended and any(each.status != KNOWN for each in found):
         screen.print(f"triage      {PROGRAM} triage {escape(from_here(night.folder))}")
     if not night.ended:

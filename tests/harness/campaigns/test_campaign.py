@@ -550,7 +550,7 @@ class TestAgainstAnotherBuild:
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, times: float, outcome: str
     ) -> None:
         night = self.compared(tmp_path, monkeypatch, times, Runner())
-        (found,), ((_, _, page),) = night.compared, night.said_of_comparisons
+        ((found, page),) = [(each.found, each.page) for each in night.comparisons]
         assert (night.outcome, found.a, found.b) == (outcome, "bug:no-dedup", "current")
         assert (night.folder / page).is_file()
         for name in ("summary.md", "index.html"):
