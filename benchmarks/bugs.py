@@ -21,9 +21,10 @@ import msgspec
 
 from benchmarks.figures import revision
 from splitbrain.harness.cluster import NANOSECONDS
-from splitbrain.harness.failures.detections import MEASURED, Detection, plan_of, read_detections
+from splitbrain.harness.failures.detections import MEASURED, Detection, read_detections
 from splitbrain.harness.faults.chaos import STRATEGIES
 from splitbrain.harness.judging.findings import Failure
+from splitbrain.harness.plan import CHAOS, Plan
 from splitbrain.harness.simulation.scenario import scenario_of
 from splitbrain.harness.simulation.simulate import simulate
 from splitbrain.raftnode.bugs import BUGS
@@ -71,6 +72,12 @@ def main() -> None:
         new[name] = msgspec.structs.replace(row, story=old[name].story if name in old else None)
     rows = [(old | new)[name] for name in BUGS if name in old | new]
     write_detections(rows)
+
+
+def plan_of(bug: str, seed: int, strategy: str = "") -> Plan:
+    """One seed of a hunt: chaos, and nothing that the seed does not draw. `bug` "": the right node."""
+    build = f"bug:{bug}" if bug else "current"
+    return Plan(cluster="sim", faults=(CHAOS,), seed=seed, build=build, strategy=strategy)
 
 
 def write_detections(rows: list[Detection]) -> None:

@@ -19,9 +19,9 @@ from typing import Any
 
 import msgspec
 
+from benchmarks.bugs import plan_of
 from benchmarks.figures import Figure, heading, table
 from splitbrain.harness.cluster import NANOSECONDS
-from splitbrain.harness.failures.detections import plan_of
 from splitbrain.harness.simulation.invariants import InvariantWatch
 from splitbrain.harness.simulation.scenario import Scenario, scenario_of
 from splitbrain.harness.simulation.simulate import SimulatedRun, simulate

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import msgspec
 
-from benchmarks.bugs import write_detections
+from benchmarks.bugs import plan_of, write_detections
 from benchmarks.figures import ROOT, revision, scratch
-from splitbrain.harness.failures.detections import REAL, Elsewhere, Story, plan_of, read_detections
+from splitbrain.harness.failures.detections import REAL, Elsewhere, Story, read_detections
 from splitbrain.harness.failures.export import Exported, as_there, export
 from splitbrain.harness.failures.replay import original_of, replay_real
 from splitbrain.harness.failures.shrink import Shrunk, shrink

@@ -44,7 +44,7 @@ UV_NAMES = {
     "find-links": "UV_FIND_LINKS",
     "cert": "SSL_CERT_FILE",
 }
-# What every run imports, in two halves for two processors. It is a tenth of the libraries' code.
+# What every run imports, in two halves for two processors. The rest is compiled when it is needed.
 IMPORTED = ("pandas, pyarrow.parquet", "altair, splitbrain.harness.__main__, splitbrain.harness.commands.run")
 PIP = '#!/bin/sh\nexec "$(dirname "$0")/python" -m pip "$@"\n'
 COMMAS = {"UV_FIND_LINKS"}  # several values stand between commas here, between spaces elsewhere
@@ -154,7 +154,7 @@ def _make(root: Path, folder: Path, lock: Path, expected_stamp: Stamper) -> None
         with _step("compiling what a run imports"), ThreadPoolExecutor() as halves:  # what fails is compiled later
             halves.map(lambda names: _call([str(python), "-P", "-c", f"import {names}"]), IMPORTED)
     else:
-        _compile(root, folder)
+        _compile(folder)
     draft = folder / f"{STAMP}.new"
     draft.write_text(expected_stamp(str(lock)), encoding="utf-8")
     draft.replace(folder / STAMP)
@@ -195,7 +195,7 @@ def _make_empty(root: Path, folder: Path) -> None:
 
 
 def _pip_wheel() -> Path | None:
-    """The pip that comes with this Python. Unpacking it takes a twentieth of the time that `venv` takes to install it."""
+    """The pip that comes with this Python. Unpacking it is much faster than to let `venv` install it."""
     places = (sysconfig.get_config_var("WHEEL_PKG_DIR"), Path(sysconfig.get_path("stdlib"), "ensurepip", "_bundled"))
     return next((wheel for place in filter(None, places) for wheel in Path(place).glob("pip-*.whl")), None)
 
@@ -253,7 +253,7 @@ def _install(root: Path, folder: Path, whole: Path, uv: Path | None) -> None:
         raise SetupError(f"the packages of {whole.relative_to(root)} could not be installed: {last_words(done.stdout)}")
 
 
-def _compile(root: Path, folder: Path) -> None:
+def _compile(folder: Path) -> None:
     """Compiles the checker's search ahead of the tests, which would each do it at once. Users wait for it with their first large history.
 
     Whatever is amiss with that is no reason to be without an environment.

@@ -8,6 +8,7 @@ The clones here have few requirements and a command line of three lines, so that
 from __future__ import annotations
 
 import ast
+import importlib
 import os
 import re
 import shutil
@@ -197,16 +198,29 @@ class TestSetUp:
         assert done.stdout.startswith('{"arguments"')
         assert done.stdout.count("\n") == 1
 
-    def test_libraries_are_compiled_to_bytecode_but_not_their_tests(self, ready: Path) -> None:
-        assert list((ready / ".venv").glob("lib/python3*/site-packages/idna/__pycache__/core.*.pyc"))
-        assert re.search(bootstrap.NEVER_IMPORTED, "/clone/.venv/lib/python3.11/site-packages/pandas/tests/io/x.py")
-        assert not re.search(bootstrap.NEVER_IMPORTED, "/tests/clone/.venv/lib/python3.11/site-packages/pandas/x.py")
+    def test_what_a_run_imports_is_compiled_even_where_python_would_keep_nothing(self, tmp_path: Path) -> None:
+        folder = clone(tmp_path / "clone")
+        (folder / "packaging" / "altair.py").write_text("import idna")
+        done = start(folder, environment={"PYTHONDONTWRITEBYTECODE": "1"})
+        assert done.returncode == 0, done.stderr
+        compiled = {path.name.partition(".")[0] for path in folder.glob(".venv/lib/*/*/idna/__pycache__/*")}
+        assert ("core" in compiled, "codec" in compiled) == (True, False)
+        assert list(folder.glob("packaging/splitbrain/__pycache__/__main__.*.pyc"))
+
+    def test_the_environment_has_a_pip_of_its_own(self, ready: Path) -> None:
+        done = subprocess.run(
+            [ready / ".venv" / "bin" / "pip", "--version"], capture_output=True, text=True, check=True
+        )
+        assert str(ready / ".venv") in done.stdout
+
+    def test_a_python_whose_pip_is_not_found_installs_it_itself(self, tmp_path: Path) -> None:
+        folder = clone(tmp_path / "clone")
+        done = pretending("from harness import bootstrap; bootstrap._pip_wheel = lambda: None", folder)
+        assert done.returncode == 0, done.stderr
+        assert (folder / ".venv" / "bin" / "pip3").exists()
 
     def test_a_first_run_does_not_wait_for_the_compiled_search(self, tmp_path: Path) -> None:
-        folder = clone(tmp_path / "clone")
-        (folder / "checker" / "search").mkdir(parents=True)
-        (folder / "checker" / "search" / "build.py").touch()
-        done = start(folder)
+        done = start(clone(tmp_path / "clone"))
         assert (done.returncode, "search" in done.stderr) == (0, False)
 
     def test_later_starts_say_nothing_and_pass_on_arguments_and_exit_status(self, ready: Path) -> None:
@@ -329,6 +343,12 @@ class TestSelftest:
         assert not list((ready / ".venv").glob("lib/python3*/site-packages/pytest"))
         assert not list((ready / ".venv-selftest").glob("lib/python3*/site-packages/idna"))
         subprocess.run([ready / ".venv-selftest" / "bin" / "python", "-c", "import idna"], check=True)
+
+
+@pytest.mark.parametrize("names", bootstrap.IMPORTED)
+def test_what_is_compiled_for_a_run_exists(names: str) -> None:
+    """The set-up would not say so."""
+    assert all(importlib.import_module(name) for name in names.split(", "))
 
 
 class TestInstallers:

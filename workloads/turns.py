@@ -14,8 +14,9 @@ from random import Random
 from splitbrain.workloads.arrivals import MILLISECOND, NANOSECONDS, Arrivals, Ask
 from splitbrain.workloads.generator import Op
 
-TURN = 100 * MILLISECOND
-ALONE = 0.6  # of the time of turns has one operation at a time
+# A busy machine changes its mood within a tenth of a second, so turns are short. All clients at once need longer ones, to fill a store.
+SHORT_TURN, TURN = 20 * MILLISECOND, 100 * MILLISECOND
+ALONE = 0.7  # of the time of turns has one operation at a time
 SHARE = 0.25  # of what a build can answer is asked of it later, when both are asked at once
 LEAST_RATE = 20.0
 
@@ -41,7 +42,11 @@ class Turns:
         """The clients that may ask now, the one that has rested longest first."""
         idle = [number for number in free if number in self._clients]
         waits = self._now < ALONE * self._until and len(idle) < len(self._clients)
-        return idle if not waits and self._asks(self._now // TURN) else []
+        return idle if not waits and self._asks(self._now // self._turn) else []
+
+    @property
+    def _turn(self) -> int:
+        return SHORT_TURN if self._now < ALONE * self._until else TURN
 
     def _asks(self, turn: int) -> bool:
         """Of each two turns one belongs to either run, in an order that is drawn: nothing that comes regularly favours one."""
@@ -51,7 +56,7 @@ class Turns:
     def due(self, free: Sequence[int]) -> int:
         if self._now >= self._until:
             return self._usual.due(free)
-        return min((self._now // TURN + 1) * TURN, self._calm.due(self._asking(free)), self._until)
+        return min((self._now // self._turn + 1) * self._turn, self._calm.due(self._asking(free)), self._until)
 
     def observe(self, op: Op) -> None:
         self._answered += op.type == "ok" and self._now >= ALONE * self._until

@@ -176,29 +176,35 @@ def _judged(pairs: Pairs, ratios: Mapping[str, Ratio], limits: Mapping[str, floa
     else:
         outcome = "inconclusive" if None in kept.values() or (limits and not kept) else "pass"
     differing = sorted((each for each in FIGURES if ratios[each.key].differs), key=lambda each: each.key != MAIN)
-    said = [_safety(a, b, other)]
+    verdict, said = _verdict(a, b, ratios, differing), [_safety(a, b, other)]
     if pairs.new_in and b.broken:
+        verdict = f"{b.name} has a new failure" if new else verdict
         said.append(f"not marked as known: {', '.join(new)}" if new else f"those of {b.name} are known")
+    said += [*_differences(a, b, ratios, differing), *_limits(kept, limits), *_unseen(pairs, ratios[MAIN], see)]
+    return outcome, f"{verdict}: {'; '.join(said)}"
+
+
+def _differences(a: Side, b: Side, ratios: Mapping[str, Ratio], differing: Sequence[Figure]) -> Iterator[str]:
     if a.silent or b.silent:
         runs = counted(a.runs, "run")
-        said.append(f"{a.name} answered hardly anything in {a.silent} of {runs}, {b.name} in {b.silent} of {b.runs}")
+        yield f"{a.name} answered hardly anything in {a.silent} of {runs}, {b.name} in {b.silent} of {b.runs}"
     for figure in differing[:MOST_TOLD]:
         found = ratios[figure.key]
-        said.append(f"{figure.name} is {found.value:.3g} times that of {a.name} [{found.low:.3g}, {found.high:.3g}]")
+        yield f"{figure.name} is {found.value:.3g} times that of {a.name} [{found.low:.3g}, {found.high:.3g}]"
+    if more := differing[MOST_TOLD:]:
+        yield f"the table has {counted(len(more), 'more difference')}"
+    else:
+        yield "nothing else differs" if differing else "no figure differs"
+
+
+def _limits(kept: Mapping[str, bool | None], limits: Mapping[str, float]) -> Iterator[str]:
     if beyond := [name for name, held in kept.items() if held is False]:
-        said.append(f"beyond the limit: {joined(beyond)}")
+        yield f"beyond the limit: {joined(beyond)}"
     if undecided := [name for name, held in kept.items() if held is None]:
-        said.append(f"more --seeds are needed to decide the limit of {joined(undecided)}")
+        yield f"more seeds are needed to decide the limit of {joined(undecided)}"
     lacking = [figure.key for figure in FIGURES if figure.key in limits and figure.name not in kept]
     if lacking and (not kept or len(limits) < len(KEYS)):  # a limit for all figures asks for none of them
-        said.append(f"no run has a figure for the limit of {joined(lacking)}")
-    if more := differing[MOST_TOLD:]:
-        said.append(f"the table has {counted(len(more), 'more difference')}")
-    else:
-        said.append("nothing else differs" if differing else "no figure differs")
-    said += _unseen(pairs, ratios[MAIN], see)
-    verdict = f"{b.name} has a new failure" if pairs.new_in and new else _verdict(a, b, ratios, differing)
-    return outcome, f"{verdict}: {'; '.join(said)}"
+        yield f"no run has a figure for the limit of {joined(lacking)}"
 
 
 def _unseen(pairs: Pairs, found: Ratio, see: float) -> Iterator[str]:

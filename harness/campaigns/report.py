@@ -48,7 +48,9 @@ class CampaignReport(msgspec.Struct, frozen=True):
     @property
     def comparisons(self) -> list[Compared]:
         made = zip((cell for cell in self.facts.cells if cell.against), self.compared, strict=False)
-        return [Compared(cell, each, f"{Path(each.folder).relative_to(self.folder)}/compare.html") for cell, each in made]
+        return [
+            Compared(cell, each, f"{Path(each.folder).relative_to(self.folder)}/compare.html") for cell, each in made
+        ]
 
     @property
     def failed_comparisons(self) -> list[str]:

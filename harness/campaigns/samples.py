@@ -17,7 +17,7 @@ from splitbrain.workloads.turns import ALONE
 MILLISECOND, SECOND = 1e6, 1e9  # in nanoseconds
 KIBIBYTE = 1024
 UNKNOWN = float("nan")
-WARM = SECOND  # at the beginning: caches are still cold, and connections are made
+WARM = SECOND / 2  # at the beginning: caches are still cold, and connections are made
 
 
 class Figure(msgspec.Struct, frozen=True):

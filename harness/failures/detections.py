@@ -13,7 +13,6 @@ import msgspec
 
 from splitbrain.harness.judging.findings import Failure
 from splitbrain.harness.phrases import counted
-from splitbrain.harness.plan import CHAOS, Plan
 
 MEASURED = Path(__file__).with_name("measured.json")
 REAL = ("local", "docker")
@@ -71,12 +70,6 @@ class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 def read_detections() -> list[Detection]:
     """The table as it was measured last, in the order of the library."""
     return msgspec.json.decode(MEASURED.read_bytes(), type=list[Detection])
-
-
-def plan_of(bug: str, seed: int, strategy: str = "") -> Plan:
-    """One seed of a hunt: chaos, and nothing that the seed does not draw. `bug` "": the right node."""
-    build = f"bug:{bug}" if bug else "current"
-    return Plan(cluster="sim", faults=(CHAOS,), seed=seed, build=build, strategy=strategy)
 
 
 def cells(row: Detection) -> tuple[str, ...]:

@@ -9,7 +9,6 @@ from splitbrain.harness.faults.partition import refusal
 from splitbrain.harness.faults.words import who
 from splitbrain.harness.ground.fault_context import FaultContext, Hit
 from splitbrain.harness.ground.ground import GroundError, LossyNetwork
-from splitbrain.harness.world.clients import disconnected
 from splitbrain.harness.world.scene import Installed, SimulatedFaultContext, disconnect
 
 
@@ -59,7 +58,7 @@ def _reset(scene: SimulatedFaultContext, done: Installed) -> None:
             done.before[f"{a}/{b}"] = True
         disconnect(scene, a, b)
         for client in scene.clients:
-            if disconnected(client, a, b, scene.hosts[b]):
+            if client.lose(a, b, scene.hosts[b]):
                 done.before[f"client/{a}/{b}"] = True
 
 

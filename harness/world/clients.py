@@ -131,6 +131,3 @@ class SimulatedClient:
         host.forget(self._token)
         self._go_on(Got(node, error="broken: connection lost"))
         return True
-
-
-disconnected = SimulatedClient.lose

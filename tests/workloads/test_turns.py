@@ -8,9 +8,11 @@ from msgspec.structs import replace
 from splitbrain.workloads.arrivals import NANOSECONDS, Arrivals, Patience
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.mix import Mix
-from splitbrain.workloads.turns import ALONE, TURN, Turns
+from splitbrain.workloads.turns import ALONE, SHORT_TURN, TURN, Turns
 
 UNTIL = 4 * NANOSECONDS
+TOGETHER = round(ALONE * UNTIL)
+TURNS = [*range(0, TOGETHER, SHORT_TURN), *range(TOGETHER, UNTIL, TURN)]
 
 
 def load(*, first: bool) -> Turns:
@@ -21,7 +23,7 @@ def load(*, first: bool) -> Turns:
 
 def test_at_each_moment_one_of_both_asks_and_both_as_long() -> None:
     a, b = load(first=True), load(first=False)
-    asks = [(a.take(now, range(10)) is not None, b.take(now, range(10)) is not None) for now in range(0, UNTIL, TURN)]
+    asks = [(a.take(now, range(10)) is not None, b.take(now, range(10)) is not None) for now in TURNS]
     assert set(asks) == {(True, False), (False, True)}
     assert sum(mine for mine, _ in asks) == len(asks) / 2
     assert len(set(zip(asks[::2], asks[2::2], strict=False))) > 2, "in no regular order"
@@ -29,11 +31,11 @@ def test_at_each_moment_one_of_both_asks_and_both_as_long() -> None:
 
 def test_only_a_few_clients_ask_and_who_rests_is_woken_at_the_next_turn() -> None:
     turns = load(first=True)
-    for now in range(0, UNTIL, TURN):
+    for now, following in zip(TURNS, [*TURNS[1:], UNTIL], strict=True):
         asked = turns.take(now, range(10))
         assert asked is None or asked.worker < 3
         assert turns.take(now, range(3, 10)) is None
-        assert turns.due(range(3, 10)) == now + TURN
+        assert turns.due(range(3, 10)) == following
 
 
 def test_at_first_one_operation_is_under_way_at_a_time() -> None:

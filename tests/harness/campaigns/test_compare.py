@@ -180,14 +180,14 @@ class TestTheFigures:
         result = judged(*slower(1.2), tmp_path)
         assert result.outcome == "pass"
         assert "bug:no-dedup is worse" in result.sentence
-        assert "latency p50 is 1.2 times that of current [1.19, 1.21]; nothing else differs" in result.sentence
+        assert "latency p50 is 1.2 times that of current [1.17, 1.23]; nothing else differs" in result.sentence
 
     def test_equal_builds_differ_in_nothing_and_it_is_said_what_could_not_have_been_seen(self, tmp_path: Path) -> None:
         result = judged(*slower(1.0), tmp_path)
         assert result.sentence.startswith(
             "no difference: neither current nor bug:no-dedup had a violation; no figure differs; a "
         )
-        assert result.sentence.endswith("1.3 % in the median latency would not show")
+        assert result.sentence.endswith("3.1 % in the median latency would not show")
 
     @pytest.mark.parametrize(
         "times, pairs, outcome",
@@ -199,12 +199,28 @@ class TestTheFigures:
         result = judged(*slower(times, pairs), tmp_path, p50=0.2)
         assert result.outcome == outcome
         assert ("beyond the limit: latency p50" in result.sentence) == (outcome == "violation")
-        assert ("more --seeds are needed" in result.sentence) == (outcome == "inconclusive")
+        assert ("more seeds are needed" in result.sentence) == (outcome == "inconclusive")
+
+    @pytest.mark.parametrize("cluster, differs", [("local", False), ("sim", True)])
+    def test_real_pairs_that_agree_better_than_new_clusters_do_show_no_difference(
+        self, tmp_path: Path, cluster: str, *, differs: bool
+    ) -> None:
+        first, second = slower(1.016, 8)
+        for each in (*first, *second):
+            each.record.cluster = cluster
+        assert judged(first, second, tmp_path).sentence.startswith("bug:no-dedup is worse") == differs
+
+    def test_many_pairs_show_a_small_difference_and_few_show_one_in_bytes(self, tmp_path: Path) -> None:
+        assert "latency p50 is 1.02 times" in judged(*slower(1.016, 60), tmp_path).sentence
+        first, second = slower(1.0, 8)
+        for each in second:
+            each.figures["written"] *= 1.016
+        assert "written to disk per operation is 1.02 times" in judged(first, second, tmp_path).sentence
 
     def test_too_few_pairs_say_what_they_measured_and_that_it_proves_nothing(self, tmp_path: Path) -> None:
         sentence = judge(pairs_of(*slower(3.4, 1)), tmp_path, {}, see=0.05).sentence
         assert sentence.startswith("no difference shown: ")
-        assert sentence.endswith("the median latency was 3.43 times that of A, but it takes 6 pairs of runs to tell")
+        assert sentence.endswith("the median latency was 3.43 times that of A, but it takes 8 pairs of runs to tell")
 
     def test_whole_hashes_stand_in_the_table_and_not_in_the_sentence(self, tmp_path: Path) -> None:
         result = judge(Pairs("current", f"git:{'e6' * 20}", pairs_of(*slower(1.2)).runs), tmp_path, {})
@@ -216,7 +232,7 @@ class TestTheFigures:
         for each in second:
             each.figures.update(dict.fromkeys(("reads", "updates", "p90", "cpu"), 3.0))
         said = judged(first, second, tmp_path).sentence.split("; ")
-        assert said[1] == "latency p50 is 1.05 times that of current [1.04, 1.06]"
+        assert said[1] == "latency p50 is 1.05 times that of current [1.03, 1.07]"
         assert said[4] == "the table has 2 more differences"
 
     def test_it_says_how_much_longer_a_smaller_difference_takes(self, tmp_path: Path) -> None:
@@ -274,7 +290,7 @@ class TestTheFigures:
         for times in (1.0, 1.5):
             assert is_decided(pairs_of(*slower(times)), {}, 0.05)
             assert not is_decided(pairs_of(*slower(times)), {}, 0.005)
-            assert not is_decided(pairs_of(*slower(times, 5)), {}, 0.05), "few pairs may agree by chance"
+            assert not is_decided(pairs_of(*slower(times, 7)), {}, 0.05), "few pairs may agree by chance"
         assert is_decided(pairs_of(*slower(1.0)), {"p50": 0.05}, 0.05)
         assert not is_decided(pairs_of(*slower(1.05)), {"p50": 0.05}, 0.05), "the limit is neither kept nor broken"
 
@@ -288,7 +304,7 @@ class TestTheTable:
         assert rows["runs"] == ("4", "4", "-", "")
         assert rows["violation (share of runs)"] == ("0  [0, 0.4899]", "1  [0.5101, 1]", "-", "")
         assert rows["availability (share of operations answered)"][0].startswith("0.75  [0.75, 0.75]")
-        assert rows["latency p50 (ms)"][2] == "2  [2, 2]"
+        assert rows["latency p50 (ms)"][2] == "2  [1.882, 2.125]"
         assert rows["without an answered write after a killed leader, median (s)"][0].startswith("0.5")
         text = render_table(result)
         assert "| latency p99 (ms) |" in text
