@@ -254,10 +254,7 @@ def _install(root: Path, folder: Path, whole: Path, uv: Path | None) -> None:
 
 
 def _compile(folder: Path) -> None:
-    """Compiles the checker's search ahead of the tests, which would each do it at once. Users wait for it with their first large history.
-
-    Whatever is amiss with that is no reason to be without an environment.
-    """
+    """Compiles the checker's search ahead of the tests, which would each do it at once. If that fails, the environment is as good."""
     with _step("compiling the checker's search"):
         done = _call([str(folder / "bin" / "python"), "-P", "-m", "splitbrain.checker.search.build"])
     if done.returncode != 0:

@@ -28,10 +28,10 @@ class Turns:
         """`first`: which of the two runs this is; `until`: when the turns end; `clients`: those that ask in turns."""
         self._calm, self._usual, self._answered = calm, usual, 0
         self._seed, self._first, self._until, self._clients = seed, first, until, clients
-        self._now = 0
+        self._now, self._turn = 0, SHORT_TURN
 
     def take(self, now: int, free: Sequence[int]) -> Ask | None:
-        self._now = now
+        self._now, self._turn = now, SHORT_TURN if now < ALONE * self._until else TURN
         if now >= self._until:
             own_seconds = (1 - ALONE) * self._until / 2 / NANOSECONDS
             self._usual.rate = self._usual.rate or max(LEAST_RATE, SHARE * self._answered / own_seconds)
@@ -43,10 +43,6 @@ class Turns:
         idle = [number for number in free if number in self._clients]
         waits = self._now < ALONE * self._until and len(idle) < len(self._clients)
         return idle if not waits and self._asks(self._now // self._turn) else []
-
-    @property
-    def _turn(self) -> int:
-        return SHORT_TURN if self._now < ALONE * self._until else TURN
 
     def _asks(self, turn: int) -> bool:
         """Of each two turns one belongs to either run, in an order that is drawn: nothing that comes regularly favours one."""

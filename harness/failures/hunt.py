@@ -167,36 +167,26 @@ def hunt(plan: Plan, seeds: Sequence[int], budget: float | None, progress: Watch
     """Tries seeds until the first violation, or until `budget` seconds of wall clock are over; `processes` 0: one a core."""
     begun = time.monotonic()
     found = Hunt([], Coverage(), wanted=len(seeds))
-    under_way: deque[Future[Tried]] = deque()
     try:
-        _fill(found, plan, _chunks(seeds, found), under_way, begun, budget, processes or os.cpu_count() or 1, progress)
+        _fill(found, plan, seeds, budget, processes or os.cpu_count() or 1, progress)
     except KeyboardInterrupt:
         found.interrupted = True
     except BrokenProcessPool:
         found.trouble = (
             "a worker process was killed, perhaps for lack of memory: the results of its last seeds are lost"
         )
-    for future in under_way:  # what has ended stands, also behind seeds that were lost
-        if found.violation is None and future.done() and not (future.cancelled() or future.exception()):
-            found.take(*future.result())
     found.wall_seconds = time.monotonic() - begun
     return found
 
 
 def _fill(
-    found: Hunt,
-    plan: Plan,
-    chunks: Iterator[list[int]],
-    under_way: deque[Future[Tried]],
-    begun: float,
-    budget: float | None,
-    processes: int,
-    progress: Watcher,
+    found: Hunt, plan: Plan, seeds: Iterable[int], budget: float | None, processes: int, progress: Watcher
 ) -> None:
     """Hands out chunks of seeds and takes what they come to in the order of their seeds, whichever ends first.
 
     So what a hunt gets to see depends on its seeds alone, and not on what else was under way when one of them failed.
     """
+    begun, chunks, under_way = time.monotonic(), _chunks(seeds, found), deque[Future[Tried]]()
     # Forked: whoever hunts has imported everything already, and holds no threads or locks.
     with ProcessPoolExecutor(processes, mp_context=get_context("fork"), initializer=_begin) as pool:
         try:
@@ -217,6 +207,10 @@ def _fill(
             for worker in active_children():  # the pool would wait for the seeds that they are at
                 worker.kill()
             raise
+        finally:
+            for future in under_way:  # what has ended stands, also behind seeds that were lost
+                if found.violation is None and future.done() and not (future.cancelled() or future.exception()):
+                    found.take(*future.result())
         for future in under_way:  # that the first violation made needless
             future.cancel()
 

@@ -325,7 +325,7 @@ class TestTheTable:
         rows = [
             ("read", "ok", "", 2e6, 2e9, 2e9),
             ("write", "ok", "", 8e6, 3e9, 3e9),
-            ("cas", "fail", "cas-mismatch", 2e6, 4e9, 4.25e9),  # the store did answer; from 3.6 s on all clients ask
+            ("cas", "fail", "cas-mismatch", 2e6, 4.5e9, 4.75e9),  # the store did answer; from 4.2 s on all clients ask
             ("read", "ok", "", 4e6, 7e9, 7e9),
             ("read", "ok", "", 6e6, 8e9, 8e9),
             ("write", "fail", "no-leader", 1e6, 8e9, 8e9),
