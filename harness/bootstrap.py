@@ -150,11 +150,7 @@ def _make(root: Path, folder: Path, lock: Path, expected_stamp: Stamper) -> None
         _install(root, folder, lock, _find_uv(root))
     searched = [root / "packaging", *([] if folder.name == FIRST else [_libraries(root / FIRST)])]
     (_libraries(folder) / "splitbrain.pth").write_text("".join(f"{each}\n" for each in searched), encoding="utf-8")
-    if folder.name == FIRST:
-        with _step("compiling what a run imports"), ThreadPoolExecutor() as halves:  # what fails is compiled later
-            halves.map(lambda names: _call([str(python), "-P", "-c", f"import {names}"]), IMPORTED)
-    else:
-        _compile(folder)
+    _compile(folder)
     draft = folder / f"{STAMP}.new"
     draft.write_text(expected_stamp(str(lock)), encoding="utf-8")
     draft.replace(folder / STAMP)
@@ -190,14 +186,15 @@ def _make_empty(root: Path, folder: Path) -> None:
         raise SetupError(f"a virtual environment could not be made in {folder}: {last_words(done.stdout)}")
     if wheel:
         shutil.unpack_archive(wheel, _libraries(folder), "zip")
-        (folder / "bin" / "pip").write_text(PIP, encoding="utf-8")
-        (folder / "bin" / "pip").chmod(0o755)
+        for name in ("pip", "pip3"):
+            (folder / "bin" / name).write_text(PIP, encoding="utf-8")
+            (folder / "bin" / name).chmod(0o755)
 
 
 def _pip_wheel() -> Path | None:
     """The pip that comes with this Python. Unpacking it is much faster than to let `venv` install it."""
     places = (sysconfig.get_config_var("WHEEL_PKG_DIR"), Path(sysconfig.get_path("stdlib"), "ensurepip", "_bundled"))
-    return next((wheel for place in filter(None, places) for wheel in Path(place).glob("pip-*.whl")), None)
+    return max((wheel for place in filter(None, places) for wheel in Path(place).glob("pip-*.whl")), default=None)
 
 
 def _find_uv(root: Path) -> Path | None:
@@ -254,11 +251,14 @@ def _install(root: Path, folder: Path, whole: Path, uv: Path | None) -> None:
 
 
 def _compile(folder: Path) -> None:
-    """Compiles the checker's search ahead of the tests, which would each do it at once. If that fails, the environment is as good."""
-    with _step("compiling the checker's search"):
-        done = _call([str(folder / "bin" / "python"), "-P", "-m", "splitbrain.checker.search.build"])
-    if done.returncode != 0:
-        _say(f"  that failed ({last_words(done.stdout)}): the first tests compile it\n")
+    """Compiles what a run imports, or the checker's search, which tests would each compile at once. What fails is compiled later."""
+    python = [str(folder / "bin" / "python"), "-P"]
+    if folder.name == FIRST:
+        with _step("compiling what a run imports"), ThreadPoolExecutor() as halves:
+            halves.map(_call, ([*python, "-c", f"import {names}"] for names in IMPORTED))
+    else:
+        with _step("compiling the checker's search"):
+            _call([*python, "-m", "splitbrain.checker.search.build"])
 
 
 def _pip(root: Path, folder: Path, lock: Path) -> subprocess.CompletedProcess[str]:

@@ -34,6 +34,7 @@ MOST_SEEDS = 2**63 - 1  # as many as a range can have
 CHAOS = "chaos"  # in place of families of faults: whatever the simulator can do, drawn from the seed
 SHORTEST_SECONDS = 10.0
 SIDES = ("a", "b")  # of a comparison
+TURNS_MS = (20, 50, 100)
 CALM, MOST_CALM = 0.6, 9.0  # the share of a comparison's run that has no faults, and its seconds at most
 MOST_NODES = 25
 PREFERRED = (
@@ -53,7 +54,7 @@ MOST_CONCURRENCY = 500
 ALWAYS_NAMED = frozenset(
     {"build", "system", "options", "promises", "tempo", "led", "asked", "asked_faults", "own_workloads", "planned"}
     | {"operation_timeout_ms", "attempt_timeout_ms"}
-    | {"cluster", "workloads", "faults", "seed", "out", "name", "side"}
+    | {"cluster", "workloads", "faults", "seed", "out", "name", "side", "turn_ms"}
 )
 NAMED = (
     *("system", "cluster", "nodes", "promises", "workloads", "schedule", "faults", "seconds", "rate", "concurrency"),
@@ -99,6 +100,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     stop_at_violation: bool = False  # the history is checked while it is written, and the first violation ends the run
 
     side: str = ""  # of a comparison: which of SIDES; both runs with a seed take place at the same time
+    turn_ms: int = TURNS_MS[0]  # of a comparison: how long a build asks alone
     at: tuple[str, ...] = ()  # of a cluster elsewhere: HOST:PORT of each node, which runs already
     i_own: tuple[str, ...] = ()  # each host of `at` once more
     # Of a store that is not ours, as its adapter says; see `harness/systems/system.py`.

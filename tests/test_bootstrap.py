@@ -198,6 +198,7 @@ class TestSetUp:
         assert done.stdout.startswith('{"arguments"')
         assert done.stdout.count("\n") == 1
 
+    @pytest.mark.usefixtures("ready")  # skips without an index
     def test_what_a_run_imports_is_compiled_even_where_python_would_keep_nothing(self, tmp_path: Path) -> None:
         folder = clone(tmp_path / "clone")
         (folder / "packaging" / "altair.py").write_text("import idna")
@@ -213,11 +214,12 @@ class TestSetUp:
         )
         assert str(ready / ".venv") in done.stdout
 
+    @pytest.mark.usefixtures("ready")
     def test_a_python_whose_pip_is_not_found_installs_it_itself(self, tmp_path: Path) -> None:
         folder = clone(tmp_path / "clone")
         done = pretending("from harness import bootstrap; bootstrap._pip_wheel = lambda: None", folder)
         assert done.returncode == 0, done.stderr
-        assert (folder / ".venv" / "bin" / "pip3").exists()
+        assert (folder / ".venv" / "bin" / "pip").read_text() != bootstrap.PIP
 
     def test_a_first_run_does_not_wait_for_the_compiled_search(self, tmp_path: Path) -> None:
         done = start(clone(tmp_path / "clone"))

@@ -14,9 +14,10 @@ from random import Random
 from splitbrain.workloads.arrivals import MILLISECOND, NANOSECONDS, Arrivals, Ask
 from splitbrain.workloads.generator import Op
 
-# A busy machine changes its mood within a tenth of a second, so turns are short. All clients at once need longer ones, to fill a store.
-SHORT_TURN, TURN = 20 * MILLISECOND, 100 * MILLISECOND
-ALONE = 0.7  # of the time of turns has one operation at a time
+TURN = (
+    100 * MILLISECOND
+)  # of all clients at once; one alone has shorter ones, since a busy machine changes its mood sooner
+ALONE = 2 / 3  # of the time of turns has one operation at a time
 SHARE = 0.25  # of what a build can answer is asked of it later, when both are asked at once
 LEAST_RATE = 20.0
 
@@ -24,14 +25,16 @@ LEAST_RATE = 20.0
 class Turns:
     """A `Load` in turns at first, by a few clients that never rest in their own; later the usual one, at a rate that it can answer if it has none."""
 
-    def __init__(self, calm: Arrivals, usual: Arrivals, seed: int, *, first: bool, until: int, clients: range) -> None:
-        """`first`: which of the two runs this is; `until`: when the turns end; `clients`: those that ask in turns."""
+    def __init__(
+        self, calm: Arrivals, usual: Arrivals, seed: int, *, first: bool, until: int, clients: range, short: int
+    ) -> None:
+        """`first`: which of the two runs this is; `until`: when the turns end; `clients`: those that ask in turns; `short`: a turn of one alone."""
         self._calm, self._usual, self._answered = calm, usual, 0
         self._seed, self._first, self._until, self._clients = seed, first, until, clients
-        self._now, self._turn = 0, SHORT_TURN
+        self._now, self._turn, self._short = 0, short, short
 
     def take(self, now: int, free: Sequence[int]) -> Ask | None:
-        self._now, self._turn = now, SHORT_TURN if now < ALONE * self._until else TURN
+        self._now, self._turn = now, self._short if now < ALONE * self._until else TURN
         if now >= self._until:
             own_seconds = (1 - ALONE) * self._until / 2 / NANOSECONDS
             self._usual.rate = self._usual.rate or max(LEAST_RATE, SHARE * self._answered / own_seconds)

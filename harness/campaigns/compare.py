@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 
 import msgspec
+import pandas as pd
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.comparison import (
@@ -33,7 +34,7 @@ from splitbrain.harness.files import write_whole
 from splitbrain.harness.judging.earlier import is_interrupted
 from splitbrain.harness.judging.findings import INTERRUPTED
 from splitbrain.harness.other_node import is_elsewhere, must_fit
-from splitbrain.harness.plan import CHAOS, MOST_CALM, SIDES, Plan, checked
+from splitbrain.harness.plan import CHAOS, MOST_CALM, SIDES, TURNS_MS, Plan, checked
 from splitbrain.harness.progress import Watcher
 from splitbrain.harness.reports.index import write_index
 from splitbrain.harness.results import RunResult
@@ -90,7 +91,7 @@ def compare(
     pairs = Pairs(question.a, question.b, found, new_in)
     for number, seed in enumerate(question.seeds, start=1):
         progress.say(f"compare: pair {number} of {len(question.seeds)}, seed {seed}")
-        records = both(replace(plan, seed=seed), question, runner)
+        records = both(replace(plan, seed=seed, turn_ms=turn_for(pairs)), question, runner)
         for side, record in zip(SIDES, records, strict=True):
             progress.say(f"  {side.upper()} = {record.build}: {record.outcome}, {record.reasons[0]}")
             found.append((side, sample_of(record, _of_side(plan, side))))
@@ -131,6 +132,12 @@ def planned(question: Question, progress: Watcher) -> Plan:
 def takes_turns(plan: Plan) -> bool:
     """Whether the runs begin with turns. Simulated time has no moods that would call for them, and chaos no time without faults."""
     return plan.cluster != "sim" and CHAOS not in plan.faults
+
+
+def turn_for(pairs: Pairs) -> int:
+    """The shortest turn that holds four operations of the runs so far: few of them then reach into that of the other build."""
+    latency = pd.Series([sample.figures["p50"] for _, sample in pairs.runs], dtype=float).median()
+    return next((turn for turn in TURNS_MS if not turn < 4 * latency), TURNS_MS[-1])
 
 
 def _of_side(plan: Plan, side: str) -> Plan:

@@ -70,7 +70,7 @@ def proof(night: CampaignReport) -> list[str]:
     """How much was tried, and what was never seen: what a green night is worth."""
     findings = night.findings
     simulated = sum(tally.simulated_seconds for tally in findings.tallies)
-    lines = [] if night.ended else ["The campaign has not ended: the same command continues it."]
+    lines = [] if night.ended else ["The campaign has not ended. If it was stopped, the same command continues it."]
     if night.untried:
         lines.append(f"Not run: {counted(night.untried, 'seed')} of the file.")
     if night.missing:

@@ -12,6 +12,7 @@ from typing import NamedTuple, NoReturn, Protocol
 
 from msgspec import msgpack
 
+from splitbrain.harness.world.clock import Clock
 from splitbrain.raftnode.lists import Grown
 from splitbrain.raftnode.log import Log
 from splitbrain.raftnode.machine import KEY_VALUE, State, apply
@@ -41,13 +42,6 @@ class BrokenInvariant(Exception):
         self.name, self.sentence, self.node, self.cause = name, sentence, node, cause
 
 
-class Ticking(Protocol):
-    """A node's own clock."""
-
-    def now(self) -> int:
-        """What it shows (ns)."""
-
-
 class Watched(Protocol):
     """What a host shows of itself. `core` is that of its present life."""
 
@@ -57,7 +51,7 @@ class Watched(Protocol):
     persisted: int  # the number of the persist up to which the host has released
 
     @property
-    def clock(self) -> Ticking:
+    def clock(self) -> Clock:
         """The clock that its core goes by."""
 
 

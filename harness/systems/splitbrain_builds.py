@@ -171,7 +171,7 @@ def _from_source(text: str, source: Path, node_options: tuple[str, ...], facts: 
     return Build(
         text=text,
         argv=argv,
-        env={"PYTHONPATH": str(source), "PYTHONDONTWRITEBYTECODE": ""},  # the folder is ours to write in
+        env={"PYTHONPATH": str(source), "PYTHONDONTWRITEBYTECODE": ""},  # as the set-up does
         source=source,
         node_options=node_options,
         image="",

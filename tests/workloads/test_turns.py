@@ -5,12 +5,14 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from splitbrain.harness.plan import Plan
 from splitbrain.workloads.arrivals import NANOSECONDS, Arrivals, Patience
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.mix import Mix
-from splitbrain.workloads.turns import ALONE, SHORT_TURN, TURN, Turns
+from splitbrain.workloads.turns import ALONE, TURN, Turns
 
-UNTIL = 4 * NANOSECONDS
+UNTIL = Plan(side="a").calibration
+SHORT_TURN = TURN // 5
 TOGETHER = round(ALONE * UNTIL)
 TURNS = [*range(0, TOGETHER, SHORT_TURN), *range(TOGETHER, UNTIL, TURN)]
 
@@ -18,7 +20,7 @@ TURNS = [*range(0, TOGETHER, SHORT_TURN), *range(TOGETHER, UNTIL, TURN)]
 def load(*, first: bool) -> Turns:
     mix, patience = Mix([WORKLOADS["register"]], 1), Patience(1, 1000, 500)
     calm, usual = (Arrivals(mix, patience, 0, 1, 10) for _ in "ab")
-    return Turns(calm, usual, 1, first=first, until=UNTIL, clients=range(3))
+    return Turns(calm, usual, 1, first=first, until=UNTIL, clients=range(3), short=SHORT_TURN)
 
 
 def test_at_each_moment_one_of_both_asks_and_both_as_long() -> None:
@@ -51,4 +53,4 @@ def test_later_both_ask_at_a_quarter_of_the_rate_that_each_can_answer() -> None:
         if ask := turns.take(now, range(10)):
             turns.observe(replace(ask.op, type="ok"))
     later = [now for now in range(UNTIL, 5 * UNTIL, TURN // 100) if turns.take(now, range(10))]
-    assert len(later) / 16 == pytest.approx(per_second / 4, rel=0.1)
+    assert len(later) / (4 * UNTIL / NANOSECONDS) == pytest.approx(per_second / 4, rel=0.1)

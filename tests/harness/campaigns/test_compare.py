@@ -17,7 +17,7 @@ from command_line import Splitbrain
 from fake_cluster import FakeCluster, right_answer
 
 from splitbrain.harness import opening
-from splitbrain.harness.campaigns.compare import Question, compare, limits_of, planned
+from splitbrain.harness.campaigns.compare import Question, compare, limits_of, planned, turn_for
 from splitbrain.harness.campaigns.comparison import (
     Comparison,
     Pairs,
@@ -325,7 +325,7 @@ class TestTheTable:
         rows = [
             ("read", "ok", "", 2e6, 2e9, 2e9),
             ("write", "ok", "", 8e6, 3e9, 3e9),
-            ("cas", "fail", "cas-mismatch", 2e6, 4.5e9, 4.75e9),  # the store did answer; from 4.2 s on all clients ask
+            ("cas", "fail", "cas-mismatch", 2e6, 4.5e9, 4.75e9),  # the store did answer; from 4 s on all clients ask
             ("read", "ok", "", 4e6, 7e9, 7e9),
             ("read", "ok", "", 6e6, 8e9, 8e9),
             ("write", "fail", "no-leader", 1e6, 8e9, 8e9),
@@ -368,6 +368,13 @@ def test_throughput_counts_the_time_that_operations_took_of_the_next_turn() -> N
     """Two rounds of 66 ms begin in a turn of 100 ms, as do two of 50 ms."""
     rounds = [(turn + at, turn + at + 66) for turn in (0, 200) for at in (0, 0, 66, 66)]
     assert _under_way(pd.DataFrame(rounds, columns=["start", "end"])) == 4 * 66
+
+
+@pytest.mark.parametrize(
+    "latencies, turn", [((), 20), ((math.nan,), 20), ((2, 3, 90), 20), ((8, math.nan), 50), ((15,), 100), ((900,), 100)]
+)
+def test_a_slower_store_gets_longer_turns(latencies: tuple[float, ...], turn: int) -> None:
+    assert turn_for(Pairs("A", "B", [("a", sample("pass", latency=each)) for each in latencies])) == turn
 
 
 def test_the_page_draws_one_line_a_figure(tmp_path: Path) -> None:
@@ -418,6 +425,8 @@ class TestWholeComparisons:
         result = compare(Question(runs.plan, "current", BUG, (1, 2)), Quiet(), runs)
         assert [(each.build, each.seed) for each in result.runs] == [("current", 1), (BUG, 1), ("current", 2), (BUG, 2)]
         assert (result.outcome, result.same_schedules) == ("violation", True)
+        turns = [json.loads(Path(each.run, "run.json").read_text())["plan"]["turn_ms"] for each in result.runs]
+        assert turns == [20, 20, 100, 100], "this store takes 40 ms"
         folder = Path(result.folder)
         assert len(list(folder.glob("*/schedule.json"))) == 4
         assert not list(folder.glob(".*")), "where the runs have met"

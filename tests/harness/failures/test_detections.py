@@ -10,8 +10,9 @@ from statistics import median
 import pytest
 from source_tree import ROOT
 
+from benchmarks.bugs import plan_of
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.failures.detections import Detection, plan_of, read_detections
+from splitbrain.harness.failures.detections import Detection, read_detections
 from splitbrain.harness.simulation.scenario import scenario_of
 from splitbrain.harness.simulation.simulate import simulate
 from splitbrain.raftnode.bugs import BUGS

@@ -9,7 +9,8 @@ import msgspec
 import pytest
 from recorded_run import write_broken_run, write_run
 
-from splitbrain.harness.failures.detections import plan_of, read_detections
+from benchmarks.bugs import plan_of
+from splitbrain.harness.failures.detections import read_detections
 from splitbrain.harness.judging import raft_events
 from splitbrain.harness.judging.findings import Finding
 from splitbrain.harness.plan import Plan

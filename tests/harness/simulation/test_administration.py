@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from driven_cluster import cluster, fault, passes
 
-from splitbrain.harness.failures.detections import plan_of
+from benchmarks.bugs import plan_of
 from splitbrain.harness.simulation.coverage import Coverage
 from splitbrain.harness.simulation.scenario import Scenario, scenario_of
 from splitbrain.harness.simulation.simulate import simulate
