@@ -14,7 +14,6 @@ import contextlib
 import fcntl
 import importlib.util
 import os
-import platform
 import re
 import shutil
 import subprocess
@@ -164,10 +163,9 @@ def _make_empty(root: Path, folder: Path) -> None:
     """A fresh environment; the first one has pip. What was in its place is removed if it is ours, else moved aside."""
     missing = [name for name in ("venv", "ensurepip") if importlib.util.find_spec(name) is None]
     if missing:
-        version = f"{sys.version_info.major}.{sys.version_info.minor}"
         raise SetupError(
             f"this Python ({sys.executable}) lacks the module {missing[0]}, which makes virtual environments; install it"
-            f" and start again: on Debian and Ubuntu with `apt install python{version}-venv`"
+            f" and start again: on Debian and Ubuntu with `apt install python{sysconfig.get_python_version()}-venv`"
         )
     if (folder / STAMP).exists():
         shutil.rmtree(folder)
@@ -179,7 +177,7 @@ def _make_empty(root: Path, folder: Path) -> None:
     (folder / STAMP).write_text(UNFINISHED, encoding="utf-8")
     # The others rest on the Python of the first one, whose compiled packages they use.
     python, wheel = (sys.executable, _pip_wheel()) if folder.name == FIRST else (root / FIRST / "bin" / "python", None)
-    with _step(f"making a virtual environment with Python {platform.python_version()}"):
+    with _step(f"making a virtual environment with Python {sys.version.split()[0]}"):
         without = ["--without-pip"] if wheel or folder.name != FIRST else []
         done = _call([str(python), "-m", "venv", *without, str(folder)])
     if done.returncode != 0:
