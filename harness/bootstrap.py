@@ -45,7 +45,7 @@ UV_NAMES = {
 }
 # What every run imports, in two halves for two processors. The rest is compiled when it is needed.
 IMPORTED = ("pandas, pyarrow.parquet", "altair, splitbrain.harness.__main__, splitbrain.harness.commands.run")
-PIP = '#!/bin/sh\nexec "$(dirname "$0")/python" -m pip "$@"\n'
+PIP = '#!/bin/sh\nexec "$(dirname "$(realpath "$0")")/python" -m pip "$@"\n'
 COMMAS = {"UV_FIND_LINKS"}  # several values stand between commas here, between spaces elsewhere
 
 Stamper = Callable[[str], str]
@@ -104,7 +104,7 @@ def prepare(root: str, folder: str, lock: str, expected_stamp: Stamper) -> int:
         _say(f"splitbrain: cannot make {folder}: {error.strerror or error}\n")
         return INFRASTRUCTURE
     except KeyboardInterrupt:
-        _say("\nsplitbrain: interrupted; the next start continues\n")
+        _say("\nsplitbrain: interrupted; the next start sets up again\n")
         return INTERRUPTED
     return 0
 

@@ -208,10 +208,9 @@ class TestSetUp:
         assert ("core" in compiled, "codec" in compiled) == (True, False)
         assert list(folder.glob("packaging/splitbrain/__pycache__/__main__.*.pyc"))
 
-    def test_the_environment_has_a_pip_of_its_own(self, ready: Path) -> None:
-        done = subprocess.run(
-            [ready / ".venv" / "bin" / "pip", "--version"], capture_output=True, text=True, check=True
-        )
+    def test_the_environment_has_a_pip_of_its_own(self, ready: Path, tmp_path: Path) -> None:
+        (tmp_path / "pip").symlink_to(ready / ".venv" / "bin" / "pip")
+        done = subprocess.run([tmp_path / "pip", "--version"], capture_output=True, text=True, check=True)
         assert str(ready / ".venv") in done.stdout
 
     @pytest.mark.usefixtures("ready")

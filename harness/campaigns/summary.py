@@ -71,7 +71,7 @@ def proof(night: CampaignReport) -> list[str]:
     findings = night.findings
     simulated = sum(tally.simulated_seconds for tally in findings.tallies)
     lines = [] if night.ended else ["The campaign has not ended. If it was stopped, the same command continues it."]
-    if night.untried:
+    if night.untried and night.ended:
         lines.append(f"Not run: {counted(night.untried, 'seed')} of the file.")
     if night.missing:
         lines.append(f"No worker could run these clusters: {joined(night.missing)}.")

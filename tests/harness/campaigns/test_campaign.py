@@ -352,6 +352,7 @@ def test_an_interrupted_run_is_no_run_and_is_made_when_the_campaign_goes_on(tmp_
     night = campaign(tmp_path, first)
     assert first.ran == [("current", 1), ("bug:no-dedup", 1)]
     assert (night.ended, night.outcome, night.findings.runs) == (False, "inconclusive", 1)
+    assert "Not run" not in (night.folder / "summary.md").read_text(), "it would lack the runs that were under way"
     assert all("has not ended" in (night.folder / name).read_text() for name in ("summary.md", "index.html"))
     second = Runner()
     assert campaign(tmp_path, second).ended
