@@ -298,14 +298,18 @@ class TestSetUp:
     def test_a_start_after_a_kill_in_the_middle_of_the_set_up_gets_it_done(self, tmp_path: Path) -> None:
         """What was killed leaves an installer behind that goes on writing; the next start must not meet it."""
         folder = clone(tmp_path / "clone")
-        with subprocess.Popen([sys.executable, str(folder / "splitbrain")], stderr=subprocess.PIPE) as first:
-            assert first.stderr is not None
-            while not (folder / ".venv" / "bin").exists():
+        command = [sys.executable, str(folder / "splitbrain")]
+        with subprocess.Popen(command, stderr=subprocess.PIPE, start_new_session=True) as first:
+            while not list(folder.glob(".venv/lib/*/site-packages/pip/__pycache__")):  # until pip runs
                 assert first.poll() is None
+            os.killpg(first.pid, signal.SIGSTOP)
             first.kill()
-        done = start(folder)
-        assert done.returncode == 0, done.stderr
-        assert "waiting for it" in done.stderr
+        with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as second:
+            said = second.stderr.readline()
+            os.killpg(first.pid, signal.SIGCONT)
+            said += second.stderr.read()
+        assert second.returncode == 0, said
+        assert "waiting for it" in said
 
     def test_pip_does_the_work_where_uv_cannot_be_had(self, tmp_path: Path) -> None:
         folder = clone(tmp_path / "clone")
