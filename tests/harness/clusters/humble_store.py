@@ -16,6 +16,7 @@ if not os.getuid():
     sys.exit("this store refuses to run as root")
 ctypes.CDLL(shutil.copy(_ctypes.__file__, tempfile.mkdtemp()))
 pathlib.Path(data, "log").write_text("written")
+socketserver.TCPServer.allow_reuse_address = True  # a connection of its last life may linger
 socketserver.TCPServer((host, int(port)), socketserver.BaseRequestHandler).serve_forever()
 """
 
