@@ -475,8 +475,8 @@ def test_two_leaders_in_a_term_are_a_violation_after_what_the_clients_saw(make_r
         Attempt("n1", 200, body={"value": None}) if request.f in READS else right_answer(request, state)
     )
     reasons = make_run(cluster, drawn=True).reasons
-    subjects = dict.fromkeys(reason.split()[1] for reason in reasons)  # a workload may have several reasons
-    assert list(subjects)[:3] == ["register", "append", "election-safety:"], reasons
+    subjects = [reason.partition(":")[2][:10] for reason in reasons[:3]]
+    assert subjects == [" register ", " append is", " election-"], "\n".join(reasons)
 
 
 def test_a_node_that_dies_by_itself_ends_the_run_with_its_last_lines(make_run: Runner) -> None:
