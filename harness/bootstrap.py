@@ -256,7 +256,9 @@ def _compile(folder: Path) -> None:
             halves.map(_call, ([*python, "-c", f"import {names}"] for names in IMPORTED))
     else:
         with _step("compiling the checker's search"):
-            _call([*python, "-m", "splitbrain.checker.search.build"])
+            done = _call([*python, "-m", "splitbrain.checker.search.build"])
+        if done.returncode != 0:
+            _say(f"  that failed ({last_words(done.stdout)}): the first tests compile it\n")
 
 
 def _pip(root: Path, folder: Path, lock: Path) -> subprocess.CompletedProcess[str]:
