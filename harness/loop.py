@@ -146,7 +146,7 @@ def new_loop(
         if plan.side:
             never_resting = Arrivals(mix, patience, 0, plan.seed, plan.concurrency)
             few = range(min(plan.concurrency, CLIENTS_IN_TURN * plan.nodes))
-            first, short = plan.side == SIDES[0], plan.turn_ms * NANOSECONDS // 1000
+            first, short = plan.side == SIDES[0], plan.turn_ms * MILLISECOND
             load = Turns(never_resting, load, plan.seed, first=first, until=plan.calibration, clients=few, short=short)
     else:
         load = Scripted(operations, patience)

@@ -14,9 +14,7 @@ from random import Random
 from splitbrain.workloads.arrivals import MILLISECOND, NANOSECONDS, Arrivals, Ask
 from splitbrain.workloads.generator import Op
 
-TURN = (
-    100 * MILLISECOND
-)  # of all clients at once; one alone has shorter ones, since a busy machine changes its mood sooner
+TURN = 100 * MILLISECOND  # while all clients ask at once
 ALONE = 2 / 3  # of the time of turns has one operation at a time
 SHARE = 0.25  # of what a build can answer is asked of it later, when both are asked at once
 LEAST_RATE = 20.0
@@ -28,7 +26,7 @@ class Turns:
     def __init__(
         self, calm: Arrivals, usual: Arrivals, seed: int, *, first: bool, until: int, clients: range, short: int
     ) -> None:
-        """`first`: which of the two runs this is; `until`: when the turns end; `clients`: those that ask in turns; `short`: a turn of one alone."""
+        """`first`: which of the two runs this is; `until`: when the turns end; `clients`: those that ask in turns; `short`: the length of a turn before all ask at once."""
         self._calm, self._usual, self._answered = calm, usual, 0
         self._seed, self._first, self._until, self._clients = seed, first, until, clients
         self._now, self._turn, self._short = 0, short, short
