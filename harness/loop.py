@@ -36,9 +36,8 @@ from splitbrain.harness.cluster import (
     Insight,
     NodeEvent,
 )
-from splitbrain.harness.faults.catalog import FATAL, deck_of
+from splitbrain.harness.faults.catalog import FAMILIES, FATAL, deck_of
 from splitbrain.harness.faults.clock import CLOCK
-from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.pacing import Pacing
 from splitbrain.harness.faults.schedule import draw_further, postponed, with_parameters
 from splitbrain.harness.faults.triggers import Act, End, Missed, Start, Triggers, too_fine
@@ -369,8 +368,8 @@ def _must_hold_faults(loop: Loop, at: int) -> bool:
     # A replay has the times that the faults really had, and faults beyond the plan come one at a time anyway.
     if not _adapts_schedule(loop) or isinstance(loop.load, Scripted) or log.planned_end:
         return False
-    if loop.healing and CRASH.name in log.families and len(log.families) > 1:
-        return True  # a crash takes nodes down and waits for the others, so it cannot share them with other faults
+    if loop.healing and len(log.families) > 1 and any(FAMILIES[family].exclusive for family in log.families):
+        return True
     if loop.healing - loop.installed - active.keys():
         return True  # a fault is past its end and still waits for its chance, such as a power cut for an update
     if loop.pacing.needs_recovery(at, log.calibration_end, log.faults_end, loop.plan.tempo):
@@ -390,7 +389,7 @@ def _outlasting(loop: Loop, fault_id: str, at: int) -> Fault | None:
     if not _adapts_schedule(loop) or not loop.plan.led:
         return None
     fault = next(each for each in log.schedule if each.id == fault_id)
-    if fault.family == CRASH.name or not (away := absence(fault, log)):  # a crash decides on its own end
+    if FAMILIES[fault.family].exclusive or not (away := absence(fault, log)):
         return None
     latest = loop.latest if log.planned_end else away.since + (log.faults_end - log.calibration_end) // 2
     if away.replaced is not None:

@@ -183,6 +183,7 @@ CRASH = Family(
     says="a node crashes, stalls or gets an error at one of its file system calls; the least tried points come first",
     fatal=True,
     in_turn=True,
+    exclusive=True,
     on_nodes=OnNodes(_live, refusal, mark_durable, disks=True, there=lambda node: node.up),
     simulated=OnSimulatedNodes(kill, restart),
     deck=Deck(Tempo(lasts=(0.8, 1.2), gap=(0.2, 0.4)), CARDS, _draw, opening=("power", "kill"), on_leader="kill"),

@@ -117,6 +117,9 @@ class Family(msgspec.Struct, frozen=True, kw_only=True):
     fatal: bool = False  # whether the processes of its nodes end by it
     others: bool = False  # whether it needs other nodes
     in_turn: bool = False  # whether a cluster has to get over one before the next begins
+    # Whether it runs alone on real nodes. Such a fault is a script that takes nodes down and waits for the others, so
+    # it ends when the script is done, and not at its planned time.
+    exclusive: bool = False
     stand_in: StandIn = lambda fault: (fault, "")  # where a run of the simulator is to be made on real nodes
     describe: Callable[[Fault], str] = lambda fault: fault.kind  # for progress lines and for the bands of the report
     begins: Sentence = lambda _fault, _nodes, _resolved: ""
