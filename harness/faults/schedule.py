@@ -24,8 +24,8 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault, Moment
-from splitbrain.harness.faults.catalog import FATAL, SCHEDULED, deck_of, family_of
-from splitbrain.harness.faults.crash import CRASH, kinds_without
+from splitbrain.harness.faults.catalog import FAMILIES, FATAL, SCHEDULED, deck_of, family_of
+from splitbrain.harness.faults.crash import kinds_without
 from splitbrain.harness.faults.family import Deck, shuffled
 from splitbrain.harness.faults.family import without as without_parameters
 from splitbrain.harness.faults.pause import PAUSE
@@ -111,7 +111,7 @@ def draw_mixture(
             return tuple(without_parameters(fault, "promote") for fault in faults)
         return faults
     draw = Random(f"{seed}/nemesis/mixture")  # noqa: S311 - as above
-    among = [family for family in SCHEDULED if family not in without and family != CRASH.name]
+    among = [family for family in SCHEDULED if family not in without and not FAMILIES[family].exclusive]
     families = draw.sample(among, draw.randint(min(LEAST_MIXED, len(among)), min(MOST_MIXED, len(among))))
     return draw_schedule(seed, families, node_ids, start, end, tempo * draw.uniform(*MIXED_TEMPO))
 
