@@ -16,12 +16,16 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.systems.results import number_of, text_of
+
 AGAIN_SECONDS = 0.05  # between two looks
 STATUS_SECONDS = 0.25
 ANSWER_SECONDS = 1.0  # for what is answered once it is done: a leader gives a transfer up after an election timeout
 # Until it is so: faults of other families may keep the cluster from it one after the other, and a busy machine takes seconds
 # for the restart of a node.
 PATIENCE_SECONDS = 18.0
+MAINTENANCE_SECONDS = 5.0
+LOCAL_STATE_SECONDS = 5.0
 
 Ask = Callable[[str, str, Sequence[Any], float], Any]
 """(node, method, arguments, seconds) -> what the adapter's method returns about that node; None if it fails or takes too long."""
@@ -46,8 +50,13 @@ class Operator:
         methods: Collection[str],
         ask: Ask,
         recent_errors: Callable[[Collection[str]], list[str]] = lambda _methods: [],
+        *,
+        maintenance_actions: Sequence[str] = (),
+        has_local_state: bool = False,
     ) -> None:
         """`methods` are those that the adapter has. `recent_errors` says how calls of some methods have failed."""
+        self.maintenance_actions = tuple(maintenance_actions)
+        self.has_local_state = has_local_state
         self.recent_errors = recent_errors
         self.nodes = tuple(nodes)
         self.turn = threading.Lock()  # one change of the membership at a time, until everybody is home again
@@ -89,6 +98,25 @@ class Operator:
     def take_snapshot(self, node: str) -> bool:
         """Asks a node for a snapshot of what it has applied; whether it took that in."""
         return bool(self._ask(node, "take_snapshot", (), STATUS_SECONDS))
+
+    def maintain(self, node: str, action: str, seconds: float = MAINTENANCE_SECONDS) -> bool:
+        """Runs one of `maintenance_actions` on a node, and returns whether the action completed.
+
+        The result is False if the action raised an exception, took too long, or returned False because it does not
+        apply to this node.
+        """
+        result = self._ask(node, action, (), seconds)
+        return result is not None and result is not False
+
+    def local_state(self, node: str, seconds: float = LOCAL_STATE_SECONDS) -> dict[str, Any] | None:
+        """Returns the node's own copy of the data, with values in the form that the history uses.
+
+        Returns None if the adapter has no `local_state`, or if the call fails or does not return a dict.
+        """
+        state = self._ask(node, "local_state", (), seconds) if self.has_local_state else None
+        if not isinstance(state, dict):
+            return None
+        return {str(text_of(key)): number_of(value) for key, value in state.items()}
 
     def arm(self, node: str, point: str, act: str, nth: int) -> bool:
         """Has a node crash, stall or fail at a point of its work; whether it took that in."""

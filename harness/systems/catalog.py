@@ -202,6 +202,8 @@ def make_ready(text: str, build: str, settings: dict[str, Any], say: Say, option
     """
     named = "" if text == OWN else image_named(build, settings["cluster"])
     chosen, found = _loaded(text, build, settings, named, say, options)
+    for note in found.offer.notes:
+        say(note)
     chosen = msgspec.structs.replace(chosen, settings=found.settings)
     offer = msgspec.structs.replace(found.offer, promises=promise_named(found.offer.promises))
     image = image_of(chosen, offer, named, say) if settings["cluster"] == "docker" else None

@@ -22,6 +22,7 @@ from typing import Any, cast
 
 import msgspec
 
+from splitbrain.harness.systems import declarations
 from splitbrain.harness.systems.system import System
 from splitbrain.harness.usage import UsageError
 
@@ -80,6 +81,12 @@ class Offer(msgspec.Struct, frozen=True):
     first_start: bool = False  # whether it looks at `node.first_start`
     own_environment: bool = False  # whether each node has variables of its own
     places: dict[str, str] = {}  # where its methods stand: "etcd.py:31"
+    varied: dict[str, tuple[Any, ...]] = {}  # setting -> the values among which chaos chooses
+    maintenance: tuple[str, ...] = ()  # names of methods
+    log_errors: tuple[str, ...] = ()  # regular expressions
+    log_ignore: tuple[str, ...] = ()
+    local_state: bool = False  # whether it has the method `local_state(node)`
+    notes: tuple[str, ...] = ()  # for the user, about declarations that are ignored
 
 
 class Ready(msgspec.Struct, frozen=True):
@@ -216,11 +223,28 @@ def offer_of(system: System) -> Offer:
         "first_start": any(b"first_start" in Path(each).read_bytes() for each in _sources(file)),
         "own_environment": callable(environment),
         "places": {name: place_of(getattr(kind, name)) for name in sorted(methods)},
+        **_optional_declarations(system),
     }
     try:
         return msgspec.convert(msgspec.to_builtins(told, enc_hook=str), Offer, strict=False)
     except msgspec.ValidationError as error:
         raise AdapterError(f"{kind.__name__}: {error}") from error
+
+
+def _optional_declarations(system: System) -> dict[str, Any]:
+    """Returns the fields of the offer that `declarations.py` reads. Raises `AdapterError`."""
+    allowed = {name: _values(declared) for name, declared in _declared(type(system)).items()}
+    try:
+        return {
+            "varied": declarations.varied_settings(system, allowed),
+            "maintenance": declarations.maintenance_actions(system),
+            "log_errors": declarations.log_patterns(system, "log_errors"),
+            "log_ignore": declarations.log_patterns(system, "log_ignore"),
+            "local_state": declarations.is_node_method(system, "local_state"),
+            "notes": declarations.ignored_declarations(system),
+        }
+    except declarations.DeclarationError as error:
+        raise AdapterError(f"{type(system).__name__}.{error}") from error
 
 
 def place_of(method: Any) -> str:

@@ -8,7 +8,8 @@ from typing import Any
 
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError
 from splitbrain.harness.systems.adapter_errors import ADVICE, ErrorPersistence
-from splitbrain.harness.systems.loading import AdapterError, AdapterProgrammingError
+from splitbrain.harness.systems.administration import Operator
+from splitbrain.harness.systems.loading import AdapterError, AdapterProgrammingError, Offer
 
 PERSISTENT_SECONDS = 2.0
 
@@ -24,6 +25,19 @@ class OperatorCalls:
         self._persistence = ErrorPersistence(round(PERSISTENT_SECONDS * max(1.0, tempo) * NANOSECONDS))
         self._errors: dict[tuple[str, str], str] = {}  # (method, node) -> how the latest call failed, if it did
         self._lock = threading.Lock()
+        self._maintenance_actions: Collection[str] = ()
+
+    def make_operator(self, nodes: Sequence[str], offer: Offer) -> Operator:
+        """Returns an operator that reaches the adapter through these calls."""
+        self._maintenance_actions = offer.maintenance
+        return Operator(
+            nodes,
+            offer.methods,
+            self.call,
+            self.recent_errors,
+            maintenance_actions=offer.maintenance,
+            has_local_state=offer.local_state,
+        )
 
     def call(self, node: str, method: str, arguments: Sequence[Any], seconds: float) -> Any:
         """Returns the method's result for a node, or None if the call fails."""
@@ -41,6 +55,8 @@ class OperatorCalls:
         with self._lock:
             self._errors.pop((method, node), None)
             self._persistence.record_success((method, node))
+        if result is None and method in self._maintenance_actions:
+            return True  # an action need not return anything, and None would mean that it failed
         return result
 
     def recent_errors(self, methods: Collection[str]) -> list[str]:

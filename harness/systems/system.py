@@ -149,6 +149,16 @@ class System:
     An adapter that runs finds the chosen values here. It also finds what is known of the run, `cluster` (local or docker), `run` (a word
     of its own) and `seed`, and what `prepare` returned."""
 
+    # These declarations have no defaults here, which would hide an older adapter's attributes of the same names.
+    varied: Mapping[str, Sequence[Any]]
+    """Settings whose values chaos chooses by the seed: {"snapshot_count": (10, 100, 10_000)}."""
+    maintenance: Sequence[str]
+    """Names of methods `action(self, node)` that must not change the data, such as a compaction. Faults call them."""
+    log_errors: Sequence[str]
+    """Regular expressions for lines in a node's log that are findings, in addition to the default patterns."""
+    log_ignore: Sequence[str]
+    """Regular expressions for lines in a node's log that are never findings."""
+
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         """The command line that starts a node; it is also used after a kill. Files of settings go into `node.data`."""
         raise NotImplementedError(f"{type(self).__name__} has no method command(node, nodes), which starts a node")
