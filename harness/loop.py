@@ -6,9 +6,7 @@ after the heal they must also elect a leader, commit an update of the loop's own
 `recovery_seconds`; the failure names the step that did not happen (`election`, `commit`, `converge`, `reads`). The loop knows time only
 as the cluster's clock.
 
-On real nodes, a fault that keeps the leader away lasts until another node leads, however long this store takes for that
-(`harness/judging/succession.py`), but at most for half of the time of faults. No new fault starts meanwhile, nor while
-the cluster needs time to recover (`harness/faults/pacing.py`).
+On real nodes, faults are held back and prolonged to suit the store's pace (`harness/judging/fault_timing.py`).
 
 If a pass still lacks something that more time can bring, the run continues, at most as long again: the calibration lasts longer, or
 further faults follow the planned ones. Recorded operations and chaos always end with their plan.
@@ -16,7 +14,6 @@ further faults follow the planned ones. Recorded operations and chaos always end
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -36,31 +33,27 @@ from splitbrain.harness.cluster import (
     Insight,
     NodeEvent,
 )
-from splitbrain.harness.faults.catalog import FAMILIES, FATAL, deck_of
-from splitbrain.harness.faults.clock import CLOCK
-from splitbrain.harness.faults.pacing import Pacing
+from splitbrain.harness.faults.catalog import FATAL, deck_of
 from splitbrain.harness.faults.schedule import draw_further, postponed, with_parameters
 from splitbrain.harness.faults.triggers import Act, End, Missed, Start, Triggers, too_fine
-from splitbrain.harness.ground.node_output import quote_output
-from splitbrain.harness.judging.client_errors import FailedOperation, is_failure
 from splitbrain.harness.judging.consistency import LINEARIZABLE, OF_SESSIONS, promised
+from splitbrain.harness.judging.error_tracker import ErrorTracker
+from splitbrain.harness.judging.fault_timing import FaultTiming
 from splitbrain.harness.judging.findings import Finding
+from splitbrain.harness.judging.node_exits import record_exit
 from splitbrain.harness.judging.requirements import Requirement, still_missing, uncalibrated
 from splitbrain.harness.judging.run_log import (
-    CHANGES_OF_MEMBERS,
     RunLog,
     describe_in,
     is_answering,
     is_led,
-    last_crash_of,
     not_healed,
 )
-from splitbrain.harness.judging.succession import BESIDE_EACH_OTHER, absence
+from splitbrain.harness.judging.succession import absence
 from splitbrain.harness.phrases import counted
 from splitbrain.harness.plan import SIDES, Plan
 from splitbrain.harness.progress import Watcher
 from splitbrain.harness.recording import Recording
-from splitbrain.harness.systems.adapter_errors import ADVICE, ErrorPersistence
 from splitbrain.harness.systems.catalog import OWN
 from splitbrain.harness.systems.results import UNACKNOWLEDGED
 from splitbrain.harness.worker import Worker, completion_of, request_for
@@ -80,14 +73,6 @@ AGAIN = NANOSECONDS // 10  # before final reads are asked once more, or nodes lo
 AGREED = NANOSECONDS  # so long nodes answer alike, without a change, before they count as agreed
 OPERATIONS_UNTOLD = 1_000  # at most, between two looks of the watcher
 SENT_ELSEWHERE, REFUSED, UNAVAILABLE = 307, 409, 503  # HTTP statuses
-ASSERTION_FAILED = 70  # the exit status of a node that found itself in the wrong
-KILLED = frozenset({-9, 128 + 9})  # that of one that was killed, and not by a fault; the latter as shells have it
-OF_THIS_MACHINE = ("No space left on device", "Cannot allocate memory", "Too many open files")  # in last words
-OWN_FAULT = ("assertion failed", "what this node has promised is lost")  # last words of a node that is to blame itself
-ASSERTION = "assertion failed: "  # in the last words of a node, before its own sentence
-OVERRULED = "that is committed: nodes that elected"  # in those of a node that was told to cut what is committed
-MAY_END = CHANGES_OF_MEMBERS | {CLOCK.name}
-"""Faults under which nodes rightly end by themselves: who was removed from the cluster, and who cannot trust its clock."""
 HEALED_KEY = "healed"  # of the updates that a healed cluster must commit; no workload uses it
 SAMPLE = NANOSECONDS // 2
 NEEDED = frozenset(
@@ -113,9 +98,8 @@ class Loop:
     triggers: Triggers
     end: int  # when the load is over, counted from the start
     latest: int  # when it is over at the latest, whatever is still missing
-    adapter_errors: ErrorPersistence
-    pacing: Pacing = field(default_factory=Pacing)
-    installed: set[str] = field(default_factory=set)  # faults that have reached the nodes or the network
+    errors: ErrorTracker
+    timing: FaultTiming
     begins: Callable[[], object] = lambda: None  # called when all is ready; the run begins when it returns
     proved: Callable[[], bool] = lambda: False  # whether somebody has proved a violation: there is no point in going on
     insight: Insight | None = None  # None: the nodes cannot be looked into
@@ -126,7 +110,6 @@ class Loop:
     final: bool = False  # what is asked now is asked of a healed cluster
     unhealed: frozenset[str] = frozenset()  # nodes of faults that are not known to have healed: these may lag behind
     final_reads: set[tuple[What, str]] = field(default_factory=set)  # what was read, and the node that answered
-    final_adapter_errors: dict[tuple[What, str], str] = field(default_factory=dict)  # by read and node
     answering: set[str] = field(default_factory=set)  # nodes that answered reads themselves before the first fault
     committed: int = 0  # updates that the healed cluster answered ok
     # While waiting for the nodes to agree: the distinct results of each read in the current round.
@@ -168,6 +151,10 @@ def new_loop(
             load = Turns(never_resting, load, plan.seed, first=first, until=plan.calibration, clients=few, short=short)
     else:
         load = Scripted(operations, patience)
+    # Recorded operations end with their recording, a run without a calibration is one of thousands, and a run is
+    # extended only once.
+    may_extend = operations is None and log.calibration_end and not log.planned_end
+    latest = plan.end * 2 if may_extend else plan.end
     return Loop(
         plan=plan,
         cluster=cluster,
@@ -179,9 +166,9 @@ def new_loop(
         load=load,
         triggers=Triggers(log.schedule, log.faults_end),
         end=plan.end,
-        # Recorded operations end with their recording, a run without a calibration is one of thousands, and one that has gone on does so no more.
-        latest=plan.end * 2 if operations is None and log.calibration_end and not log.planned_end else plan.end,
-        adapter_errors=ErrorPersistence(round(plan.tempo * NANOSECONDS)),
+        latest=latest,
+        errors=ErrorTracker(log),
+        timing=FaultTiming(log, latest, is_replay=operations is not None),
     )
 
 
@@ -347,54 +334,14 @@ def _faults(loop: Loop, at: int) -> None:
         for fault in loop.aiming.values():
             loop.cluster.inject(fault)
         loop.aiming.clear()
-    if _must_hold_faults(loop, at):
+    if loop.timing.must_hold(loop.triggers, loop.healing, at):
         loop.triggers.hold(at, at + AGAIN)
         loop.log.held = True
     for act in loop.triggers.take(at):
-        if isinstance(act, End) and (outlasting := _outlasting(loop, act.fault, at)):
+        if isinstance(act, End) and (outlasting := loop.timing.fault_to_prolong(act.fault, at)):
             loop.triggers.prolong(outlasting, at + AGAIN)
         else:
             _act(loop, act, at)
-
-
-def _adapts_schedule(loop: Loop) -> bool:
-    """Returns whether faults follow the store's pace. Simulations, chaos and given schedules keep their times."""
-    return not loop.log.simulated and not loop.plan.planned and loop.log.calibration_end > 0
-
-
-def _must_hold_faults(loop: Loop, at: int) -> bool:
-    """Returns whether new faults must wait, because they would keep the cluster from recovering."""
-    log, active = loop.log, loop.triggers.under_way
-    # A replay has the times that the faults really had, and faults beyond the plan come one at a time anyway.
-    if not _adapts_schedule(loop) or isinstance(loop.load, Scripted) or log.planned_end:
-        return False
-    if loop.healing and len(log.families) > 1 and any(FAMILIES[family].exclusive for family in log.families):
-        return True
-    if loop.healing - loop.installed - active.keys():
-        return True  # a fault is past its end and still waits for its chance, such as a power cut for an update
-    if loop.pacing.needs_recovery(at, log.calibration_end, log.faults_end, loop.plan.tempo):
-        return True
-    # A successor needs a quorum, which further faults could take away for as long as this fault is prolonged.
-    for fault in active.values():
-        if loop.triggers.is_overdue(fault, at) and _outlasting(loop, fault.id, at):
-            away = absence(fault, log)
-            if away is not None and away.replaced is None:
-                return True
-    return False
-
-
-def _outlasting(loop: Loop, fault_id: str, at: int) -> Fault | None:
-    """A fault that goes on although its end is due: it keeps the leader away, and no other node leads yet, or only just."""
-    log = loop.log
-    if not _adapts_schedule(loop) or not loop.plan.led:
-        return None
-    fault = next(each for each in log.schedule if each.id == fault_id)
-    if FAMILIES[fault.family].exclusive or not (away := absence(fault, log)):
-        return None
-    latest = loop.latest if log.planned_end else away.since + (log.faults_end - log.calibration_end) // 2
-    if away.replaced is not None:
-        latest = min(latest, away.replaced + (0 if fault.family in FATAL else BESIDE_EACH_OTHER))
-    return fault if at < latest else None
 
 
 def _act(loop: Loop, act: Act, at: int) -> None:
@@ -584,17 +531,9 @@ def _final_reads(loop: Loop) -> None:
     loop.log.final_missing = [op.key for op, node in missing if not node]
     loop.log.final_silent = [(op.workload, node) for op, node in missing if node]
     # One read that fails without a programming error is enough to show that the store does not serve.
-    errors = [_final_adapter_error(loop, op, node) for op, node in missing]
+    errors = [loop.errors.final_read_error(_what(op), node) for op, node in missing]
     if errors and all(errors):
         loop.log.final_adapter_error = errors[0]
-
-
-def _final_adapter_error(loop: Loop, op: Op, node: str) -> str | None:
-    """Returns the programming error with which a final read last failed at a node ("": at any node)."""
-    for (what, failed_at), error in loop.final_adapter_errors.items():
-        if what == _what(op) and node in {"", failed_at}:
-            return error
-    return None
 
 
 def _what(op: Op) -> What:
@@ -700,7 +639,7 @@ def _completed(loop: Loop, completion: Completion) -> None:
     loop.log.completions.append((now(loop), op.workload, op.f, op.type))
     workload = WORKLOADS[op.workload]
     if op.type == "ok" and not is_read(asked.f, asked.value):
-        loop.pacing.record_update(now(loop), loop.log.calibration_end)
+        loop.timing.record_update(now(loop))
     if op.type == "ok" and workload.final == DRAIN:
         _track_queue(loop, op)
     if op.type == "ok" and loop.states_read is not None and is_read(asked.f, asked.value):
@@ -712,7 +651,7 @@ def _completed(loop: Loop, completion: Completion) -> None:
     if op.type == "ok" and op.f == workload.final and now(loop) < loop.log.calibration_end:
         loop.answering.add(more["node"])
     if loop.final and op.f == workload.final:
-        _track_final_errors(loop, _what(asked), completion)
+        loop.errors.record_final_read(_what(asked), completion)
     if loop.final and (op.type == "ok" or (workload.refuses and _refused(completion))):
         if (op.f, op.key) == (workload.update, workload.key or HEALED_KEY):
             loop.committed += 1
@@ -725,7 +664,7 @@ def _completed(loop: Loop, completion: Completion) -> None:
     loop.free.append(worker.number)
     if op.type == "ok":
         loop.triggers.happened("op-ok", more["node"], now(loop))
-    _track_errors(loop, asked, completion)
+    loop.errors.record(asked, completion, now(loop))
 
 
 def _track_queue(loop: Loop, op: Op) -> None:
@@ -735,31 +674,6 @@ def _track_queue(loop: Loop, op: Op) -> None:
         inside.add(op.value)
     else:
         inside.discard(op.value[UNACKNOWLEDGED] if isinstance(op.value, dict) else op.value)
-
-
-def _track_errors(loop: Loop, op: Op, completion: Completion) -> None:
-    """Records a failed operation. Raises `ClusterError` if the adapter keeps raising programming errors."""
-    kind = op.workload, op.f
-    if not is_failure(completion):
-        loop.adapter_errors.record_success(kind)
-        if stumbles := tuple(attempt for attempt in completion.attempts if attempt.adapter_error):
-            loop.log.failed.append(FailedOperation(now(loop), op.workload, op.f, stumbles, succeeded_later=True))
-        return
-    failed = FailedOperation(now(loop), op.workload, op.f, completion.attempts)
-    loop.log.failed.append(failed)
-    if (error := failed.adapter_error) is None:
-        return
-    if loop.adapter_errors.record_error(kind, failed.at_ns, healthy=not loop.log.progress):
-        raise ClusterError(f"the adapter is wrong: {op.f} operations keep raising {error}. {ADVICE}")
-
-
-def _track_final_errors(loop: Loop, what: What, completion: Completion) -> None:
-    """Remembers which final reads ended in a programming error of the adapter the last time that they were tried."""
-    for attempt in completion.attempts:
-        if attempt.adapter_error:
-            loop.final_adapter_errors[what, attempt.node] = attempt.adapter_error
-        else:
-            loop.final_adapter_errors.pop((what, attempt.node), None)
 
 
 def _refers(attempt: Attempt, *, unavailable: bool) -> bool:
@@ -782,9 +696,7 @@ def _progressed(loop: Loop, step: FaultProgress) -> None:
         loop.log.schedule = with_parameters(loop.log.schedule, step.fault, chosen)
     _step(loop, step)
     loop.triggers.progressed(step)
-    if step.phase in {"installed", "not-bitten"}:
-        loop.installed.add(step.fault)
-    elif step.phase in FINAL_PHASES:
+    if step.phase in FINAL_PHASES:
         loop.healing.discard(step.fault)
 
 
@@ -816,7 +728,7 @@ def _node(loop: Loop, event: NodeEvent) -> None:
             loop.log.elections.append((at, event.node, term))
             _time_failover(loop)
         case "process-exited":
-            _exited(loop, event)
+            record_exit(loop.log, event, now(loop), loop.healing, loop.triggers.under_way.values())
         case "resigned":
             loop.log.resignations.append((at, event.node))
         case "refused":  # rightly: what was durable on its disk cannot be read any more
@@ -853,53 +765,6 @@ def _sample(loop: Loop, event: NodeEvent, at: int) -> None:
             loop.recording.line("cluster.jsonl", line)
         loop.sampled.clear()
         loop.next_sample = at + SAMPLE
-
-
-def _exited(loop: Loop, event: NodeEvent) -> None:
-    """A node has ended by itself. That ends the run, unless the node is started again."""
-    lines, code = event.fields.get("last_lines", []), event.fields.get("code")
-    by_status = loop.plan.system == OWN and code == ASSERTION_FAILED
-    failed = by_status or any(words in line for line in lines for words in OWN_FAULT)
-    since = now(loop) - round(STUCK * loop.log.tempo)  # a clock that is set right jumps, too
-    lately = {step.fault for step in loop.log.progress if step.phase == "healed" and step.at > since}
-    hit = {step.fault for step in loop.log.progress if event.node in step.resolved.get("nodes", ())}
-    excused = any(fault.family in MAY_END for fault in loop.log.schedule if fault.id in hit & (loop.healing | lately))
-    machine = code in KILLED or any(words in line for line in lines[-3:] for words in OF_THIS_MACHINE)
-    if event.fields.get("starts_again") and not (failed or machine):
-        _ended_by_itself(loop, event, crashed=event.fields["crashed"] and not excused)
-        return
-    sentence = f"{event.node} died without having been killed (exit {code})"
-    if not (failed or loop.log.simulated):
-        log = f"Read its log in nodes/{event.node}/ of the run's folder, and repair what ended it"
-        killed = "this machine may have run out of memory. Free some, or use fewer --nodes"
-        sentence += f": {killed if code in KILLED else f'the store itself may have crashed. {log}'}"
-    sentence += _quoted_output(event)
-    said = next((line.rpartition(ASSERTION)[2] for line in reversed(lines) if ASSERTION in line), "")
-    rule, part = re.sub(r"\d+", "#", said), "state-machine-safety" if any(OVERRULED in line for line in lines) else ""
-    outcome = "violation" if failed or loop.log.simulated else "infrastructure"
-    check = "assertion" if failed else "exit"
-    loop.log.findings.append(Finding(outcome, check, rule if failed else "", part, node=event.node, evidence=sentence))
-
-
-def _quoted_output(exited: NodeEvent) -> str:
-    quote = quote_output(exited.fields)
-    return f"; {quote}" if quote else ""
-
-
-def _ended_by_itself(loop: Loop, exited: NodeEvent, *, crashed: bool) -> None:
-    """Records a node's first crash, or the latest reason why it cannot be started again."""
-    node, status = exited.node, f"exit {exited.fields.get('code')}"
-    when = f"at {now(loop) / NANOSECONDS:.1f} s"
-    if crash := last_crash_of(loop.log, node):
-        when += f", after {crash.id} ({describe_in(loop.log, crash)})"
-    elif active := loop.triggers.under_way.values():
-        when += f", during {' and '.join(describe_in(loop.log, fault) for fault in active)}"
-    what = f"ended by itself {when}" if crashed else f"never served again after it had ended by itself, last {when}"
-    finding = Finding("violation", "exit", node=node, evidence=f"{node} {what} ({status}){_quoted_output(exited)}")
-    if crashed:
-        loop.log.crashes.setdefault(node, finding)
-    else:
-        loop.log.failed_starts[node] = finding
 
 
 def _tell(loop: Loop, at: int) -> None:
