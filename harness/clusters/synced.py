@@ -1,7 +1,9 @@
 """What a disk holds of a folder if its machine loses power: all that was synced, and of the rest what chance leaves.
 
-Beside the folder lies a copy of each file as it was at its last sync. Names (new, renamed and removed files) are safe with the next sync
-of anything, as on ext4 and XFS, whose journal keeps their order.
+Beside the folder lies a copy of each file as it was at its last sync. Names (new, renamed and removed files) are safe
+with the next sync of anything, as on ext4 and XFS, whose journal keeps their order. The journal may also be written
+without a sync, so a new file may keep its name and lose any part of its content. A cut with `strict_names` follows
+POSIX instead, where only the sync of a directory saves the names in it (`durable_names.py`).
 
 The store waits while a file is copied. So a file that is synced again and again is copied only now and then, until a power cut is
 expected; if its last sync was passed over, all that it has when it is copied next counts as synced. A disk may always write earlier than
@@ -26,12 +28,12 @@ from random import Random
 
 import msgspec
 
+from splitbrain.harness.clusters.durable_names import DurableNames, Entry, Inode, Tree, inode_of
+
 BLOCK = 4096
 SHARE = 0.05  # of the time goes into copies of a file that is synced again and again, at most
 TICK = 20_000_000  # nanoseconds: two changes of a folder that are closer may bear the same time
-
-Inode = tuple[int, int]
-"""What the kernel knows a file by, whatever its names are."""
+NAMES_SURVIVE_PROBABILITY = 0.5  # in a cut that loses only a part of what was not synced
 
 
 class Lost(msgspec.Struct, frozen=True):
@@ -40,6 +42,7 @@ class Lost(msgspec.Struct, frozen=True):
     files: int  # in which something is missing
     blocks: int
     synced: int  # syncs of files since all of them were safe
+    names: int  # creations, renames and removals that were undone, counted by the paths that they had changed
 
 
 class SyncedFile:
@@ -48,7 +51,7 @@ class SyncedFile:
     def __init__(self, path: str | Path, beside: Path) -> None:
         """Raises `OSError`."""
         self.original = os.open(path, os.O_RDONLY)  # stays open: its number must not become that of another file
-        self.inode = _inode(os.fstat(self.original))
+        self.inode = inode_of(os.fstat(self.original))
         self.copy = beside / f"{self.inode[0]}-{self.inode[1]}"
         self.found = time.monotonic()
         self.behind = False  # a sync was passed over
@@ -113,7 +116,8 @@ class Synced:
         self._names: dict[Path, os.stat_result] = {}  # as of the last sync of anything
         self._links: dict[Path, Path] = {}
         self._folders: dict[Path, int] = {}  # when the names in each last changed; 0: perhaps since they were listed
-        self._files: dict[Inode, SyncedFile] = {}
+        self._strict_names = DurableNames(folder)
+        self._files: dict[Inode, SyncedFile] = {}  # also removed files that a cut with strict names would bring back
         self._unnamed: set[Inode] = set()  # synced without a name in the folder, where they may get one later
         self._at_once = False
         self._syncs = 0
@@ -127,6 +131,8 @@ class Synced:
     def settle(self) -> None:
         """All that there is now counts as synced, and from now on it is known what is."""
         self._list()
+        self._strict_names.sync_all(self._tree())
+        self._drop_removed_files()
         for file in self._files.values():
             file.sync(at_once=True)
 
@@ -145,16 +151,21 @@ class Synced:
             return
         self._list()
         found = Path(path).stat()
-        if file := self._files.get(_inode(found)):
+        if file := self._files.get(inode_of(found)):
             file.sync(at_once=self._at_once)
             self._syncs += 1
         elif stat.S_ISREG(found.st_mode):
-            self._unnamed.add(_inode(found))
+            self._unnamed.add(inode_of(found))
+        elif _is_folder(found):
+            self._strict_names.sync_directory(inode_of(found), self._tree())
+            self._drop_removed_files()
 
     def sync_all(self) -> None:
         """Everything is synced."""
         if self.settled:
             self._list()
+            self._strict_names.sync_all(self._tree())
+            self._drop_removed_files()
             for file in self._files.values():
                 file.sync(at_once=self._at_once)
                 self._syncs += 1
@@ -165,7 +176,7 @@ class Synced:
         Raises `FileNotFoundError`.
         """
         found = Path(path).stat()
-        inode = _inode(found)
+        inode = inode_of(found)
         if not stat.S_ISREG(found.st_mode):
             return
         if inode not in self._files:
@@ -194,11 +205,12 @@ class Synced:
         with suppress(FileNotFoundError):
             if self._folders and all(folder.stat().st_mtime_ns == changed for folder, changed in self._folders.items()):
                 return
+        known = self._files.keys() & {inode_of(status) for status in self._names.values()}
         while True:
             began = time.time_ns()
             names = dict(_below(self._folder))
-            there = {_inode(found) for found in names.values()}
-            if self._files.keys() <= there or names.keys() == self._names.keys():
+            there = {inode_of(found) for found in names.values()}
+            if known <= there or names.keys() == self._names.keys():
                 break
             self._names = names  # a file that was renamed while we looked may have been missed: look again
         self._names, self._links = names, {}
@@ -207,28 +219,60 @@ class Synced:
             for path, found in names.items()
             if _is_folder(found)
         }
-        for gone in self._files.keys() - there:
-            self._files.pop(gone).close()
+        self._drop_removed_files()
         for path, found in names.items():
             with suppress(FileNotFoundError):  # it was removed meanwhile
                 if stat.S_ISLNK(found.st_mode):
                     self._links[path] = (self._folder / path).readlink()
-                elif stat.S_ISREG(found.st_mode) and _inode(found) not in self._files:
+                elif stat.S_ISREG(found.st_mode) and inode_of(found) not in self._files:
                     self._add(self._folder / path)
 
-    def cut(self, draw: Random | None) -> Lost:
-        """Makes the folder what it would be after a power cut; nobody may use it meanwhile. `draw` None: nothing more survives."""
-        if any(file.writes_through or file.blocks_through for file in self._files.values()):
-            self._list()  # each such write may have made all names safe
-        there = {_inode(found) for found in self._names.values()}
-        lost = [file.lose(draw) for inode, file in self._files.items() if inode in there]
-        for found in dict(_below(self._folder)).values():  # whose names were never safe
-            if stat.S_ISREG(found.st_mode) and _inode(found) not in self._files:
-                lost.append(-(-found.st_size // BLOCK))
-        self._replace()
-        return Lost(sum(blocks > 0 for blocks in lost), sum(lost), self._syncs)
+    def _tree(self) -> Tree:
+        """Returns the names as they were last listed."""
+        return {path: Entry(status, self._links.get(path)) for path, status in self._names.items()}
 
-    def _replace(self) -> None:
+    def _drop_removed_files(self) -> None:
+        """Removes the copies of the files that no power cut can bring back."""
+        named = {inode_of(status) for status in self._names.values()}
+        for inode in self._files.keys() - named - self._strict_names.inodes:
+            self._files.pop(inode).close()
+
+    def cut(self, rng: Random | None, *, strict_names: bool = False) -> Lost:
+        """Makes the folder what it would be after a power cut. Nothing may use the folder meanwhile.
+
+        `rng` chooses which of the unsynced changes survive. Without it, none does.
+        """
+        tree = self._choose_strict_names(rng) if strict_names else self._choose_journaled_names(rng)
+        surviving = {entry.inode for entry in tree.values()}
+        lost_blocks = [file.lose(rng) for inode, file in self._files.items() if inode in surviving]
+        current = dict(_below(self._folder))
+        for status in current.values():
+            if stat.S_ISREG(status.st_mode) and inode_of(status) not in surviving:
+                lost_blocks.append(-(-status.st_size // BLOCK))
+        before = {(path, inode_of(status)) for path, status in current.items()}
+        after = {(path, entry.inode) for path, entry in tree.items()}
+        changed_paths = {path for path, _ in before ^ after}
+        self._replace(tree)
+        return Lost(sum(blocks > 0 for blocks in lost_blocks), sum(lost_blocks), self._syncs, len(changed_paths))
+
+    def _choose_journaled_names(self, rng: Random | None) -> Tree:
+        """Returns the names as of the last sync, or the current ones: a journal never reorders the changes between."""
+        # A write that is a sync of itself may have made all names safe.
+        has_sync_writes = any(file.writes_through or file.blocks_through for file in self._files.values())
+        if has_sync_writes or (rng and rng.random() < NAMES_SURVIVE_PROBABILITY):
+            self._list()
+        return self._tree()
+
+    def _choose_strict_names(self, rng: Random | None) -> Tree:
+        """Returns for each directory the names as of its last sync, or the current ones."""
+        self._list()
+        current = self._tree()
+        for entry in current.values():
+            if entry.is_directory and rng and rng.random() < NAMES_SURVIVE_PROBABILITY:
+                self._strict_names.sync_directory(entry.inode, current)
+        return self._strict_names.tree()
+
+    def _replace(self, tree: Tree) -> None:
         """Puts the copies in the place of the files; the folder itself stays, since others may have it mounted."""
         for entry in list(os.scandir(self._folder)):
             if entry.is_dir(follow_symlinks=False):
@@ -236,10 +280,10 @@ class Synced:
             else:
                 Path(entry.path).unlink()
         placed: dict[Inode, Path] = {}  # a file may have several names
-        for path, found in self._names.items():  # folders come before what is in them
-            target, inode = self._folder / path, _inode(found)
-            if path in self._links:
-                target.symlink_to(self._links[path])
+        for path, (found, link_target) in tree.items():  # folders come before what is in them
+            target, inode = self._folder / path, inode_of(found)
+            if link_target is not None:
+                target.symlink_to(link_target)
             elif inode in placed:
                 target.hardlink_to(placed[inode])
             elif _is_folder(found):
@@ -257,13 +301,10 @@ class Synced:
 
     def forget(self) -> None:
         """Removes the copies."""
+        self._strict_names.close()
         while self._files:
             os.close(self._files.popitem()[1].original)
         shutil.rmtree(self._beside, ignore_errors=True)
-
-
-def _inode(found: os.stat_result) -> Inode:
-    return found.st_dev, found.st_ino
 
 
 def _is_folder(found: os.stat_result) -> bool:

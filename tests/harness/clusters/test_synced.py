@@ -82,7 +82,7 @@ def test_a_file_is_replaced_whole_or_not_at_all(data: Path) -> None:
         if seed % 2:
             synced.sync(data)
         synced.cut(Random(seed))
-        assert (data / "log").read_bytes() == (b"new" * BLOCK if seed % 2 else b"old")
+        assert (data / "log").read_bytes() in ({b"new" * BLOCK} if seed % 2 else {b"new" * BLOCK, b"old"})
         (data / "log.new").unlink(missing_ok=True)
 
 
@@ -267,3 +267,84 @@ def test_a_file_that_was_renamed_at_once_vouches_for_no_later_one(data: Path, cl
     (data / "messages").write_bytes(b"never synced")
     synced.cut(None)
     assert contents(data).items() >= {"vote": b"written through", "messages": b""}.items()
+
+
+def test_a_new_file_may_keep_its_name_and_lose_part_of_its_content(data: Path) -> None:
+    outcomes = set()
+    for seed in range(60):
+        synced = begin(data)
+        (data / "new").write_bytes(b"ab")
+        synced.cut(Random(seed))
+        outcomes.add(contents(data).get("new"))
+        (data / "new").unlink(missing_ok=True)
+    assert outcomes == {None, b"", b"a", b"ab"}
+
+
+def replace_log(synced: Synced, data: Path) -> None:
+    (data / "log.new").write_bytes(b"new")
+    synced.sync(data / "log.new")
+    (data / "log.new").rename(data / "log")
+    synced.sync(data / "log")
+
+
+def test_strict_names_are_not_saved_by_the_sync_of_a_file_or_of_another_directory(data: Path) -> None:
+    before = contents(data)
+    synced = begin(data)
+    replace_log(synced, data)
+    (data / "created").write_bytes(b"synced")
+    synced.sync(data / "created")
+    synced.sync(data / "deep")
+    (data / "deep" / "table").unlink()
+    synced.sync(data / "log")
+    lost = synced.cut(None, strict_names=True)
+    assert contents(data) == before
+    assert lost.names == 3
+
+
+@pytest.mark.parametrize("sync", [lambda synced, data: synced.sync(data), lambda synced, _data: synced.sync_all()])
+def test_strict_names_are_saved_by_the_sync_of_their_directory(data: Path, sync) -> None:
+    synced = begin(data)
+    replace_log(synced, data)
+    (data / "current").symlink_to("log")
+    sync(synced, data)
+    assert synced.cut(None, strict_names=True).names == 0
+    assert (data / "current").read_bytes() == b"new"
+
+
+def test_strict_names_may_survive_in_one_directory_and_not_in_another(data: Path) -> None:
+    outcomes = set()
+    for seed in range(40):
+        synced = begin(data)
+        paths = (data / f"{seed}", data / "deep" / f"{seed}")
+        for path in paths:
+            path.touch()
+        synced.cut(Random(seed), strict_names=True)
+        outcomes.add(tuple(path.exists() for path in paths))
+    assert len(outcomes) == 4
+
+
+@pytest.mark.parametrize("directory", [".", "deep"])
+def test_a_rename_between_directories_is_atomic_with_strict_names(data: Path, directory: str) -> None:
+    synced = begin(data)
+    (data / "log").rename(data / "deep" / "table")
+    synced.sync(data / directory)
+    synced.cut(None, strict_names=True)
+    assert contents(data) == {"deep/table": b"old"}
+
+
+@pytest.mark.parametrize("syncs_parent", [False, True])
+def test_a_directory_that_replaces_another_needs_the_sync_of_its_parent(data: Path, syncs_parent) -> None:
+    """The file system would give the new directory the inode number of the removed one."""
+    before = contents(data)
+    synced = begin(data)
+    (data / "deep" / "table").unlink()
+    (data / "deep").rmdir()
+    (data / "next.tmp").mkdir()
+    (data / "next.tmp" / "state").write_bytes(b"state")
+    synced.sync(data / "next.tmp" / "state")
+    synced.sync(data / "next.tmp")
+    (data / "next.tmp").rename(data / "next")
+    if syncs_parent:
+        synced.sync(data)
+    synced.cut(None, strict_names=True)
+    assert contents(data) == ({"log": b"old", "next/state": b"state"} if syncs_parent else before)
