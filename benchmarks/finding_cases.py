@@ -1,0 +1,125 @@
+"""The cases of `finding_power.py`: planted bugs, known bugs in released stores, and the correct builds as controls."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from enum import StrEnum
+from pathlib import Path
+
+import msgspec
+
+from benchmarks.releases import Origin, Release
+from splitbrain.harness.judging.findings import Finding
+from splitbrain.raftnode.bugs import BUGS
+
+BLACK_BOX_ADAPTER = str(Path(__file__).with_name("black_box_store.py"))
+
+
+class Group(StrEnum):
+    PLANTED = "planted"
+    KNOWN = "known"
+
+
+class Signature(msgspec.Struct, frozen=True):
+    """Tells one bug from other violations. A finding has to meet every condition that is not None."""
+
+    checks: frozenset[str] | None = None  # values of `Finding.check`
+    evidence: str | None = None  # a regular expression that the finding's evidence contains
+    not_evidence: str | None = None  # one that the evidence does not contain
+    log: str | None = None  # one that the log of the finding's node contains, or any node's if the finding names none
+
+    def matches(self, finding: Finding, run_folder: Path) -> bool:
+        if self.checks is not None and finding.check not in self.checks:
+            return False
+        if self.evidence is not None and not re.search(self.evidence, finding.evidence):
+            return False
+        if self.not_evidence is not None and re.search(self.not_evidence, finding.evidence):
+            return False
+        if self.log is None:
+            return True
+        logs = run_folder.glob(f"nodes/{finding.node or '*'}/*.log")
+        return any(re.search(self.log, log.read_text(errors="replace")) for log in logs)
+
+
+class Case(msgspec.Struct, frozen=True):
+    name: str
+    group: Group
+    system: str  # as for `run --system`
+    nodes: int
+    signatures: tuple[Signature, ...]  # of its bug; a control has those of the bugs that it must not show
+    is_control: bool = False
+    release: Release | None = None
+    build: str = "current"  # of the built-in store
+
+    def is_bug(self, finding: Finding, run_folder: Path) -> bool:
+        return any(signature.matches(finding, run_folder) for signature in self.signatures)
+
+
+# A planted bug is the only difference from the correct build, so any violation shows it. The exception is a node that
+# stops when a sync fails: every build does that, and is right to.
+ANY_PLANTED_BUG = Signature(not_evidence="the disk failed: ")
+
+# A node that was killed while it received a snapshot has a commit index beyond its log.
+ETCD_10219 = Signature(checks=frozenset({"exit", "liveness", "log"}), log=r"state\.commit \d+ is out of range")
+# The two bugs that lose acknowledged writes leave no trace in a log. Only their controls show that the loss is theirs.
+ETCD_14370 = Signature(checks=frozenset({"history"}))
+ZOOKEEPER_4643 = Signature(checks=frozenset({"history", "replicas"}))
+ZOOKEEPER_4394 = Signature(
+    evidence="NullPointerException", log=r"NullPointerException.*\n\s+at \S*Learner\.syncWithLeader"
+)
+NATS_4195 = Signature(log=r"Error (unmarshalling|decrypting our) stream metafile|Bad stream encryption key")
+
+
+def planted_cases() -> list[Case]:
+    control = Case("correct", Group.PLANTED, BLACK_BOX_ADAPTER, 3, (ANY_PLANTED_BUG,), is_control=True)
+    bugs = [msgspec.structs.replace(control, name=name, build=f"bug:{name}", is_control=False) for name in BUGS]
+    return [control, *bugs]
+
+
+def known_cases(system: str, nodes: int, faulty: Release, fixed: Release, bugs: dict[str, Signature]) -> list[Case]:
+    """Returns one case for each bug of the faulty release, and the fixed release as their control."""
+    cases = [Case(name, Group.KNOWN, system, nodes, (signature,), release=faulty) for name, signature in bugs.items()]
+    control = Case(fixed.name, Group.KNOWN, system, nodes, tuple(bugs.values()), is_control=True, release=fixed)
+    return [*cases, control]
+
+
+CASES = (
+    *planted_cases(),
+    *known_cases(
+        "etcd",
+        nodes=3,
+        faulty=Release("etcd", "3.4.7", Origin.CONDA_FORGE),
+        fixed=Release("etcd", "3.4.9", Origin.CONDA_FORGE),
+        bugs={"etcd-10219": ETCD_10219},
+    ),
+    *known_cases(
+        "etcd",
+        nodes=1,
+        faulty=Release("etcd", "3.4.16", Origin.CONDA_FORGE),
+        fixed=Release("etcd", "3.4.23", Origin.DEBIAN_12),
+        bugs={"etcd-14370": ETCD_14370},
+    ),
+    *known_cases(
+        "zookeeper",
+        nodes=3,
+        faulty=Release("zookeeper", "3.8.0", Origin.DEBIAN_12),
+        fixed=Release("zookeeper", "3.9.3", Origin.DEBIAN_13),
+        bugs={"zookeeper-4643": ZOOKEEPER_4643, "zookeeper-4394": ZOOKEEPER_4394},
+    ),
+    *known_cases(
+        "nats-stream",
+        nodes=1,
+        faulty=Release("nats", "2.9.10", Origin.DEBIAN_12),
+        fixed=Release("nats", "2.10.27", Origin.DEBIAN_13),
+        bugs={"nats-4195": NATS_4195},
+    ),
+)
+
+
+def select_cases(names: Sequence[str]) -> list[Case]:
+    """Returns the named cases and groups, or all cases if there are no names. Raises ValueError for an unknown name."""
+    known_names = {*Group, *(case.name for case in CASES)}
+    if unknown := [name for name in names if name not in known_names]:
+        raise ValueError(f"no such case: {', '.join(unknown)}; --list prints the names")
+    return [case for case in CASES if not names or case.name in names or case.group in names]
