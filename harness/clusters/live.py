@@ -46,7 +46,6 @@ from splitbrain.harness.ground.node_output import STDOUT, quote_output
 from splitbrain.harness.ground.nodes import AS_ASKED, AS_OTHER, EVENTS, TO_JOIN, ClusterNode, Machine, Program
 from splitbrain.harness.interrupts import held_back
 from splitbrain.harness.parallel import in_parallel
-from splitbrain.harness.systems.administration import Operator
 from splitbrain.harness.systems.catalog import Adapter
 from splitbrain.harness.systems.client_processes import ClientProcesses
 from splitbrain.harness.systems.client_server import NodeState, Place
@@ -227,7 +226,7 @@ class LiveCluster:
         self._tail = EventTail(self.nodes.values(), written, self._tracker.events, self._died, self._reports)
         self._parts.append(("ending the reading of events", self._tail.close))
         calls = OperatorCalls(self.companions.ask, self.now, self._reports.broken, offer.tempo)
-        operator = Operator(self.node_ids, offer.methods, calls.call, calls.recent_errors)
+        operator = calls.make_operator(self.node_ids, offer)
         addresses = {name: node.address for name, node in self.nodes.items()}
         cuts = Cuts(addresses, self.homes, offer.port, backend.network) if backend.network else None
         self.context = FaultContext(
