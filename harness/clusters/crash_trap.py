@@ -45,6 +45,13 @@ class CrashTrap:
         for listener, call in held:
             self._proceed(listener, call)
 
+    def fail(self) -> None:
+        """Fails the call that is held at the point, and lets the later ones continue."""
+        if self._held and self._fired_at is not None:
+            listener, call = self._held.pop(0)
+            self._fire(TrapMode.FAIL, self._fired_at, listener, call)
+        self.release()
+
     def disarm(self) -> None:
         self.release()
         self._trap, self._fired_at, self._seen = None, None, {}

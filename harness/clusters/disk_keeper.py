@@ -178,6 +178,9 @@ class NodeDisk:
     def release_trap(self) -> None:
         self._trap.release()
 
+    def fail_trap(self) -> None:
+        self._trap.fail()
+
     def disarm_trap(self) -> None:
         self._trap.disarm()
 

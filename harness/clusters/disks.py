@@ -118,6 +118,9 @@ class KeptDisks:
     def release_trap(self, node: str) -> None:
         self._ask(node, "release_trap")
 
+    def fail_trap(self, node: str) -> None:
+        self._ask(node, "fail_trap")
+
     def disarm_trap(self, node: str) -> None:
         self._ask(node, "disarm_trap")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from pathlib import PurePosixPath
 from typing import Any, Protocol
 
 import msgspec
@@ -38,9 +39,23 @@ class Trap(msgspec.Struct, frozen=True):
     mode: TrapMode
     avoid: frozenset[str] = frozenset()
     only: str | None = None
+    pattern: str | None = None  # as tests name points; see `fits_pattern`
 
     def matches(self, point: str) -> bool:
+        if self.pattern is not None and not fits_pattern(point, self.pattern):
+            return False
         return point not in self.avoid and self.only in {None, point}
+
+
+def fits_pattern(point: str, pattern: str) -> bool:
+    """Returns whether the kinds of call are equal, and the end of the point's path matches the pattern's glob.
+
+    For example, `sync wal/*.wal` fits the point `sync member/wal/*-*.wal`.
+    """
+    kind, _, path = point.partition(" ")
+    wanted_kind, _, glob = pattern.partition(" ")
+    has_parts = bool(PurePosixPath(glob).parts)  # "." has none; it stands for the data folder itself
+    return point == pattern or (kind == wanted_kind and has_parts and PurePosixPath(path).match(glob))
 
 
 class TrapState(msgspec.Struct, frozen=True):
@@ -90,6 +105,10 @@ class Disks(Protocol):
 
     def release_trap(self, node: str) -> None:
         """Closes the trap and lets the calls that it holds continue."""
+        ...
+
+    def fail_trap(self, node: str) -> None:
+        """Fails the call that a `BEFORE` trap holds at its point, and releases the trap."""
         ...
 
     def disarm_trap(self, node: str) -> None:
