@@ -75,6 +75,10 @@ class Operator:
         terms = {node: int(term) for node, term in self.everywhere("leads").items() if term}
         return max(terms.items(), key=lambda each: each[1], default=None)
 
+    def leader_term(self, node: str) -> int:
+        """Returns the term in which one node claims to lead, or 0 if it does not lead or does not respond."""
+        return int(self._ask(node, "leads", (), STATUS_SECONDS) or 0)
+
     def membership(self) -> Membership | None:
         """Who is in the cluster, as its leader has it; None where nobody is known to lead."""
         leader = self.leader()
