@@ -8,6 +8,7 @@ from __future__ import annotations
 import itertools
 import queue
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
@@ -18,10 +19,13 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import History, Model, check, make_model
-from splitbrain.harness.cluster import NANOSECONDS, Cluster, ClusterError, Completion, FaultProgress
+from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Completion, FaultProgress
+from splitbrain.harness.clusters.live import LiveCluster
+from splitbrain.harness.clusters.node_control import NodeControl, ObservedNode
 from splitbrain.harness.faults.catalog import FAMILIES, full_name
+from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.ground.node_output import quote_output
-from splitbrain.harness.loop import SETTLE_SECONDS
+from splitbrain.harness.loop import HEALED_KEY, SETTLE_SECONDS
 from splitbrain.harness.opening import OPENERS
 from splitbrain.harness.phrases import escape_for_terminal, joined
 from splitbrain.harness.plan import CARDS, Plan, validate_node_count, with_workloads
@@ -36,6 +40,8 @@ CLIENTS = 8  # beside each node
 LOOK = NANOSECONDS // 50
 FAULT_SECONDS = 60.0  # for a fault to take effect, or to recover
 LOOK_AROUND_SECONDS = 1.0  # for a node to answer a read while a fault is under way; one that is cut off may not
+RECOVERY_SECONDS = 30.0  # for the cluster to respond after a test has started a node
+RETRY_SECONDS = 0.1
 READ, UNSET = "read", object()  # a read has no value before its answer
 OPEN_END = 1 << 62
 
@@ -109,7 +115,7 @@ def assert_linearizable(history: Recorder | History | list[dict[str, Any]], mode
 class Leased:
     """A running cluster. It is driven by a thread of its own; operations may be asked from any thread."""
 
-    def __init__(self, opened: Cluster, workload: str, record: Recorder) -> None:
+    def __init__(self, opened: LiveCluster, workload: str, record: Recorder) -> None:
         self.nodes = opened.node_ids
         self._cluster, self._workload, self._record = opened, WORKLOADS[workload], record
         self._workers = {node: queue.LifoQueue[Worker]() for node in self.nodes}
@@ -124,6 +130,8 @@ class Leased:
         self._told = threading.Condition()
         self._trouble = ""
         self._numbers = itertools.count(1)
+        self._active_faults: set[str] = set()
+        self._observed = {name: ObservedNode(opened, name, self._raise_if_broken) for name in self.nodes}
         self._closing = threading.Event()
         self._thread = threading.Thread(target=self._drive, name="splitbrain cluster")
         self._thread.start()
@@ -139,6 +147,10 @@ class Leased:
     def model(self) -> Model:
         """The model of the workload, for `assert_linearizable(history, cluster.model)`."""
         return self._workload.judge()
+
+    def node(self, name: str) -> NodeControl:
+        """Returns a node that the test can kill, start, and hold at a crash point."""
+        return NodeControl(self._observed[known("node", name, self.nodes)], self._await_recovery)
 
     def ask(self, f: str, key: str, value: Any = None, *, node: str = "", seconds: float = 2.0) -> Any:
         """Asks an operation as a client that stands beside `node`, and returns the answer.
@@ -204,13 +216,52 @@ class Leased:
             raise ClusterError(f"{family} faults do not work here: {refusal.reason}")
         fault = deck.fault(family, number, card or deck.cards[0], order, Random(number), 0, OPEN_END)
         self._cluster.inject(fault)
+        self._active_faults.add(fault.id)
         try:
             self._await(fault.id, "bitten")
             yield
             self._look_around()
         finally:
             self._cluster.heal(fault.id)
+            self._active_faults.discard(fault.id)
             self._await(fault.id, "heal-shown")
+        if FAMILIES[family].exclusive:  # such a fault may have replaced the traps
+            self.record_crash_points()
+
+    def record_crash_points(self) -> None:
+        """Records the nodes' crash points and syncs from now on, if the cluster observes their disks."""
+        if self._cluster.context.disk_keeper is not None:
+            for node in self._observed.values():
+                node.start_recording()
+
+    def _raise_if_broken(self) -> None:
+        __tracebackhide__ = True
+        if self._trouble:
+            raise ClusterError(self._trouble)
+
+    def _await_recovery(self, node: str) -> None:
+        """Waits until a client of a node that was just started gets a response, unless the test may prevent that.
+
+        It reads a key that no test writes, so the history cannot become invalid through this read.
+        """
+        __tracebackhide__ = True
+        if self._active_faults or not all(observed.is_undisturbed for observed in self._observed.values()):
+            return
+        workload = self._workload
+        final_ops = workload.final_ops([(workload.key or HEALED_KEY, workload.value(1))])
+        probe = next((op for op in final_ops if is_read(op.f, op.value)), None)
+        seconds = RECOVERY_SECONDS * max(1.0, self._cluster.adapter.offer.tempo)
+        deadline = time.monotonic() + seconds
+        while probe is not None:
+            try:
+                self.ask(probe.f, probe.key, probe.value, node=node)
+            except (NotDone, Unknown) as error:
+                if time.monotonic() > deadline:
+                    message = f"no read succeeded within {seconds:g} s after {node} had started: {error}"
+                    raise ClusterError(message) from None
+                time.sleep(RETRY_SECONDS)
+            else:
+                return
 
     def _look_around(self) -> None:
         """Reads what was used at every node, as far as these answer."""
@@ -283,6 +334,7 @@ class ClusterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     nodes: int = 3
     workload: str = "register"  # a name, FILE.py, or FILE.py:NAME
     settings: dict[str, str | bool | int | float] = {}  # as `--set`
+    crash_points: bool = False  # whether the nodes' file system calls are intercepted
 
 
 def _load_workload(text: str) -> str:
@@ -324,7 +376,7 @@ def leased(wanted: dict[str, Any], folder: Path, record: Recorder) -> Iterator[L
             folder=folder,
             workers=CLIENTS * asked.nodes,
             say=said.append,
-            families=(),
+            families=(CRASH.name,) if asked.crash_points else (),
         )
     except ClusterError as error:
         error.args = (escape_for_terminal(str(error)),)  # pytest prints it, and it may quote a node
@@ -332,4 +384,8 @@ def leased(wanted: dict[str, Any], folder: Path, record: Recorder) -> Iterator[L
     with closing(Leased(opened, workload, record)) as cluster:
         if adapter.offer.leads:
             cluster.await_leader(SETTLE_SECONDS * max(1.0, adapter.offer.tempo))
+        if asked.crash_points:
+            if refusal := opened.can(CRASH.name):
+                raise ClusterError(f"crash points do not work here: {refusal.reason}")
+            cluster.record_crash_points()
         yield cluster

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 MARK = (
-    "splitbrain(system, build, settings, cluster, nodes, workload):"
+    "splitbrain(system, build, settings, cluster, nodes, workload, crash_points):"
     " the cluster that the fixture `cluster` starts for this test"
 )
 PYTHON_FILE = re.compile(r"[^:]*\.py(:[^/]+)?")  # FILE.py or FILE.py:NAME, but not maelstrom:./node.py

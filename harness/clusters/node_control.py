@@ -1,0 +1,258 @@
+"""Lets a test kill and start one node, and hold it at a crash point. docs/pytest.md describes the API."""
+
+from __future__ import annotations
+
+import signal
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.clusters.file_calls import SIGNATURES, pattern_of
+from splitbrain.harness.clusters.live import READY_SECONDS, LiveCluster
+from splitbrain.harness.ground.disks import Disks, Trap, TrapMode
+from splitbrain.harness.ground.node_output import quote_output
+from splitbrain.harness.phrases import escape_for_terminal
+from splitbrain.harness.usage import UsageError, known
+
+POLL_SECONDS = 0.01
+POINT_SECONDS = 20.0  # the default wait for a crash point
+STOP_SECONDS = 1.0  # for a process to stop after its call
+KINDS = {signature.kind for signature in SIGNATURES.values()} - {"open"}  # an open counts as create or truncate
+RECORD_ONLY = Trap(TrapMode.BEFORE, only="")  # no point has this name
+FAILED_CALL = "a call that the test has failed"  # the reason why a node may exit
+
+
+class ObservedNode:
+    """A node with its trap, which records crash points all the time and fires only during a hold."""
+
+    def __init__(self, cluster: LiveCluster, name: str, raise_if_broken: Callable[[], None]) -> None:
+        """`raise_if_broken` raises `ClusterError` once any node has exited by itself."""
+        self.name, self.process = name, cluster.nodes[name]
+        self.tempo = max(1.0, cluster.adapter.offer.tempo)
+        self.raise_if_broken = raise_if_broken
+        self._context = cluster.context
+        self._trap: Trap | None = None  # from the start of a hold until the node is released or killed
+        self._has_hold = False  # until the end of the hold's block
+        self._seen: dict[str, None] = {}  # an ordered set
+
+    @property
+    def disks(self) -> Disks:
+        if self._context.disk_keeper is None:
+            raise UsageError("crash points and power cuts need @pytest.mark.splitbrain(..., crash_points=True)")
+        return self._context.disks
+
+    @property
+    def is_trapped(self) -> bool:
+        """Whether the node is held, or will be once it reaches the point."""
+        return self._trap is not None
+
+    @property
+    def is_undisturbed(self) -> bool:
+        return self.process.up and not self.is_trapped and not self.process.may_exit
+
+    def start_recording(self) -> None:
+        """Records crash points and syncs from now on, unless a hold does so already."""
+        if not self._has_hold:
+            self.disks.expect_cut(self.name)
+            self._arm(RECORD_ONLY)
+
+    def collect_points(self) -> list[str]:
+        self._seen.update(dict.fromkeys(self.disks.trap_state(self.name).seen))
+        return list(self._seen)
+
+    @contextmanager
+    def trapped_by(self, trap: Trap) -> Iterator[None]:
+        if self._has_hold:
+            raise UsageError(f"{self.name} has a hold already; a node can have only one at a time")
+        self._arm(trap)
+        self._trap, self._has_hold = trap, True
+        try:
+            yield
+        finally:
+            self.release()
+            self._has_hold = False
+            self._arm(RECORD_ONLY)
+
+    def is_held(self) -> bool:
+        return self.is_trapped and self.disks.trap_state(self.name).fired_at is not None
+
+    def release(self) -> None:
+        trap, self._trap = self._trap, None
+        if trap is None:
+            return
+        has_fired = self.disks.close_trap(self.name) is not None
+        self.disks.release_trap(self.name)
+        if has_fired and trap.mode is TrapMode.AFTER:
+            self.process.machine.send(signal.SIGCONT)
+
+    def kill(self) -> None:
+        self.raise_if_broken()
+        if self.process.kill_running() or self.process.may_exit:
+            self.process.go_down()
+        if self.process.await_exit() is None:
+            raise ClusterError(f"{self.name} did not exit after SIGKILL")
+        self.process.forbid_exit(FAILED_CALL)  # a failed call does not excuse a crash during the recovery
+        if self.is_held():
+            self.release()
+
+    def cut_power(self, seed: int) -> None:
+        disks = self.disks
+        self.kill()
+        self.process.while_down(partial(disks.cut, self.name, seed))
+        disks.expect_cut(self.name)
+
+    def wait_until(self, condition: Callable[[], bool], seconds: float) -> bool:
+        """Polls until the condition holds, and returns whether it does."""
+        __tracebackhide__ = True  # for pytest: what matters is the line of the test
+        deadline = time.monotonic() + seconds
+        while True:
+            is_met = condition()
+            self.raise_if_broken()
+            if is_met or time.monotonic() >= deadline:
+                return is_met
+            time.sleep(POLL_SECONDS)
+
+    def _arm(self, trap: Trap) -> None:
+        self.collect_points()  # a new trap forgets what the last one has seen
+        self.disks.arm_trap(self.name, trap)
+
+
+class NodeControl:
+    """One node of a test's cluster, as `cluster.node("n1")` returns it."""
+
+    def __init__(self, node: ObservedNode, await_recovery: Callable[[str], None]) -> None:
+        """`await_recovery` is called with the node's name after each start."""
+        self.name = node.name
+        self._node, self._await_recovery = node, await_recovery
+
+    def crash_points(self) -> list[str]:
+        """Returns the crash points that the node has passed since the test began, in the order of their first call."""
+        return self._node.collect_points()
+
+    def kill(self) -> None:
+        """Kills the node with SIGKILL, if it runs. All that it has written stays."""
+        self._node.kill()
+
+    def cut_power(self, seed: int = 0) -> None:
+        """Kills the node and removes what it has not synced. With a seed other than 0, a random part survives."""
+        self._node.cut_power(seed)
+
+    def start(self) -> None:
+        """Starts the node if it is down, and returns when it serves or is held. Raises `ClusterError` otherwise."""
+        __tracebackhide__ = True
+        node, process = self._node, self._node.process
+        process.start()
+        seconds = READY_SECONDS * node.tempo
+        if not node.wait_until(lambda: process.serving or node.is_held(), seconds):
+            output = quote_output(process.output.exit_details()) or "it wrote nothing"
+            raise ClusterError(escape_for_terminal(f"{self.name} did not serve within {seconds:g} s; {output}"))
+        self._await_recovery(self.name)
+
+    def restart(self) -> None:
+        """Kills the node and starts it again."""
+        __tracebackhide__ = True
+        self.kill()
+        self.start()
+
+    @contextmanager
+    def hold(self, *, before: str | None = None, after: str | None = None) -> Iterator[Hold]:
+        """Holds the node when it next comes to a crash point, such as `before="sync wal/*.wal"`.
+
+        The block starts at once, so that it can make the node reach the point. At its end the node is released, or
+        started again if it is down. Raises `AssertionError` if the node never reached the point.
+        """
+        __tracebackhide__ = True
+        trap = _trap_for(before, after)
+        hold = Hold(self._node, trap)
+        with self._node.trapped_by(trap):
+            yield hold
+            hold.wait()
+        if self._node.process.may_exit:  # a store may take any time to exit after a failed call
+            self.kill()
+        self.start()
+
+
+class Hold:
+    """A node's stop at a crash point. Every method first waits until the node is there."""
+
+    def __init__(self, node: ObservedNode, trap: Trap) -> None:
+        self._node, self._trap = node, trap
+        self._point: str | None = None
+
+    def wait(self, seconds: float | None = None) -> str:
+        """Returns the full name of the point. Raises `AssertionError` if the node does not reach it in time."""
+        __tracebackhide__ = True
+        if self._point is not None:
+            return self._point
+        node = self._node
+        if seconds is None:
+            seconds = POINT_SECONDS * node.tempo
+        node.wait_until(lambda: node.is_held() or node.process.down, seconds)
+        state = node.disks.trap_state(node.name)
+        if state.fired_at is None:
+            raise AssertionError(self._explain_miss(state.seen, seconds))
+        if self._trap.mode is TrapMode.AFTER:
+            node.wait_until(node.process.machine.stopped, STOP_SECONDS)
+        self._point = state.fired_at
+        return self._point
+
+    def release(self) -> None:
+        """Lets the node continue."""
+        __tracebackhide__ = True
+        self.wait()
+        self._node.release()
+
+    def fail(self) -> None:
+        """Fails the held call with EIO, or with ENOSPC if it needs space. The node may exit then."""
+        __tracebackhide__ = True
+        node = self._node
+        if self._trap.mode is TrapMode.AFTER:
+            raise UsageError("a call that has completed cannot fail: use hold(before=...)")
+        if not node.is_trapped:
+            raise UsageError(f"{node.name} is not held any more, so its call cannot fail")
+        self.wait()
+        node.process.allow_exit(FAILED_CALL)
+        node.disks.fail_trap(node.name)
+        node.release()
+
+    def kill(self) -> None:
+        """Kills the node at the point."""
+        __tracebackhide__ = True
+        self.wait()
+        self._node.kill()
+
+    def cut_power(self, seed: int = 0) -> None:
+        """Cuts the node's power at the point; see `NodeControl.cut_power`."""
+        __tracebackhide__ = True
+        self.wait()
+        self._node.cut_power(seed)
+
+    def _explain_miss(self, seen: tuple[str, ...], seconds: float) -> str:
+        name, pattern = self._node.name, self._trap.pattern
+        if self._node.process.down:
+            lines = [f"{name} is down, so it cannot reach `{pattern}`: call start() inside the hold"]
+        else:
+            lines = [f"{name} did not reach `{pattern}` within {seconds:g} s"]
+        if seen:
+            lines += ["During the hold it passed:", *(f"  {point}" for point in seen)]
+        else:
+            lines.append("During the hold it passed no crash point.")
+        if earlier := [point for point in self._node.collect_points() if point not in seen]:
+            lines += ["Before the hold it passed:", *(f"  {point}" for point in earlier)]
+        return "\n".join(map(escape_for_terminal, lines))
+
+
+def _trap_for(before: str | None, after: str | None) -> Trap:
+    """Returns the trap for the arguments of `hold`. Raises `UsageError`."""
+    point = before or after
+    if not isinstance(point, str) or (before and after):
+        raise UsageError('hold() takes either before or after, as in hold(before="sync wal/*.wal")')
+    kind, _, path = point.partition(" ")
+    if not path or path.startswith("/"):
+        raise UsageError(f"a crash point is a call and a path in the data folder, like 'sync wal/*.wal', not {point!r}")
+    known("kind of call", kind, KINDS)
+    mode = TrapMode.BEFORE if before else TrapMode.AFTER
+    # Points have `*` in place of numbers, so a name that was copied from the data folder needs the same change.
+    return Trap(mode, pattern=f"{kind} {pattern_of(path)}")
