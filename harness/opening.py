@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import copy
 import logging
 from functools import partial
 from typing import Any
 
-from splitbrain.harness import coverage_file
 from splitbrain.harness.adapter_check.check import Opener
 from splitbrain.harness.adapter_check.kept import check_if_needed
 from splitbrain.harness.cluster import Cluster, ClusterError
@@ -15,9 +15,6 @@ from splitbrain.harness.clusters.elsewhere import open_elsewhere
 from splitbrain.harness.clusters.file_need import require_files
 from splitbrain.harness.clusters.live import LiveCluster
 from splitbrain.harness.clusters.local import open_local
-from splitbrain.harness.faults.catalog import SCHEDULED
-from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.ground.crash_coverage import summarize
 from splitbrain.harness.interrupts import held_back
 from splitbrain.harness.judging.consistency import LINEARIZABLE, promised
 from splitbrain.harness.judging.run_log import RunLog
@@ -28,8 +25,11 @@ from splitbrain.harness.parallel import meet
 from splitbrain.harness.plan import CHAOS, CHECK_SKIPPED, SIDES, Plan
 from splitbrain.harness.progress import Watcher
 from splitbrain.harness.recording import FolderRecording
+from splitbrain.harness.search.kinds import allowed_kinds
+from splitbrain.harness.search.memory import SearchMemory
+from splitbrain.harness.search.planner import plan_chaos
 from splitbrain.harness.simulation.cluster import SimulatedCluster
-from splitbrain.harness.simulation.scenario import Scenario, draw_real_chaos
+from splitbrain.harness.simulation.scenario import Scenario
 from splitbrain.harness.simulation.simulate import drive_simulated
 from splitbrain.harness.simulation.simulated import logs_of, open_simulated
 from splitbrain.harness.store import RunFolder
@@ -72,13 +72,27 @@ def check_adapter(adapter: Adapter, log: RunLog, progress: Watcher) -> dict[str,
     return result.facts
 
 
-def drive_scenario(scenario: Scenario, adapter: Adapter, folder: RunFolder, log: RunLog, progress: Watcher) -> None:
-    """Runs the load and the faults; `log` takes what was seen, and what went wrong."""
+def drive_scenario(
+    scenario: Scenario,
+    adapter: Adapter,
+    folder: RunFolder,
+    log: RunLog,
+    progress: Watcher,
+    memory: SearchMemory | None = None,
+) -> None:
+    """Runs the load and the faults, and records in `log` what was seen and what went wrong.
+
+    `memory` is given if the run is part of a search.
+    """
     cluster: Cluster | None = None
     live_checks: StreamingChecks | None = None
     try:
         cluster = _opened(scenario, adapter, folder, log, progress)
-        if _can_all(cluster, log, progress, may_redraw=scenario.operations is None):
+        if CHAOS in scenario.plan.faults:
+            _fit_chaos(cluster, log, progress, memory)
+        if isinstance(cluster, LiveCluster) and memory is not None:
+            cluster.context.crash_coverage.resume_from(copy.deepcopy(memory.crash_points))
+        if CHAOS in scenario.plan.faults or _require_families(cluster, log):
             loop = new_loop(scenario.plan, cluster, FolderRecording(folder), log, progress, scenario.operations)
             loop.begins = partial(_before_load, scenario, cluster, folder, log)
             if scenario.plan.stop_at_violation:
@@ -110,7 +124,7 @@ def drive_scenario(scenario: Scenario, adapter: Adapter, folder: RunFolder, log:
         if cluster is not None:
             _close(cluster, log)
         if isinstance(cluster, LiveCluster):
-            _save_crash_coverage(cluster, log)
+            _record_coverage(cluster, log)
         if isinstance(cluster, SimulatedCluster):
             try:
                 keep_contents(folder.path, logs_of(cluster))
@@ -122,8 +136,6 @@ def _before_load(scenario: Scenario, cluster: Cluster, folder: RunFolder, log: R
     """Prepares the faults and, in a comparison, waits for the cluster of the other build."""
     plan = scenario.plan
     if isinstance(cluster, LiveCluster):
-        if CRASH.name in log.families:
-            cluster.context.crash_coverage.resume_from(coverage_file.load(coverage_file.path_for(plan)))
         cluster.prepare_faults({*log.families, *(fault.family for fault in log.schedule)})
     if plan.side and scenario.operations is None:
         here, there = (folder.path.parent / f".{side}-{plan.seed}" for side in SIDES)
@@ -131,16 +143,9 @@ def _before_load(scenario: Scenario, cluster: Cluster, folder: RunFolder, log: R
         meet(*others, MEETING_SECONDS * plan.tempo)
 
 
-def _save_crash_coverage(cluster: LiveCluster, log: RunLog) -> None:
-    visits = cluster.context.crash_coverage.visits
-    if not visits:
-        return
-    try:
-        record = coverage_file.add_visits(coverage_file.path_for(log.plan), visits)
-    except (OSError, ClusterError) as error:
-        log.trouble(f"the crash points that were tried could not be saved: {error}")
-    else:
-        log.crash_points = summarize(record, visits)
+def _record_coverage(cluster: LiveCluster, log: RunLog) -> None:
+    log.restarts = sum(max(0, node.start_count - 1) for node in cluster.context.nodes.values())
+    log.crash_visits = cluster.context.crash_coverage.visits
 
 
 def _opened(scenario: Scenario, adapter: Adapter, folder: RunFolder, log: RunLog, progress: Watcher) -> Cluster:
@@ -158,29 +163,31 @@ def _opened(scenario: Scenario, adapter: Adapter, folder: RunFolder, log: RunLog
     )
 
 
-def _can_all(cluster: Cluster, log: RunLog, progress: Watcher, *, may_redraw: bool) -> bool:
-    """Whether the run can begin: the cluster can do all faults that were asked for. Chaos leaves out what this machine cannot do."""
-    refused = {refusal.fault: refusal.reason for family in log.families if (refusal := cluster.can(family))}
-    if CHAOS not in log.plan.faults:
-        for family, why in refused.items():
-            log.trouble(f"{family} faults do not work here with --cluster {log.plan.cluster}: {why}")
-        return not refused
-    if not refused:
-        return True
-    for family, why in refused.items():
-        progress.say(f"chaos leaves out {family} faults, which do not work here: {why}")
-    log.schedule = tuple(fault for fault in log.schedule if fault.family not in refused)
-    if not log.schedule and may_redraw:
-        log.schedule = draw_real_chaos(log.plan, _unavailable_families(cluster, log.plan))
+def _require_families(cluster: Cluster, log: RunLog) -> bool:
+    """Returns whether the cluster can do all faults that the user has named, and records why not."""
+    refusals = [refusal for family in log.families if (refusal := cluster.can(family))]
+    for refusal in refusals:
+        log.trouble(f"{refusal.fault} faults do not work here with --cluster {log.plan.cluster}: {refusal.reason}")
+    return not refusals
+
+
+def _fit_chaos(cluster: Cluster, log: RunLog, progress: Watcher, memory: SearchMemory | None) -> None:
+    """Takes the faults that this machine cannot do out of chaos. A search plans others in their place."""
+    # Compound faults are made of other families, so a search has to probe those too.
+    families = log.families if memory is None else allowed_kinds(log.plan)
+    refusals = [refusal for family in families if (refusal := cluster.can(family))]
+    if not refusals:
+        return
+    for refusal in refusals:
+        progress.say(f"chaos leaves out {refusal.fault} faults, which do not work here: {refusal.reason}")
+    log.unavailable = tuple(refusal.fault for refusal in refusals)
+    if memory is None:
+        log.schedule = tuple(fault for fault in log.schedule if fault.family not in log.unavailable)
+    else:
+        log.schedule = plan_chaos(log.plan, memory, log.unavailable)
     log.families = tuple(sorted({fault.family for fault in log.schedule}))
     if not log.schedule:
-        log.trouble("chaos drew only faults that do not work here: try another --seed")
-    return True
-
-
-def _unavailable_families(cluster: Cluster, plan: Plan) -> list[str]:
-    """Returns the families that chaos could draw but the cluster cannot do."""
-    return [family for family in SCHEDULED if f"-{family}" not in plan.faults and cluster.can(family)]
+        log.trouble("none of the faults of this run works here")
 
 
 def _close(cluster: Cluster, log: RunLog) -> None:

@@ -30,6 +30,7 @@ from splitbrain.harness.reports.report import write_counterexample, write_report
 from splitbrain.harness.reports.sentences import reasons
 from splitbrain.harness.reports.tables import write_tables
 from splitbrain.harness.reports.visualiser import write_visualiser
+from splitbrain.harness.search.coverage import SearchCoverage
 from splitbrain.harness.simulation.invariants import InvariantWatch
 from splitbrain.harness.simulation.scenario import Scenario, resolved
 from splitbrain.harness.simulation.simulate import simulate
@@ -68,6 +69,7 @@ class RunResult(msgspec.Struct):
     adapter_warnings: list[str] = []  # what the adapter check could not tell apart from a fault of the store
     client_errors: list[ClientError] = []  # the most frequent ones
     crash_points: list[PointSummary] = []  # all that are known of this store, and how often each was tried
+    coverage: SearchCoverage | None = None  # of a search on real nodes
 
 
 def result_of(plan: Plan, outcome: str, reasons: list[str], command: str = "") -> RunResult:
@@ -118,6 +120,7 @@ def write_results(
     progress: Watcher,
     *,
     draw: bool = True,
+    coverage: SearchCoverage | None = None,
 ) -> RunResult:
     """Writes everything, and returns the result. Where a file cannot be written, what was found stands, and the trouble beside it."""
     result = judged_result(scenario, log, judgement, facts["command"])
@@ -126,7 +129,9 @@ def write_results(
         round(folder.age_seconds(), 3),
         promises_of(log, judgement),
     )
-    result.adapter_warnings = (facts.get("trial") or {}).get("warnings", [])
+    result.coverage = coverage
+    if not result.adapter_check_skipped:
+        result.adapter_warnings = (facts.get("trial") or {}).get("warnings", [])
     whole = {
         **facts,
         **msgspec.to_builtins(result),

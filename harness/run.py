@@ -14,9 +14,11 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.judging.judge import judge
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.ground.crash_coverage import summarize
+from splitbrain.harness.judging.judge import Judgement, judge
 from splitbrain.harness.judging.requirements import warnings
-from splitbrain.harness.judging.run_log import new_log
+from splitbrain.harness.judging.run_log import RunLog, new_log
 from splitbrain.harness.opening import check_adapter, drive_scenario
 from splitbrain.harness.other_node import answer, is_elsewhere, must_fit
 from splitbrain.harness.phrases import counted
@@ -24,14 +26,23 @@ from splitbrain.harness.plan import Plan, checked, command_of, fit
 from splitbrain.harness.progress import Watcher
 from splitbrain.harness.recording import read_back
 from splitbrain.harness.results import RunResult, write_results
+from splitbrain.harness.search import memory_file
+from splitbrain.harness.search.coverage import SearchCoverage, summarize_search
+from splitbrain.harness.search.kinds import is_search
+from splitbrain.harness.search.memory import SearchMemory
+from splitbrain.harness.search.run_record import record_run
 from splitbrain.harness.simulation.scenario import Scenario, scenario_of
 from splitbrain.harness.store import RunFolder
 from splitbrain.harness.systems.catalog import OWN, Adapter, make_ready
 from splitbrain.harness.systems.splitbrain_builds import simulator_digest
 
 
-def run(plan: Plan, progress: Watcher, argv: list[str] | None = None, command: str = "") -> RunResult:
+def run(
+    plan: Plan, progress: Watcher, argv: list[str] | None = None, command: str = "", *, draw: bool = True
+) -> RunResult:
     """Makes one run and judges it; everything is kept in its folder. `command` makes it again, if the plan's own would not do.
+
+    Without `draw` the run gets no report, which takes seconds.
 
     Raises:
         UsageError: the plan makes no sense, or its build does not exist.
@@ -47,10 +58,11 @@ def run(plan: Plan, progress: Watcher, argv: list[str] | None = None, command: s
     if plan.system != OWN:
         adapter = _adapter(scenario_of(plan), progress)
         plan = fit(plan, adapter.offer, progress.say)
-    scenario = scenario_of(plan)
+    memory = memory_file.load(plan) if is_search(plan) else None
+    scenario = scenario_of(plan, memory)
     for sentence in warnings(plan, scenario.faults):
         progress.say(sentence)
-    return run_scenario(scenario, progress, argv, command, adapter)
+    return run_scenario(scenario, progress, argv, command, adapter, draw=draw, memory=memory)
 
 
 def run_scenario(
@@ -61,8 +73,9 @@ def run_scenario(
     adapter: Adapter | None = None,
     *,
     draw: bool = True,
+    memory: SearchMemory | None = None,
 ) -> RunResult:
-    """As `run`, of what has been drawn already. Without `draw` it has no report, which takes seconds."""
+    """Like `run`, for a scenario that is drawn already. With `memory`, the run continues that search."""
     plan = scenario.plan
     adapter = (adapter or _adapter(scenario, progress)).told(workloads=list(plan.workloads))
     log = new_log(plan, scenario.faults, scenario.periods)
@@ -74,11 +87,29 @@ def run_scenario(
     folder.write("schedule.json", scenario.faults)
     folder.write("run.json", {**facts, "phase": "started"})
     if not log.findings:
-        drive_scenario(scenario, adapter, folder, log, progress)
+        drive_scenario(scenario, adapter, folder, log, progress, memory)
     folder.write("run.json", {**facts, "phase": "ran"})
     read_back(folder, log)
     judgement = judge(log, progress.say)
-    return write_results(scenario, folder, facts, log, judgement, progress, draw=draw)
+    coverage = None
+    if memory is not None and log.progress:
+        coverage = _remember(log, judgement, memory, folder, progress)
+    return write_results(scenario, folder, facts, log, judgement, progress, draw=draw, coverage=coverage)
+
+
+def _remember(
+    log: RunLog, judgement: Judgement, memory: SearchMemory, folder: RunFolder, progress: Watcher
+) -> SearchCoverage:
+    """Adds the run to the memory of the search. If that fails, the outcome of the run is still valid."""
+    record = record_run(log, judgement)
+    try:
+        folder.write(memory_file.RUN_RECORD_FILE, record)
+        memory = memory_file.add_run(log.plan, record)
+    except (OSError, ClusterError) as error:
+        progress.say(f"later runs will not know what this run has tried: {error}")
+        memory.add(record)
+    log.crash_points = summarize(memory.crash_points, log.crash_visits)
+    return summarize_search(log.plan, memory, record, log.unavailable)
 
 
 def _adapter(scenario: Scenario, progress: Watcher) -> Adapter:

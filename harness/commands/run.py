@@ -47,7 +47,7 @@ from splitbrain.harness.plan import (
 from splitbrain.harness.program import PROGRAM
 from splitbrain.harness.progress import watcher
 from splitbrain.harness.reports.causes import causes
-from splitbrain.harness.reports.crash_points import describe_coverage
+from splitbrain.harness.reports.coverage import coverage_lines
 from splitbrain.harness.reports.reading import read_run
 from splitbrain.harness.reports.report import STEPS
 from splitbrain.harness.reports.rules import rule_of
@@ -407,6 +407,15 @@ def _show(coverage: Coverage, *, each: bool) -> None:
     screen.print(f"{counted(states, 'abstract state')}, {counted(transitions, 'transition')} between them")
 
 
+def _print_coverage(record: RunResult) -> None:
+    if record.coverage is None:
+        return
+    label = "coverage"
+    for line in coverage_lines(record.coverage, record.crash_points):
+        console().print(f"{label:<12}{escape(line)}")
+        label = ""
+
+
 def tell(record: RunResult, *, with_promises: bool = False) -> None:
     """A run's outcome for a person."""
     screen = console()
@@ -428,8 +437,7 @@ def tell(record: RunResult, *, with_promises: bool = False) -> None:
     counts = ", ".join(f"{count} {type_}" for type_, count in record.operations.items())
     screen.print(f"operations  {counts}")
     print_client_errors(record.client_errors, record.outcome)
-    if record.crash_points:
-        screen.print(f"coverage    {describe_coverage(record.crash_points)}")
+    _print_coverage(record)
     for promise in record.promises if with_promises else ():
         screen.print(f"{KEPT[promise.holds]:<9}   {promise.name}: {escape(promise.seen)}")
     page = Path(record.run, "report.html")

@@ -17,18 +17,15 @@ schedule keyed to events means the same on another cluster and under another see
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random
 from typing import Any
 
 import msgspec
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault, Moment
-from splitbrain.harness.faults.catalog import FAMILIES, FATAL, SCHEDULED, deck_of, family_of
-from splitbrain.harness.faults.crash import kinds_without
+from splitbrain.harness.faults.catalog import FATAL, SCHEDULED, deck_of, family_of
 from splitbrain.harness.faults.family import Deck, shuffled
-from splitbrain.harness.faults.family import without as without_parameters
-from splitbrain.harness.faults.pause import PAUSE
 
 
 class Meeting(msgspec.Struct, frozen=True):
@@ -47,10 +44,6 @@ SHORT, SINGLE = 9 * NANOSECONDS, 12 * NANOSECONDS
 """Times of faults below which the last fault of a family, or its only one, depends on the seed: some kinds would never come else."""
 BREATH = NANOSECONDS  # between the outages of two families, for an election
 MOST_WAIT = 0.25  # of the time of faults, for a kill to meet a partition
-LEAST_MIXED, MOST_MIXED = 2, 5  # families of one mixture
-CRASH_RUN_SHARE = 1 / 3
-CRASH_LEAD_NS = NANOSECONDS // 2  # for the nodes to have some data
-MIXED_TEMPO = (0.6, 1.4)
 ISOLATED_THEN_APART = ["isolate-leader", "leaders-apart"]
 
 
@@ -95,25 +88,6 @@ def draw_schedule(
                 outages.sort(key=lambda fault: _time(fault.at))
         faults += outages
     return tuple(sorted(faults, key=lambda fault: (_time(fault.at), fault.id)))
-
-
-def draw_mixture(
-    seed: int, without: Collection[str], node_ids: Sequence[str], start: int, end: int, tempo: float = 1.0
-) -> tuple[Fault, ...]:
-    """Draws chaos for real nodes: either crash points, or some other families that overlap.
-
-    Crash points get runs of their own, because other faults would disturb the steps that lead a node to its point.
-    """
-    crashes = kinds_without(without)
-    if crashes and Random(f"{seed}/nemesis/crash-run").random() < CRASH_RUN_SHARE:  # noqa: S311 - as above
-        faults = draw_schedule(seed, crashes, node_ids, start + CRASH_LEAD_NS, end, tempo)
-        if PAUSE.name in without:  # a crashed node is promoted by pausing leaders
-            return tuple(without_parameters(fault, "promote") for fault in faults)
-        return faults
-    draw = Random(f"{seed}/nemesis/mixture")  # noqa: S311 - as above
-    among = [family for family in SCHEDULED if family not in without and not FAMILIES[family].exclusive]
-    families = draw.sample(among, draw.randint(min(LEAST_MIXED, len(among)), min(MOST_MIXED, len(among))))
-    return draw_schedule(seed, families, node_ids, start, end, tempo * draw.uniform(*MIXED_TEMPO))
 
 
 def draw_further(

@@ -158,6 +158,16 @@ class Triggers:
         self._turns.postpone(max(0, until - max(now, self._held_until)))
         self._held_until = max(self._held_until, until)
 
+    def upcoming(self, until: int) -> list[Fault]:
+        """Returns the timed faults that are due to start by `until`."""
+        if not self._starts or self._starts[0][0] > until:
+            return []
+        return [
+            fault
+            for _, _, fault, _ in self._starts
+            if isinstance(fault.at, int) and fault.at + self._turns.late[fault.family] <= until
+        ]
+
     def is_overdue(self, fault: Fault, now: int) -> bool:
         """Returns whether an active fault has reached the time at which it was planned to end."""
         return self._planned_ends.get(fault.id, NEVER) <= now

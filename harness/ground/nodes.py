@@ -95,6 +95,7 @@ class ClusterNode:
         self.machine = machine
         self.down = True  # on purpose, or known to have died: killed and not yet started again, or being closed
         self.runs = AS_ASKED  # the program of its last start
+        self.start_count = 0
         self.output = NodeOutput(folder)
         self._exit_allowed_by: set[str] = set()  # ids of faults
         self._ready = 0  # the process that listens
@@ -155,6 +156,7 @@ class ClusterNode:
                 self._ready = 0
                 self.output.mark_start()
                 self.machine.start()
+                self.start_count += 1
                 self.down = False
 
     def start_after(self, pid: int) -> None:

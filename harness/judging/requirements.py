@@ -180,13 +180,13 @@ def _reached_requirements(log: RunLog) -> dict[str, Requirement]:
 
 def _crash_point_requirements(log: RunLog) -> list[Requirement]:
     """Requires that a crash fault met a crash point. The restarts that lead up to one test no more than a kill."""
-    if CRASH.name not in log.families or log.simulated:
+    if CRASH.name not in log.families or log.simulated or CHAOS in log.plan.faults:
         return []
     crashes = {fault.id for fault in log.schedule if fault.family == CRASH.name}
     count = sum(step.fault in crashes and "point" in step.evidence for step in log.progress)
-    advice = (
-        LONGER if log.crash_points else "the nodes changed no file in `node.data`; let the store keep its data there"
-    )
+    advice = LONGER
+    if not any(visit.seen for visit in log.crash_visits):
+        advice = "the nodes changed no file in `node.data`; let the store keep its data there"
     return [Requirement("crashes at crash points", "at least 1", str(count), met=count > 0, advice=advice)]
 
 

@@ -14,7 +14,7 @@ import msgspec
 from splitbrain.harness.cluster import Fault, FaultProgress, Trigger
 from splitbrain.harness.faults.catalog import FATAL, describe, family_of
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.ground.crash_coverage import PointSummary
+from splitbrain.harness.ground.crash_coverage import PointSummary, Visit
 from splitbrain.harness.judging.client_errors import FailedOperation
 from splitbrain.harness.judging.event_lines import Source
 from splitbrain.harness.judging.findings import IN_THE_NODES, Finding
@@ -55,7 +55,10 @@ class RunLog(msgspec.Struct):
     held: bool = False  # faults were held back to let the cluster recover
     extended: int = 0  # nanoseconds that the load went on beyond the plan
     extended_for: list[str] = []  # the requirements for which it did
-    crash_points: list[PointSummary] = []
+    unavailable: tuple[str, ...] = ()  # families that chaos left out because this machine cannot do them
+    restarts: int = 0  # of real nodes
+    crash_visits: list[Visit] = []
+    crash_points: list[PointSummary] = []  # all that are known of this store
     worst_stall: int = 0
     simulated_ns: int = 0  # of the simulator: how much virtual time the run took, and a digest of the way it went
     trace_hash: str = ""

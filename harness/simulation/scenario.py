@@ -15,13 +15,14 @@ from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.faults.catalog import family_of
 from splitbrain.harness.faults.members import MEMBERS
 from splitbrain.harness.faults.replace import REPLACE
-from splitbrain.harness.faults.schedule import draw_mixture, draw_schedule
+from splitbrain.harness.faults.schedule import draw_schedule
 from splitbrain.harness.faults.snapshot import SHORT_LOGS, SNAPSHOT
 from splitbrain.harness.faults.triggers import grounded
-from splitbrain.harness.faults.version import VERSION
 from splitbrain.harness.judging.findings import Failure
 from splitbrain.harness.judging.run_log import RunLog, schedule_as_run
 from splitbrain.harness.plan import CHAOS, Plan
+from splitbrain.harness.search.memory import SearchMemory
+from splitbrain.harness.search.planner import plan_chaos
 from splitbrain.harness.simulation.chaos import draw_chaos
 from splitbrain.harness.usage import UsageError
 from splitbrain.harness.world.conditions import Conditions, HostConditions
@@ -54,15 +55,18 @@ LONGEST_KEY = KEY_LIMIT  # in bytes
 DRAWN = ("nodes", "seconds", "rate", "concurrency", "workloads")
 
 
-def scenario_of(plan: Plan) -> Scenario:
-    """The run that a plan and its seed stand for. What the plan leaves at its default, chaos draws."""
+def scenario_of(plan: Plan, memory: SearchMemory | None = None) -> Scenario:
+    """Returns the run that a plan and its seed stand for. Chaos draws whatever the plan leaves at its default.
+
+    On real nodes, chaos prefers the faults that were tried least according to `memory`.
+    """
     if CHAOS not in plan.faults:
         faults = plan.planned or draw_schedule(
             plan.seed, plan.faults, plan.node_ids, plan.calibration, plan.faults_end, plan.tempo
         )
         return Scenario(plan, _conditions({family_of(name) for name in plan.faults}), faults)
     if plan.cluster != "sim":
-        return Scenario(plan, Conditions(), draw_real_chaos(plan))
+        return Scenario(plan, Conditions(), plan_chaos(plan, memory or SearchMemory()))
     wanted = {
         name: getattr(plan, name)
         for name in DRAWN
@@ -86,14 +90,6 @@ def scenario_of(plan: Plan) -> Scenario:
     return Scenario(plan, conditions, faults, strategy=chaos.strategy)
 
 
-def draw_real_chaos(plan: Plan, unavailable: Collection[str] = ()) -> tuple[Fault, ...]:
-    """Draws the chaos schedule for real nodes, without the families that the plan or the cluster rules out."""
-    without = {*unavailable, *(name.removeprefix("-") for name in plan.faults)}
-    if not plan.other_build:
-        without.add(VERSION.name)
-    return draw_mixture(plan.seed, without, plan.node_ids, 0, plan.faults_end, plan.tempo)
-
-
 def _conditions(families: Collection[str]) -> Conditions:
     """The usual ones, but where a fault would show nothing under them."""
     limits = msgspec.convert(SHORT_LOGS, Limits) if SNAPSHOT.name in families else Limits()
@@ -108,7 +104,7 @@ def resolved(scenario: Scenario, log: RunLog, failure: Failure | None) -> Scenar
     operations = scenario.operations
     if operations is None:
         operations = operations_of(log.history)
-    if log.extended or log.held or log.crash_points:  # the schedule has changed during the run
+    if log.extended or log.held or log.crash_visits:  # the schedule has changed during the run
         scenario = msgspec.structs.replace(scenario, faults=schedule_as_run(log))
     if log.extended:
         plan = scenario.plan

@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault
-from splitbrain.harness.faults.schedule import draw_mixture
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.progress import Quiet
 from splitbrain.harness.reports.report import render
@@ -90,12 +89,3 @@ def test_a_store_that_removes_a_file_before_replacing_it_does_not_start_again(ru
     if build == "unsafe":
         assert "after crash-1 (kill before `rename meta` while restarting)" in record.reasons[0]
         assert "its first error: fatal: the metadata is missing" in record.reasons[0]
-
-
-def test_chaos_has_runs_of_crash_points_and_leaves_out_the_kinds_that_were_excluded():
-    runs = [draw_mixture(seed, {"power", "pause"}, ("n1", "n2", "n3"), 0, 30 * NANOSECONDS) for seed in range(30)]
-    crash_runs = [faults for faults in runs if any(fault.family == "crash" for fault in faults)]
-    assert 5 <= len(crash_runs) <= 15
-    kinds = {(fault.family, fault.kind) for faults in crash_runs for fault in faults}
-    assert kinds == {("crash", "kill"), ("crash", "stall"), ("crash", "error")}
-    assert not any(fault.parameters.get("promote") for faults in crash_runs for fault in faults)

@@ -50,24 +50,3 @@ def test_a_point_that_never_comes_again_does_not_block_the_others():
     coverage.add(Visit(Phase.LEADER, METHODS[0], "sync log", ("create once", "sync log")))
     points = [crash_once(coverage, {Phase.LEADER: ("sync log",)})[1] for _ in range(6)]
     assert points.count("sync log") >= 3
-
-
-def test_runs_add_to_one_file_and_continue_from_it(tmp_path):
-    path = coverage_file.path_for(Plan(out=str(tmp_path), system="../my store.py", options=("a=/b",)))
-    assert path.parent.parent == tmp_path
-    tried = []
-    for _ in range(2):
-        coverage = CrashCoverage()
-        coverage.resume_from(coverage_file.load(path))
-        tried.append(crash_once(coverage, {Phase.RESTART: STORE[Phase.RESTART]})[1])
-        record = coverage_file.add_visits(path, coverage.visits)
-    assert tried == ["create lock", "truncate log"]
-    assert [(point.tries, point.total_tries) for point in summarize(record, coverage.visits)] == [(0, 1), (1, 1)]
-
-
-def test_a_damaged_file_is_named_and_kept(tmp_path):
-    path = tmp_path / "store.json"
-    path.write_text("{")
-    with pytest.raises(ClusterError, match=r"store\.json is damaged"):
-        coverage_file.add_visits(path, [])
-    assert path.read_text() == "{"

@@ -1,0 +1,48 @@
+"""Summarizes what a search has covered, and what it has never tried."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection
+
+import msgspec
+
+from splitbrain.harness.faults.catalog import SCHEDULED, family_of
+from splitbrain.harness.plan import CHAOS, Plan
+from splitbrain.harness.search.kinds import allowed_kinds
+from splitbrain.harness.search.memory import FailedPoint, KindRecord, RunRecord, SearchMemory, Totals
+
+
+class KindSummary(msgspec.Struct, frozen=True):
+    """One kind of fault. Only faults that took effect count as tries."""
+
+    kind: str  # as in `--faults`, for example "kill:leader"
+    tries: int  # in this run
+    total_tries: int  # in all runs with this store so far
+    failures: int  # how often it was the last fault before a violation
+
+    @property
+    def family(self) -> str:
+        return family_of(self.kind)
+
+
+class SearchCoverage(msgspec.Struct, frozen=True):
+    """The coverage of a store after a run. The crash points are listed separately."""
+
+    this_run: Totals
+    so_far: Totals  # includes this run
+    kinds: list[KindSummary]  # all that the run could choose from
+    ruled_out: list[str] = []  # families that chaos left out because of the user, the adapter or the machine
+    failed_points: list[FailedPoint] = []
+
+
+def summarize_search(plan: Plan, memory: SearchMemory, run: RunRecord, unavailable: Collection[str]) -> SearchCoverage:
+    """`memory` already includes `run`."""
+    allowed = allowed_kinds(plan, unavailable)
+    tries = Counter(attempt.kind for attempt in run.attempts if attempt.took_effect)
+    kinds = []
+    for kind in dict.fromkeys(kind for names in allowed.values() for kind in names):
+        record = memory.kinds.get(kind, KindRecord())
+        kinds.append(KindSummary(kind, tries[kind], record.tries, record.failures))
+    ruled_out = [family for family in SCHEDULED if family not in allowed and CHAOS in plan.faults]
+    return SearchCoverage(run.totals, memory.totals, kinds, ruled_out, memory.failed_points)

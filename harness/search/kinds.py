@@ -1,0 +1,60 @@
+"""Lists the kinds of faults among which a search chooses, by the names that `--faults` takes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.faults import crash
+from splitbrain.harness.faults.catalog import FAMILIES, SCHEDULED, cards_of, family_of
+from splitbrain.harness.faults.version import VERSION
+from splitbrain.harness.plan import CHAOS, Plan
+
+CARD = "card"  # the parameter with which the search notes the kind that it chose
+
+
+def is_search(plan: Plan) -> bool:
+    """Returns whether runs of this plan read and extend the memory."""
+    if plan.cluster == "sim" or plan.planned:
+        return False
+    return CHAOS in plan.faults or any(FAMILIES[family_of(name)].exclusive for name in plan.faults)
+
+
+def excluded_families(plan: Plan, unavailable: Collection[str] = ()) -> set[str]:
+    """Returns the families that the user, the adapter, the cluster's size or this machine rules out of chaos."""
+    excluded = {*unavailable, *(name[1:] for name in plan.faults if name.startswith("-"))}
+    if not plan.other_build:
+        excluded.add(VERSION.name)
+    if plan.nodes == 1:
+        excluded.update(family for family in SCHEDULED if FAMILIES[family].alone)
+    return excluded
+
+
+def allowed_kinds(plan: Plan, unavailable: Collection[str] = ()) -> dict[str, list[str]]:
+    """Maps each family that the plan allows to its kinds. A kind that is listed twice is to be tried twice as often."""
+    if CHAOS not in plan.faults:
+        return _requested_kinds(plan)
+    excluded = excluded_families(plan, unavailable)
+    kinds = {family: _all_kinds(family) for family in SCHEDULED if family not in excluded}
+    kinds[crash.CRASH.name] = crash.kinds_without(excluded)
+    return {family: names for family, names in kinds.items() if names}
+
+
+def kind_of(fault: Fault) -> str:
+    """Returns a name such as "kill:leader", or only the family if the fault does not show which kind was drawn."""
+    for card in (fault.parameters.get(CARD), fault.kind, *fault.targets[:1]):
+        if card in cards_of(fault.family):
+            return f"{fault.family}:{card}"
+    return fault.family
+
+
+def _all_kinds(family: str) -> list[str]:
+    return [f"{family}:{card}" for card in cards_of(family)]
+
+
+def _requested_kinds(plan: Plan) -> dict[str, list[str]]:
+    kinds: dict[str, list[str]] = {}
+    for name in plan.faults:
+        family = family_of(name)
+        kinds.setdefault(family, []).extend(_all_kinds(family) if name == family else [name])
+    return kinds

@@ -1,0 +1,99 @@
+"""What the search remembers of one store, and what one run adds to it."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import msgspec
+
+from splitbrain.harness.faults.catalog import family_of
+from splitbrain.harness.ground.crash_coverage import CoverageRecord, Phase, Visit
+
+
+class Totals(msgspec.Struct, frozen=True):
+    """How much testing was done."""
+
+    runs: int = 0
+    seconds: float = 0.0  # under load
+    faults: int = 0  # that took effect
+    elections: int = 0
+    restarts: int = 0
+
+    def __add__(self, other: Totals) -> Totals:
+        return Totals(
+            runs=self.runs + other.runs,
+            seconds=round(self.seconds + other.seconds, 3),
+            faults=self.faults + other.faults,
+            elections=self.elections + other.elections,
+            restarts=self.restarts + other.restarts,
+        )
+
+
+class Attempt(msgspec.Struct, frozen=True):
+    """A fault that was started."""
+
+    kind: str  # as in `--faults`, for example "kill:leader"
+    seconds: float  # until the cluster had recovered
+    took_effect: bool
+    failed: bool = False  # it was the last fault to take effect before a violation
+
+
+class FailedPoint(msgspec.Struct, frozen=True):
+    """A crash point that was the last fault before a violation."""
+
+    phase: Phase
+    point: str
+
+
+class RunRecord(msgspec.Struct, frozen=True):
+    """What one run has tried."""
+
+    totals: Totals
+    attempts: list[Attempt]
+    crash_visits: list[Visit] = []
+    failed_point: FailedPoint | None = None
+
+
+class KindRecord(msgspec.Struct, omit_defaults=True):
+    """The attempts with one kind of fault."""
+
+    attempts: int = 0
+    tries: int = 0  # attempts that took effect
+    failures: int = 0
+    seconds: float = 0.0
+
+
+class SearchMemory(msgspec.Struct):
+    """The sum of all runs with one store."""
+
+    version: int = 1
+    totals: Totals = Totals()
+    kinds: dict[str, KindRecord] = {}
+    crash_points: CoverageRecord = msgspec.field(default_factory=CoverageRecord)
+    failed_points: list[FailedPoint] = []
+
+    def add(self, run: RunRecord) -> None:
+        self.totals += run.totals
+        for attempt in run.attempts:
+            record = self.kinds.setdefault(attempt.kind, KindRecord())
+            record.attempts += 1
+            record.tries += attempt.took_effect
+            record.failures += attempt.failed
+            record.seconds = round(record.seconds + attempt.seconds, 3)
+        for visit in run.crash_visits:
+            self.crash_points.add(visit)
+        if run.failed_point is not None and run.failed_point not in self.failed_points:
+            self.failed_points.append(run.failed_point)
+
+    def attempts_by_kind(self) -> Counter[str]:
+        return Counter({kind: record.attempts for kind, record in self.kinds.items()})
+
+    def family_record(self, family: str) -> KindRecord:
+        """Returns the sum over all kinds of a family."""
+        records = [record for kind, record in self.kinds.items() if family_of(kind) == family]
+        return KindRecord(
+            attempts=sum(record.attempts for record in records),
+            tries=sum(record.tries for record in records),
+            failures=sum(record.failures for record in records),
+            seconds=sum(record.seconds for record in records),
+        )

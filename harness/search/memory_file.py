@@ -1,0 +1,61 @@
+"""Keeps the memory of a search in the results folder, so that each run continues where the last one stopped."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from pathlib import Path
+
+import msgspec
+
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.files import DAMAGED, locked, write_whole
+from splitbrain.harness.plan import Plan
+from splitbrain.harness.search.memory import RunRecord, SearchMemory
+
+FOLDER = ".search"  # campaigns and runs cannot have a name that starts with a dot
+RUN_RECORD_FILE = "search.json"  # in the folder of a run
+MAX_NAME_LENGTH = 80
+
+
+def path_for(plan: Plan) -> Path:
+    """Returns the file for the plan's store. Each build, set of options and cluster size has its own."""
+    store = f"{plan.tested} {plan.nodes} nodes"
+    readable = re.sub(r"[^\w=-]+", "-", store, flags=re.ASCII)[:MAX_NAME_LENGTH]
+    digest = hashlib.sha256(store.encode(errors="replace")).hexdigest()[:8]
+    return Path(plan.out, FOLDER, f"{readable}-{digest}.json")
+
+
+def load(plan: Plan) -> SearchMemory:
+    """Returns the saved memory, or an empty one. Raises `ClusterError` if the file is damaged."""
+    path = path_for(plan)
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=SearchMemory)
+    except (FileNotFoundError, NotADirectoryError):
+        return SearchMemory()
+    except DAMAGED as error:
+        raise ClusterError(f"{path} is damaged ({error}); delete it to start the search anew") from error
+
+
+def save(plan: Plan, memory: SearchMemory) -> None:
+    path = path_for(plan)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    write_whole(path, msgspec.json.format(msgspec.json.encode(memory)).decode())
+
+
+def add_run(plan: Plan, run: RunRecord) -> SearchMemory:
+    """Adds one run to the saved memory and returns the result. Other runs may do the same concurrently."""
+    folder = path_for(plan).parent
+    folder.mkdir(parents=True, exist_ok=True)
+    with locked(folder, wait=True):
+        memory = load(plan)
+        memory.add(run)
+        save(plan, memory)
+    return memory
+
+
+def add_remote_run(plan: Plan, run_folder: Path) -> None:
+    """Adds a run that another machine has made, if that run was part of a search."""
+    path = run_folder / RUN_RECORD_FILE
+    if path.is_file():
+        add_run(plan, msgspec.json.decode(path.read_bytes(), type=RunRecord))

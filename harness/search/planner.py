@@ -1,0 +1,155 @@
+"""Plans a run of chaos on real nodes: a sequence of episodes, each with the faults that were tried least.
+
+An episode is either one fault of an exclusive family, which is a script that needs the cluster for itself, or a
+mixture of ordinary faults that overlap. Each type of episode gets a fixed share of the time over all runs.
+
+The schedule depends on the plan, its seed and the memory alone.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from random import Random
+
+import msgspec
+
+from splitbrain.harness.cluster import NANOSECONDS, Fault
+from splitbrain.harness.faults.catalog import FAMILIES, FATAL, deck_of, family_of
+from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.family import shuffled, without
+from splitbrain.harness.faults.pause import PAUSE
+from splitbrain.harness.faults.schedule import postponed
+from splitbrain.harness.plan import Plan
+from splitbrain.harness.search.kinds import CARD, allowed_kinds, excluded_families
+from splitbrain.harness.search.memory import SearchMemory
+
+MIXTURE = "mixture"
+TIME_SHARES = {"compound": 0.40, "crash": 0.35, MIXTURE: 0.20, "maintenance": 0.05}
+
+# Most faults show a bug only if leadership or data moves meanwhile, so each mixture has one of these families.
+FAILOVER_FAMILIES = ("partition", "kill", "power", "pause")
+ONCE_PER_RUN = frozenset({"rot"})  # a second damaged node could leave the cluster without a majority
+FAMILIES_PER_MIXTURE = 3
+
+WARM_UP_SECONDS = 0.5  # for the nodes to have some data
+GAP_SECONDS = 0.3  # after a mixture
+SCRIPT_SECONDS = 4.0  # the estimate for an exclusive fault of a store on which none has run yet
+# Scripts may take less time than estimated, so the schedule has spare episodes. Those that do not fit never start.
+SPARE_FACTOR = 1.5
+
+
+def plan_chaos(plan: Plan, memory: SearchMemory, unavailable: Collection[str] = ()) -> tuple[Fault, ...]:
+    """Returns the schedule of a run, without the families that the cluster cannot do."""
+    faults = _Planner(plan, memory, allowed_kinds(plan, unavailable)).plan_run()
+    if PAUSE.name in excluded_families(plan, unavailable):  # a crashed node is promoted by pausing leaders
+        faults = [without(fault, "promote") if fault.family == CRASH.name else fault for fault in faults]
+    return tuple(sorted(faults, key=lambda fault: (fault.at, fault.id)))
+
+
+def _episode_type(family: str) -> str:
+    return family if FAMILIES[family].exclusive else MIXTURE
+
+
+class _Planner:
+    """Adds episodes to a schedule, and counts each as if it had been tried already."""
+
+    def __init__(self, plan: Plan, memory: SearchMemory, kinds: Mapping[str, Sequence[str]]) -> None:
+        self._plan, self._memory, self._kinds = plan, memory, kinds
+        self._rng = Random(f"{plan.seed}/nemesis/search")  # noqa: S311 - a schedule, not a secret
+        self._attempts = memory.attempts_by_kind()
+        self._family_counts: Counter[str] = Counter()  # in this run
+        self._seconds = {_episode_type(family): 0.0 for family in kinds}
+        for family in kinds:
+            overlap = 1 if FAMILIES[family].exclusive else FAMILIES_PER_MIXTURE
+            self._seconds[_episode_type(family)] += memory.family_record(family).seconds / overlap
+
+    def plan_run(self) -> list[Fault]:
+        faults: list[Fault] = []
+        start_ns = round(WARM_UP_SECONDS * NANOSECONDS)
+        expected_seconds = 0.0
+        while self._seconds and expected_seconds < SPARE_FACTOR * self._plan.seconds:
+            episode_type = self._least(self._seconds, self._used_shares())
+            episode = self._mixture(start_ns) if episode_type == MIXTURE else [self._draw(episode_type, start_ns)]
+            end_ns = max((fault.until for fault in episode if isinstance(fault.until, int)), default=start_ns)
+            if end_ns > self._plan.faults_end:
+                return faults or self._cut_short(episode)
+            faults += episode
+            if episode_type == MIXTURE:
+                end_ns += self._to_ns(GAP_SECONDS)
+                seconds = (end_ns - start_ns) / NANOSECONDS
+            else:
+                seconds = self._expected_seconds(episode_type)
+            self._seconds[episode_type] += seconds
+            expected_seconds += seconds
+            start_ns = end_ns + 1
+        return faults
+
+    def _used_shares(self) -> dict[str, float]:
+        """Returns how far each type of episode has come. No type makes up for more than one run that it has missed.
+
+        A type falls behind while the user rules it out, and must not take all the time when it is allowed again.
+        """
+        used = {name: seconds / TIME_SHARES[name] for name, seconds in self._seconds.items()}
+        floor = max(used.values()) - self._plan.seconds / min(TIME_SHARES[name] for name in used)
+        for name, value in used.items():
+            if value < floor:
+                used[name] = floor
+                self._seconds[name] = floor * TIME_SHARES[name]
+        return used
+
+    def _mixture(self, start_ns: int) -> list[Fault]:
+        """Draws faults that start within a short time, so that they overlap."""
+        candidates = [
+            family
+            for family in self._kinds
+            if not FAMILIES[family].exclusive and not (family in ONCE_PER_RUN and self._family_counts[family])
+        ]
+        faults: list[Fault] = []
+        while candidates and len(faults) < FAMILIES_PER_MIXTURE:
+            preferred = [family for family in candidates if (family in FAILOVER_FAMILIES) == (not faults)]
+            family = self._least(preferred or candidates, self._family_attempts())
+            delay_ns = self._to_ns(self._rng.uniform(0.0, 1.0))
+            faults.append(self._draw(family, start_ns + delay_ns))
+            # No node can be killed twice at the same time.
+            candidates = [other for other in candidates if other != family and not {family, other} <= FATAL]
+        first_ns = min((fault.at for fault in faults if isinstance(fault.at, int)), default=start_ns)
+        return list(postponed(faults, start_ns - first_ns))
+
+    def _draw(self, family: str, start_ns: int) -> Fault:
+        """Draws a fault of the family's least tried kind."""
+        weights = Counter(self._kinds[family])
+        kind = self._least(weights, {kind: self._attempts[kind] / weight for kind, weight in weights.items()})
+        self._attempts[kind] += 1
+        self._family_counts[family] += 1
+        deck, card = deck_of(family, ()), kind.partition(":")[2]
+        end_ns = start_ns + self._to_ns(self._rng.uniform(*deck.tempo.lasts))
+        order = shuffled(self._rng, self._plan.node_ids)
+        fault = deck.fault(family, self._family_counts[family], card, order, self._rng, start_ns, end_ns)
+        return msgspec.structs.replace(fault, parameters={**fault.parameters, CARD: card})
+
+    def _family_attempts(self) -> Counter[str]:
+        attempts: Counter[str] = Counter()
+        for kind, count in self._attempts.items():
+            attempts[family_of(kind)] += count
+        return attempts
+
+    def _least(self, names: Iterable[str], counts: Mapping[str, float]) -> str:
+        """Returns the name with the lowest count. The seed breaks ties."""
+        return min(shuffled(self._rng, list(names)), key=counts.__getitem__)
+
+    def _expected_seconds(self, family: str) -> float:
+        record = self._memory.family_record(family)
+        if not record.attempts:
+            return SCRIPT_SECONDS * self._plan.tempo
+        return record.seconds / record.attempts
+
+    def _cut_short(self, episode: Sequence[Fault]) -> list[Fault]:
+        """Fits the first episode into a run that is too short for it."""
+        end_ns = self._plan.faults_end
+        started = [fault for fault in episode if isinstance(fault.at, int) and fault.at < end_ns]
+        return [msgspec.structs.replace(fault, until=end_ns) for fault in started]
+
+    def _to_ns(self, seconds: float) -> int:
+        """Converts a duration, and scales it by the store's tempo."""
+        return round(seconds * self._plan.tempo * NANOSECONDS)
