@@ -22,7 +22,7 @@ from splitbrain.harness.judging.streaming_check import StreamingChecks
 from splitbrain.harness.loop import drive, new_loop
 from splitbrain.harness.own_workloads import mistake_in
 from splitbrain.harness.parallel import meet
-from splitbrain.harness.plan import CHAOS, CHECK_SKIPPED, SIDES, Plan
+from splitbrain.harness.plan import CHAOS, CHECK_SKIPPED, SIDES
 from splitbrain.harness.progress import Watcher
 from splitbrain.harness.recording import FolderRecording
 from splitbrain.harness.search.kinds import allowed_kinds

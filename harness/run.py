@@ -38,11 +38,18 @@ from splitbrain.harness.systems.splitbrain_builds import simulator_digest
 
 
 def run(
-    plan: Plan, progress: Watcher, argv: list[str] | None = None, command: str = "", *, draw: bool = True
+    plan: Plan,
+    progress: Watcher,
+    argv: list[str] | None = None,
+    command: str = "",
+    *,
+    draw_pass: bool = True,
+    remember: bool = True,
 ) -> RunResult:
     """Makes one run and judges it; everything is kept in its folder. `command` makes it again, if the plan's own would not do.
 
-    Without `draw` the run gets no report, which takes seconds.
+    Without `draw_pass`, a run that passes gets no report, which takes seconds to draw. Without `remember`, chaos on
+    real nodes depends on the seed alone, and later runs do not know what it has tried.
 
     Raises:
         UsageError: the plan makes no sense, or its build does not exist.
@@ -58,11 +65,11 @@ def run(
     if plan.system != OWN:
         adapter = _adapter(scenario_of(plan), progress)
         plan = fit(plan, adapter.offer, progress.say)
-    memory = memory_file.load(plan) if is_search(plan) else None
+    memory = memory_file.load(plan) if remember and is_search(plan) else None
     scenario = scenario_of(plan, memory)
     for sentence in warnings(plan, scenario.faults):
         progress.say(sentence)
-    return run_scenario(scenario, progress, argv, command, adapter, draw=draw, memory=memory)
+    return run_scenario(scenario, progress, argv, command, adapter, draw_pass=draw_pass, memory=memory)
 
 
 def run_scenario(
@@ -73,6 +80,7 @@ def run_scenario(
     adapter: Adapter | None = None,
     *,
     draw: bool = True,
+    draw_pass: bool = True,
     memory: SearchMemory | None = None,
 ) -> RunResult:
     """Like `run`, for a scenario that is drawn already. With `memory`, the run continues that search."""
@@ -94,6 +102,8 @@ def run_scenario(
     coverage = None
     if memory is not None and log.progress:
         coverage = _remember(log, judgement, memory, folder, progress)
+    if judgement.outcome == "pass" and not draw_pass:
+        draw = False
     return write_results(scenario, folder, facts, log, judgement, progress, draw=draw, coverage=coverage)
 
 

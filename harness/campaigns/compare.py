@@ -26,7 +26,7 @@ from splitbrain.harness.campaigns.comparison import (
     render_page,
     render_table,
 )
-from splitbrain.harness.campaigns.jobs import Job, Runner, carry_out, failed, run_beside
+from splitbrain.harness.campaigns.jobs import Job, Runner, carry_out, failed, run_in_pair
 from splitbrain.harness.campaigns.pool import Processes
 from splitbrain.harness.campaigns.samples import Sample, sample_of
 from splitbrain.harness.clusters.file_need import require_files
@@ -75,7 +75,7 @@ def limits_of(text: str) -> dict[str, float]:
 
 
 def compare(
-    question: Question, progress: Watcher, runner: Runner = run_beside, new_in: NewIn | None = None
+    question: Question, progress: Watcher, runner: Runner = run_in_pair, new_in: NewIn | None = None
 ) -> Comparison:
     """Runs the plan on both builds, seed by seed; writes compare.html, compare.md and compare.json beside the runs. `new_in`: see `Pairs`.
 

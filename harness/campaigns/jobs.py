@@ -29,6 +29,7 @@ from splitbrain.harness.progress import Quiet, Watcher
 from splitbrain.harness.reports.sentences import reason
 from splitbrain.harness.results import RunResult, result_of
 from splitbrain.harness.run import run, run_scenario
+from splitbrain.harness.search.memory import SearchMemory
 from splitbrain.harness.simulation.coverage import Coverage
 from splitbrain.harness.simulation.scenario import Scenario, scenario_of
 from splitbrain.harness.simulation.simulate import simulate
@@ -55,6 +56,7 @@ class Job(msgspec.Struct, frozen=True):
     whole: bool = True
     witness: bool = False  # a seed that has failed in memory, made again with a folder
     scenario: str = ""  # the file that is run, if not the plan alone says what
+    memory: SearchMemory | None = None  # for a worker that cannot read the results folder
 
     @property
     def key(self) -> Key:
@@ -104,6 +106,11 @@ Runner = Callable[[Plan, Watcher, list[str] | None], RunResult]
 def run_beside(plan: Plan, progress: Watcher, argv: list[str] | None = None) -> RunResult:
     """One run of many: whoever repeats it by its command leaves the folder of the others alone."""
     return run(plan, progress, argv, again(plan))
+
+
+def run_in_pair(plan: Plan, progress: Watcher, argv: list[str] | None = None) -> RunResult:
+    """Makes one of the two runs of a comparison. Both need the same faults, whatever each build has been through."""
+    return run(plan, progress, argv, again(plan), remember=False)
 
 
 def run_again(file: str, plan: Plan, progress: Watcher, argv: list[str] | None = None) -> RunResult:

@@ -24,6 +24,8 @@ from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.campaigns.pool import LOOK_SECONDS, WorkerPool, limit_of, without_result
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.program import PROGRAM
+from splitbrain.harness.search import memory_file
+from splitbrain.harness.search.kinds import is_search
 from splitbrain.harness.store import new_folder
 from splitbrain.harness.systems.libraries import Say, installed
 from splitbrain.harness.systems.splitbrain_builds import ROOT
@@ -83,11 +85,12 @@ class Workers(WorkerPool):
         return len(self._under_way) < max(1, AHEAD * self.threads())
 
     def begin(self, errand: Job) -> None:
+        memory = memory_file.load(errand.plan) if is_search(errand.plan) else None
         future = self._client.submit(
             journey.do,
             self._tree,
             self._digest,
-            msgspec.json.encode(errand),
+            msgspec.json.encode(msgspec.structs.replace(errand, memory=memory)),
             limit_of(errand, self._timeout),
             pure=False,  # each gets a key of its own: other campaigns may use the same scheduler
             resources={errand.plan.cluster: 1},
@@ -115,6 +118,7 @@ class Workers(WorkerPool):
         done = msgspec.json.decode(answer, type=JobResult)
         if done.record.run:
             done.record.run = str(run)
+            memory_file.add_remote_run(errand.plan, run)
             done.rows[0] = msgspec.structs.replace(done.rows[0], run=run.name)
         return done
 

@@ -9,6 +9,7 @@ import msgspec
 
 from splitbrain.harness.campaigns.jobs import Job, carry_out
 from splitbrain.harness.clusters.parent_death import die_with
+from splitbrain.harness.search import memory_file
 
 
 def main() -> None:
@@ -19,6 +20,8 @@ def main() -> None:
     while (folder := sys.stdin.buffer.readline()) and (line := sys.stdin.buffer.readline()):
         errand = msgspec.json.decode(line, type=Job)
         errand = msgspec.structs.replace(errand, plan=msgspec.structs.replace(errand.plan, out=folder.decode().strip()))
+        if errand.memory is not None:
+            memory_file.save(errand.plan, errand.memory)
         answers.write(msgspec.json.encode(carry_out(errand)) + b"\n")
         answers.flush()
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import math
 import secrets
 import shlex
 import sys
 import time
+from collections import Counter
 from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Annotated, NoReturn
@@ -26,12 +26,13 @@ from splitbrain.harness.commands.answer import (
     split,
     tell_causes,
 )
+from splitbrain.harness.commands.budget import budget_seconds
 from splitbrain.harness.failures.hunt import hunt, kept
 from splitbrain.harness.failures.replay import scheduled
 from splitbrain.harness.faults.catalog import full_name
 from splitbrain.harness.faults.chaos import STRATEGIES
 from splitbrain.harness.judging.earlier import findings_in, is_interrupted
-from splitbrain.harness.judging.findings import EXIT_STATUS, causes_first, worst
+from splitbrain.harness.judging.findings import EXIT_STATUS, OUTCOMES, causes_first, worst
 from splitbrain.harness.other_node import hand_over, is_elsewhere
 from splitbrain.harness.phrases import KEPT, counted, joined
 from splitbrain.harness.plan import (
@@ -71,6 +72,7 @@ Exit status: 0 pass, 1 violation, 2 wrong usage, 3 inconclusive, 4 infrastructur
 Examples:
   splitbrain run
   splitbrain run --system my_store.py --nodes 3 --faults partition
+  splitbrain run --system my_store.py --faults chaos --budget 10m
   splitbrain run --build bug:read-without-quorum --seeds 1..10
   splitbrain run --cluster docker --faults partition,kill,pause --time 60
   splitbrain run --cluster sim --faults chaos --seeds 1..100000 --budget 60
@@ -78,6 +80,7 @@ Examples:
 """
 
 DEFAULTS = Plan()
+LAST_RUN_MARGIN = 1.2  # a run may take longer than those before it
 STORY = {"workload", "story", "json"}  # the options that a story takes
 
 USUAL_WORKLOADS, USUAL_FAULTS = ",".join(DEFAULTS.workloads), ",".join(DEFAULTS.faults)
@@ -144,7 +147,10 @@ Clients = Annotated[int, typer.Option(help="Number of clients.")]
 Seconds = Annotated[float, typer.Option("--time", help="Length of one run in seconds.")]
 Seed = Annotated[
     int | None,
-    typer.Option(help="The same seed gives the same operations and faults. Default: a random one, which is printed."),
+    typer.Option(
+        help="The same seed gives the same operations and faults, but chaos on real nodes also depends on what earlier"
+        " runs have tried. Default: a random one, which is printed."
+    ),
 ]
 Faults = Annotated[
     str,
@@ -167,7 +173,13 @@ Seeds = Annotated[
     str | None,
     typer.Option(metavar="A..B", rich_help_panel="Many runs", help="One run per seed, until the first violation."),
 ]
-Budget = Annotated[float | None, typer.Option(help="Start no more runs after this many seconds.")]
+Budget = Annotated[
+    str | None,
+    typer.Option(
+        metavar="DURATION",
+        help="Make runs until the first violation, but start none after this time: 90 (seconds), 10m or 6h.",
+    ),
+]
 Situations = Annotated[
     bool,
     typer.Option("--situations", help="With --cluster sim: list which situations of the protocol the runs reached."),
@@ -225,7 +237,9 @@ def command(
 ) -> None:
     if story:
         _tell_story(_given(context, list(context.params)), workload, json=json)
-    _require_sense(seed, seeds, budget)
+    if seed is not None and seeds is not None:
+        raise UsageError("--seed and --seeds cannot be combined: give one of the two")
+    budget_s = budget_seconds(budget)
     first = secrets.randbelow(2**31) if seed is None else seed
     plan = with_workloads(
         Plan(
@@ -258,14 +272,7 @@ def command(
     if seeds is None and budget is None:
         _once(plan, json=json, with_promises=promises)
     chosen = range(first, MOST_SEEDS) if seeds is None else seeds_of(seeds)
-    _several(plan, chosen, budget, json=json, situations=situations)
-
-
-def _require_sense(seed: int | None, seeds: str | None, budget: float | None) -> None:
-    if seed is not None and seeds is not None:
-        raise UsageError("--seed and --seeds cannot be combined: give one of the two")
-    if budget is not None and not 0 < budget < math.inf:
-        raise UsageError(f"--budget must be a number of seconds above 0, not {budget:g}")
+    _several(plan, chosen, budget_s, json=json, situations=situations)
 
 
 def _once(plan: Plan, *, json: bool, with_promises: bool) -> NoReturn:
@@ -309,6 +316,8 @@ def _several(plan: Plan, chosen: range, budget: float | None, *, json: bool, sit
     outcome = worst(record.outcome for record in records)
     if json:
         as_json({"outcome": outcome, "runs": records})
+    elif budget is not None and len(records) > 1:
+        _summarize_runs(records)
     else:
         for record in records:
             tell(record)
@@ -343,12 +352,37 @@ def _many(plan: Plan, seeds: range, budget: float | None) -> list[RunResult]:
     begun = time.monotonic()
     records: list[RunResult] = []
     for seed in seeds:
-        if budget is not None and records and time.monotonic() - begun >= budget:
+        elapsed = time.monotonic() - begun
+        if budget is not None and records and elapsed >= budget:
             break
-        records.append(run(msgspec.structs.replace(plan, seed=seed), watcher(), sys.argv[1:]))
-        if records[-1].outcome == "violation" or is_interrupted(records[-1]):
+        # Reports take time from the search. Of the passes only the last needs one, which shows the whole coverage.
+        expected = elapsed / len(records) if records else plan.seconds
+        may_be_last = budget is None or seed == seeds[-1] or elapsed + LAST_RUN_MARGIN * expected >= budget
+        progress = watcher()
+        record = run(msgspec.structs.replace(plan, seed=seed), progress, sys.argv[1:], draw_pass=may_be_last)
+        records.append(record)
+        if record.outcome == "violation" or is_interrupted(record):
             break
+        if budget is None:
+            continue
+        if record.outcome == "infrastructure" and not any(sum(each.operations.values()) for each in records):
+            break  # the store does not even start, and further runs would fail in the same way
+        progress.say(f"run {len(records)}: {record.outcome}; {time.monotonic() - begun:.0f} of {budget:g} s are spent")
     return records
+
+
+def _summarize_runs(records: Sequence[RunResult]) -> None:
+    """Prints the outcome of all runs, then each run that did not pass and the last one, which has the coverage."""
+    outcome = worst(record.outcome for record in records)
+    counts = Counter(record.outcome for record in records)
+    tally = ", ".join(f"{counts[name]} {name}" for name in OUTCOMES if counts[name])
+    screen = console()
+    screen.print(f"[{COLOURS[outcome]}]{outcome}[/]  {counted(len(records), 'run')}: {tally}")
+    for number, record in enumerate(records, 1):
+        is_last = number == len(records)
+        if is_last or record.outcome != "pass":
+            screen.print(f"\nrun {number}, seed {record.seed}")
+            tell(record if is_last else msgspec.structs.replace(record, coverage=None))
 
 
 def _hunt(plan: Plan, seeds: range, budget: float | None, *, json: bool, situations: bool) -> NoReturn:
@@ -441,11 +475,12 @@ def tell(record: RunResult, *, with_promises: bool = False) -> None:
     for promise in record.promises if with_promises else ():
         screen.print(f"{KEPT[promise.holds]:<9}   {promise.name}: {escape(promise.seen)}")
     page = Path(record.run, "report.html")
-    shown = f"{page}" if page.is_file() else f"could not be drawn; the files are in {record.run}"
+    shown = f"{page}" if page.is_file() else f"not drawn; try {shlex.join([PROGRAM, 'report', record.run])}"
     screen.print(f"report      {escape(shown)}")
     if (steps := page.with_name(STEPS)).is_file():
         screen.print(f"visualiser  {escape(str(steps))}")
     screen.print(f"again       {escape(record.command)}")
-    if record.cluster == "sim" and record.outcome == "violation" and record.run:
+    # The same command would continue a search with other faults.
+    if (record.cluster == "sim" or record.coverage) and record.outcome == "violation" and record.run:
         replay = shlex.join([PROGRAM, "replay", from_here(Path(record.run))])
         screen.print(f"replay      {escape(replay)}")

@@ -14,8 +14,8 @@ def coverage_lines(coverage: SearchCoverage, crash_points: Sequence[PointSummary
     totals = coverage.so_far
     tried = sum(kind.total_tries > 0 for kind in coverage.kinds)
     lines = [
-        f"{totals.seconds:.0f} s in {counted(totals.runs, 'run')} so far: {counted(totals.faults, 'fault')},"
-        f" {counted(totals.elections, 'election')}, {counted(totals.restarts, 'restart')}",
+        f"{totals.seconds:.0f} s in {counted(totals.runs, 'run')} so far",
+        f"{counted(totals.elections, 'election')}, {counted(totals.restarts, 'restart')}",
         f"{tried} of {len(coverage.kinds)} kinds of faults tried",
     ]
     if crash_points:

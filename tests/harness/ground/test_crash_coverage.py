@@ -1,11 +1,6 @@
-"""The search for crash points tries first what it has tried least, and remembers that from run to run."""
+"""The search for crash points tries first what it has tried least."""
 
-import pytest
-
-from splitbrain.harness import coverage_file
-from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.ground.crash_coverage import CrashCoverage, Phase, Visit, summarize
-from splitbrain.harness.plan import Plan
+from splitbrain.harness.ground.crash_coverage import CrashCoverage, Phase, Visit
 
 METHODS = ["kill before", "kill after"]
 STORE = {

@@ -1,0 +1,21 @@
+"""Parses the option `--budget`."""
+
+from __future__ import annotations
+
+import math
+
+from splitbrain.harness.campaigns.settings import seconds_of
+from splitbrain.harness.usage import UsageError
+
+
+def budget_seconds(text: str | None) -> float | None:
+    """Accepts a number of seconds, or a duration such as 10m. Raises `UsageError`."""
+    if text is None:
+        return None
+    try:
+        seconds = float(text)
+    except ValueError:
+        seconds = seconds_of(text, "--budget")
+    if not 0 < seconds < math.inf:
+        raise UsageError(f"--budget must be a number of seconds above 0, or like 10m or 6h, not {text!r}")
+    return seconds
