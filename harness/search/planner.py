@@ -8,7 +8,7 @@ The schedule depends on the plan, its seed and the memory alone.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from random import Random
 
@@ -26,6 +26,8 @@ from splitbrain.harness.search.memory import SearchMemory
 
 MIXTURE = "mixture"
 TIME_SHARES = {"compound": 0.40, "crash": 0.35, MIXTURE: 0.20, "maintenance": 0.05}
+# A type falls behind while the user rules it out. Once it is allowed again, it gets this much of each run in addition.
+MAX_CATCH_UP_SHARE = 0.3
 
 # Most faults show a bug only if leadership or data moves meanwhile, so each mixture has one of these families.
 FAILOVER_FAMILIES = ("partition", "kill", "power", "pause")
@@ -51,6 +53,17 @@ def _episode_type(family: str) -> str:
     return family if FAMILIES[family].exclusive else MIXTURE
 
 
+def _usage_so_far(memory: SearchMemory, families: Iterable[str], max_lag_seconds: float) -> dict[str, float]:
+    """Maps each type of episode to its time divided by its share. The type with the lowest value is next."""
+    usage: dict[str, float] = defaultdict(float)
+    for family in families:
+        episode_type = _episode_type(family)
+        overlap = FAMILIES_PER_MIXTURE if episode_type == MIXTURE else 1
+        usage[episode_type] += memory.family_record(family).seconds / overlap / TIME_SHARES[episode_type]
+    highest = max(usage.values(), default=0.0)
+    return {name: max(value, highest - max_lag_seconds / TIME_SHARES[name]) for name, value in usage.items()}
+
+
 class _Planner:
     """Adds episodes to a schedule, and counts each as if it had been tried already."""
 
@@ -59,17 +72,14 @@ class _Planner:
         self._rng = Random(f"{plan.seed}/nemesis/search")  # noqa: S311 - a schedule, not a secret
         self._attempts = memory.attempts_by_kind()
         self._family_counts: Counter[str] = Counter()  # in this run
-        self._seconds = {_episode_type(family): 0.0 for family in kinds}
-        for family in kinds:
-            overlap = 1 if FAMILIES[family].exclusive else FAMILIES_PER_MIXTURE
-            self._seconds[_episode_type(family)] += memory.family_record(family).seconds / overlap
+        self._usage = _usage_so_far(memory, kinds, MAX_CATCH_UP_SHARE * plan.seconds)
 
     def plan_run(self) -> list[Fault]:
         faults: list[Fault] = []
         start_ns = round(WARM_UP_SECONDS * NANOSECONDS)
         expected_seconds = 0.0
-        while self._seconds and expected_seconds < SPARE_FACTOR * self._plan.seconds:
-            episode_type = self._least(self._seconds, self._used_shares())
+        while self._usage and expected_seconds < SPARE_FACTOR * self._plan.seconds:
+            episode_type = self._least(self._usage, self._usage)
             episode = self._mixture(start_ns) if episode_type == MIXTURE else [self._draw(episode_type, start_ns)]
             end_ns = max((fault.until for fault in episode if isinstance(fault.until, int)), default=start_ns)
             if end_ns > self._plan.faults_end:
@@ -80,23 +90,10 @@ class _Planner:
                 seconds = (end_ns - start_ns) / NANOSECONDS
             else:
                 seconds = self._expected_seconds(episode_type)
-            self._seconds[episode_type] += seconds
+            self._usage[episode_type] += seconds / TIME_SHARES[episode_type]
             expected_seconds += seconds
             start_ns = end_ns + 1
         return faults
-
-    def _used_shares(self) -> dict[str, float]:
-        """Returns how far each type of episode has come. No type makes up for more than one run that it has missed.
-
-        A type falls behind while the user rules it out, and must not take all the time when it is allowed again.
-        """
-        used = {name: seconds / TIME_SHARES[name] for name, seconds in self._seconds.items()}
-        floor = max(used.values()) - self._plan.seconds / min(TIME_SHARES[name] for name in used)
-        for name, value in used.items():
-            if value < floor:
-                used[name] = floor
-                self._seconds[name] = floor * TIME_SHARES[name]
-        return used
 
     def _mixture(self, start_ns: int) -> list[Fault]:
         """Draws faults that start within a short time, so that they overlap."""

@@ -1,0 +1,58 @@
+"""The memory of a search outlives its runs."""
+
+from concurrent.futures import ProcessPoolExecutor
+
+import msgspec
+import pytest
+
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.ground.crash_coverage import Phase, Visit
+from splitbrain.harness.plan import Plan
+from splitbrain.harness.search import memory_file
+from splitbrain.harness.search.coverage import summarize_search
+from splitbrain.harness.search.memory import Attempt, RunRecord, Totals
+
+RUN = RunRecord(
+    Totals(runs=1, seconds=30, faults=1, elections=2, restarts=3),
+    [Attempt("kill:leader", 2.0, took_effect=True), Attempt("pause:one", 1.0, took_effect=False)],
+    [Visit(Phase.RESTART, "kill before", "create lock", ("create lock", "sync log"))],
+)
+
+
+@pytest.fixture
+def plan(tmp_path):
+    return Plan(out=str(tmp_path), system="../my store.py", options=("a=/b",), faults=("chaos", "-clock"))
+
+
+def test_concurrent_runs_all_count(plan):
+    with ProcessPoolExecutor(2) as pool:
+        list(pool.map(memory_file.add_run, [plan] * 8, [RUN] * 8))
+    memory = memory_file.load(plan)
+    assert memory.totals == Totals(runs=8, seconds=240, faults=8, elections=16, restarts=24)
+    assert memory.crash_points.phases[Phase.RESTART].points["create lock"].tries == {"kill before": 8}
+
+
+def test_each_build_and_cluster_size_has_its_own_memory_inside_the_results_folder(plan, tmp_path):
+    memory_file.add_run(plan, RUN)
+    assert memory_file.path_for(plan).parent.parent == tmp_path
+    for change in ({"build": "other"}, {"nodes": 3}, {"options": ("a=/c",)}):
+        assert memory_file.load(msgspec.structs.replace(plan, **change)).totals.runs == 0
+    assert memory_file.load(msgspec.structs.replace(plan, seed=9, name="nightly")).totals.runs == 1
+
+
+def test_a_fault_without_effect_does_not_count_as_covered(plan):
+    memory_file.add_run(plan, RUN)
+    coverage = summarize_search(plan, memory_file.add_run(plan, RUN), RUN, unavailable=("memory",))
+    tried = {kind.kind: (kind.tries, kind.total_tries) for kind in coverage.kinds if kind.total_tries}
+    assert tried == {"kill:leader": (1, 2)}
+    assert {"clock", "memory"} <= set(coverage.ruled_out)
+    assert not {"clock", "memory"} & {kind.family for kind in coverage.kinds}
+
+
+def test_a_damaged_file_is_named_and_kept(plan):
+    memory_file.add_run(plan, RUN)
+    path = memory_file.path_for(plan)
+    path.write_text("{")
+    with pytest.raises(ClusterError, match=r"\.json is damaged.*delete it"):
+        memory_file.add_run(plan, RUN)
+    assert path.read_text() == "{"

@@ -1,0 +1,102 @@
+"""Chaos on real nodes tries first what it has tried least."""
+
+import itertools
+from collections import Counter
+
+import pytest
+
+from splitbrain.harness.cluster import NANOSECONDS
+from splitbrain.harness.faults.catalog import FAMILIES, FATAL
+from splitbrain.harness.plan import Plan
+from splitbrain.harness.search.kinds import allowed_kinds, kind_of
+from splitbrain.harness.search.memory import Attempt, RunRecord, SearchMemory, Totals
+from splitbrain.harness.search.planner import plan_chaos
+
+
+def chaos(seed=1, *, without=(), **fields):
+    return Plan(**{"nodes": 3, **fields}, faults=("chaos", *(f"-{family}" for family in without)), seed=seed)
+
+
+def remember(memory, faults, script_seconds=3.0):
+    """Records the faults as if they had all been run."""
+    attempts = []
+    for fault in faults:
+        seconds = script_seconds if FAMILIES[fault.family].exclusive else (fault.until - fault.at) / NANOSECONDS
+        attempts.append(Attempt(kind_of(fault), seconds, took_effect=True))
+    memory.add(RunRecord(Totals(runs=1), attempts))
+
+
+def search(runs, **fields):
+    memory = SearchMemory()
+    for seed in range(runs):
+        remember(memory, plan_chaos(chaos(seed, **fields), memory))
+    return memory
+
+
+def overlap(one, other):
+    return one.at <= other.until and other.at <= one.until
+
+
+def test_the_schedule_depends_on_the_seed_and_the_memory_alone():
+    memory = search(2)
+    assert plan_chaos(chaos(7), memory) == plan_chaos(chaos(7), memory)
+    assert plan_chaos(chaos(7), memory) != plan_chaos(chaos(8), memory)
+    assert plan_chaos(chaos(7), memory) != plan_chaos(chaos(7), SearchMemory())
+
+
+def test_the_kinds_of_a_family_take_turns_from_run_to_run():
+    attempts = search(7).attempts_by_kind()
+    for family, kinds in allowed_kinds(chaos()).items():
+        rounds = [attempts[kind] / weight for kind, weight in Counter(kinds).items()]
+        assert max(rounds) - min(rounds) <= 1, family
+        assert max(rounds) > 0, family
+
+
+def test_a_long_search_tries_every_kind():
+    attempts = search(60).attempts_by_kind()
+    assert [kind for kinds in allowed_kinds(chaos()).values() for kind in kinds if not attempts[kind]] == []
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_faults_fit_into_the_run_and_into_each_other(seed):
+    plan = chaos(seed, seconds=120, tempo=1 + seed % 3)
+    faults = plan_chaos(plan, SearchMemory())
+    assert len({fault.id for fault in faults}) == len(faults)
+    assert all(0 < fault.at < fault.until <= plan.faults_end for fault in faults)
+    assert sum(fault.family == "rot" for fault in faults) <= 1
+    overlapping = [(a.family, b.family) for a, b in itertools.combinations(faults, 2) if overlap(a, b)]
+    assert overlapping
+    for families in overlapping:
+        assert not any(FAMILIES[family].exclusive for family in families)
+        assert not set(families) <= FATAL
+
+
+def test_the_shortest_run_of_a_slow_store_has_a_fault():
+    for seed in range(20):
+        plan = chaos(seed, seconds=10, tempo=20)
+        faults = plan_chaos(plan, SearchMemory())
+        assert faults
+        assert all(fault.at < fault.until <= plan.faults_end for fault in faults)
+
+
+def test_families_that_are_ruled_out_do_not_come_back_inside_others():
+    faults = plan_chaos(chaos(without=("power",), seconds=600), SearchMemory(), unavailable=("pause",))
+    assert not {"power", "pause"} & {fault.family for fault in faults}
+    crashes = [fault for fault in faults if fault.family == "crash"]
+    assert crashes
+    assert "power" not in {fault.kind for fault in crashes}
+    assert not any(fault.parameters.get("promote") for fault in crashes)
+
+
+def test_a_single_node_gets_no_faults_of_the_network():
+    faults = plan_chaos(chaos(nodes=1, seconds=600), SearchMemory())
+    families = {fault.family for fault in faults}
+    assert {"crash", "kill", "power"} <= families
+    assert not {"partition", "delay", "packets", "members"} & families
+
+
+def test_a_family_that_was_ruled_out_for_long_does_not_take_all_the_time():
+    memory = search(50, without=("crash",))
+    faults = plan_chaos(chaos(), memory)
+    assert faults[0].family == "crash"
+    assert {fault.family for fault in faults if fault.at < 20 * NANOSECONDS} - {"crash"}
