@@ -9,7 +9,8 @@ as the cluster's clock.
 On real nodes, faults are held back and prolonged to suit the store's pace (`harness/judging/fault_timing.py`).
 
 If a pass still lacks something that more time can bring, the run continues, at most as long again: the calibration lasts longer, or
-further faults follow the planned ones. Recorded operations and chaos always end with their plan.
+further faults follow the planned ones. Recorded operations and chaos end with their plan,
+or with the exclusive fault that is active then.
 """
 
 from __future__ import annotations
@@ -198,6 +199,7 @@ def drive(loop: Loop) -> None:
             return
         _calibrate(loop)
         _load(loop, loop.end)
+        _finish_exclusive_fault(loop)
         _go_on(loop)
         _heal(loop)
         if loop.log.stopped:
@@ -272,6 +274,14 @@ def _calibrate(loop: Loop) -> None:
         loop.triggers = Triggers(log.schedule, log.faults_end)
         log.extended = loop.end - loop.plan.end
         _load(loop, log.calibration_end)
+
+
+def _finish_exclusive_fault(loop: Loop) -> None:
+    """Keeps the load going while the script of a fault runs, because its steps wait for updates."""
+    deadline = loop.end + loop.recovery
+    while loop.timing.has_exclusive_fault(loop.healing) and now(loop) < deadline and not over(loop):
+        _load(loop, now(loop) + AGAIN)
+        loop.log.extended = max(0, now(loop) - loop.plan.end)
 
 
 def _go_on(loop: Loop) -> None:

@@ -142,7 +142,7 @@ def write_results(
     del whole["run"]  # where it lies is no part of a run: folders are moved and sent to others
     try:
         _write_checks(folder, log, judgement, result.promises)
-        if not log.simulated and not log.extended:  # the schedule may have adapted to the cluster meanwhile
+        if not log.simulated and not log.extended_for:  # the schedule may have adapted to the cluster meanwhile
             folder.write("schedule.json", schedule_as_run(log))
         if log.simulated or scenario.operations is not None or log.extended:
             folder.write("scenario.json", resolved(scenario, log, result.failure))

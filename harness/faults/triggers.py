@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress, Moment, Trigger
-from splitbrain.harness.faults.catalog import describe
+from splitbrain.harness.faults.catalog import FAMILIES, describe
 from splitbrain.harness.faults.targets import late_targets, nodes_hit
 from splitbrain.harness.faults.turns import Turns
 from splitbrain.harness.faults.words import in_words
@@ -158,14 +158,14 @@ class Triggers:
         self._turns.postpone(max(0, until - max(now, self._held_until)))
         self._held_until = max(self._held_until, until)
 
-    def upcoming(self, until: int) -> list[Fault]:
-        """Returns the timed faults that are due to start by `until`."""
-        if not self._starts or self._starts[0][0] > until:
+    def due_by(self, now: int) -> list[Fault]:
+        """Returns the timed faults that `take` would start now."""
+        if not self._starts or self._starts[0][0] > now:
             return []
         return [
             fault
             for _, _, fault, _ in self._starts
-            if isinstance(fault.at, int) and fault.at + self._turns.late[fault.family] <= until
+            if isinstance(fault.at, int) and fault.at + self._turns.late[fault.family] <= now
         ]
 
     def is_overdue(self, fault: Fault, now: int) -> bool:
@@ -225,7 +225,9 @@ class Triggers:
         if bound is None:
             return Missed(fault.id, f"nothing that {', '.join(fault.targets)} names was hit before")
         late = 0 if fired else self._turns.late[fault.family]
-        if late and isinstance(fault.until, int) and fault.until + late > self._faults_end:
+        # An exclusive fault decides on its own end, so only its start has to be in time.
+        must_be_in_time = fault.at if FAMILIES[fault.family].exclusive else fault.until
+        if late and isinstance(must_be_in_time, int) and must_be_in_time + late > self._faults_end:
             return Missed(fault.id, TOOK_LONGER)
         self.under_way[fault.id] = bound
         self._turns.started(fault)

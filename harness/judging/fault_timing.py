@@ -3,6 +3,8 @@
 On real nodes, a fault that keeps the leader away lasts until another node leads, however long the store takes for that
 (`harness/judging/succession.py`), but at most for half of the fault period. No new fault starts meanwhile, nor while
 the cluster needs time to recover (`harness/faults/pacing.py`).
+
+A fault of an exclusive family waits until all others have recovered, and later faults wait for it.
 """
 
 from __future__ import annotations
@@ -37,11 +39,11 @@ class FaultTiming:
         `healing` has the ids of the faults that have started and whose recovery is not confirmed yet.
         """
         log, active = self._log, triggers.under_way
+        if self._would_overlap_exclusive_fault(triggers, healing, now_ns):
+            return True
         # Faults beyond the plan come one at a time anyway.
         if not self._adapts_schedule() or self._is_replay or log.planned_end:
             return False
-        if healing and len(log.families) > 1 and any(FAMILIES[family].exclusive for family in log.families):
-            return True
         if any(not self._is_installed(fault_id) for fault_id in healing - active.keys()):
             return True  # a fault is past its end and still waits for its chance, such as a power cut for an update
         if self._pacing.needs_recovery(now_ns, log.calibration_end, log.faults_end, log.plan.tempo):
@@ -69,6 +71,17 @@ class FaultTiming:
         if away.replaced is not None:
             latest_ns = min(latest_ns, away.replaced + (0 if fault.family in FATAL else BESIDE_EACH_OTHER))
         return fault if now_ns < latest_ns else None
+
+    def has_exclusive_fault(self, healing: AbstractSet[str]) -> bool:
+        """Returns whether a fault that runs alone is active on real nodes."""
+        if self._log.simulated:
+            return False
+        return any(fault.id in healing and FAMILIES[fault.family].exclusive for fault in self._log.schedule)
+
+    def _would_overlap_exclusive_fault(self, triggers: Triggers, healing: AbstractSet[str], now_ns: int) -> bool:
+        if self._log.simulated or not healing or not (due := triggers.due_by(now_ns)):
+            return False
+        return any(FAMILIES[fault.family].exclusive for fault in due) or self.has_exclusive_fault(healing)
 
     def _adapts_schedule(self) -> bool:
         """Returns whether faults follow the store's pace. Simulations, chaos and given schedules keep their times."""
