@@ -13,7 +13,7 @@ import msgspec
 
 from splitbrain.checker import ModelError
 from splitbrain.harness.cluster import NANOSECONDS, Fault
-from splitbrain.harness.faults.catalog import FAMILIES, FATAL, IN_CHAOS, SCHEDULED, TIMED, cards_of, family_of
+from splitbrain.harness.faults.catalog import FAMILIES, FATAL, IN_CHAOS, SCHEDULED, TIMED, family_of, nameable_cards_of
 from splitbrain.harness.faults.chaos import STRATEGIES
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.disk import DISK
@@ -66,9 +66,9 @@ NAMED = (
 """What the command that repeats a run says of it, in this order."""
 OPTIONS = {"promises": "consistency", "workloads": "workload", "seconds": "time"}  # that are called otherwise
 CARDS = {
-    card: [f"{family}:{card}" for family in SCHEDULED if card in cards_of(family)]
+    card: [f"{family}:{card}" for family in SCHEDULED if card in nameable_cards_of(family)]
     for each in SCHEDULED
-    for card in cards_of(each)
+    for card in nameable_cards_of(each)
 }
 """Kinds of faults that can be asked for, and by which names."""
 NAME = re.compile(r"[^/.\x00-\x1f\ud800-\udfff][^/\x00-\x1f\ud800-\udfff]{0,199}")
@@ -385,7 +385,7 @@ def _faults(plan: Plan) -> None:
             if not colon and known("fault", family, (*families, *CARDS), families) not in SCHEDULED:
                 raise UsageError(f"several fault families have the kind {name!r}; choose {' or '.join(CARDS[name])}")
             if colon:
-                known(f"kind of {known('fault', family, SCHEDULED)} fault", card, cards_of(family))
+                known(f"kind of {known('fault', family, SCHEDULED)} fault", card, nameable_cards_of(family))
         if VERSION.name in map(family_of, plan.faults) and not plan.other_build:
             raise UsageError(
                 f"{VERSION.name} faults change nodes to another build: name it, as in --other-build git:HEAD~1"

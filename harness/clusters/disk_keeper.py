@@ -157,11 +157,12 @@ class NodeDisk:
     def expect_cut(self) -> None:
         self._synced.expect_cut()
 
-    def cut(self, seed: int) -> Lost:
+    def cut(self, seed: int, strict_names: bool) -> Lost:  # noqa: FBT001 - calls from the harness have no keywords
         """What is left is safe, and counts as synced from now on."""
         if self._trouble or not self._synced.settled:
             raise ValueError(self._trouble or "it is not known what was synced")
-        lost = self._synced.cut(Random(seed) if seed else None)  # noqa: S311 - chance, not a secret
+        rng = Random(seed) if seed else None  # noqa: S311 - chance, not a secret
+        lost = self._synced.cut(rng, strict_names=strict_names)
         self._synced = Synced(self._data)
         self._synced.settle()
         return lost

@@ -101,8 +101,8 @@ class KeptDisks:
     def expect_cut(self, node: str) -> None:
         self._ask(node, "expect_cut", seconds=COPY_SECONDS)
 
-    def cut(self, node: str, seed: int) -> dict[str, Any]:
-        lost: dict[str, Any] = self._ask(node, "cut", seed, seconds=COPY_SECONDS)
+    def cut(self, node: str, seed: int, *, strict_names: bool = False) -> dict[str, Any]:
+        lost: dict[str, Any] = self._ask(node, "cut", seed, strict_names, seconds=COPY_SECONDS)
         return lost
 
     def arm_trap(self, node: str, trap: Trap) -> None:

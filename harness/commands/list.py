@@ -12,7 +12,7 @@ from rich.table import Column, Table
 from splitbrain.checker import MODELS
 from splitbrain.harness.commands.answer import Json, as_json, console
 from splitbrain.harness.failures.detections import HEAD, cells, measured_at, read_detections
-from splitbrain.harness.faults.catalog import FAMILIES, SCHEDULED, cards_of
+from splitbrain.harness.faults.catalog import FAMILIES, SCHEDULED, nameable_cards_of
 from splitbrain.harness.faults.chaos import STRATEGIES
 from splitbrain.harness.plan import CHAOS
 from splitbrain.harness.program import PROGRAM
@@ -89,7 +89,7 @@ def _faults() -> list[dict[str, Any]]:
         {
             "name": family.name,
             "says": family.says if family.deck else f"only with --cluster sim --faults chaos: {family.says}",
-            "kinds": list(cards_of(family.name) or [family.name]),
+            "kinds": list(nameable_cards_of(family.name) or [family.name]),
         }
         for family in families
     ]

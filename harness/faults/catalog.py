@@ -91,14 +91,20 @@ def family_of(name: str) -> str:
 
 def full_name(name: str) -> str:
     """`partition:isolate-leader` for `isolate-leader`, if only one family has such a card; other names as they are."""
-    having = [family for family in SCHEDULED if name in cards_of(family)]
+    having = [family for family in SCHEDULED if name in nameable_cards_of(family)]
     return f"{having[0]}:{name}" if len(having) == 1 and name not in SCHEDULED else name
 
 
 def cards_of(family: str) -> tuple[str, ...]:
-    """What can be asked for behind the name of a family."""
+    """Returns the cards that are drawn for the plain name of a family."""
     deck = FAMILIES[family].deck
     return tuple(dict.fromkeys((*deck.cards, *deck.more))) if deck else ()
+
+
+def nameable_cards_of(family: str) -> tuple[str, ...]:
+    """Returns all cards that can follow the name of a family, also those that are drawn only on request."""
+    deck = FAMILIES[family].deck
+    return (*cards_of(family), *deck.on_request) if deck else ()
 
 
 def deck_of(family: str, names: Iterable[str]) -> Deck:
@@ -107,7 +113,8 @@ def deck_of(family: str, names: Iterable[str]) -> Deck:
     assert deck is not None, f"a schedule has no {family} faults"
     wanted = [name.partition(":")[2] for name in names if family_of(name) == family]
     if not wanted or "" in wanted:
-        return deck
+        requested = tuple(card for card in deck.on_request if card in wanted)
+        return msgspec.structs.replace(deck, cards=(*requested, *deck.cards), opening=(*requested, *deck.opening))
     on_leader = deck.on_leader if deck.on_leader in wanted else wanted[0]
     return msgspec.structs.replace(deck, cards=tuple(wanted), opening=(), more=(), on_leader=on_leader)
 

@@ -52,6 +52,7 @@ class Deck(msgspec.Struct, frozen=True):
     opening: tuple[str, ...] = ("leader",)  # what every run, however short, should see first
     on_leader: str = "leader"  # the card that acts on the leader
     more: tuple[str, ...] = ()  # cards that only longer runs get to see
+    on_request: tuple[str, ...] = ()  # cards that not every correct store survives; they are drawn only if named
 
     def fault(
         self, family: str, number: int, card: str, order: tuple[str, ...], draw: Random, at: int, until: int

@@ -4,17 +4,22 @@ A node that answers before its disk has what it promises loses that here, and no
 
 Real nodes are killed, and what they never synced is taken from their data (`harness/ground/disks.py`). Where a fault says that something
 of it survives (`survives`, a seed), torn writes are part of that.
+
+The kind `unsynced-names` cuts the power of all nodes and follows POSIX strictly: a file's creation, rename or removal
+is undone unless its directory was synced. ext4 and XFS promise more and many stores rely on that, so this kind is drawn
+only on request. The simulator's disk is always that strict.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from functools import partial
+from random import Random
 
 import msgspec
 
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault, Trigger
-from splitbrain.harness.faults.family import Deck, Family, OnNodes, OnSimulatedNodes, Tempo, shuffled, without
+from splitbrain.harness.faults.family import Deck, Drawn, Family, OnNodes, OnSimulatedNodes, Tempo, shuffled, without
 from splitbrain.harness.faults.kill import KILLS, end_for_a_while, kill, restart
 from splitbrain.harness.faults.life import Evidence, FaultLife
 from splitbrain.harness.faults.words import after_effects, who
@@ -24,6 +29,7 @@ from splitbrain.harness.parallel import in_parallel
 MECHANISM = "SIGKILL; then what was not synced is taken from the data"
 EXPECTED = NANOSECONDS // 2  # so long before the cut each sync is followed at once
 MOST_SEEDS = 2**31
+UNSYNCED_NAMES = "unsynced-names"
 
 
 def dark(nodes: Sequence[str]) -> str:
@@ -62,7 +68,8 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
 
     def cut(name: str) -> Evidence | None:
         survives = life.fault.parameters.get("survives", 0)
-        return stage.nodes[name].while_down(partial(stage.disks.cut, name, survives))
+        strict_names = life.fault.kind == UNSYNCED_NAMES
+        return stage.nodes[name].while_down(partial(stage.disks.cut, name, survives, strict_names=strict_names))
 
     def lose(ended: Collection[str]) -> Evidence:
         lost = {name: taken for name, taken in zip(ended, in_parallel(cut, list(ended)), strict=True) if taken}
@@ -79,6 +86,17 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
     end_for_a_while(life, stage, hit, MECHANISM, lose)
 
 
+def _draw(card: str, rng: Random, _number: int) -> Drawn:
+    parameters = {"survives": rng.choice((0, rng.randrange(1, MOST_SEEDS)))}
+    if card == UNSYNCED_NAMES:
+        return card, ("all",), parameters
+    return "", (card,), parameters
+
+
+def _describe(fault: Fault) -> str:
+    return "power cut that loses unsynced names" if fault.kind == UNSYNCED_NAMES else fault.kind
+
+
 POWER = Family(
     name="power",
     says="a machine loses power; any part of the unsynced data may survive",
@@ -89,7 +107,8 @@ POWER = Family(
         Tempo(lasts=(0.9, 1.4), gap=(1.2, 2.4), lead=5.0, share=0.4),
         cards=KILLS,
         opening=("all", "leader"),
-        draws=lambda whom, draw, _number: ("", (whom,), {"survives": draw.choice((0, draw.randrange(1, MOST_SEEDS)))}),
+        on_request=(UNSYNCED_NAMES,),
+        draws=_draw,
     ),
     at_random=lambda draw, ids: (
         "",
@@ -97,5 +116,6 @@ POWER = Family(
         {"order": shuffled(draw, ids), "effects": draw.choice((0, 0, 1, 3))},
     ),
     stand_in=_stand_in,
+    describe=_describe,
     begins=lambda fault, nodes, _resolved: f"{who(nodes)} {dark(nodes)}{after_effects(fault)}",
 )

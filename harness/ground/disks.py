@@ -86,10 +86,11 @@ class Disks(Protocol):
         """Its power is about to be cut: until then each sync is followed at once, however long that takes."""
         ...
 
-    def cut(self, node: str, seed: int) -> dict[str, Any]:
+    def cut(self, node: str, seed: int, *, strict_names: bool = False) -> dict[str, Any]:
         """Takes from its disk what was not synced, and says how much that was; the node must have ended.
 
-        `seed` decides what of it survives; 0: nothing.
+        `seed` decides what of it survives; 0: nothing. With `strict_names`, a file's creation, rename or removal counts
+        as synced only after a sync of its directory.
         """
         ...
 

@@ -22,6 +22,7 @@ import msgspec
 
 from splitbrain.checker import Budget, History, Interrupted, Model, Verdict, check
 from splitbrain.harness.cluster import NANOSECONDS
+from splitbrain.harness.faults.power import UNSYNCED_NAMES
 from splitbrain.harness.faults.rot import ROT
 from splitbrain.harness.judging.consensus import JUDGED, Promise, diverged, promises
 from splitbrain.harness.judging.consistency import STEPS, Check, judge_history, promised
@@ -118,6 +119,13 @@ def _disks(log: RunLog, raft: RaftCheck) -> tuple[ComparedDisks | None, Logs]:
 # --- findings ---------------------------------------------------------------------------------------------------------------
 
 
+def _has_lost_unsynced_names(log: RunLog) -> bool:
+    """Returns whether a power cut with strict POSIX rules has undone a change to a directory."""
+    strict_cuts = {fault.id for fault in log.schedule if fault.kind == UNSYNCED_NAMES}
+    steps = [step for step in log.progress if step.fault in strict_cuts and step.phase == "bitten"]
+    return any(lost["names"] for step in steps for lost in step.evidence.get("lost", {}).values())
+
+
 def _findings(log: RunLog, raft: RaftCheck, asked: list[Requirement], verdicts: dict[str, Verdict]) -> list[Finding]:
     """All that counts, the deciding ones first."""
     trouble, broken, not_live = log.found("trouble"), log.found("assertion", "invariant"), log.found("liveness")
@@ -144,6 +152,8 @@ def _findings(log: RunLog, raft: RaftCheck, asked: list[Requirement], verdicts: 
         found.append(Finding("inconclusive", "requirement", subject=each.name, evidence=evidence))
     if any(each.outcome == "violation" for each in found) and any(f.family == OUT_OF_CONTRACT for f in log.schedule):
         found.insert(0, Finding("violation", "control"))
+    if any(finding.outcome == "violation" for finding in found) and _has_lost_unsynced_names(log):
+        found.append(Finding("violation", "control", subject=UNSYNCED_NAMES))
     kept = " and ".join(dict.fromkeys(promised(name, log.plan.promises) for name in log.plan.workloads))
     alone = log.plan.workloads[0] if len(log.plan.workloads) == 1 else ""
     found = found or [Finding("pass", "kept", subject=alone, promise=kept, evidence=_shown(log))]

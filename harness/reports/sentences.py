@@ -5,11 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from splitbrain.checker import rules
+from splitbrain.harness.faults.power import UNSYNCED_NAMES
 from splitbrain.harness.judging.consistency import EVENTUAL, LINEARIZABLE
 from splitbrain.harness.judging.findings import INTERRUPTED, MISSED, Finding
 
 EXPECTED = (
     "expected: a disk lied about its syncs, which no protocol of this kind survives; what follows shows that it is seen"
+)
+STRICT_NAMES = (
+    f"note: power:{UNSYNCED_NAMES} undid creations, renames or removals of files whose directory was not synced;"
+    " POSIX allows that, but ext4 and XFS save them with the next sync of any file"
 )
 OF_CHECK = {
     "invariant": "safety: {rule}: {evidence}",
@@ -73,6 +78,8 @@ def reason(finding: Finding) -> str:
         return f"safety: {finding.subject} {broken}: {finding.evidence}"
     if finding.check == "kept" and finding.subject in UNORDERED and finding.promise == LINEARIZABLE:
         return OF_CHECK["kept"].format(promise="right answers", evidence=finding.evidence)
+    if finding.check == "control" and finding.subject == UNSYNCED_NAMES:
+        return STRICT_NAMES
     if finding.check == "liveness":
         return f"liveness: {'' if finding.rule == 'reads' else f'{finding.rule}: '}{finding.evidence}"
     if finding.check == "exit" and finding.outcome == "violation":

@@ -14,6 +14,7 @@ from stage import Stage
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.faults import power
+from splitbrain.harness.faults.schedule import draw_schedule
 from splitbrain.harness.ground.disks import Manner, Syncs
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.progress import Quiet
@@ -117,8 +118,8 @@ class PlayedDisks:
     def expect_cut(self, node: str) -> None:
         self._note("expect", node)
 
-    def cut(self, node: str, _seed: int) -> dict[str, Any]:
-        self._note("cut", node)
+    def cut(self, node: str, _seed: int, *, strict_names: bool = False) -> dict[str, Any]:
+        self._note("strict cut" if strict_names else "cut", node)
         return {"blocks": 1}
 
     def begin(self, node: str, manner: Manner) -> None: ...
@@ -144,6 +145,17 @@ def test_nodes_serve_until_their_power_is_cut(stage: Stage, disks: PlayedDisks) 
     assert sorted(disks.asked[2:4]) == [("expect", "n1", "serves"), ("expect", "n2", "serves")]
     assert sorted(disks.asked[4:]) == [("cut", "n1", "ended"), ("cut", "n2", "ended")]
     assert dict(stage.told)["bitten"]["lost"] == {"n1": {"blocks": 1}, "n2": {"blocks": 1}}
+
+
+def drawn_kinds(*faults):
+    schedule = draw_schedule(1, faults, ("n1", "n2", "n3"), 0, 100 * NANOSECONDS)
+    return {fault.kind for fault in schedule}
+
+
+def test_cuts_with_strict_names_are_drawn_only_on_request():
+    assert drawn_kinds("power") == {"power"}
+    assert drawn_kinds("power:unsynced-names") == {"unsynced-names"}
+    assert drawn_kinds("power", "power:unsynced-names") == {"power", "unsynced-names"}
 
 
 def test_a_cut_before_which_nothing_was_acknowledged_is_no_evidence(stage: Stage, disks: PlayedDisks) -> None:
@@ -219,6 +231,61 @@ def test_files_written_between_listening_and_the_load_survive_a_power_cut(tmp_pa
     phases = [json.loads(line)["phase"] for line in Path(record.run, "faults.jsonl").read_text().splitlines()]
     assert phases[-1] == "heal-shown", record.reasons
     assert record.outcome != "violation", record.reasons
+
+
+FORGETS_DIRECTORY = """
+import os, sys
+from pathlib import Path
+sys.path.insert(0, str(Path(__file__).parent))
+import store
+
+
+class Forgetful(store.Store):
+    def command(self, node, nodes):
+        return [sys.executable, __file__, node.host, node.port, node.data, "first"]
+
+    def leads(self, node):
+        return True
+
+
+def sync_with_new_marker(file):
+    marker = os.open(data / f"marker-{os.fstat(file).st_size}", os.O_CREAT | os.O_WRONLY)
+    os.fsync(marker)
+    os.close(marker)
+    os.fsync(file)
+
+
+if __name__ == "__main__":
+    data = Path(sys.argv[3])
+    size = (data / "log").stat().st_size if (data / "log").exists() else 0
+    if size and not (data / f"marker-{size}").exists():
+        sys.exit("fatal: the marker is gone")
+    os.fdatasync = sync_with_new_marker
+    store.main(*sys.argv[1:])
+"""
+
+
+@pytest.mark.slow
+def test_a_violation_after_a_cut_with_strict_names_says_so(tmp_path):
+    (tmp_path / "store.py").write_text(STORE)
+    (tmp_path / "forgetful.py").write_text(FORGETS_DIRECTORY)
+    cut = Fault("power-1", "power", "unsynced-names", ("all",), {"order": ("n1",)}, NANOSECONDS, 2 * NANOSECONDS)
+    plan = Plan(
+        system=str(tmp_path / "forgetful.py"),
+        workloads=("register",),
+        nodes=1,
+        faults=("power:unsynced-names",),
+        planned=(cut,),
+        skip_adapter_check=True,
+        seconds=3.0,
+        rate=100.0,
+        concurrency=3,
+        out=str(tmp_path),
+    )
+    record = run_scenario(scenario_of(plan), Quiet(), draw=False)
+    assert record.outcome == "violation", record.reasons
+    assert "the marker is gone" in record.reasons[0]
+    assert any("power:unsynced-names undid" in reason for reason in record.reasons), record.reasons
 
 
 @pytest.mark.slow
