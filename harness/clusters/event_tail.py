@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import threading
+import time
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
@@ -19,8 +20,7 @@ from splitbrain.harness.ground.log_times import NOTES_BEGIN, LogTimes
 from splitbrain.harness.ground.nodes import ClusterNode
 
 TAIL_SECONDS = 0.001  # between two looks at what nodes have written: triggers of faults act on it
-SILENT_SECONDS = 0.005  # the same where they write no events, and between two looks at the sizes of logs
-EXIT_CHECK_SECONDS = 0.02
+CHECK_SECONDS = 0.02  # between two checks for nodes that have exited and logs that have grown
 READ_BYTES = 1 << 18
 UNTOLD = b'"kind":"appended"'  # there are as many of these as of all others together, and hardly anybody listens
 
@@ -59,16 +59,16 @@ class EventTail:
         self._untold = b""
 
     def _run(self) -> None:
-        pause = TAIL_SECONDS if self._files else SILENT_SECONDS
-        looks, per_note, per_check = 0, round(SILENT_SECONDS / pause), round(EXIT_CHECK_SECONDS / pause)
+        pause = TAIL_SECONDS if self._files else CHECK_SECONDS
+        next_check = 0.0
         try:
-            while not self._closing.wait(pause):
-                if looks % per_note == 0:
-                    self._logs.look()
-                looks += 1
+            while not self._closing.is_set():
+                time.sleep(pause)
                 dead: list[ClusterNode] = []
-                if looks % per_check == 0:
-                    dead = [each for each in self._nodes if not each.down and each.machine.ended() is not None]
+                if (now := time.monotonic()) >= next_check:
+                    next_check = now + CHECK_SECONDS
+                    self._logs.look()
+                    dead = [node for node in self._nodes if not node.down and node.machine.ended() is not None]
                 self._look()
                 for each in dead:
                     if each.claim_unexpected_exit():

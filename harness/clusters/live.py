@@ -59,6 +59,7 @@ FIRST_RESPONSE_SECONDS = 10.0
 BEGIN_SECONDS = 60.0
 STOP_SECONDS = 1.0  # for nodes to stop in order, before they are killed
 LOOK_SECONDS = 0.02
+IDLE_LOOK_SECONDS = 0.25  # while no node is starting
 LOOKS_AT_REST = 50  # at what a program has left, before it counts as helpers alone
 EVENT_LATENCY = 1_000_000  # nanoseconds: from a node's write to the next look at its file
 IDLE_NS = 2_000_000_000  # longer than clients wait for a response
@@ -201,6 +202,7 @@ class LiveCluster:
         self._supervisor: Supervisor | None = None
         self._silent = Counter[int]()  # first process whose program has ended -> looks at which nobody listened since
         self._closed = threading.Event()
+        self._node_starts = threading.Event()
         self._parts: list[Step] = []  # how what has begun is ended, but for nodes; the last goes first
         try:
             backend.make(len(node_ids))
@@ -305,6 +307,7 @@ class LiveCluster:
             each = self.nodes[node]
             each.machine.becomes(self.program(node, each.runs))
         self._asked.discard(node)
+        self._node_starts.set()
 
     def _start(self, node: ClusterNode) -> None:
         """Starts a node for the first time. Raises `ClusterError`, which names the packages of a program that is missing."""
@@ -382,11 +385,18 @@ class LiveCluster:
     def _look(self) -> None:
         """Sees who accepts connections, until the cluster is closed."""
         try:
+            busy_until = 0.0
             while not self._closed.wait(LOOK_SECONDS):
                 self.context.look()
+                undecided = any(not node.down and not node.serving for node in self.nodes.values())
                 for node in self.nodes.values():
                     if node.serving and node.machine.in_sight and process_tree.program_ended(node.pid):
                         self._judge_rest(node, node.pid)
+                        undecided |= self._silent[node.pid] <= LOOKS_AT_REST
+                if not undecided and time.monotonic() >= busy_until and self._node_starts.wait(IDLE_LOOK_SECONDS):
+                    # The node counts as down until its process exists.
+                    self._node_starts.clear()
+                    busy_until = time.monotonic() + IDLE_LOOK_SECONDS
         except BaseException as error:  # noqa: BLE001 - handed on to the run loop, which raises it
             if not self._closed.is_set():
                 self._reports.broken(error)

@@ -44,7 +44,7 @@ class Meter:
 def worked(pid: int) -> float:
     """The seconds of processor time that a process has taken so far; 0 if it is gone."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace").rpartition(")")[2].split()
+        fields = _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()
         return sum(map(int, fields[11:13])) / os.sysconf("SC_CLK_TCK")
     return 0.0
 
@@ -52,9 +52,13 @@ def worked(pid: int) -> float:
 def written(pid: int) -> int:
     """The bytes that it has sent to the disk so far; 0 if it is gone, or belongs to somebody else."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
-        counts = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text(encoding="ascii").splitlines())
-        return int(counts["write_bytes"])
+        return int(_read(f"/proc/{pid}/io").partition(b"\nwrite_bytes:")[2].split()[0])
     return 0
+
+
+def _read(path: str) -> bytes:
+    with open(path, "rb", buffering=0) as file:
+        return file.read()
 
 
 def size_of(folder: Path) -> int:
@@ -63,5 +67,5 @@ def size_of(folder: Path) -> int:
     for place, _, names in os.walk(folder):
         for name in names:
             with contextlib.suppress(FileNotFoundError):
-                total += Path(place, name).lstat().st_size
+                total += os.lstat(f"{place}/{name}").st_size
     return total

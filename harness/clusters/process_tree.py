@@ -55,7 +55,8 @@ def below(root: int) -> set[int]:
 def program_ended(root: int) -> bool:
     """Whether a node's first process goes on for what its program has left behind."""
     try:
-        return Path(f"/proc/{root}/comm").read_text(encoding="utf-8", errors="replace") == f"{LEFT}\n"
+        with open(f"/proc/{root}/comm", "rb", buffering=0) as file:
+            return file.read() == f"{LEFT}\n".encode()
     except (FileNotFoundError, ProcessLookupError):
         return False
 

@@ -5,9 +5,10 @@ Also the cluster's clock, by which reports are stamped. Not here: what is report
 
 from __future__ import annotations
 
-import threading
+import queue
 import time
 from collections import deque
+from contextlib import suppress
 
 from splitbrain.harness.cluster import NANOSECONDS, Report
 
@@ -17,9 +18,9 @@ class Reports:
 
     def __init__(self) -> None:
         self.start = time.monotonic_ns()  # by the host's monotonic clock, which nodes stamp their events by
-        self._reports: deque[Report] = deque()
+        self._batches: queue.SimpleQueue[tuple[Report, ...]] = queue.SimpleQueue()
+        self._taken: list[Report] = []  # from the queue, but not yet returned by `poll`
         self._mistakes: deque[BaseException] = deque()
-        self._arrived = threading.Condition()
 
     def now(self) -> int:
         """Nanoseconds since the start."""
@@ -27,23 +28,25 @@ class Reports:
 
     def add(self, *reports: Report) -> None:
         """Something happened."""
-        with self._arrived:
-            self._reports.extend(reports)
-            self._arrived.notify_all()
+        self._batches.put(reports)
 
     def broken(self, error: BaseException) -> None:
         """A mistake of our own ended a thread: whoever polls raises it."""
-        with self._arrived:
-            self._mistakes.append(error)
-            self._arrived.notify_all()
+        self._mistakes.append(error)
+        self._batches.put(())  # wakes `poll`
 
     def poll(self, until: int) -> list[Report]:
         """Waits for a report, or until the clock shows `until`; all reports so far."""
-        with self._arrived:
-            while not self._reports and not self._mistakes and (left := until - self.now()) > 0:
-                self._arrived.wait(left / NANOSECONDS)
-            if self._mistakes:
-                raise self._mistakes.popleft()
-            found = list(self._reports)
-            self._reports.clear()
-        return found
+        self._take_arrived()
+        while not self._taken and not self._mistakes and (left_ns := until - self.now()) > 0:
+            with suppress(queue.Empty):
+                self._taken += self._batches.get(timeout=left_ns / NANOSECONDS)
+            self._take_arrived()
+        if self._mistakes:
+            raise self._mistakes.popleft()
+        reports, self._taken = self._taken, []
+        return reports
+
+    def _take_arrived(self) -> None:
+        while not self._batches.empty():
+            self._taken += self._batches.get()

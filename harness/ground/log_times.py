@@ -24,8 +24,9 @@ CALLED_SO = re.compile(r"\blogs?\b|\.(log|out|err)$", re.IGNORECASE)
 LEFT_OUT = re.compile(rb"\n\[(\d+) bytes were left out here\]\n")  # `store.py` writes it into logs that are too long
 MOST_FILES = 2_000  # of a node's data that are looked at
 MOST_LOGS = 8  # in it
-SEARCH = 500_000_000  # nanoseconds between two searches for new logs, if no file was made meanwhile
-REST = 50  # times as long as a search took there is none: some stores make a file with each write
+SEARCH = 2_000_000_000  # nanoseconds between two searches for new logs, if no file was made meanwhile
+REST = 500  # times as long as a search took there is none: some stores make a file with each write
+LONGEST_REST_NS = 2_000_000_000  # a busy machine makes searches look slower than they are
 
 Note = tuple[str, int, int]
 
@@ -35,7 +36,8 @@ class LogTimes:
 
     def __init__(self, folders: Iterable[Path], now: Callable[[], int], *, with_data: bool = True) -> None:
         self._now, self._with_data = now, with_data
-        self._sizes: dict[Path, dict[Path, int]] = {folder: {} for folder in folders}
+        # Paths are strings here, because pathlib would take most of the time of `look`.
+        self._sizes: dict[str, dict[str, int]] = {str(folder): {} for folder in folders}  # by folder and log
         self._changed = dict.fromkeys(self._sizes, -1)  # when files were last made among the data
         self._next = 0
 
@@ -44,20 +46,27 @@ class LogTimes:
         at = self._now()
         may_search, is_due = at >= self._next, at >= self._next + SEARCH  # files are also made further below
         for folder, sizes in self._sizes.items():
-            if is_due or (may_search and _stat(folder / "data").st_mtime_ns != self._changed[folder]):
-                self._changed[folder] = _stat(folder / "data").st_mtime_ns
-                for log in (*folder.glob("*.log"), *(_logs_in(folder / "data") if self._with_data else ())):
-                    sizes.setdefault(log, 0)
-                self._next = at + REST * (self._now() - at)
-            grown = {log: size for log, before in sizes.items() if (size := _stat(log).st_size) != before}
-            if grown:
-                sizes.update(grown)
-                notes = [(str(log.relative_to(folder)), at, size) for log, size in grown.items()]
-                with suppress(OSError), (folder / LOG_TIMES).open("ab") as file:
-                    file.write(b"".join(msgspec.json.encode(note) + b"\n" for note in notes))
+            if is_due or (may_search and _stat(f"{folder}/data").st_mtime_ns != self._changed[folder]):
+                self._search(folder, sizes)
+                self._next = at + min(REST * (self._now() - at), LONGEST_REST_NS)
+            notes = b""
+            for log, before in sizes.items():
+                if (size := _stat(f"{folder}/{log}").st_size) != before:
+                    sizes[log] = size
+                    notes += msgspec.json.encode((log, at, size)) + b"\n"
+            if notes:
+                with suppress(OSError), open(f"{folder}/{LOG_TIMES}", "ab", buffering=0) as file:
+                    file.write(notes)
+
+    def _search(self, folder: str, sizes: dict[str, int]) -> None:
+        """Adds a node's new logs to `sizes`."""
+        self._changed[folder] = _stat(f"{folder}/data").st_mtime_ns
+        path = Path(folder)
+        for log in (*path.glob("*.log"), *(_logs_in(path / "data") if self._with_data else ())):
+            sizes.setdefault(str(log.relative_to(path)), 0)
 
 
-def _stat(path: Path) -> os.stat_result:
+def _stat(path: str) -> os.stat_result:
     """What is known of a file; all 0 if it has gone."""
     try:
         return os.stat(path)  # noqa: PTH116 - some hundred times a second
@@ -66,8 +75,8 @@ def _stat(path: Path) -> os.stat_result:
 
 
 def _logs_in(data: Path) -> Iterator[Path]:
-    files = (Path(place, name) for place, _, names in os.walk(data) for name in names)
-    return islice((path for path in islice(files, MOST_FILES) if CALLED_SO.search(path.name)), MOST_LOGS)
+    files = islice(((folder, name) for folder, _, names in os.walk(data) for name in names), MOST_FILES)
+    return islice((Path(folder, name) for folder, name in files if CALLED_SO.search(name)), MOST_LOGS)
 
 
 def timed_lines(folder: Path, since: int, until: int) -> Iterator[tuple[int, str, str]]:
