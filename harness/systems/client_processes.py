@@ -169,6 +169,7 @@ class ClientProcesses:
             theirs = tuple(range(number, workers, len(places)))
             start = ClientStart(chosen, tuple(places), place.name, theirs, other, prefix)
             self._all[place.name] = ClientProcess(start, begin, self._told, broken)
+        self._in_order = list(self._all.values())
 
     def _told(self, home: str, message: OperationDone | NodeState | AdapterFault) -> None:
         match message:
@@ -186,7 +187,7 @@ class ClientProcesses:
 
     def submit(self, request: Request) -> None:
         """Starts an operation; its completion is delivered later. Raises `ClusterError` if the process is gone."""
-        process = list(self._all.values())[request.worker % len(self._all)]
+        process = self._in_order[request.worker % len(self._in_order)]
         if process.ended.is_set():
             raise process.why_ended()
         process.send(DoOperation(request))

@@ -13,14 +13,15 @@ import sys
 import threading
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO
 
 import msgspec
 
 from splitbrain.harness.cluster import Completion, Request
-from splitbrain.harness.systems.clients import GRACE_SECONDS, ClientGroup, keep_time
+from splitbrain.harness.systems.call_threads import Call, CallThreads
+from splitbrain.harness.systems.clients import GRACE_SECONDS, ClientGroup, copy_node, keep_time
 from splitbrain.harness.systems.loading import AdapterChoice, AdapterError, load, of_build, place_of, where, where_now
 from splitbrain.harness.systems.results import shown
 from splitbrain.harness.systems.system import Node, System, connects
@@ -28,6 +29,7 @@ from splitbrain.harness.systems.system import Node, System, connects
 LENGTH = struct.Struct("!I")
 LOOK_SECONDS = 0.2  # between two questions who leads
 LOOK_PATIENCE = 0.5
+POLLED_METHODS = frozenset({"leads"})  # faults call these many times a second, and again if a call fails
 COMMANDS = frozenset({"command", "join"})  # methods that return a command line
 
 
@@ -127,7 +129,8 @@ class ClientServer:
         )
         self._beside = self._home.by_name[start.home]
         self._clients = {worker: self._home.client() for worker in start.workers}
-        threading.Thread(target=keep_time, args=(self._clients, self._home), daemon=True).start()
+        self._calls = CallThreads()
+        threading.Thread(target=keep_time, args=(self._clients, self._home, self._calls), daemon=True).start()
 
     def tell(self, message: Told) -> None:
         """Writes one frame."""
@@ -141,18 +144,23 @@ class ClientServer:
             case DoOperation():
                 self._clients[message.request.worker].ask(message.request)
             case AdapterCall():
-                threading.Thread(target=self._answer, args=(message,), daemon=True).start()
+                self._start_call(message)
             case WatchNode():
                 threading.Thread(target=self._watch, daemon=True).start()
 
+    def _start_call(self, message: AdapterCall) -> None:
+        overdue_at = time.monotonic() + message.seconds + GRACE_SECONDS
+        call = Call(partial(self._answer, message), overdue_at, partial(self._hangs, message))
+        if message.method in POLLED_METHODS:
+            self._calls.run_in_reused_thread(call)
+        else:
+            self._calls.run_in_new_thread(call)
+
     def _answer(self, call: AdapterCall) -> None:
-        late = threading.Timer(call.seconds + GRACE_SECONDS, self._hangs, (call, threading.get_ident()))
-        late.daemon = True
-        late.start()
-        beside = replace(self._beside, seconds=call.seconds, first_start=call.first_start)
+        beside = copy_node(self._beside, seconds=call.seconds, first_start=call.first_start)
         first: list[Any] = [] if call.method == "begin" else [beside]
         if call.method in {"begin", *COMMANDS}:
-            first.append([replace(each, seconds=call.seconds) for each in self._home.nodes])
+            first.append([copy_node(each, seconds=call.seconds) for each in self._home.nodes])
         try:
             method = getattr(self._other if call.other else self._system, call.method)
             result = self._home.wait(method(*first, *call.arguments), call.seconds)
@@ -171,8 +179,6 @@ class ClientServer:
             bug = self._home.log_adapter_error(error, call.method)
             failure = bug or where(error, self._file)
             self.tell(AdapterReply(call.number, failure=failure, programming_error=bug is not None))
-        finally:
-            late.cancel()
 
     def _hangs(self, call: AdapterCall, thread: int) -> None:
         """The first answer counts: one that comes after this is not heard."""
@@ -180,7 +186,7 @@ class ClientServer:
         self.tell(AdapterReply(call.number, failure=f"{call.method}() did not return in {call.seconds:g} s ({at})"))
 
     def _watch(self) -> None:
-        node = replace(self._beside, seconds=LOOK_PATIENCE)
+        node = copy_node(self._beside, seconds=LOOK_PATIENCE)
         before = None
         while True:
             try:

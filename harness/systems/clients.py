@@ -5,7 +5,6 @@ What an outcome means for the operation is decided in `harness/worker.py`. Stand
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import inspect
 import queue
@@ -15,14 +14,16 @@ import time
 import traceback
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
+from functools import lru_cache
 from http.client import HTTPException
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from splitbrain.harness.cluster import NANOSECONDS, Attempt, Completion, Request
 from splitbrain.harness.systems.adapter_errors import is_programming_error
+from splitbrain.harness.systems.call_threads import CallThreads
 from splitbrain.harness.systems.loading import place_of, raised_at, where_now
 from splitbrain.harness.systems.results import UNACKNOWLEDGED, complaint, number_of, taken
 from splitbrain.harness.systems.system import (
@@ -39,17 +40,21 @@ from splitbrain.harness.systems.system import (
     unasked,
 )
 
+if TYPE_CHECKING:
+    import asyncio
+
 FIRST_PAUSE, LONGEST_PAUSE = 0.04, 0.2  # seconds between two rounds in which no node could do it
 GRACE_SECONDS = 0.25  # beyond its deadline, for a method to come back
 DISCONNECT_SECONDS = 10.0
-LOOK_SECONDS = 0.05
 BETWEEN_STACKS = 1.0  # seconds: all clients stand still while it is looked up where one of them hangs
 LONGEST_WORDS = 200
+CACHED_ADDRESSES = 256
 READS = frozenset({"read", "elements", "read_pair", "members", "total", "messages", "contains", "balances"})
 RECEIVE = "receive"
 GIVES = READS | {RECEIVE}  # operations that are answered with a value
 ABSENT = frozenset({404, 410})  # statuses that say that nothing is there
 CALLERS = ("clients.py:", "client_server.py:")  # the modules that call an adapter's methods
+PLAIN_RESULTS = frozenset({type(None), bool, int, str, list})  # certainly not awaitable
 SOMEBODY_ELSE = "*"  # can do it: a node said so without a name
 
 Done = Callable[[Completion], None]
@@ -80,11 +85,15 @@ class ClientGroup:
         self.lock = threading.Lock()
         self._looked = 0.0
         self._logged_places: set[str] = set()
+        self._places: dict[tuple[tuple[str, int], ...], str] = {}  # by the files and lines of a traceback
+        self.node_at = lru_cache(CACHED_ADDRESSES)(self._find_node)
 
     def wait(self, result: Any, seconds: float) -> Any:
         """What a method returned, whether it is `async` or not."""
-        if not inspect.isawaitable(result):
+        if type(result) in PLAIN_RESULTS or not inspect.isawaitable(result):
             return result
+        import asyncio  # few adapters need it, and every client process would pay for the import
+
         with self.lock:
             if self.loop is None:
                 self.loop = asyncio.new_event_loop()
@@ -97,8 +106,16 @@ class ClientGroup:
         return asyncio.run_coroutine_threadsafe(bounded(), self.loop).result()
 
     def place(self, error: BaseException, method: str) -> dict[str, Any]:
-        """Where in the adapter an attempt failed."""
-        return {"method": method, "at": raised_at(error, self.file)}
+        """Returns where in the adapter an attempt failed. Places are cached: followers may refuse most attempts."""
+        calls = []
+        entry = error.__traceback__
+        while entry is not None:
+            calls.append((entry.tb_frame.f_code.co_filename, entry.tb_lineno))
+            entry = entry.tb_next
+        key = tuple(calls)
+        if key not in self._places:
+            self._places[key] = raised_at(error, self.file)
+        return {"method": method, "at": self._places[key]}
 
     def log_adapter_error(self, error: BaseException, method: str) -> str | None:
         """Returns a programming error of a method with its file and line, or None for any other error.
@@ -129,7 +146,7 @@ class ClientGroup:
         made: Client = getattr(self.system, "_client", Client)(self)
         return made
 
-    def node_at(self, told: str) -> str:
+    def _find_node(self, told: str) -> str:
         """The node that a store calls by its name, or by its address: a URL, HOST:PORT or HOST; "" if there is none."""
         word = (told.partition("//")[2] or told).partition("/")[0]
         host = word.rpartition(":")[0] or word
@@ -141,9 +158,11 @@ class ClientGroup:
         """Who is asked after a node that could not do it: whom it named, who led, or the next one; "" if all have been asked."""
         if not self.system.moves:
             return ""
+        if (suggested := self.node_at(named)) and suggested not in asked:
+            return suggested
         names = list(self.by_name)
         place = names.index(node) + 1
-        order = (self.node_at(named), self.leader, *names[place:], *names[:place])
+        order = (self.leader, *names[place:], *names[:place])
         return next((name for name in order if name and name not in asked), "")
 
 
@@ -170,6 +189,12 @@ class Client:
             self._made, self._node, self._waited = [], request.prefer or self._home.home, 0
             self._open, self._until = request, time.monotonic() + request.deadline / NANOSECONDS + GRACE_SECONDS
         self._asked.put(request)
+
+    @property
+    def overdue_at(self) -> float | None:
+        """The time at which the open operation must be given up, or None if the client is idle."""
+        with self._lock:
+            return None if self._open is None else self._until
 
     def given_up(self, now: float) -> Completion | None:
         """The operation that has outlasted its time, if one has: nobody knows what came of it, and this client is of no use."""
@@ -223,8 +248,8 @@ class Client:
             self._node = name
             attempt, named = self._attempt(request, name, min(left, request.attempt_timeout / NANOSECONDS))
             if attempt.status:
-                self._reached[name] = reached()
-                by = home.node_at(reached())
+                address = self._reached[name] = reached()
+                by = home.node_at(address)
                 attempt = attempt if by in {"", name} else msgspec.structs.replace(attempt, by=by)
             attempts.append(attempt)
             refused = attempt.status == 0 and not attempt.sent
@@ -259,7 +284,7 @@ class Client:
         """One call of the adapter's method; also who can do it instead, if this node said anything of that."""
         home = self._home
         who, _, number = request.op.rpartition("-")
-        node = replace(home.by_name[name], seconds=max(seconds, 0.05), client=who, operation=int(number or 0))
+        node = copy_node(home.by_name[name], seconds=max(seconds, 0.05), client=who, operation=int(number or 0))
         try:
             client = self._connected(node)
         except Exception as error:  # noqa: BLE001 - whatever an adapter raises: nothing was asked yet
@@ -334,7 +359,7 @@ class Client:
             begins()
             kept = self._connections[node.name] = home.wait(home.system.connect(node, home.nodes), node.seconds)
             self._reached[node.name] = reached()
-        return replace(kept, seconds=node.seconds, operation=node.operation) if isinstance(kept, Node) else kept
+        return copy_node(kept, seconds=node.seconds, operation=node.operation) if isinstance(kept, Node) else kept
 
     def _drop(self, name: str) -> None:
         """Ends a connection. Libraries may take seconds for that, which no operation has."""
@@ -345,6 +370,15 @@ class Client:
     def _disconnect(self, connection: Any) -> None:
         with contextlib.suppress(Exception):  # it may be broken already
             self._home.wait(self._home.system.disconnect(connection), DISCONNECT_SECONDS)
+
+
+def copy_node(node: Node, **changes: Any) -> Node:
+    """Does what `dataclasses.replace` does in a fifth of the time, which matters since every attempt needs two copies."""
+    if type(node) is not Node:
+        return replace(node, **changes)  # an adapter's subclass may have its own constructor or slots
+    copy = object.__new__(Node)
+    copy.__dict__.update(node.__dict__, **changes)
+    return copy
 
 
 def _with_keys_of(transaction: Request, attempt: Attempt) -> Attempt:
@@ -417,12 +451,27 @@ def words_of(error: BaseException) -> str:
     return text[:LONGEST_WORDS].encode(errors="replace").decode()
 
 
-def keep_time(clients: dict[int, Client], home: ClientGroup) -> None:
-    """Gives up whoever outlasts his time, for as long as this process lives."""
+def replace_overdue(clients: dict[int, Client], home: ClientGroup, now: float) -> list[float]:
+    """Replaces each client whose operation is overdue. Returns the times at which the others become overdue."""
+    deadlines = []
+    for worker, client in list(clients.items()):
+        overdue_at = client.overdue_at
+        if overdue_at is None:
+            continue
+        if overdue_at > now:
+            deadlines.append(overdue_at)
+        elif lost := client.given_up(now):
+            clients[worker] = home.client()  # first: whoever hears of the end asks for the next operation at once
+            home.done(lost)
+    return deadlines
+
+
+def keep_time(clients: dict[int, Client], home: ClientGroup, calls: CallThreads | None = None) -> None:
+    """Gives up operations and calls as soon as they are overdue, for as long as this process lives."""
     while True:
-        time.sleep(LOOK_SECONDS)
         now = time.monotonic()
-        for worker, client in list(clients.items()):
-            if lost := client.given_up(now):
-                clients[worker] = home.client()  # first: whoever hears of the end asks for the next operation at once
-                home.done(lost)
+        # Whatever begins from now on cannot be overdue before its grace period has passed.
+        deadlines = [now + GRACE_SECONDS, *replace_overdue(clients, home, now)]
+        if calls is not None:
+            deadlines += calls.report_overdue(now)
+        time.sleep(max(0.0, min(deadlines) - time.monotonic()))

@@ -5,9 +5,9 @@ Standard library alone, as `clients.py`.
 
 from __future__ import annotations
 
-import inspect
 import re
 from collections.abc import Callable, Mapping
+from types import AsyncGeneratorType, GeneratorType
 from typing import Any
 
 ACCOUNTS = tuple(f"account-{number}" for number in range(5))  # of each bank
@@ -17,6 +17,7 @@ SHOWN = 80  # characters of a value in a sentence
 
 WHOLE_NUMBER = re.compile(r"-?\d{1,19}")
 NUMBER = re.compile(r"-?[1-9][0-9]{0,17}|0")  # as the harness writes one: "007" and "1_0" are something else
+NUMBERS = re.compile(f"(?:(?:{NUMBER.pattern}),)*")
 
 ONE_VALUE = "it must return one value, a str, or None where there is nothing"
 ELEMENTS = "it must return a list of str"
@@ -42,9 +43,24 @@ def _text(found: Any) -> str:
 
 
 def _values_in(*kinds: type) -> Callable[[Any], bool]:
-    return lambda found: (
-        found is None or (any(isinstance(found, kind) for kind in kinds) and all(map(_is_value, found)))
-    )
+    def fits(found: Any) -> bool:
+        if found is None:
+            return True
+        return isinstance(found, kinds) and (_are_strings(found) or all(map(_is_value, found)))
+
+    return fits
+
+
+def _are_strings(values: Any) -> bool:
+    """Recognizes the usual result without a Python call for each element."""
+    return set(map(type, values)) <= {str}
+
+
+def _are_numbers_as_text(values: Any) -> bool:
+    if not _are_strings(values):
+        return False
+    text = ",".join([*values, ""])
+    return text.count(",") == len(values) and NUMBERS.fullmatch(text) is not None
 
 
 def _is_whole(found: Any) -> bool:
@@ -108,7 +124,7 @@ EXPECTED: dict[str, tuple[Callable[[Any], bool], str]] = {
 
 def complaint(f: str, found: Any, asked: Any) -> str:
     """What is wrong with what the method of an operation returned; "" if nothing is. `asked`: the value of the operation."""
-    if inspect.isgenerator(found) or inspect.isasyncgen(found):
+    if isinstance(found, (GeneratorType, AsyncGeneratorType)):
         return "returned a generator: it must return its result, not yield it"
     fits, expected = EXPECTED.get(f, (lambda _: True, ""))
     if not fits(found):
@@ -136,6 +152,8 @@ def taken(f: str, found: Any, asked: Any) -> Any:
 def number_of(found: Any) -> Any:
     """A value as the harness compares it: numbers, which adapters get and give as text; anything else stays as it is."""
     if isinstance(found, list | tuple | set | frozenset):
+        if _are_numbers_as_text(found):
+            return list(map(int, found))
         return [number_of(each) for each in found]
     text = text_of(found)
     return int(text) if isinstance(text, str) and NUMBER.fullmatch(text.strip()) else text

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.systems.results import complaint, taken
+from splitbrain.harness.systems.results import complaint, number_of, taken
 from splitbrain.harness.systems.system import Answer, Node, ask, begins, overlooked
 
 ASKED = [["r", "t1", None], ["append", "t2", 6]]
@@ -121,3 +121,10 @@ def test_an_error_must_be_looked_at_to_count_as_an_answer(node: Node) -> None:
     ask(node, "GET", "/404")
     ask(node, "GET", "/200")
     assert overlooked() == 0
+
+
+@pytest.mark.parametrize(
+    "elements", [[], ["1", "-20", "0"], ["1,2"], ["1", ""], ["007"], [" 1"], ["1", b"2", 3], ["9" * 19], ["1", "x"]]
+)
+def test_a_list_is_converted_like_each_of_its_elements(elements):
+    assert number_of(elements) == [number_of(element) for element in elements]
