@@ -13,7 +13,16 @@ import msgspec
 
 from splitbrain.checker import ModelError
 from splitbrain.harness.cluster import NANOSECONDS, Fault
-from splitbrain.harness.faults.catalog import FAMILIES, FATAL, IN_CHAOS, SCHEDULED, TIMED, family_of, nameable_cards_of
+from splitbrain.harness.faults.catalog import (
+    FAMILIES,
+    FATAL,
+    IN_CHAOS,
+    ON_REQUEST,
+    SCHEDULED,
+    TIMED,
+    family_of,
+    nameable_cards_of,
+)
 from splitbrain.harness.faults.chaos import STRATEGIES
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.disk import DISK
@@ -401,7 +410,9 @@ def _faults(plan: Plan) -> None:
     if plan.cluster != "sim" and (plan.strategy or plan.block != 1):
         raise UsageError("--strategy and `block` work in simulated time only: add --cluster sim, or leave them out")
     for name in plan.faults:
-        if name != CHAOS and not (name.startswith("-") and name[1:] in drawn):
+        if name in ON_REQUEST and f"-{family_of(name)}" in plan.faults:
+            raise UsageError(f"{name} faults were asked for, but {family_of(name)} faults are left out")
+        if name not in {CHAOS, *ON_REQUEST} and not (name.startswith("-") and name[1:] in drawn):
             raise UsageError(
                 f"with {CHAOS}, name only families that it leaves out, as in chaos,-kill, and not {name!r}; "
                 f"it draws {', '.join(drawn)}"

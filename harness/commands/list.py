@@ -31,7 +31,10 @@ Examples:
   splitbrain list faults --json
 """
 
-CHAOS_SAYS = "draws from the seed which faults occur and how often, with --cluster sim also the cluster, the load and the environment; `chaos,-kill` leaves out a family"
+CHAOS_SAYS = (
+    "combines all families, and on real nodes tries first what it has tried least; with --cluster sim the seed also"
+    " draws the cluster, the load and the environment; `chaos,-kill` leaves out a family"
+)
 
 
 def command(

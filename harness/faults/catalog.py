@@ -68,6 +68,11 @@ FAMILIES: dict[str, Family] = {
 SCHEDULED = tuple(name for name, family in FAMILIES.items() if family.deck)
 """Those that can be asked for by name; chaos has more."""
 
+ON_REQUEST = tuple(
+    f"{name}:{card}" for name, family in FAMILIES.items() if family.deck for card in family.deck.on_request
+)
+"""Kinds that not every correct store survives. Chaos includes them only if the user names them."""
+
 FATAL = frozenset(name for name, family in FAMILIES.items() if family.fatal)
 """Those by which processes end."""
 

@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.faults import crash
-from splitbrain.harness.faults.catalog import FAMILIES, SCHEDULED, cards_of, family_of
+from splitbrain.harness.faults.catalog import FAMILIES, ON_REQUEST, SCHEDULED, cards_of, family_of, nameable_cards_of
 from splitbrain.harness.faults.version import VERSION
 from splitbrain.harness.plan import CHAOS, Plan
 
@@ -37,13 +37,21 @@ def allowed_kinds(plan: Plan, unavailable: Collection[str] = ()) -> dict[str, li
     excluded = excluded_families(plan, unavailable)
     kinds = {family: _all_kinds(family) for family in SCHEDULED if family not in excluded}
     kinds[crash.CRASH.name] = crash.kinds_without(excluded)
+    for kind in added_kinds(plan, unavailable):
+        kinds[family_of(kind)].append(kind)
     return {family: names for family, names in kinds.items() if names}
+
+
+def added_kinds(plan: Plan, unavailable: Collection[str] = ()) -> list[str]:
+    """Returns the kinds that the user has added to chaos by name."""
+    excluded = excluded_families(plan, unavailable)
+    return [name for name in plan.faults if name in ON_REQUEST and family_of(name) not in excluded]
 
 
 def kind_of(fault: Fault) -> str:
     """Returns a name such as "kill:leader", or only the family if the fault does not show which kind was drawn."""
     for card in (fault.parameters.get(CARD), fault.kind, *fault.targets[:1]):
-        if card in cards_of(fault.family):
+        if card in nameable_cards_of(fault.family):
             return f"{fault.family}:{card}"
     return fault.family
 

@@ -21,7 +21,7 @@ from splitbrain.harness.faults.family import shuffled, without
 from splitbrain.harness.faults.pause import PAUSE
 from splitbrain.harness.faults.schedule import postponed
 from splitbrain.harness.plan import Plan
-from splitbrain.harness.search.kinds import CARD, allowed_kinds, excluded_families
+from splitbrain.harness.search.kinds import CARD, added_kinds, allowed_kinds, excluded_families
 from splitbrain.harness.search.memory import SearchMemory
 
 MIXTURE = "mixture"
@@ -33,6 +33,7 @@ MAX_CATCH_UP_SHARE = 0.3
 FAILOVER_FAMILIES = ("partition", "kill", "power", "pause")
 ONCE_PER_RUN = frozenset({"rot"})  # a second damaged node could leave the cluster without a majority
 FAMILIES_PER_MIXTURE = 3
+ADDED_KINDS_AFTER_SHARE = 0.2  # of a run
 
 WARM_UP_SECONDS = 0.5  # for the nodes to have some data
 GAP_SECONDS = 0.3  # after a mixture
@@ -43,7 +44,7 @@ SPARE_FACTOR = 1.5
 
 def plan_chaos(plan: Plan, memory: SearchMemory, unavailable: Collection[str] = ()) -> tuple[Fault, ...]:
     """Returns the schedule of a run, without the families that the cluster cannot do."""
-    faults = _Planner(plan, memory, allowed_kinds(plan, unavailable)).plan_run()
+    faults = _Planner(plan, memory, allowed_kinds(plan, unavailable)).plan_run(added_kinds(plan, unavailable))
     if PAUSE.name in excluded_families(plan, unavailable):  # a crashed node is promoted by pausing leaders
         faults = [without(fault, "promote") if fault.family == CRASH.name else fault for fault in faults]
     return tuple(sorted(faults, key=lambda fault: (fault.at, fault.id)))
@@ -74,13 +75,19 @@ class _Planner:
         self._family_counts: Counter[str] = Counter()  # in this run
         self._usage = _usage_so_far(memory, kinds, MAX_CATCH_UP_SHARE * plan.seconds)
 
-    def plan_run(self) -> list[Fault]:
+    def plan_run(self, added: Sequence[str]) -> list[Fault]:
+        """Every run has the kinds that the user has `added`, once the store has been running for a while."""
+        pending = list(added)
         faults: list[Fault] = []
         start_ns = round(WARM_UP_SECONDS * NANOSECONDS)
         expected_seconds = 0.0
         while self._usage and expected_seconds < SPARE_FACTOR * self._plan.seconds:
-            episode_type = self._least(self._usage, self._usage)
-            episode = self._mixture(start_ns) if episode_type == MIXTURE else [self._draw(episode_type, start_ns)]
+            if pending and expected_seconds >= ADDED_KINDS_AFTER_SHARE * self._plan.seconds:
+                episode_type, episode = MIXTURE, [self._draw_kind(pending.pop(0), start_ns)]
+            elif (episode_type := self._least(self._usage, self._usage)) == MIXTURE:
+                episode = self._mixture(start_ns)
+            else:
+                episode = [self._draw(episode_type, start_ns)]
             end_ns = max((fault.until for fault in episode if isinstance(fault.until, int)), default=start_ns)
             if end_ns > self._plan.faults_end:
                 return faults or self._cut_short(episode)
@@ -117,9 +124,13 @@ class _Planner:
         """Draws a fault of the family's least tried kind."""
         weights = Counter(self._kinds[family])
         kind = self._least(weights, {kind: self._attempts[kind] / weight for kind, weight in weights.items()})
+        return self._draw_kind(kind, start_ns)
+
+    def _draw_kind(self, kind: str, start_ns: int) -> Fault:
+        family, _, card = kind.partition(":")
         self._attempts[kind] += 1
         self._family_counts[family] += 1
-        deck, card = deck_of(family, ()), kind.partition(":")[2]
+        deck = deck_of(family, ())
         end_ns = start_ns + self._to_ns(self._rng.uniform(*deck.tempo.lasts))
         order = shuffled(self._rng, self._plan.node_ids)
         fault = deck.fault(family, self._family_counts[family], card, order, self._rng, start_ns, end_ns)

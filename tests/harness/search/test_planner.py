@@ -7,7 +7,7 @@ import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS
 from splitbrain.harness.faults.catalog import FAMILIES, FATAL
-from splitbrain.harness.plan import Plan
+from splitbrain.harness.plan import Plan, checked
 from splitbrain.harness.search.kinds import allowed_kinds, kind_of
 from splitbrain.harness.search.memory import Attempt, RunRecord, SearchMemory, Totals
 from splitbrain.harness.search.planner import plan_chaos
@@ -100,3 +100,10 @@ def test_a_family_that_was_ruled_out_for_long_does_not_take_all_the_time():
     faults = plan_chaos(chaos(), memory)
     assert faults[0].family == "crash"
     assert {fault.family for fault in faults if fault.at < 20 * NANOSECONDS} - {"crash"}
+
+
+def test_a_kind_that_not_every_store_survives_comes_only_on_request_and_then_in_every_run():
+    assert "power:unsynced-names" not in search(60).kinds
+    for seed in range(10):
+        plan = checked(Plan(nodes=3, faults=("chaos", "power:unsynced-names"), seed=seed))
+        assert "power:unsynced-names" in map(kind_of, plan_chaos(plan, SearchMemory()))
