@@ -5,16 +5,17 @@ Standard library alone: this module is imported in the environment of each adapt
 
 from __future__ import annotations
 
-import http.client
 import json
-import socket
 import threading
 from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from email.message import Message
+from functools import cached_property
 from pathlib import Path
 from typing import Any
+
+from splitbrain.harness.systems.http_connection import HttpConnection, parsed_headers
 
 LINEARIZABLE, SEQUENTIAL, SESSIONS, STALE_READS = "linearizable", "sequential", "sessions", "stale reads"
 PROMISES = (LINEARIZABLE, SEQUENTIAL, SESSIONS, STALE_READS)
@@ -231,11 +232,16 @@ def reached() -> str:
 class Answer:
     """What a node answered."""
 
-    def __init__(self, status: int, headers: Message, content: bytes) -> None:
-        self.headers = headers  # `headers["Content-Type"]`, however the node spells it
+    def __init__(self, status: int, headers: Message | bytes, content: bytes) -> None:
+        self._headers = headers
         self._status, self._content = status, content
         self.refuses = status >= 300  # until somebody has looked: see `overlooked`
         self.asked = False  # whether somebody has looked at the status itself
+
+    @cached_property
+    def headers(self) -> Message:
+        """The HTTP headers: `headers["Content-Type"]`, however the node spells the name."""
+        return parsed_headers(self._headers)
 
     @property
     def status(self) -> int:
@@ -295,33 +301,28 @@ def ask(
     """
     operation = _operation.get()
     sent = operation or _Sent("")
-    kept: dict[tuple[str, int], http.client.HTTPConnection] = _mine.__dict__.setdefault("connections", {})
+    kept: dict[tuple[str, int], HttpConnection] = _mine.__dict__.setdefault("connections", {})
     where = (node.host, port or node.port)
-    connection = kept.pop(where, None) or http.client.HTTPConnection(*where, timeout=node.seconds)
-    if connection.sock is None:
-        try:
-            connection.connect()
-        except OSError as error:
-            # An earlier request of the same operation has left, or may have: this thread is the adapter's own.
-            if operation is None or sent.anything:
-                raise
-            raise Unreachable("connect-failed") from error
-    connection.sock.settimeout(node.seconds)
+    try:
+        connection = kept.pop(where, None) or HttpConnection(*where, node.seconds)
+    except OSError as error:
+        # An earlier request of the same operation has left, or may have: this thread is the adapter's own.
+        if operation is None or sent.anything:
+            raise
+        raise Unreachable("connect-failed") from error
     sent.anything, sent.status, sent.address = True, 0, "{}:{}".format(*where)
     try:
         typed = {}
         if body is not None and not isinstance(body, bytes):
             body, typed = json.dumps(body).encode(), {"Content-Type": "application/json"}
-        connection.request(method, path, body, {**typed, **(headers or {})})
-        # Else this machine confirms the head of an answer 40 ms late, and many a server sends the rest only then.
-        connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
-        answer = connection.getresponse()
-        content = answer.read()
+        response = connection.exchange(method, path, body, {**typed, **(headers or {})}, node.seconds)
     except BaseException:
         connection.close()
         raise
-    if not answer.will_close:
+    if response.will_close:
+        connection.close()
+    else:
         kept[where] = connection
-    sent.status = answer.status
-    told = sent.last = Answer(answer.status, answer.headers, content)
+    sent.status = response.status
+    told = sent.last = Answer(response.status, response.headers, response.content)
     return told
