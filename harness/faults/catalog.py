@@ -13,6 +13,7 @@ import msgspec
 from splitbrain.harness.cluster import Edge, Fault, Trigger
 from splitbrain.harness.faults.clock import CLOCK
 from splitbrain.harness.faults.clog import CLOG
+from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.delay import DELAY
 from splitbrain.harness.faults.disk import DISK
@@ -63,6 +64,7 @@ FAMILIES: dict[str, Family] = {
         REPLACE,
         VERSION,
         CRASH,
+        COMPOUND,
     )
 }
 SCHEDULED = tuple(name for name, family in FAMILIES.items() if family.deck)
@@ -126,6 +128,8 @@ def deck_of(family: str, names: Iterable[str]) -> Deck:
 
 def act_on_disks(families: Collection[str]) -> bool:
     """Whether any of them needs nodes whose syncs are heard of from their start."""
+    if COMPOUND.name in families:  # some of its moves do, but it is not refused where syncs cannot be tracked
+        return True
     return any((on_nodes := FAMILIES[family].on_nodes) and on_nodes.disks for family in families)
 
 

@@ -75,11 +75,11 @@ def _begins(fault: Fault, nodes: Sequence[str], _resolved: Mapping[str, Any]) ->
 def _refusal(stage: FaultContext) -> str:
     """Tries it on a node, without a change."""
     each = next(iter(stage.nodes.values()))
-    _each_clock(each, lambda clocks: clocks.change(MONOTONIC))
+    each_clock(each, lambda clocks: clocks.change(MONOTONIC))
     return ""
 
 
-def _each_clock(node: ClusterNode, act: Callable[[Clocks], Found]) -> dict[int, Found]:
+def each_clock(node: ClusterNode, act: Callable[[Clocks], Found]) -> dict[int, Found]:
     """Does something to the clocks of each process of a node, which is stopped meanwhile; process -> what came of it.
 
     Raises `GroundError`.
@@ -115,18 +115,18 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
         nonlocal way
         way = -way
         for each in {node.node: node for pid, node in bent.items() if node.serving and node.pid == pid}.values():
-            _each_clock(each, change)
+            each_clock(each, change)
 
     def bend() -> bool | None:
         """A node that has started anew has true clocks: they are bent, too."""
         for each in targets:
             if each.serving and each.pid not in bent:
-                bent.update(dict.fromkeys(_each_clock(each, change), each))
+                bent.update(dict.fromkeys(each_clock(each, change), each))
         return True if bent else None
 
     def mend() -> None:
         for _ in range(2):
-            mended = [_each_clock(each, Clocks.mend) for each in dict.fromkeys(bent.values())]
+            mended = [each_clock(each, Clocks.mend) for each in dict.fromkeys(bent.values())]
             life.rest(max((late for of_node in mended for late in of_node.values()), default=0))
 
     def ahead() -> Evidence:
@@ -161,7 +161,7 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
 
 def _each_ahead(node: ClusterNode) -> int:
     """How far the clock of a node's first process is ahead of the true one, or behind; ns."""
-    found = _each_clock(node, lambda clocks: clocks.ahead(MONOTONIC))
+    found = each_clock(node, lambda clocks: clocks.ahead(MONOTONIC))
     return next(iter(found.values()), 0)
 
 

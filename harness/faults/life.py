@@ -92,6 +92,10 @@ class FaultLife:
             self.wait_for_end()
 
     @staticmethod
+    def now_seconds() -> float:
+        return time.monotonic()
+
+    @staticmethod
     def rest(nanoseconds: int) -> None:
         """Lets time pass between two parts of an act."""
         time.sleep(nanoseconds / NANOSECONDS)

@@ -27,7 +27,7 @@ from splitbrain.harness.faults.life import Evidence, FaultLife
 from splitbrain.harness.faults.partition import refusal
 from splitbrain.harness.faults.targets import targets_of, touching
 from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.ground.ground import VOLLEY_PACE, Arrival, GroundError, LossyNetwork, Pair
+from splitbrain.harness.ground.ground import VOLLEY_PACE, Arrival, GroundError, LossyNetwork, Network, Pair
 from splitbrain.harness.world.conditions import MILLISECOND
 from splitbrain.harness.world.network import Link
 from splitbrain.harness.world.scene import Installed, SimulatedFaultContext
@@ -94,7 +94,7 @@ def no_packets(stage: FaultContext) -> str:
     return f"{len(came)} packets came over a link that loses all of them" if came else ""
 
 
-def harm(network: LossyNetwork, pairs: Sequence[Pair], damage: dict[str, float]) -> None:
+def harm(network: Network, pairs: Sequence[Pair], damage: dict[str, float]) -> None:
     """Spoils links; where that is refused, nothing stays spoilt. Raises `GroundError`."""
     try:
         network.spoil(pairs, damage)

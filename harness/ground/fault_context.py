@@ -33,6 +33,7 @@ class FaultContext(msgspec.Struct, frozen=True):
     acknowledged: Callable[[], int] = lambda: 0  # how many updates have been acknowledged
     is_under_load: Callable[[], bool] = lambda: True  # False once the clients have stopped sending updates
     crash_coverage: CrashCoverage = msgspec.field(default_factory=CrashCoverage)
+    failover_seconds: list[float] = msgspec.field(default_factory=list)  # as compound faults have measured them
 
     @property
     def network(self) -> Cuts:

@@ -160,6 +160,7 @@ SITUATIONS: dict[str, str] = {
     "fault-replace": "a node restarts with an empty disk",
     "fault-version": "a node changes to another build",
     "fault-crash": "a node dies in the middle of a step, in place of a crash point",
+    "fault-compound": "a move of several faults is played",
     "fault-members": "the members of the cluster are changed",
     "fault-snapshot": "nodes are asked to take a snapshot",
     "fault-slow": "a processor is slow",

@@ -40,6 +40,7 @@ class SimulatedFaultContext:
     clients: list[SimulatedClient] = field(default_factory=list)
     fuses: dict[str, Installed] = field(default_factory=dict)  # node -> the fault whose fuse was lit there last
     refusing: dict[str, list[str]] = field(default_factory=dict)  # node -> kinds of the faults that its disk has now
+    failover_seconds: list[float] = field(default_factory=list)  # as compound faults have measured them
     operators: int = 0  # requests of operators so far
     starting: dict[str, int] = field(default_factory=dict)  # node -> since when its process recovers (ns)
     moves: int = 0  # changes of the membership that were asked for

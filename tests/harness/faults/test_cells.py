@@ -24,6 +24,7 @@ AT_ONCE = (  # with one at most of those that end processes, and nothing that a 
     ("memory",),
     ("version",),
     ("crash",),
+    ("compound",),
 )
 LATER = pytest.mark.thorough("harness/faults", "harness/ground", "harness/clusters", "harness/loop.py")
 

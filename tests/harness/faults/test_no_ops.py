@@ -66,6 +66,7 @@ DOES_NOTHING: dict[str, dict[tuple[Any, str], Callable[..., Any]]] = {
     "replace": {(Operator, "change"): nothing},
     "version": {(ClusterNode, "between_lives"): let_go},
     "crash": {(KeptDisks, "arm_trap"): nothing},
+    "compound": {(RemoteNetwork, name): nothing for name in ("cut", "heal", "spoil", "mend")},
 }
 
 

@@ -1,0 +1,52 @@
+"""Lists the moves, and defines the fault family `compound`, which has one kind for each of them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from random import Random
+
+from splitbrain.harness.faults.compound import failovers, recoveries, stale_leaders
+from splitbrain.harness.faults.compound.real import run_move, track_syncs_if_possible
+from splitbrain.harness.faults.compound.simulated import end_move, start_move
+from splitbrain.harness.faults.family import Deck, Drawn, Family, OnNodes, OnSimulatedNodes, Range, Tempo
+from splitbrain.harness.faults.partition import PARTITION
+
+MOVES = {move.name: move for move in (*failovers.MOVES, *stale_leaders.MOVES, *recoveries.MOVES)}
+
+MAX_SEED = 2**31
+
+
+def kinds_without(families: Collection[str], *, node_count: int, has_leader: bool) -> list[str]:
+    """Returns the moves for a cluster that cannot have these fault families, as `compound:KIND`."""
+    if COMPOUND.name in families:
+        return []
+    return [
+        f"{COMPOUND.name}:{move.name}"
+        for move in MOVES.values()
+        if move.is_possible(families, node_count=node_count, has_leader=has_leader)
+    ]
+
+
+def _draw(kind: str, rng: Random, _number: int) -> Drawn:
+    return kind, ("all",), {"seed": rng.randrange(MAX_SEED)}
+
+
+assert PARTITION.on_nodes is not None
+
+COMPOUND = Family(
+    name="compound",
+    says="short scripts that combine faults and react to the cluster, such as striking each new leader at once",
+    others=True,
+    in_turn=True,
+    exclusive=True,
+    on_nodes=OnNodes(
+        lambda life, context, _hit: run_move(MOVES[life.fault.kind], life, context),
+        PARTITION.on_nodes.refusal,
+        track_syncs_if_possible,
+    ),
+    simulated=OnSimulatedNodes(lambda scene, done: start_move(MOVES[done.fault.kind], scene, done), end_move),
+    deck=Deck(Tempo(lasts=(2.0, 2.4), gap=(0.2, 0.4)), tuple(MOVES), _draw, opening=(), on_leader="handover"),
+    shapes=tuple(MOVES),
+    parameters=(Range("seed", 0, MAX_SEED),),
+    begins=lambda fault, _nodes, _resolved: MOVES[fault.kind].summary,
+)

@@ -1,0 +1,192 @@
+"""Runs a move on processes or containers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from functools import partial
+
+from splitbrain.harness.cluster import NANOSECONDS, Edge
+from splitbrain.harness.faults.clock import each_clock
+from splitbrain.harness.faults.compound.controls import Injection
+from splitbrain.harness.faults.compound.move import Move
+from splitbrain.harness.faults.compound.script import NoLeaderError, Script
+from splitbrain.harness.faults.kill import KILLED
+from splitbrain.harness.faults.life import FaultLife, await_serving
+from splitbrain.harness.faults.packets import harm
+from splitbrain.harness.faults.power import mark_durable
+from splitbrain.harness.ground.clocks import MONOTONIC, WALL, Clocks
+from splitbrain.harness.ground.fault_context import FaultContext
+from splitbrain.harness.ground.ground import Damage, GroundError, Pair
+from splitbrain.harness.ground.nodes import ClusterNode
+from splitbrain.harness.parallel import in_parallel
+
+DISK_FAMILIES = frozenset({"power", "stall", "disk"})
+PROBE_SECONDS = 0.25
+STOPPED_PPM = -1_000_000
+MAX_MOVE_SECONDS = 15.0  # times the store's tempo
+
+
+class RealControls:
+    """See `Controls`. Methods raise `GroundError` or `ClusterError` if the machine refuses a fault."""
+
+    def __init__(self, life: FaultLife, context: FaultContext) -> None:
+        self.life, self.context = life, context
+        self.has_leader = bool(life.resolved["leader"])
+        self.tempo = life.tempo
+        self.now_seconds = life.now_seconds
+        self.failover_seconds = context.failover_seconds
+        self.acknowledged_updates = context.acknowledged
+        self.is_under_load = context.is_under_load
+        self.leader_term = context.operator.leader_term
+
+    def is_serving(self, node: str) -> bool:
+        return self.context.nodes[node].serving
+
+    def cut(self, edges: Sequence[Edge]) -> Injection:
+        cuts, pairs = self.context.network, self._pairs(edges)
+        cuts.add(pairs)
+        return Injection("partition", partial(cuts.take, pairs), partial(self._are_blocked, pairs))
+
+    def hold(self, edges: Sequence[Edge], window_seconds: float | None) -> Injection:
+        pairs = self._pairs(edges)
+        damage = {"held": 1.0} if window_seconds is None else {"held": 1.0, "window": window_seconds}
+        try:
+            undo = self._impair(pairs, damage)
+        except GroundError:
+            return self.cut(edges)  # relays do not handle packets, but they deliver what a cut has held back
+        return Injection("held messages", undo, lambda: self._are_blocked(self.context.network.free(pairs)))
+
+    def hold_connection(self, edge: Edge) -> Injection:
+        undo = self._impair(self._pairs([edge]), {"held_connection": 1.0})
+        return Injection("held connection", undo, lambda: None)  # a probe is not part of the connection
+
+    def delay(self, edges: Sequence[Edge], seconds: float) -> Injection:
+        cuts, pairs = self.context.network, self._pairs(edges)
+
+        def verify() -> bool | None:
+            probed = [pair for pair in cuts.free(pairs) if pair in cuts.probeable][:1]
+            times_ms = cuts.network.times(probed, seconds + PROBE_SECONDS) if probed else {}
+            return min(times_ms.values()) >= seconds * 1000 if times_ms else None
+
+        return Injection("delay", self._impair(pairs, {"delay": seconds, "jitter": 0.0}), verify)
+
+    def pause(self, node: str) -> Injection:
+        target = self.context.nodes[node]
+        was_serving = target.pause()
+        return Injection("pause", target.resume, lambda: target.machine.stopped() if was_serving else None)
+
+    def kill(self, nodes: Sequence[str]) -> Injection:
+        killed = self._kill(nodes)
+        return Injection("kill", partial(in_parallel, ClusterNode.start, killed), partial(self._are_gone, killed))
+
+    def expect_power_cut(self, nodes: Sequence[str]) -> None:
+        in_parallel(self.context.disks.expect_cut, nodes)
+
+    def cut_power(self, nodes: Sequence[str]) -> Injection:
+        killed = self._kill(nodes)
+
+        def drop_unsynced_data_and_start(node: ClusterNode) -> None:
+            try:
+                node.while_down(partial(self.context.disks.cut, node.node, 0))
+            finally:
+                node.start()
+
+        undo = partial(in_parallel, drop_unsynced_data_and_start, killed)
+        return Injection("power cut", undo, partial(self._are_gone, killed))
+
+    def stop_clock(self, node: str) -> Injection:
+        return self._change_clock(node, MONOTONIC, rate_ppm=STOPPED_PPM)
+
+    def set_wall_clock_back(self, node: str, seconds: float) -> Injection:
+        return self._change_clock(node, WALL, jump_ns=-round(seconds * NANOSECONDS))
+
+    def _pairs(self, edges: Sequence[Edge]) -> list[Pair]:
+        addresses = self.context.network.addresses
+        return [(addresses[source], addresses[target]) for source, target in edges]
+
+    def _impair(self, pairs: Sequence[Pair], damage: Damage) -> Callable[[], None]:
+        network = self.context.network.network
+        harm(network, pairs, damage)
+        return partial(network.mend, pairs, damage)
+
+    def _are_blocked(self, pairs: Sequence[Pair]) -> bool | None:
+        cuts = self.context.network
+        passing = cuts.network.passing([pair for pair in pairs if pair in cuts.probeable])
+        return not any(passing.values()) if passing else None
+
+    def _kill(self, names: Sequence[str]) -> list[ClusterNode]:
+        """Kills the nodes, and returns those that the move has to start again."""
+        nodes = [self.context.nodes[name] for name in names]
+        # A node that has exited by itself belongs to the supervisor, unless a fault allowed the exit.
+        killed = [node for node in nodes if node.kill_running() or node.may_exit]
+        for node in killed:
+            node.go_down()
+            if node.await_exit() not in {KILLED, None} and not node.may_exit:  # it crashed just before the signal
+                self.context.died(node)
+        return killed
+
+    def _are_gone(self, killed: Sequence[ClusterNode]) -> bool | None:
+        if not killed:
+            return None
+        return all(node.machine.ended() is not None for node in killed) and not self.context.outlived(killed)
+
+    def _change_clock(self, name: str, clock: int, rate_ppm: int = 0, jump_ns: int = 0) -> Injection:
+        node = self.context.nodes[name]
+        each_clock(node, lambda clocks: clocks.change(clock, rate_ppm, jump_ns))
+
+        def verify() -> bool | None:
+            offsets_ns = each_clock(node, lambda clocks: clocks.ahead(clock))
+            return min(offsets_ns.values()) < 0 if offsets_ns else None
+
+        return Injection("clock", partial(each_clock, node, Clocks.mend), verify)
+
+
+def real_controls(script: Script) -> RealControls:
+    """Gives a move access to what only real nodes have, such as their syncs. Such a move needs a `simulated_play`."""
+    assert isinstance(script.controls, RealControls)
+    return script.controls
+
+
+def track_syncs_if_possible(context: FaultContext) -> None:
+    """Prepares for power cuts. Where syncs cannot be tracked, the moves that do not need them still work."""
+    if context.disk_keeper is not None:
+        with suppress(GroundError):
+            mark_durable(context)
+
+
+def run_move(move: Move, life: FaultLife, context: FaultContext) -> None:
+    """Plays a move and waits for the recovery. The fault ends when that is done, not at its planned time."""
+    controls = RealControls(life, context)
+    if reason := _why_impossible(move, controls):
+        life.tell("not-reached", reason=reason)
+        return
+    script = Script(life.fault, controls, context.nodes)
+    life.tell("installed", mechanism=move.summary)
+    with life.undone_by(script.end_all):
+        _drive(move, script, life)
+    if not script.verified:
+        life.tell(
+            "not-reached", reason="the cluster did not get into the state that the move needs", steps=script.steps
+        )
+        return
+    life.tell("bitten" if script.took_effect else "not-bitten", effective=script.verified)
+    await_serving(life, list(context.nodes.values()), steps=script.steps)
+
+
+def _why_impossible(move: Move, controls: RealControls) -> str | None:
+    context = controls.context
+    if not move.is_possible((), node_count=len(context.nodes), has_leader=controls.has_leader):
+        return "the move needs a leader and at least three nodes"
+    if move.families & DISK_FAMILIES and context.disk_keeper is None:
+        return context.no_disks
+    return None if context.cuts else context.refusal
+
+
+def _drive(move: Move, script: Script, life: FaultLife) -> None:
+    """Runs the move in real time. Stops it early if it takes too long, or if the load is over."""
+    with closing(move.play(script)) as coroutine, suppress(StopIteration, NoLeaderError):
+        while script.elapsed_seconds < MAX_MOVE_SECONDS * life.tempo:
+            life.rest(round(coroutine.send(None) * NANOSECONDS))
+            if life.wait_for_end(0) and not script.controls.is_under_load():
+                return

@@ -1,0 +1,275 @@
+"""The toolkit with which moves are written: it injects simple faults, waits for events, and records each step.
+
+Waiting methods are coroutines. They suspend the move with the number of seconds to sleep, so that a driver can run it
+in real or in simulated time. Every wait is bounded. Whatever a move leaves in force is undone at its end.
+"""
+
+from __future__ import annotations
+
+import math
+import statistics
+import types
+from collections.abc import Callable, Collection, Generator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
+from random import Random
+
+from splitbrain.harness.cluster import Edge, Fault
+from splitbrain.harness.faults.compound.controls import Controls, Injection
+from splitbrain.harness.faults.targets import touching
+from splitbrain.harness.phrases import joined
+
+POLL_SECONDS = 0.002
+LEADER_POLL_SECONDS = 0.02  # each poll is a request to the store
+FEW_UPDATES = 5
+
+# These are multiplied by the store's tempo.
+ELECTION_TIMEOUT_SECONDS = 5.0
+UPDATE_TIMEOUT_SECONDS = 3.0
+START_TIMEOUT_SECONDS = 10.0
+ASSUMED_FAILOVER_SECONDS = 0.8  # until one has been observed
+
+
+class NoLeaderError(Exception):
+    """No leader appeared in time, so the move cannot go on. That is no violation: the move just ends early."""
+
+
+@dataclass(eq=False)
+class Effect:
+    """A simple fault of a move. Pass it to `Script.end` to undo it before the move is over."""
+
+    injection: Injection
+    end_step: str
+    silenced_nodes: Sequence[str]  # they are paused or down, and so are not asked whether they lead
+
+
+@types.coroutine
+def _suspend(seconds: float) -> Generator[float, None, None]:
+    yield seconds
+
+
+class Script:
+    """One execution of a move. All of its random choices follow from the parameters of the fault."""
+
+    def __init__(self, fault: Fault, controls: Controls, node_ids: Collection[str]) -> None:
+        self.controls = controls
+        self.rng = Random(fault.parameters.get("seed", 0))  # noqa: S311 - a schedule, not a secret
+        self.nodes = [node for node in dict.fromkeys([*fault.parameters["order"], *node_ids]) if node in node_ids]
+        self.steps: list[str] = []
+        self.verified: dict[str, bool] = {}  # mechanism -> whether it was seen to be effective
+        self._effects: list[Effect] = []
+        self._start_seconds = controls.now_seconds()
+
+    @property
+    def elapsed_seconds(self) -> float:
+        return self.controls.now_seconds() - self._start_seconds
+
+    @property
+    def took_effect(self) -> bool:
+        return bool(self.verified) and all(self.verified.values())
+
+    @property
+    def failover_seconds(self) -> float:
+        """How long the store usually takes to replace its leader. Moves derive their durations from this."""
+        return statistics.median(self.controls.failover_seconds or [ASSUMED_FAILOVER_SECONDS * self.controls.tempo])
+
+    def record(self, step: str) -> None:
+        self.steps.append(f"+{self.elapsed_seconds:.2f} s: {step}")
+
+    def log_uniform(self, low: float, high: float) -> float:
+        return math.exp(self.rng.uniform(math.log(low), math.log(high)))
+
+    # Choosing nodes
+
+    def others(self, *excluded: str) -> list[str]:
+        """Returns the other nodes, in the order that was drawn for the fault."""
+        return [node for node in self.nodes if node not in excluded]
+
+    def largest_minority(self, *excluded: str) -> list[str]:
+        """Returns as many other nodes as the cluster can do without. Every remaining node is then needed."""
+        return self.others(*excluded)[: (len(self.nodes) - 1) // 2]
+
+    def edges_from(self, node: str) -> list[Edge]:
+        return [(node, other) for other in self.others(node)]
+
+    def edges_to(self, node: str) -> list[Edge]:
+        return [(other, node) for other in self.others(node)]
+
+    def all_edges(self) -> list[Edge]:
+        return touching(self.nodes, self.nodes)
+
+    # Waiting
+
+    async def sleep(self, seconds: float) -> None:
+        await _suspend(seconds)
+
+    async def wait_until(
+        self, condition: Callable[[], object], timeout_seconds: float, poll_seconds: float = POLL_SECONDS
+    ) -> bool:
+        """Polls until the condition holds, and returns whether it does. The timeout is not scaled."""
+        deadline = self.controls.now_seconds() + timeout_seconds
+        while not condition():
+            if self.controls.now_seconds() >= deadline:
+                return False
+            await self.sleep(poll_seconds)
+        return True
+
+    async def wait_for_updates(self, count: int = FEW_UPDATES, timeout_seconds: float | None = None) -> bool:
+        """Waits until clients have had so many more updates acknowledged, and returns whether they have."""
+        controls = self.controls
+        if timeout_seconds is None:
+            timeout_seconds = max(UPDATE_TIMEOUT_SECONDS * controls.tempo, 2 * self.failover_seconds)
+        wanted = controls.acknowledged_updates() + count
+        await self.wait_until(
+            lambda: controls.acknowledged_updates() >= wanted or not controls.is_under_load(), timeout_seconds
+        )
+        return controls.acknowledged_updates() >= wanted
+
+    async def wait_until_serving(self, nodes: Sequence[str]) -> bool:
+        timeout_seconds = START_TIMEOUT_SECONDS * self.controls.tempo
+        return await self.wait_until(lambda: all(map(self.controls.is_serving, nodes)), timeout_seconds)
+
+    def current_leader(self, among: Sequence[str] | None = None) -> str | None:
+        """Asks the nodes once, and returns the one that claims to lead in the highest term."""
+        silenced = {node for effect in self._effects for node in effect.silenced_nodes}
+        asked = [node for node in among or self.nodes if node not in silenced and self.controls.is_serving(node)]
+        terms = {node: self.controls.leader_term(node) for node in asked}
+        return max((node for node in asked if terms[node]), key=terms.__getitem__, default=None)
+
+    async def wait_for_leader(self, among: Sequence[str] | None = None) -> str:
+        """Returns the leader as soon as one of these nodes claims to be it. Raises `NoLeaderError`.
+
+        In a store without leaders, the first of the nodes stands in once an update has been acknowledged.
+        """
+        if not self.controls.has_leader:
+            await self.wait_for_updates(1)
+            return (among or self.nodes)[0]
+        timeout_seconds = max(ELECTION_TIMEOUT_SECONDS * self.controls.tempo, 3 * self.failover_seconds)
+        deadline = self.controls.now_seconds() + timeout_seconds
+        while (leader := self.current_leader(among)) is None:
+            if self.controls.now_seconds() >= deadline:
+                self.record(f"no leader appeared within {timeout_seconds:.3g} s")
+                raise NoLeaderError
+            await self.sleep(LEADER_POLL_SECONDS)
+        self.record(f"{leader} leads")
+        return leader
+
+    async def wait_for_successor(self, *absent: str) -> str:
+        """Waits for a leader among the other nodes, right after the last one was struck. Raises `NoLeaderError`."""
+        start_seconds = self.controls.now_seconds()
+        successor = await self.wait_for_leader(self.others(*absent))
+        if self.controls.has_leader:
+            self.controls.failover_seconds.append(self.controls.now_seconds() - start_seconds)
+        return successor
+
+    # Injecting and undoing faults
+
+    def track(self, injection: Injection, step: str, end_step: str, silenced_nodes: Sequence[str] = ()) -> Effect:
+        """Records a fault that has just been injected, and makes sure that it is undone."""
+        effect = Effect(injection, end_step, silenced_nodes)
+        self._effects.append(effect)
+        self.record(step)
+        return effect
+
+    def end(self, *effects: Effect) -> None:
+        """Undoes those of the faults that are still in force."""
+        for effect in effects:
+            if effect not in self._effects:
+                continue
+            self._effects.remove(effect)
+            try:
+                self._verify(effect.injection)
+            finally:
+                effect.injection.undo()
+            self.record(effect.end_step)
+
+    def end_all(self) -> None:
+        """Undoes all faults, the latest first, even if undoing one of them fails."""
+        with ExitStack() as stack:
+            for effect in self._effects:
+                stack.callback(partial(self.end, effect))
+
+    def _verify(self, injection: Injection) -> None:
+        """Checks each mechanism only until it has been seen to work, because probes take time."""
+        if not self.verified.get(injection.mechanism) and (is_effective := injection.verify()) is not None:
+            self.verified[injection.mechanism] = is_effective
+
+    def isolate(self, *nodes: str) -> Effect:
+        """Cuts each of the nodes off from all other nodes."""
+        injection = self.controls.cut(touching(nodes, self.nodes))
+        return self.track(injection, f"isolated {joined(nodes)}", f"reconnected {joined(nodes)}")
+
+    def mute(self, node: str) -> Effect:
+        injection = self.controls.cut(self.edges_from(node))
+        return self.track(injection, f"cut the links from {node}", f"restored the links from {node}")
+
+    def deafen(self, node: str) -> Effect:
+        injection = self.controls.cut(self.edges_to(node))
+        return self.track(injection, f"cut the links to {node}", f"restored the links to {node}")
+
+    def separate(self, first: str, second: str) -> Effect:
+        injection = self.controls.cut([(first, second), (second, first)])
+        link = f"the link between {first} and {second}"
+        return self.track(injection, f"cut {link}", f"restored {link}")
+
+    def hold(self, edges: Sequence[Edge], window_seconds: float | None = None) -> Effect:
+        messages = f"messages {self._describe_edges(edges)}"
+        injection = self.controls.hold(edges, window_seconds)
+        return self.track(injection, f"held back {messages}", f"delivered the held {messages}")
+
+    def hold_connection(self, source: str, target: str) -> Effect:
+        connection = f"connection from {source} to {target}"
+        injection = self.controls.hold_connection((source, target))
+        return self.track(injection, f"held back one {connection}", f"delivered the held {connection}")
+
+    def delay(self, edges: Sequence[Edge], seconds: float) -> Effect:
+        messages, duration = f"messages {self._describe_edges(edges)}", f"{seconds * 1000:.0f} ms"
+        injection = self.controls.delay(edges, seconds)
+        return self.track(injection, f"delayed {messages} by {duration}", f"ended the delay of {messages}")
+
+    def pause(self, node: str) -> Effect:
+        return self.track(self.controls.pause(node), f"paused {node}", f"resumed {node}", [node])
+
+    def kill(self, *nodes: str) -> Effect:
+        return self.track(self.controls.kill(nodes), f"killed {joined(nodes)}", f"started {joined(nodes)}", nodes)
+
+    def cut_power(self, *nodes: str) -> Effect:
+        """Call `controls.expect_power_cut` a few updates earlier, or else the latest writes may survive."""
+        injection = self.controls.cut_power(nodes)
+        return self.track(injection, f"cut the power of {joined(nodes)}", f"started {joined(nodes)}", nodes)
+
+    def stop_clock(self, node: str) -> Effect:
+        injection = self.controls.stop_clock(node)
+        return self.track(injection, f"stopped the monotonic clock of {node}", f"corrected the clock of {node}")
+
+    def set_wall_clock_back(self, node: str, seconds: float) -> Effect:
+        injection = self.controls.set_wall_clock_back(node, seconds)
+        step = f"set the wall clock of {node} back by {seconds:g} s"
+        return self.track(injection, step, f"corrected the clock of {node}")
+
+    def _describe_edges(self, edges: Sequence[Edge]) -> str:
+        if set(edges) == set(self.all_edges()):
+            return "between all nodes"
+        sources, targets = (joined(sorted(set(ends))) for ends in zip(*edges, strict=True))
+        return f"from {sources} to {targets}"
+
+    # Sequences that several moves share
+
+    async def promote(self, node: str) -> bool:
+        """Makes the node the leader, because in many stores clients see only the leader's state.
+
+        A minority misses some updates, which the node has to acknowledge. Then the other nodes that have these updates
+        are isolated, so that no other node may be elected. They stay isolated until the move ends or calls `end_all`.
+        Returns whether the node leads. Raises `NoLeaderError`.
+        """
+        leader = await self.wait_for_leader()
+        if leader == node:
+            return True
+        lagging_nodes = self.largest_minority(leader, node)
+        lag = self.isolate(*lagging_nodes)
+        await self.wait_for_updates()
+        rivals = self.others(node, *lagging_nodes)[: len(lagging_nodes)]
+        self.isolate(*rivals)
+        self.end(lag)
+        return await self.wait_for_successor(*rivals) == node
