@@ -102,7 +102,7 @@ def test_the_first_leader_that_is_cut_off_is_not_killed_before_it_can_do_harm(se
     assert [halves.kind, alone.kind, apart.kind] == ["halves", "isolate-leader", "leaders-apart"]
     assert (halves.targets, apart.at) == (("leader",), alone.until)
     early = {fault.family for fault in schedule(seed) if fault.at < halves.until}
-    assert early <= {"partition", "crash"}, "only the search for crash points begins at once"
+    assert early <= {"partition", "crash", "compound"}, "only faults that run alone begin at once"
 
 
 def test_whoever_was_isolated_is_kept_apart_from_the_new_leader_and_from_nobody_else() -> None:
