@@ -24,17 +24,20 @@ from splitbrain.harness.faults.catalog import (
     nameable_cards_of,
 )
 from splitbrain.harness.faults.chaos import STRATEGIES
+from splitbrain.harness.faults.cluster_size import fits_cluster, min_nodes
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.disk import DISK
+from splitbrain.harness.faults.maintenance import MAINTENANCE, NO_ACTIONS
 from splitbrain.harness.faults.version import VERSION
 from splitbrain.harness.own_workloads import OwnWorkloadError, adopt, origin
 from splitbrain.harness.phrases import joined
 from splitbrain.harness.program import PROGRAM
 from splitbrain.harness.systems.catalog import OWN, USUAL, find
 from splitbrain.harness.systems.loading import OLDER, Offer
-from splitbrain.harness.systems.promises import unjudged
+from splitbrain.harness.systems.promises import promised_by, unjudged
 from splitbrain.harness.systems.requests import OPERATIONS
 from splitbrain.harness.systems.splitbrain_builds import require_simulated
+from splitbrain.harness.systems.system import LINEARIZABLE, STALE_READS
 from splitbrain.harness.usage import UsageError, known
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
@@ -59,13 +62,14 @@ PREFERRED = (
     *(("fenced-lock", "reentrant-lock", "owned-lock", "lock"), ("counter",), ("elements",), ("unique-ids",)),
 )
 """For a store of one's own: of each kind of object, the first workload that its adapter has methods for."""
+WITH_DELETES = ("kv", "strings")  # the first that fits joins the workloads of PREFERRED
 SPARING = ("partition", "pause")  # faults, for a store whose nodes lose what they have when they are killed
 MOST_CONCURRENCY = 500
 DRAWN_BY_CHAOS = ("nodes", "seconds", "rate", "concurrency")  # unless the user names them
 CHECK_SKIPPED = "the adapter check was skipped on request: a mistake in the adapter can make this verdict wrong"
 ALWAYS_NAMED = frozenset(
     {"build", "system", "options", "promises", "tempo", "led", "asked", "asked_faults", "own_workloads", "planned"}
-    | {"operation_timeout_ms", "attempt_timeout_ms", "given"}
+    | {"operation_timeout_ms", "attempt_timeout_ms", "given", "varied_options"}
     | {"cluster", "workloads", "faults", "seed", "out", "name", "side", "turn_ms"}
 )
 NAMED = (
@@ -125,6 +129,8 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     own_workloads: tuple[str, ...] = ()  # files that bring some of `workloads`
     schedule: str = ""  # the file that `planned` came from
     planned: tuple[Fault, ...] = ()  # faults that were given, and are not drawn
+    # NAME=VALUE for the adapter's settings that chaos has chosen. Unlike `options`, they are not part of `tested`.
+    varied_options: tuple[str, ...] = ()
 
     @property
     def node_ids(self) -> tuple[str, ...]:
@@ -143,7 +149,13 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         workloads, faults, plain = self.asked or self.workloads, self.asked_faults or self.faults, Plan()
         fitted = ("promises", "tempo", "led", "asked", "asked_faults", "operation_timeout_ms", "attempt_timeout_ms")
         changed = {name: getattr(plain, name) for name in fitted if name not in self.given}
+        changed["varied_options"] = ()
         return msgspec.structs.replace(self, out="", name="", workloads=workloads, faults=faults, **changed)
+
+    @property
+    def varies_settings(self) -> bool:
+        """Whether a new run of this plan chooses the values of the adapter's varied settings by its seed."""
+        return CHAOS in self.faults and self.cluster != "sim" and not self.schedule
 
     @property
     def calibration(self) -> int:
@@ -210,12 +222,19 @@ def checked(plan: Plan) -> Plan:
     _within("--rate", plan.rate, 0, 100_000)
     _within("--concurrency", plan.concurrency, 1, MOST_CONCURRENCY)
     _within("--seed", plan.seed, 0, MOST_SEEDS)
-    if plan.nodes < 3 and {family_of(name) for name in plan.faults} - {CRASH.name} and CHAOS not in plan.faults:
-        raise UsageError(
-            f"faults need at least 3 nodes, --nodes is {plan.nodes}; use --faults crash to test the recovery of a single"
-            " node, or --faults none to run without"
-        )
+    if CHAOS not in plan.faults:
+        _validate_cluster_size(plan)
     return plan
+
+
+def _validate_cluster_size(plan: Plan) -> None:
+    for name in plan.faults:
+        if not fits_cluster(name, plan.nodes):
+            possible = [family for family in SCHEDULED if fits_cluster(family, plan.nodes)]
+            raise UsageError(
+                f"{name} faults need at least {min_nodes(name)} nodes, --nodes is {plan.nodes};"
+                f" use --faults with {CHAOS}, none, or any of {', '.join(possible)}"
+            )
 
 
 def validate_node_count(count: int, option: str = "--nodes") -> None:
@@ -303,8 +322,7 @@ def fit(plan: Plan, offer: Offer, say: Callable[[str], None] = lambda _: None) -
     chosen, by_methods = plan.workloads, plan.workloads == Plan().workloads and "workloads" not in plan.given
     if by_methods:
         fitting = [name for name, why in why_not.items() if not why]
-        groups = [[name for name in group if name in fitting] for group in PREFERRED]
-        chosen = tuple(offer.workloads) or tuple(group[0] for group in groups if group) or tuple(fitting[:1])
+        chosen = tuple(offer.workloads) or _default_workloads(fitting, promises)
     if not chosen:
         raise UsageError(
             f"no workload fits {plan.system}: its adapter has {_listed(offer.methods) or 'no methods for operations'};"
@@ -321,6 +339,8 @@ def fit(plan: Plan, offer: Offer, say: Callable[[str], None] = lambda _: None) -
     for name in () if CHAOS in faults else faults:
         if lacking := _needed(family_of(name), plan.cluster) - set(offer.methods):
             raise UsageError(f"the adapter of {plan.system} has no methods for {name} faults ({_listed(lacking)})")
+        if family_of(name) == MAINTENANCE.name and not offer.maintenance:
+            raise UsageError(f"{plan.system} cannot have {name} faults: {NO_ACTIONS} (docs/systems.md)")
     if by_methods:
         what = f"the workload is {chosen[0]}" if len(chosen) == 1 else f"the workloads are {joined(chosen)}"
         say(f"{what}, by the methods of {plan.system}; --workload names others")
@@ -337,11 +357,24 @@ def fit(plan: Plan, offer: Offer, say: Callable[[str], None] = lambda _: None) -
         attempt_timeout_ms=round(plan.attempt_timeout_ms * offer.patience),
         tempo=offer.tempo,
         led=offer.leads,
+        varied_options=offer.varied_options,
     )
+
+
+def _default_workloads(fitting: Sequence[str], promise: str) -> tuple[str, ...]:
+    """Returns one workload for each kind of object that the adapter supports, and one that deletes keys."""
+    groups = list(PREFERRED)
+    # Session guarantees can be decided only if each read names the update that it saw, and all deletes look the same.
+    if promised_by(promise, WORKLOADS[WITH_DELETES[0]]) in {LINEARIZABLE, STALE_READS}:
+        groups.append(WITH_DELETES)
+    candidates = [[name for name in group if name in fitting] for group in groups]
+    return tuple(names[0] for names in candidates if names) or tuple(fitting[:1])
 
 
 def _is_beyond(family: str, cluster: str, offer: Offer) -> bool:
     """Whether chaos must do without a family: the adapter lacks methods, or a store would rightly lose what it has."""
+    if family == MAINTENANCE.name:
+        return not offer.maintenance
     fatal = family in {*FATAL, DISK.name} and not offer.durable
     return fatal or not _needed(family, cluster) <= set(offer.methods)
 
@@ -459,7 +492,10 @@ def command_of(plan: Plan) -> str:
             value = (*[name for name in value if origin(name) not in plan.own_workloads], *plan.own_workloads)
         if value != getattr(defaults, attribute) or attribute in plan.given:
             words += [option, _as_option(value)]
-    for option in plan.options:
+    pinned = plan.options
+    if not plan.varies_settings:  # otherwise the seed chooses the same values again
+        pinned += plan.varied_options
+    for option in pinned:
         words += ["--set", option]
     if plan.stop_at_violation:
         words.append("--stop-at-violation")

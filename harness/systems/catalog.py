@@ -195,13 +195,22 @@ def digest_of(text: str, build: str, cluster: str, say: Say, options: tuple[str,
     return _digest(found.sources, image)
 
 
-def make_ready(text: str, build: str, settings: dict[str, Any], say: Say, options: tuple[str, ...] = ()) -> Adapter:
+def make_ready(
+    text: str,
+    build: str,
+    settings: dict[str, Any],
+    say: Say,
+    options: tuple[str, ...] = (),
+    varied_options: tuple[str, ...] | None = (),
+) -> Adapter:
     """Finds an adapter, installs its libraries, and lets it prepare the build. `options`: NAME=VALUE for each of its settings that changes.
+
+    `varied_options` has the values of varied settings in the same form. With None, they are chosen by the seed.
 
     Raises `ClusterError` with the adapter's words where it fails, or, of our own node, whatever its builds raise.
     """
     named = "" if text == OWN else image_named(build, settings["cluster"])
-    chosen, found = _loaded(text, build, settings, named, say, options)
+    chosen, found = _loaded(text, build, settings, named, say, options, varied_options)
     for note in found.offer.notes:
         say(note)
     chosen = msgspec.structs.replace(chosen, settings=found.settings)
@@ -221,12 +230,20 @@ def _digest(files: Iterable[str], image: str = "") -> str:
 
 
 def _loaded(
-    text: str, build: str, settings: dict[str, Any], image: str, say: Say, options: tuple[str, ...]
+    text: str,
+    build: str,
+    settings: dict[str, Any],
+    image: str,
+    say: Say,
+    options: tuple[str, ...],
+    varied_options: tuple[str, ...] | None = (),
 ) -> tuple[AdapterChoice, Ready]:
     """An adapter, and what it says of itself once it has prepared its build; `image`: the build is one."""
     chosen = find(text)
     settings = {**chosen.settings, **settings}
-    chosen = msgspec.structs.replace(chosen, build=build, settings=settings, options=options)
+    chosen = msgspec.structs.replace(
+        chosen, build=build, settings=settings, options=options, varied_options=varied_options
+    )
     if text == OWN:
         return chosen, ready(chosen)  # here and now: it is ours
     add_sbin_to_path()

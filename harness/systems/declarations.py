@@ -54,6 +54,8 @@ def varied_settings(system: System, allowed: Mapping[str, Sequence[Any]]) -> dic
     """Returns the values among which chaos chooses. `allowed` has each setting's declared values, the default first."""
     varied = {}
     for name, values in (_declaration(system, "varied") or {}).items():
+        if name not in allowed and _replaces_inherited_settings(type(system)):
+            continue
         if name not in allowed:
             raise DeclarationError(f"varied names {name!r}, which is not a setting; add its default to `settings`")
         if not isinstance(values, list | tuple | range) or not values:
@@ -62,6 +64,12 @@ def varied_settings(system: System, allowed: Mapping[str, Sequence[Any]]) -> dic
             _validate_value(name, value, allowed[name])
         varied[name] = list(values)
     return varied
+
+
+def _replaces_inherited_settings(adapter_class: type[System]) -> bool:
+    """Returns whether a subclass has its own `settings`, but inherits `varied`, as one of a shipped adapter may."""
+    nearest = next(base for base in adapter_class.__mro__ if {"settings", "varied"} & vars(base).keys())
+    return "varied" not in vars(nearest)
 
 
 def _validate_value(name: str, value: object, allowed: Sequence[Any]) -> None:

@@ -14,12 +14,32 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
 
+from splitbrain.harness.systems.store_program import resolve_program
 from splitbrain.harness.systems.system import Answer, Node, NotDone, System, ask
 
 PEER_PORT = 2380
 TRIES = 100  # of a transaction that another one came before
 LEASE_SECONDS = 2
 LOCK_SECONDS = 10.0  # a client that has or wants a lock waits so long for its node, as long as it may be paused
+DEFAULTS: Mapping[str, Any] = {
+    "program": "etcd",
+    # These are passed only if they are set, because etcd's own defaults differ between releases.
+    "snapshot_count": 0,  # entries between two snapshots
+    "catchup_entries": 0,  # entries that stay in the log after a snapshot; 3.4 always keeps 5000
+    "batch_limit": 0,  # updates per transaction of the database file
+    "batch_interval": "",  # the longest time between two such transactions, such as "100ms"
+    "compaction_batch_limit": 0,  # revisions that a compaction removes in one transaction
+    "pre_vote": ("", "true", "false"),
+}
+# Environment variables instead of flags: a release that does not know a variable ignores it.
+VARIABLES = {
+    "snapshot_count": "ETCD_SNAPSHOT_COUNT",
+    "catchup_entries": "ETCD_EXPERIMENTAL_SNAPSHOT_CATCHUP_ENTRIES",
+    "batch_limit": "ETCD_BACKEND_BATCH_LIMIT",
+    "batch_interval": "ETCD_BACKEND_BATCH_INTERVAL",
+    "compaction_batch_limit": "ETCD_EXPERIMENTAL_COMPACTION_BATCH_LIMIT",
+    "pre_vote": "ETCD_PRE_VOTE",
+}
 
 
 def text(word: str) -> str:
@@ -43,6 +63,22 @@ class Etcd(System):
     packages = ("etcd-server",)
     environment: Mapping[str, str] = {"ETCD_UNSUPPORTED_ARCH": "arm64"}
     serializable = False
+    settings = DEFAULTS
+    varied: Mapping[str, Sequence[Any]] = {
+        "snapshot_count": (10, 20, 50, 100, 1000),
+        "catchup_entries": (10, 100, 5000),
+        "batch_limit": (1, 10, 10_000, 10_000),
+        "batch_interval": ("10ms", "100ms", "1s"),
+        "compaction_batch_limit": (10, 100, 1000),
+        "pre_vote": ("true", "false"),
+    }
+    maintenance: Sequence[str] = ("compact", "defragment", "download_snapshot", "move_leader")
+
+    def prepare(self) -> Mapping[str, Any]:
+        variables = {VARIABLES[name]: str(self.settings[name]) for name in VARIABLES if self.settings.get(name)}
+        if variables:
+            self.environment = {**self.environment, **variables}
+        return resolve_program(self.settings)
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         members = ",".join(f"{each.name}=http://{each.host}:{PEER_PORT}" for each in nodes)
@@ -57,10 +93,10 @@ class Etcd(System):
             "--logger": "zap",
             "--log-level": "warn",
         }
-        return ["etcd", *(word for option in options.items() for word in option)]
+        return [self.settings.get("program", "etcd"), *(word for option in options.items() for word in option)]
 
     def version(self) -> Sequence[object]:
-        return ["etcd", "--version"]
+        return [self.settings.get("program", "etcd"), "--version"]
 
     def leads(self, node: Node) -> int:
         status = self.call(node, "maintenance/status", {})
@@ -72,6 +108,9 @@ class Etcd(System):
 
     def write(self, node: Node, key: str, value: str) -> None:
         self.call(node, "kv/put", {"key": text(key), "value": text(value)})
+
+    def delete(self, node: Node, key: str) -> None:
+        self.call(node, "kv/deleterange", {"key": text(key)})
 
     def cas(self, node: Node, key: str, expected: str, value: str) -> bool:
         return self.swap(node, key, {"target": "VALUE", "value": text(expected)}, value)
@@ -89,6 +128,40 @@ class Etcd(System):
     def elements(self, node: Node, key: str) -> list[str]:
         found = self.read(node, key)
         return list(json.loads(found)) if found else []
+
+    def local_state(self, node: Node) -> dict[str, Any]:
+        """Leaves out keys with a lease, which may expire between the reads of two nodes."""
+        everything = {"key": text("\0"), "range_end": text("\0"), "serializable": True}
+        state = {}
+        for entry in self.call(node, "kv/range", everything).get("kvs", ()):
+            if "lease" not in entry:
+                value = b64decode(entry.get("value", "")).decode()
+                state[b64decode(entry["key"]).decode()] = json.loads(value) if value.startswith("[") else value
+        return state
+
+    def compact(self, node: Node) -> None:
+        """Discards all revisions before the current one, on all members."""
+        revision = self.call(node, "maintenance/status", {})["header"]["revision"]
+        self.call(node, "kv/compaction", {"revision": revision, "physical": True})
+
+    def defragment(self, node: Node) -> None:
+        self.call(node, "maintenance/defragment", {})
+
+    def download_snapshot(self, node: Node) -> None:
+        """Streams the database file, as `etcdctl snapshot save` does."""
+        response = ask(node, "POST", "/v3/maintenance/snapshot", {})
+        if response.status != 200:
+            raise OSError(error_message(response))
+
+    def move_leader(self, node: Node) -> bool:
+        """Transfers the leadership to the next member, if this node is the leader."""
+        status = self.call(node, "maintenance/status", {})
+        members = sorted(member["ID"] for member in self.call(node, "cluster/member/list", {})["members"])
+        if status.get("leader") != status["header"]["member_id"] or len(members) == 1:
+            return False
+        successor = members[(members.index(status["leader"]) + 1) % len(members)]
+        self.call(node, "maintenance/transfer-leadership", {"targetID": successor})
+        return True
 
     def swap(self, node: Node, key: str, met: Mapping[str, str], value: str) -> bool:
         """A transaction that writes only if the key is as it has to be."""

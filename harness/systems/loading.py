@@ -24,6 +24,7 @@ import msgspec
 
 from splitbrain.harness.systems import declarations
 from splitbrain.harness.systems.system import System
+from splitbrain.harness.systems.variation import choose_values, option_names
 from splitbrain.harness.usage import UsageError
 
 OWN_FOLDER = Path(__file__).resolve().parent
@@ -54,6 +55,7 @@ class AdapterChoice(msgspec.Struct, frozen=True):
     libraries: str = ""  # a folder with what it imports; "": nothing beside the standard library and ours
     source: str = ""  # see `System.source`; "": not made yet, or the adapter names no repository
     options: tuple[str, ...] = ()  # NAME=VALUE for each of `settings` that `--set` changes
+    varied_options: tuple[str, ...] | None = ()  # NAME=VALUE for varied settings; None: choose them by the seed
 
 
 class Offer(msgspec.Struct, frozen=True):
@@ -82,6 +84,7 @@ class Offer(msgspec.Struct, frozen=True):
     own_environment: bool = False  # whether each node has variables of its own
     places: dict[str, str] = {}  # where its methods stand: "etcd.py:31"
     varied: dict[str, tuple[Any, ...]] = {}  # setting -> the values among which chaos chooses
+    varied_options: tuple[str, ...] = ()  # NAME=VALUE for the values that were chosen for this run
     maintenance: tuple[str, ...] = ()  # names of methods
     log_errors: tuple[str, ...] = ()  # regular expressions
     log_ignore: tuple[str, ...] = ()
@@ -299,12 +302,22 @@ def ready(chosen: AdapterChoice) -> Ready:
 
 def _prepared(system: System, chosen: AdapterChoice) -> Ready:
     """An adapter whose sources are not made yet only says where they are."""
-    system.settings = {**system.settings, **set_by(chosen.options, system)}
+    varied_options = _varied_options(system, chosen)
+    system.settings = {**system.settings, **set_by((*varied_options, *chosen.options), system)}
     if system.repository and not chosen.source:
         return Ready(offer_of(system), dict(chosen.settings), [], _sources(Path(chosen.file)))
     system.settings = {**system.settings, **(system.prepare() or {})}
     version = [os.fspath(word) if isinstance(word, os.PathLike) else str(word) for word in system.version()]
-    return Ready(offer_of(system), dict(system.settings), version, _sources(Path(chosen.file)))
+    offer = msgspec.structs.replace(offer_of(system), varied_options=varied_options)
+    return Ready(offer, dict(system.settings), version, _sources(Path(chosen.file)))
+
+
+def _varied_options(system: System, chosen: AdapterChoice) -> tuple[str, ...]:
+    """Returns the values of the varied settings in this run: those of an earlier run, or else new ones."""
+    if chosen.varied_options is not None:
+        return chosen.varied_options
+    varied = _optional_declarations(system)["varied"]
+    return choose_values(varied, chosen.settings["seed"], option_names(chosen.options))
 
 
 def _sources(path: Path) -> list[str]:

@@ -6,8 +6,9 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import nats
@@ -16,8 +17,9 @@ from nats.errors import Error
 from nats.js import JetStreamContext
 from nats.js.api import RawStreamMsg, StreamConfig
 from nats.js.errors import KeyWrongLastSequenceError, NotFoundError
-from nats.js.kv import KeyValue
+from nats.js.kv import KV_OP, KeyValue
 
+from splitbrain.harness.systems.store_program import resolve_program
 from splitbrain.harness.systems.system import STALE_READS, Node, System, ask
 
 CONFIG = """\
@@ -29,7 +31,17 @@ jetstream {{ store_dir: "{node.data}", max_memory_store: 64M, max_file_store: 1G
 """
 CLUSTER = 'cluster {{ name: splitbrain, listen: "{node.host}:6222", routes: [{routes}] }}'
 START_SECONDS = 90
+API_SECONDS = 5
 NO_MESSAGE_FOUND = 10037  # JetStream's error code; "stream not found" is 10059, and both have the status 404
+ENCRYPTION_KEY = "a key for tests, not a secret"
+DEFAULTS: Mapping[str, Any] = {
+    "program": "nats-server",
+    "sync_interval": "2m",  # or "always"
+    "cipher": ("none", "chachapoly", "aes"),  # encrypts the files of JetStream
+    "compression": ("none", "s2"),  # of a stream's files; NATS 2.9 ignores it
+    "small_files": False,  # whether a stream starts with files of 32 kB instead of several MB
+}
+SMALL_STREAM_BYTES = 100_000
 
 
 async def find_message(connection: Client, stream: str, **query: Any) -> RawStreamMsg | None:
@@ -41,6 +53,25 @@ async def find_message(connection: Client, stream: str, **query: Any) -> RawStre
         if error.err_code == NO_MESSAGE_FOUND or query.get("direct"):
             return None
         raise
+
+
+async def call_api(connection: Client, subject: str, body: object = None) -> Any:
+    """Returns the response of JetStream's API. An error response raises OSError."""
+    request = b"" if body is None else json.dumps(body).encode()
+    response = json.loads((await connection.request(f"$JS.API.{subject}", request, API_SECONDS)).data)
+    if "error" in response:
+        raise OSError(response["error"].get("description"))
+    return response
+
+
+async def retry_until(deadline: float, request: Callable[[], Awaitable[None]]) -> None:
+    while True:
+        try:
+            return await request()
+        except (Error, OSError):
+            if time.monotonic() > deadline:
+                raise
+            await asyncio.sleep(0.2)
 
 
 class Connected(NamedTuple):
@@ -60,18 +91,32 @@ class Nats(System):
     packages = ("nats-server",)
     promises = STALE_READS
     tempo = 4.0  # a new leader takes up to nine seconds
-    settings: Mapping[str, Any] = {"sync_interval": "2m"}  # or "always"
+    stream_name = "splitbrain"
+    settings: Mapping[str, Any] = DEFAULTS
+    varied: Mapping[str, Sequence[Any]] = {
+        "cipher": ("none", "chachapoly", "aes"),
+        "compression": ("none", "s2"),
+        "small_files": (True, True, False),
+    }
+    maintenance: Sequence[str] = ("step_down", "update_stream", "back_up")
+
+    def prepare(self) -> Mapping[str, Any]:
+        return resolve_program(self.settings)
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         routes = ", ".join(f'"nats://{each.host}:6222"' for each in nodes)
         cluster = CLUSTER.format(node=node, routes=routes) if len(nodes) > 1 else ""  # one node elects no leader
         interval = self.settings["sync_interval"]
-        more = "" if interval == "2m" else f"sync_interval: {interval}"  # NATS 2.9 has no such setting
-        (node.data / "nats.conf").write_text(CONFIG.format(node=node, cluster=cluster, more=more))
-        return ["nats-server", "-c", node.data / "nats.conf"]
+        more = []
+        if interval != "2m":  # NATS 2.9 has no such setting
+            more.append(f"sync_interval: {interval}")
+        if self.settings.get("cipher", "none") != "none":
+            more.append(f'cipher: {self.settings["cipher"]}, key: "{ENCRYPTION_KEY}"')
+        (node.data / "nats.conf").write_text(CONFIG.format(node=node, cluster=cluster, more=", ".join(more)))
+        return [self.settings.get("program", "nats-server"), "-c", node.data / "nats.conf"]
 
     def version(self) -> Sequence[object]:
-        return ["nats-server", "--version"]
+        return [self.settings.get("program", "nats-server"), "--version"]
 
     def begin(self, nodes: Sequence[Node]) -> None:
         asyncio.run(self.create_when_possible(nodes[0], min(3, len(nodes))))
@@ -80,13 +125,23 @@ class Nats(System):
         """Nodes can create nothing before they have elected a leader for that."""
         until = time.monotonic() + START_SECONDS
         async with await self.dial(node) as connection:
-            while True:
-                try:
-                    return await self.create(connection.jetstream(), replicas)
-                except Error:
-                    if time.monotonic() > until:
-                        raise
-                    await asyncio.sleep(0.2)
+            await retry_until(until, lambda: self.create(connection.jetstream(), replicas))
+            changes: dict[str, object] = {}
+            if self.initial_max_bytes:
+                changes["max_bytes"] = -1
+            if self.settings.get("compression", "none") != "none":
+                changes["compression"] = self.settings["compression"]
+            if changes:
+                await retry_until(until, lambda: self.configure_stream(connection, changes))
+
+    @property
+    def initial_max_bytes(self) -> int | None:
+        """NATS derives a stream's file size from the limit that it is opened with. `begin` lifts the limit at once."""
+        return SMALL_STREAM_BYTES if self.settings.get("small_files") else None
+
+    async def configure_stream(self, connection: Client, changes: Mapping[str, object]) -> None:
+        config = (await call_api(connection, f"STREAM.INFO.{self.stream_name}"))["config"]
+        await call_api(connection, f"STREAM.UPDATE.{self.stream_name}", {**config, **changes})
 
     async def create(self, stream: JetStreamContext, replicas: int) -> None:
         raise NotImplementedError
@@ -98,6 +153,29 @@ class Nats(System):
             stream for account in known.get("account_details", ()) for stream in account.get("stream_detail", ())
         ]
         return any("cluster" not in stream or stream["cluster"].get("leader") == node.name for stream in streams)
+
+    async def step_down(self, node: Node) -> bool:
+        """Makes the leader of the stream hand over to another replica, if the stream has one."""
+        async with await self.dial(node) as connection:
+            if (await call_api(connection, f"STREAM.INFO.{self.stream_name}"))["config"]["num_replicas"] == 1:
+                return False
+            await call_api(connection, f"STREAM.LEADER.STEPDOWN.{self.stream_name}")
+        return True
+
+    async def update_stream(self, node: Node) -> None:
+        """Changes the description of the stream, so that all replicas write its configuration again."""
+        async with await self.dial(node) as connection:
+            await self.configure_stream(connection, {"description": f"updated at {time.time()}"})
+
+    async def back_up(self, node: Node) -> None:
+        """Receives a snapshot of the stream, as `nats stream backup` does. An empty message ends it."""
+        async with await self.dial(node) as connection:
+            inbox = connection.new_inbox()
+            chunks = await connection.subscribe(inbox)
+            await call_api(connection, f"STREAM.SNAPSHOT.{self.stream_name}", {"deliver_subject": inbox})
+            while (chunk := await chunks.next_msg(API_SECONDS)).data:
+                if chunk.reply:
+                    await chunk.respond(b"")
 
     async def dial(self, node: Node) -> Client:
         # Despite `allow_reconnect=False`, nats-py retries the first connect for two minutes. It takes 0 attempts to
@@ -111,9 +189,13 @@ class NatsKv(Nats):
     """A register is a key of the bucket, and `cas` an update that names the revision which it replaces."""
 
     settings: Mapping[str, Any] = {**Nats.settings, "reads": ("leader", "any")}
+    stream_name = "KV_splitbrain"
 
     async def create(self, stream: JetStreamContext, replicas: int) -> None:
-        await stream.create_key_value(bucket="splitbrain", replicas=replicas, direct=self.settings["reads"] == "any")
+        direct = self.settings["reads"] == "any"
+        await stream.create_key_value(
+            bucket="splitbrain", replicas=replicas, direct=direct, max_bytes=self.initial_max_bytes
+        )
 
     async def connect(self, node: Node, nodes: Sequence[Node]) -> Connected:
         connection = await self.dial(node)
@@ -125,6 +207,9 @@ class NatsKv(Nats):
 
     async def write(self, client: Connected, key: str, value: str) -> None:
         await client.bucket.put(key, value.encode())
+
+    async def delete(self, client: Connected, key: str) -> None:
+        await client.bucket.delete(key)
 
     async def cas(self, client: Connected, key: str, expected: str, value: str) -> bool:
         entry = await self.find_entry(client, key)
@@ -139,14 +224,21 @@ class NatsKv(Nats):
     async def find_entry(self, client: Connected, key: str) -> RawStreamMsg | None:
         """Sends the same request as `KeyValue.get`, which cannot tell a missing bucket from a missing key."""
         direct = self.settings["reads"] == "any"
-        return await find_message(client.connection, "KV_splitbrain", subject=f"$KV.splitbrain.{key}", direct=direct)
+        entry = await find_message(client.connection, self.stream_name, subject=f"$KV.splitbrain.{key}", direct=direct)
+        if entry and KV_OP in (entry.headers or {}):  # the marker that a deletion leaves
+            return None
+        return entry
 
 
 class NatsStream(Nats):
     """Each key is a subject, and each element a message."""
 
     async def create(self, stream: JetStreamContext, replicas: int) -> None:
-        await stream.add_stream(StreamConfig("splitbrain", subjects=["splitbrain.*"], num_replicas=replicas))
+        await stream.add_stream(
+            StreamConfig(
+                "splitbrain", subjects=["splitbrain.*"], num_replicas=replicas, max_bytes=self.initial_max_bytes
+            )
+        )
 
     async def connect(self, node: Node, nodes: Sequence[Node]) -> Client:
         return await self.dial(node)

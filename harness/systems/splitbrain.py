@@ -19,6 +19,7 @@ class Splitbrain(System):
 
     port = 7001
     events = True
+    maintenance: Sequence[str] = ("take_snapshot",)
     _client, _operations = StoreClient, OPERATIONS
 
     def prepare(self) -> Mapping[str, Any]:

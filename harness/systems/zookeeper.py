@@ -9,16 +9,64 @@ Updates go through the leader, and any server answers reads from what it has.
 from __future__ import annotations
 
 import socket
+import subprocess
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
 
-from kazoo.client import KazooClient
-from kazoo.exceptions import BadVersionError, NodeExistsError, NoNodeError
+from kazoo.client import KazooClient, TransactionRequest
+from kazoo.exceptions import BadVersionError, NodeExistsError, NoNodeError, RolledBackError
 
 from splitbrain.harness.systems.system import LINEARIZABLE, SEQUENTIAL, Node, System
+from splitbrain.harness.usage import UsageError
 
-JARS = "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar"
+LOGGER_JAR = "/usr/share/java/slf4j-simple.jar"
+JARS = f"/usr/share/java/zookeeper.jar:{LOGGER_JAR}"
 FLAGS = ("-Xmx128m", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.showDateTime=true")
 SESSION_SECONDS = 4.0
+DELETIONS = "/deletions"  # has a child for each register, whose version counts the deletions of that register
+DEFAULTS: Mapping[str, Any] = {
+    "home": "",  # the folder of an unpacked release or Debian package; "": the installed one
+    "snap_count": 100_000,  # a server takes a snapshot and starts a new log after half to all of so many transactions
+    "prealloc_kb": 65_536,  # a log grows in steps of this size
+    "snapshot_size_factor": 0.33,  # a follower gets a snapshot if the log that it lacks is larger; -1: always
+    "snapshot_compression": ("", "gz"),
+    "purge_hours": 0,  # above 0, a server also removes old snapshots and logs when it starts
+}
+CONFIG_KEYS = {
+    "snap_count": "snapCount",
+    "prealloc_kb": "preAllocSize",
+    "snapshot_size_factor": "snapshotSizeFactor",
+    "snapshot_compression": "snapshot.compression.method",
+    "purge_hours": "autopurge.purgeInterval",
+}
+
+
+def class_path_of(home: Path) -> str:
+    """Returns the class path of an unpacked release. Raises `UsageError` if the folder holds none."""
+    if any(home.glob("lib/zookeeper-*.jar")):  # Apache's binary release
+        return f"{home}/lib/*"
+    for folder in (home / "usr/share/java", home):
+        if (folder / "zookeeper.jar").is_file():
+            # The manifest of Debian's zookeeper.jar names the installed zookeeper-jute.jar, so this one goes first.
+            return f"{folder}/zookeeper-jute.jar:{folder}/zookeeper.jar:{LOGGER_JAR}"
+    raise UsageError(f"--set home: {home} has no lib/zookeeper-*.jar, usr/share/java/zookeeper.jar or zookeeper.jar")
+
+
+def commit(transaction: TransactionRequest) -> None:
+    """Raises the error that made a transaction fail, which kazoo returns among the results."""
+    for result in transaction.commit():
+        if isinstance(result, Exception) and not isinstance(result, RolledBackError):
+            raise result
+
+
+def count_deletions(client: KazooClient, key: str) -> int:
+    """Returns how often a register has been deleted. Creates its counter if there is none."""
+    path = f"{DELETIONS}/{key}"
+    while (state := client.exists(path)) is None:
+        client.ensure_path(path)
+    return int(state.version)
 
 
 class ZooKeeperClient(KazooClient):  # type: ignore[misc]
@@ -46,6 +94,23 @@ class ZooKeeper(System):
     promises = SEQUENTIAL
     tempo = 1.5  # servers wait two seconds for each other
     moves = False
+    settings = DEFAULTS
+    varied: Mapping[str, Sequence[Any]] = {
+        "snap_count": (10, 20, 50, 100, 1000),
+        "prealloc_kb": (8, 64, 1024),
+        "snapshot_size_factor": (0.33, -1.0, 10.0),
+        "snapshot_compression": ("", "", "gz"),
+        "purge_hours": (0, 1),
+    }
+    maintenance: Sequence[str] = ("purge",)
+
+    @property
+    def class_path(self) -> str:
+        return str(self.settings.get("class_path", JARS))
+
+    def prepare(self) -> Mapping[str, Any]:
+        home = self.settings.get("home")
+        return {"class_path": class_path_of(Path(home).expanduser().absolute())} if home else {}
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         settings = [
@@ -54,15 +119,17 @@ class ZooKeeper(System):
             "initLimit=10",
             "syncLimit=4",
             "admin.enableServer=false",
+            "standaloneEnabled=false",  # a single server runs the same protocol, and is its own leader
+            *[f"{key}={self.settings[name]}" for name, key in CONFIG_KEYS.items() if self.settings.get(name)],
             *[f"server.{each.number}={each.host}:2888:3888;{self.port}" for each in nodes],
         ]
         (node.data / "zoo.cfg").write_text("\n".join(settings))
         (node.data / "myid").write_text(str(node.number))
         main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
-        return ["java", *FLAGS, "-cp", JARS, main, node.data / "zoo.cfg"]
+        return ["java", *FLAGS, "-cp", self.class_path, main, node.data / "zoo.cfg"]
 
     def version(self) -> Sequence[object]:
-        return ["java", "-cp", JARS, "org.apache.zookeeper.version.VersionInfoMain"]
+        return ["java", "-cp", self.class_path, "org.apache.zookeeper.version.VersionInfoMain"]
 
     def leads(self, node: Node) -> int:
         with socket.create_connection((node.host, node.port), node.seconds) as asked:
@@ -88,21 +155,34 @@ class ZooKeeper(System):
         return str(value.decode())
 
     def write(self, client: KazooClient, key: str, value: str) -> None:
-        try:
-            client.set(f"/{key}", value.encode())
-        except NoNodeError:
-            try:
-                client.create(f"/{key}", value.encode())
-            except NodeExistsError:
+        while True:  # other clients may create and delete the znode meanwhile
+            with suppress(NoNodeError):
                 client.set(f"/{key}", value.encode())
+                return
+            with suppress(NodeExistsError):
+                client.create(f"/{key}", value.encode())
+                return
+
+    def delete(self, client: KazooClient, key: str) -> None:
+        count_deletions(client, key)  # creates the counter
+        transaction = client.transaction()
+        transaction.delete(f"/{key}")
+        transaction.set_data(f"{DELETIONS}/{key}", b"")
+        with suppress(NoNodeError):
+            commit(transaction)
 
     def cas(self, client: KazooClient, key: str, expected: str, value: str) -> bool:
+        """A znode that is created again starts at version 0, so the number of deletions must be unchanged, too."""
         try:
             client.sync(f"/{key}")  # a server that lags behind would refuse what is right
-            found, state = client.get(f"/{key}")
-            if found.decode() != expected:
+            deletions = count_deletions(client, key)
+            current, state = client.get(f"/{key}")
+            if current.decode() != expected:
                 return False
-            client.set(f"/{key}", value.encode(), version=state.version)
+            transaction = client.transaction()
+            transaction.check(f"{DELETIONS}/{key}", deletions)
+            transaction.set_data(f"/{key}", value.encode(), state.version)
+            commit(transaction)
         except (NoNodeError, BadVersionError):
             return False
         return True
@@ -117,6 +197,26 @@ class ZooKeeper(System):
         except NoNodeError:
             return []
         return [element for element, _ in sorted(children, key=lambda child: int(child[1]))]
+
+    def local_state(self, node: Node) -> dict[str, Any]:
+        """A server responds to all reads from its own copy."""
+        client = self.connect(node, [node])
+        try:
+            state: dict[str, Any] = {}
+            for key in set(client.get_children("/")) - {"zookeeper", DELETIONS.removeprefix("/")}:
+                value, _ = client.get(f"/{key}")
+                state[key] = value or ZooKeeper.elements(self, client, key)  # without the sync of a subclass
+            return state
+        finally:
+            self.disconnect(client)
+
+    def purge(self, node: Node) -> bool:
+        """Removes all but three snapshots, and the logs before them, with the tool that is meant for a cron job."""
+        if not (node.data / "version-2").is_dir():  # the server's files are not on this machine
+            return False
+        tool = ["java", *FLAGS, "-cp", self.class_path, "org.apache.zookeeper.server.PurgeTxnLog"]
+        subprocess.run([*tool, node.data, "-n", "3"], capture_output=True, timeout=node.seconds, check=True)
+        return True
 
 
 class ZooKeeperUnsynced(ZooKeeper):
