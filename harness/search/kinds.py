@@ -7,6 +7,7 @@ from collections.abc import Collection
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.faults import crash
 from splitbrain.harness.faults.catalog import FAMILIES, ON_REQUEST, SCHEDULED, cards_of, family_of, nameable_cards_of
+from splitbrain.harness.faults.compound import catalog as compound
 from splitbrain.harness.faults.version import VERSION
 from splitbrain.harness.plan import CHAOS, Plan
 
@@ -37,6 +38,7 @@ def allowed_kinds(plan: Plan, unavailable: Collection[str] = ()) -> dict[str, li
     excluded = excluded_families(plan, unavailable)
     kinds = {family: _all_kinds(family) for family in SCHEDULED if family not in excluded}
     kinds[crash.CRASH.name] = crash.kinds_without(excluded)
+    kinds[compound.COMPOUND.name] = compound.kinds_without(excluded, node_count=plan.nodes, has_leader=plan.led)
     for kind in added_kinds(plan, unavailable):
         kinds[family_of(kind)].append(kind)
     return {family: names for family, names in kinds.items() if names}

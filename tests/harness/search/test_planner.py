@@ -7,6 +7,7 @@ import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS
 from splitbrain.harness.faults.catalog import FAMILIES, FATAL
+from splitbrain.harness.faults.compound.catalog import MOVES
 from splitbrain.harness.plan import Plan, checked
 from splitbrain.harness.search.kinds import allowed_kinds, kind_of
 from splitbrain.harness.search.memory import Attempt, RunRecord, SearchMemory, Totals
@@ -82,6 +83,9 @@ def test_the_shortest_run_of_a_slow_store_has_a_fault():
 def test_families_that_are_ruled_out_do_not_come_back_inside_others():
     faults = plan_chaos(chaos(without=("power",), seconds=600), SearchMemory(), unavailable=("pause",))
     assert not {"power", "pause"} & {fault.family for fault in faults}
+    moves = [MOVES[fault.kind] for fault in faults if fault.family == "compound"]
+    assert moves
+    assert all(move.is_possible({"power", "pause"}, node_count=3, has_leader=True) for move in moves)
     crashes = [fault for fault in faults if fault.family == "crash"]
     assert crashes
     assert "power" not in {fault.kind for fault in crashes}
