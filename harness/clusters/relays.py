@@ -194,16 +194,22 @@ class Relays:
                     relay.meet(caller)
 
     def spoil(self, pairs: Iterable[Pair], damage: Damage) -> None:
-        """See `Network.spoil`. Raises `OSError` for all but delays."""
-        if not damage.keys() <= {"delay", "jitter"}:
+        """See `Network.spoil`. Raises `OSError` for all but delays and held connections."""
+        if damage.keys() != {"held_connection"} and not damage.keys() <= {"delay", "jitter"}:
             raise OSError(errno.EOPNOTSUPP, WHOLE_STREAMS)
         for pair in pairs:
-            self.lane(pair).slow(damage.get("delay", 0.0), damage.get("jitter", 0.0))
+            if "held_connection" in damage:
+                self.lane(pair).hold_one_stream(held=True)
+            else:
+                self.lane(pair).slow(damage.get("delay", 0.0), damage.get("jitter", 0.0))
 
     def mend(self, pairs: Iterable[Pair], damage: Damage) -> None:
         """See `Network.mend`."""
         for pair in pairs:
-            self.lane(pair).quicken(damage.get("delay", 0.0), damage.get("jitter", 0.0))
+            if "held_connection" in damage:
+                self.lane(pair).hold_one_stream(held=False)
+            else:
+                self.lane(pair).quicken(damage.get("delay", 0.0), damage.get("jitter", 0.0))
 
     def mute(self, pairs: Iterable[Pair], but_first: int) -> None:
         """See `LossyNetwork.mute`; a piece of a stream counts as a packet."""

@@ -14,6 +14,7 @@ from collections import deque
 from random import Random
 
 from splitbrain.harness.clusters.event_loop import EventLoop, Timer
+from splitbrain.harness.clusters.wire import ConnectionPicker
 
 READ_BYTES = 1 << 16
 HELD_BYTES = 1 << 20  # of one stream may wait here; beyond that its sender is not read from
@@ -48,6 +49,7 @@ class Lane:
         self.said = 0  # pieces since the last loss began
         self.stalled: set[Stream] = set()  # those that go on after the heal
         self.streams: set[Stream] = set()  # all that are open
+        self.picker: ConnectionPicker | None = None  # picks the one stream that is held back
         self._loss: Loss | None = None
         self._delays: list[tuple[float, float]] = []  # (seconds, jitter) of each fault
         self._draw = Random(name)  # noqa: S311 - no secret
@@ -66,9 +68,20 @@ class Lane:
             self.said = 0
         self._look()
 
+    def hold_one_stream(self, *, held: bool) -> None:
+        """Starts or stops holding back the stream with the largest messages."""
+        self.picker = ConnectionPicker() if held else None
+        self._look()
+
+    def holds(self, stream: Stream) -> bool:
+        return self.cut or (self.picker is not None and self.picker.is_picked(stream))
+
+    def _update_free(self) -> None:
+        self.free = not (self.cut or self._delays or self._loss or self.picker)
+
     def _look(self) -> None:
         """Something has changed: who was held up may go on."""
-        self.free = not (self.cut or self._delays or self._loss)
+        self._update_free()
         if not self.cut:
             stalled, self.stalled = self.stalled, set()
             for stream in stalled:
@@ -85,7 +98,7 @@ class Lane:
     def quicken(self, seconds: float, jitter: float) -> None:
         """Ends one delay; what waits already waits to its end, since it must not overtake or be overtaken."""
         self._delays.remove((seconds, jitter))
-        self.free = not (self.cut or self._delays or self._loss)
+        self._update_free()
 
     def delay(self) -> float:
         """Seconds that what is said now has to wait: the delays of all faults together."""
@@ -179,6 +192,8 @@ class Stream:
         self._bytes += len(piece or b"")
         self._lane.held += self._lane.cut
         self._lane.said += 1
+        if self._lane.picker is not None:
+            self._lane.picker.observe(self, len(piece or b""))
         if len(self._waiting) == 1:
             self.release()
         elif self._bytes > HELD_BYTES:
@@ -189,7 +204,7 @@ class Stream:
         self._stop_waiting()
         while self._waiting:
             due, piece = self._waiting[0]
-            if self._lane.cut:
+            if self._lane.holds(self):
                 self._lane.stalled.add(self)
                 break
             left = due - time.monotonic()

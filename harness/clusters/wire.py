@@ -12,6 +12,8 @@ library may be imported here, and little of it: a fault waits for this process t
 | `double`, `late`, `corrupt` | the shares that arrive twice, behind others that were sent later, and damaged |
 | `rate` | bytes a second |
 | `held` | nothing passes; at the end all of it arrives at once |
+| `window` | with `held`: only the packets of the first so many seconds are kept, and later ones are lost |
+| `held_connection` | as `held`, but only for the TCP connection that carries the largest messages |
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ import select
 import socket
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from random import Random
 
 FRAME_BYTES = 1 << 17  # the kernel may join packets to frames of 64 kB
@@ -34,10 +36,37 @@ LONGEST_QUEUE = 1.0  # seconds of packets before a link of little bandwidth; wha
 AT_ONCE = 64  # frames that are taken before those are put back whose time has come
 QUIET_SECONDS = 0.002
 LEAVE_SECONDS = 1.0  # a link that is never quiet leaves the detour all the same
+IP_HEADER = 10 + 14  # where it begins in a frame
+SAMPLED_MESSAGES = 12  # before one connection is chosen to be held
 
 
 Damage = dict[str, float]
 """What one fault does to packets, by the names in the table above."""
+
+
+class ConnectionPicker:
+    """Picks the connection with the largest message in a sample: that one replicates data, and others send heartbeats."""
+
+    def __init__(self) -> None:
+        self._sample: list[tuple[int, Hashable]] = []
+
+    def observe(self, connection: Hashable, size_bytes: int) -> None:
+        if size_bytes and len(self._sample) < SAMPLED_MESSAGES:
+            self._sample.append((size_bytes, connection))
+
+    def is_picked(self, connection: Hashable) -> bool:
+        if len(self._sample) < SAMPLED_MESSAGES:
+            return False
+        return max(self._sample, key=lambda message: message[0])[1] == connection
+
+
+def _tcp_segment(frame: bytes) -> tuple[bytes, int] | None:
+    """Returns both ports and the size of the payload, or None if the frame is not TCP."""
+    if frame[IP_HEADER + 9] != socket.IPPROTO_TCP:
+        return None
+    tcp_header = IP_HEADER + 4 * (frame[IP_HEADER] & 0x0F)
+    payload = tcp_header + 4 * (frame[tcp_header + 12] >> 4)
+    return frame[tcp_header : tcp_header + 4], len(frame) - payload
 
 
 class LinkQuality:
@@ -46,6 +75,8 @@ class LinkQuality:
     def __init__(self) -> None:
         self._damages: list[Damage] = []
         self._held: list[bytes] = []
+        self._held_since: float | None = None
+        self._picker = ConnectionPicker()
         self._changed = 0.0
         self._leaves = 0.0  # when the last packet does
         self._came = 0.0
@@ -56,8 +87,11 @@ class LinkQuality:
         """Sets what packets suffer from now on; those that wait already do so to their end. Returns what is held no longer."""
         if damages != self._damages:
             self._damages, self._changed = damages, now
-        if any(damage.get("held") for damage in damages):
+        if any(damage.get("held") or damage.get("held_connection") for damage in damages):
+            if self._held_since is None:
+                self._held_since = now
             return []
+        self._held_since, self._picker = None, ConnectionPicker()
         held, self._held = self._held, []
         return held
 
@@ -66,8 +100,9 @@ class LinkQuality:
         self._came = leaves = now
         copies, late = 1, 0.0
         for damage in self._damages:
-            if damage.get("held"):
-                self._held.append(frame)
+            if damage.get("held") or (damage.get("held_connection") and self._is_of_picked_connection(frame)):
+                if "window" not in damage or now <= (self._held_since or 0.0) + damage["window"]:
+                    self._held.append(frame)
                 return
             if self._loses(damage, draw) or not self._fits(damage, len(frame), now):
                 return
@@ -81,6 +116,13 @@ class LinkQuality:
             self._leaves = leaves
         for _ in range(copies):
             yield leaves + late, frame
+
+    def _is_of_picked_connection(self, frame: bytes) -> bool:
+        if (segment := _tcp_segment(frame)) is None:
+            return False
+        ports, payload_bytes = segment
+        self._picker.observe(ports, payload_bytes)
+        return self._picker.is_picked(ports)
 
     def _loses(self, damage: Damage, draw: Random) -> bool:
         """Whether a packet is lost. Bursts begin so seldom that the share stays the same (Gilbert's model)."""

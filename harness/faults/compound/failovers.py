@@ -6,15 +6,18 @@ from splitbrain.harness.faults.compound.move import Move
 from splitbrain.harness.faults.compound.script import Effect, Script
 
 HANDOVER_ROUNDS = 3
-SLOW_LINK_SHARE = 1 / 25  # of the failover time: well below any election timeout
+VISIBLE_UPDATES = 10  # if so many are lost, a later read almost certainly shows it
+
+# Durations are shares of the store's failover time, which is usually two or three election timeouts.
+SLOW_LINK_SHARE = 0.04  # about a heartbeat interval
 
 
 async def handover(script: Script) -> None:
-    """Leaves entries of several terms half replicated, as in figure 8 of the Raft paper."""
-    leader = await script.wait_for_leader()
+    """Leaves entries of several terms half replicated, and interrupts requests that are about to commit."""
+    leader = await script.wait_for_stable_leader()
     previous_strike: Effect | None = None
     for _ in range(HANDOVER_ROUNDS):
-        strike = script.rng.choice((script.isolate, script.mute, script.deafen))(leader)
+        strike = script.rng.choice((script.isolate, script.mute))(leader)
         if previous_strike is not None:
             script.end(previous_strike)
         previous_strike = strike
@@ -23,11 +26,107 @@ async def handover(script: Script) -> None:
     await script.wait_for_updates()
 
 
-HANDOVER = Move(
-    name="handover",
-    summary="each new leader is cut off at once, and its predecessor comes back",
-    play=handover,
-    families=frozenset({"partition"}),
-)
+async def deposed_leader(script: Script) -> None:
+    """Exposes votes for the longer instead of the newer log, and mistakes in the repair of a diverged log.
 
-MOVES = (HANDOVER,)
+    The first entries of the tail still reach the followers. They are committed by the successor, although the old leader
+    could not confirm that to its clients.
+    """
+    old_leader = await script.wait_for_stable_leader()
+    lost_responses = script.deafen(old_leader)
+    await script.sleep(2 * SLOW_LINK_SHARE * script.failover_seconds)
+    isolation = script.isolate(old_leader)
+    script.end(lost_responses)
+    # On a slow link the repair of the log takes several heartbeats, which then meet the entries that are still wrong.
+    slow_link = script.delay(script.edges_to(old_leader), SLOW_LINK_SHARE * script.failover_seconds)
+    successor = await script.wait_for_successor(old_leader)
+    await script.wait_for_updates(3)  # fewer than the old leader has in its tail
+    script.isolate(successor)
+    script.end(isolation)
+    await script.wait_for_successor(successor)
+    await script.wait_for_updates(1, timeout_seconds=script.failover_seconds / 3)
+    script.end(slow_link)
+    await script.promote(old_leader)
+    await script.wait_for_updates()
+
+
+async def lagging_follower(script: Script) -> None:
+    """Exposes votes for a node that lacks committed entries of the current term."""
+    leader = await script.wait_for_stable_leader()
+    lag = script.isolate(*script.largest_minority(leader))
+    # The lagging nodes are campaigning already when the others begin to miss the leader.
+    await script.sleep(script.failover_seconds)
+    await script.wait_for_updates(1)
+    script.isolate(leader)
+    script.end(lag)
+    await script.wait_for_successor(leader)
+    await script.wait_for_updates()
+
+
+async def late_connection(script: Script) -> None:
+    """Exposes followers that let an old request undo what they have acknowledged since."""
+    leader = await script.wait_for_stable_leader()
+    lagging_nodes = script.largest_minority(leader)
+    follower, *other_followers = script.others(leader, *lagging_nodes)
+    held_connection = script.hold_connection(leader, follower)
+    await script.wait_for_updates()
+    # From now on updates need the follower, so they show that the leader has reached it over another connection.
+    lag = script.isolate(*lagging_nodes)
+    await script.wait_for_updates(VISIBLE_UPDATES, timeout_seconds=1.5 * script.failover_seconds)
+    script.pause(leader)
+    if rivals := other_followers[: len(lagging_nodes) - 1]:
+        script.isolate(*rivals)
+    script.end(held_connection, lag)
+    await script.wait_for_successor(leader)
+    await script.wait_for_updates()
+
+
+async def swizzle(script: Script) -> None:
+    """Reorders messages across links and passes through many asymmetric partitions, as FoundationDB's tests do."""
+    await script.wait_for_stable_leader()
+    edges = script.all_edges()
+    script.rng.shuffle(edges)
+    interval_seconds = script.failover_seconds / len(edges)
+    holds = []
+    for edge in edges:
+        holds.append(script.hold([edge]))
+        await script.sleep(script.rng.uniform(0, 2 * interval_seconds))
+    script.rng.shuffle(holds)
+    for hold in holds:
+        script.end(hold)
+        await script.sleep(script.rng.uniform(0, 2 * interval_seconds))
+
+
+MOVES = (
+    Move(
+        name="handover",
+        summary="each new leader is cut off at once, and its predecessor comes back",
+        play=handover,
+        families=frozenset({"partition"}),
+    ),
+    Move(
+        name="deposed-leader",
+        summary="a deposed leader returns with many uncommitted entries, and is then made the leader again",
+        play=deposed_leader,
+        families=frozenset({"partition", "delay"}),
+    ),
+    Move(
+        name="lagging-follower",
+        summary="a follower that has missed updates gets the best chance to replace the leader",
+        play=lagging_follower,
+        families=frozenset({"partition"}),
+    ),
+    Move(
+        name="late-connection",
+        summary="one connection of the leader is held back, and delivered when the leader is gone",
+        play=late_connection,
+        families=frozenset({"partition", "clog", "pause"}),
+    ),
+    Move(
+        name="swizzle",
+        summary="all links are held back one by one, and released in another order",
+        play=swizzle,
+        families=frozenset({"partition", "clog"}),
+        needs_leader=False,
+    ),
+)

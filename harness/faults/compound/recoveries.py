@@ -2,38 +2,68 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.faults.compound.failovers import SLOW_LINK_SHARE
+from splitbrain.harness.faults.compound.failovers import SLOW_LINK_SHARE, VISIBLE_UPDATES
 from splitbrain.harness.faults.compound.move import Move
 from splitbrain.harness.faults.compound.script import Script
+
+MISSED_UPDATES = 150  # with a small snapshot threshold, a node that has missed so many needs a snapshot
+MAX_ABSENCE_SECONDS = 3.5  # times the store's tempo
 
 
 async def followers_lose_power(script: Script) -> None:
     """Exposes acknowledgements before the sync, reads before a new leader has caught up, and forgotten terms."""
-    old_leader = await script.wait_for_leader()
+    script.controls.expect_power_cut(script.nodes)
+    old_leader = await script.wait_for_stable_leader()
     followers = script.others(old_leader)
-    script.controls.expect_power_cut(followers)
-    await script.wait_for_updates()
+    await script.wait_for_updates(1)
     outage = script.cut_power(*followers)
     isolation = script.isolate(old_leader)
     # On slow links the next leader takes a while to learn what is committed.
-    slow_links = script.delay(script.all_edges(), 2 * SLOW_LINK_SHARE * script.failover_seconds)
+    slow_links = script.delay(script.all_edges(), SLOW_LINK_SHARE * script.failover_seconds)
     script.end(outage)
     await script.wait_until_serving(followers)
     successor = await script.wait_for_leader(followers)
-    await script.wait_for_updates()
+    await script.wait_for_updates(VISIBLE_UPDATES)
     script.end(slow_links)
+    # The old leader competes with nodes that have newer entries, but that may have forgotten their term.
     script.isolate(successor)
     script.end(isolation)
     await script.wait_for_successor(successor)
     await script.wait_for_updates()
 
 
-FOLLOWERS_LOSE_POWER = Move(
-    name="followers-lose-power",
-    summary="all followers lose power, and restart while the leader is cut off",
-    play=followers_lose_power,
-    families=frozenset({"partition", "delay", "kill", "power"}),
-    needs_leader=False,
-)
+async def relapse(script: Script) -> None:
+    """Exposes snapshots that are wrong, or that are acknowledged before they are durable."""
+    leader = await script.wait_for_stable_leader()
+    node = script.others(leader)[0]
+    absence = script.kill(node)
+    # On slow links there are always uncommitted entries, so every snapshot is taken in the presence of some.
+    slow_links = script.delay(script.all_edges(), SLOW_LINK_SHARE * script.failover_seconds)
+    await script.wait_for_updates(MISSED_UPDATES, timeout_seconds=MAX_ABSENCE_SECONDS * script.controls.tempo)
+    script.end(slow_links, absence)
+    await script.wait_until_serving([node])
+    # From now on updates need the node, so they show that it has caught up.
+    script.isolate(*script.largest_minority(leader, node))
+    await script.wait_for_updates()
+    script.end(script.kill(node))
+    await script.wait_until_serving([node])
+    await script.promote(node)
+    await script.wait_for_updates(VISIBLE_UPDATES)
 
-MOVES = (FOLLOWERS_LOSE_POWER,)
+
+MOVES = (
+    Move(
+        name="followers-lose-power",
+        summary="all followers lose power, and restart while the leader is cut off",
+        play=followers_lose_power,
+        families=frozenset({"partition", "delay", "kill", "power"}),
+        needs_leader=False,
+    ),
+    Move(
+        name="relapse",
+        summary="a node is killed again as soon as it has caught up, and is then made the leader",
+        play=relapse,
+        families=frozenset({"partition", "delay", "kill"}),
+        needs_leader=False,
+    ),
+)

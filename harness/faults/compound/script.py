@@ -23,6 +23,7 @@ from splitbrain.harness.phrases import joined
 POLL_SECONDS = 0.002
 LEADER_POLL_SECONDS = 0.02  # each poll is a request to the store
 FEW_UPDATES = 5
+STABILITY_CHECKS = 3
 
 # These are multiplied by the store's tempo.
 ELECTION_TIMEOUT_SECONDS = 5.0
@@ -42,6 +43,7 @@ class Effect:
     injection: Injection
     end_step: str
     silenced_nodes: Sequence[str]  # they are paused or down, and so are not asked whether they lead
+    isolated_nodes: Sequence[str] = ()
 
 
 @types.coroutine
@@ -155,6 +157,19 @@ class Script:
         self.record(f"{leader} leads")
         return leader
 
+    async def wait_for_stable_leader(self) -> str:
+        """Returns a leader that has kept its role for some updates. Raises `NoLeaderError`.
+
+        A node that returns from an earlier fault often causes one more election, which would spoil the move.
+        """
+        leader = await self.wait_for_leader()
+        for _ in range(STABILITY_CHECKS):
+            await self.wait_for_updates()
+            if not self.controls.has_leader or self.current_leader() == leader:
+                break
+            leader = await self.wait_for_leader()
+        return leader
+
     async def wait_for_successor(self, *absent: str) -> str:
         """Waits for a leader among the other nodes, right after the last one was struck. Raises `NoLeaderError`."""
         start_seconds = self.controls.now_seconds()
@@ -198,7 +213,9 @@ class Script:
     def isolate(self, *nodes: str) -> Effect:
         """Cuts each of the nodes off from all other nodes."""
         injection = self.controls.cut(touching(nodes, self.nodes))
-        return self.track(injection, f"isolated {joined(nodes)}", f"reconnected {joined(nodes)}")
+        effect = self.track(injection, f"isolated {joined(nodes)}", f"reconnected {joined(nodes)}")
+        effect.isolated_nodes = nodes
+        return effect
 
     def mute(self, node: str) -> Effect:
         injection = self.controls.cut(self.edges_from(node))
@@ -259,17 +276,23 @@ class Script:
     async def promote(self, node: str) -> bool:
         """Makes the node the leader, because in many stores clients see only the leader's state.
 
-        A minority misses some updates, which the node has to acknowledge. Then the other nodes that have these updates
-        are isolated, so that no other node may be elected. They stay isolated until the move ends or calls `end_all`.
-        Returns whether the node leads. Raises `NoLeaderError`.
+        A minority, which includes the nodes that are isolated already, misses some updates that the node acknowledges.
+        Then that minority returns, and other nodes that have the updates are isolated instead, until the move ends or
+        calls `end_all`. Returns whether the node leads. Raises `NoLeaderError`.
         """
-        leader = await self.wait_for_leader()
+        isolated = self._isolated_nodes()
+        leader = await self.wait_for_leader(self.others(*isolated))
         if leader == node:
             return True
-        lagging_nodes = self.largest_minority(leader, node)
-        lag = self.isolate(*lagging_nodes)
+        minority_size = (len(self.nodes) - 1) // 2
+        if missing := self.others(leader, node, *isolated)[: max(0, minority_size - len(isolated))]:
+            self.isolate(*missing)
         await self.wait_for_updates()
-        rivals = self.others(node, *lagging_nodes)[: len(lagging_nodes)]
+        isolations = [effect for effect in self._effects if effect.isolated_nodes]
+        rivals = [leader, *self.others(leader, node, *self._isolated_nodes())][:minority_size]
         self.isolate(*rivals)
-        self.end(lag)
+        self.end(*isolations)
         return await self.wait_for_successor(*rivals) == node
+
+    def _isolated_nodes(self) -> set[str]:
+        return {node for effect in self._effects for node in effect.isolated_nodes}

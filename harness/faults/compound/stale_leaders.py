@@ -3,26 +3,100 @@
 from __future__ import annotations
 
 from splitbrain.harness.faults.compound.move import Move
-from splitbrain.harness.faults.compound.script import Script
+from splitbrain.harness.faults.compound.script import FEW_UPDATES, Effect, Script
 
 OVERWRITING_UPDATES = 20  # enough to change most of the keys that clients read
 ROLLBACK_SECONDS = 60.0
 
+# Durations are shares of the store's failover time, which is usually two or three election timeouts.
+HELD_RESPONSES_SHARE = 0.1
+READING_SHARE = 0.3  # for clients to get their responses from the old leader
+DELAY_STEP_SHARE = 0.12  # a longer silence could make the leader step down
+DELAY_STEPS = 14
+
+
+async def late_responses(script: Script) -> None:
+    """Exposes leaders that trust a response for when it arrived, and not for when its request was sent."""
+    leader = await script.wait_for_stable_leader()
+    step_seconds = DELAY_STEP_SHARE * script.failover_seconds
+    for _ in range(DELAY_STEPS):
+        script.delay(script.edges_to(leader), step_seconds)
+        await script.sleep(step_seconds / 2)
+    script.mute(leader)
+    await script.wait_for_successor(leader)
+    await _overwrite_and_read(script)
+
+
+async def paused_leader(script: Script) -> None:
+    """Exposes leaders that serve waiting reads before they check their role, and followers that obey two leaders."""
+    leader = await script.wait_for_stable_leader()
+    responses = await _hold_responses(script, leader)
+    pause = script.pause(leader)
+    successor = await script.wait_for_successor(leader)
+    await _overwrite_and_read(script)
+    script.separate(leader, successor)
+    script.end(responses, pause)
+    await script.wait_for_updates(2 * FEW_UPDATES)
+
+
+async def stopped_clock(script: Script) -> None:
+    """Exposes reads that no majority has confirmed, or that responses to earlier requests have confirmed."""
+    leader = await script.wait_for_stable_leader()
+    responses = await _hold_responses(script, leader)
+    script.stop_clock(leader)
+    script.mute(leader)
+    await script.wait_for_successor(leader)
+    await _overwrite_and_read(script)
+    script.end(responses)
+    await script.wait_for_updates()
+
 
 async def clock_rollback(script: Script) -> None:
     """Exposes leases that are measured by the wall clock."""
-    leader = await script.wait_for_leader()
+    leader = await script.wait_for_stable_leader()
     script.set_wall_clock_back(leader, ROLLBACK_SECONDS)
     script.isolate(leader)
     await script.wait_for_successor(leader)
+    await _overwrite_and_read(script)
+
+
+async def _hold_responses(script: Script, leader: str) -> Effect:
+    """Collects responses that confirm the leader. News of its successor comes later, and is not delivered with them."""
+    window_seconds = HELD_RESPONSES_SHARE * script.failover_seconds
+    responses = script.hold(script.edges_to(leader), window_seconds)
+    await script.sleep(window_seconds)
+    return responses
+
+
+async def _overwrite_and_read(script: Script) -> None:
+    """Waits until the successor has changed the data, and clients have sent new reads to the old leader."""
     await script.wait_for_updates(OVERWRITING_UPDATES)
+    await script.sleep(READING_SHARE * script.failover_seconds)
 
 
-CLOCK_ROLLBACK = Move(
-    name="clock-rollback",
-    summary="the leader's wall clock is set back, and the leader is replaced",
-    play=clock_rollback,
-    families=frozenset({"partition", "clock"}),
+MOVES = (
+    Move(
+        name="late-responses",
+        summary="the leader still receives delayed responses when it has been replaced",
+        play=late_responses,
+        families=frozenset({"partition", "delay"}),
+    ),
+    Move(
+        name="paused-leader",
+        summary="a paused leader is replaced, and wakes up to old responses and waiting clients",
+        play=paused_leader,
+        families=frozenset({"partition", "clog", "pause"}),
+    ),
+    Move(
+        name="stopped-clock",
+        summary="the leader's clock stops, the leader is replaced, and then it receives old responses",
+        play=stopped_clock,
+        families=frozenset({"partition", "clog", "clock"}),
+    ),
+    Move(
+        name="clock-rollback",
+        summary="the leader's wall clock is set back, and the leader is replaced",
+        play=clock_rollback,
+        families=frozenset({"partition", "clock"}),
+    ),
 )
-
-MOVES = (CLOCK_ROLLBACK,)
