@@ -89,8 +89,8 @@ MAINTENANCE = Family(
     exclusive=True,
     on_nodes=OnNodes(_live, _unsupported_reason, there=lambda node: node.serving, elsewhere=frozenset()),
     simulated=SNAPSHOT.simulated,
-    deck=Deck(Tempo(lasts=(0.3, 0.6), gap=(0.8, 1.6)), tuple(TARGETS), _draw),
+    deck=Deck(Tempo(lasts=(0.3, 0.6), gap=(0.8, 1.6), lead=5.0, share=0.4), tuple(TARGETS), _draw),
     shapes=tuple(TARGETS),
-    describe=lambda fault: f"maintenance ({fault.parameters.get('action', fault.kind)})",
+    describe=lambda fault: f"{fault.parameters.get('action', 'maintenance')} {', '.join(fault.targets)}",
     begins=lambda _fault, nodes, _resolved: f"maintenance runs on {who(nodes)}",
 )
