@@ -63,7 +63,7 @@ def run(
         return msgspec.structs.replace(msgspec.convert(told, RunResult), command=command or command_of(plan))
     adapter = None
     if plan.system != OWN:
-        adapter = _adapter(scenario_of(plan), progress)
+        adapter = _adapter(scenario_of(plan), progress, is_new_run=True)
         plan = fit(plan, adapter.offer, progress.say)
     memory = memory_file.load(plan) if remember and is_search(plan) else None
     scenario = scenario_of(plan, memory)
@@ -92,6 +92,8 @@ def run_scenario(
     folder = RunFolder(Path(plan.out), plan.name, f"{plan.cluster}-{plan.tested.replace(' ', '-')}-{plan.seed}")
     nodes = counted(plan.nodes, "node")
     progress.say(f"seed {plan.seed}, build {plan.tested}, {nodes} on {plan.cluster}; results in {folder.path}")
+    if plan.varied_options:
+        progress.say(f"varied settings: {' '.join(plan.varied_options)}")
     folder.write("schedule.json", scenario.faults)
     folder.write("run.json", {**facts, "phase": "started"})
     if not log.findings:
@@ -122,14 +124,15 @@ def _remember(
     return summarize_search(log.plan, memory, record, log.unavailable)
 
 
-def _adapter(scenario: Scenario, progress: Watcher) -> Adapter:
-    """The adapter of the plan, with its builds prepared."""
+def _adapter(scenario: Scenario, progress: Watcher, *, is_new_run: bool = False) -> Adapter:
+    """Returns the plan's adapter with its builds prepared. A new run may choose the adapter's varied settings."""
     plan, limits = scenario.plan, msgspec.to_builtins(scenario.conditions.limits)
     settings = {"cluster": plan.cluster, "seed": plan.seed, "limits": limits}
-    adapter = make_ready(plan.system, plan.build, settings, progress.say, plan.options)
+    varied_options = None if is_new_run and plan.varies_settings else plan.varied_options
+    adapter = make_ready(plan.system, plan.build, settings, progress.say, plan.options, varied_options)
     if not plan.other_build:
         return adapter
-    other = make_ready(plan.system, plan.other_build, settings, progress.say, plan.options)
+    other = make_ready(plan.system, plan.other_build, settings, progress.say, plan.options, varied_options)
     return msgspec.structs.replace(adapter, other=other)
 
 
