@@ -20,6 +20,7 @@ from splitbrain.harness.faults.disk import DISK
 from splitbrain.harness.faults.family import Deck, Family
 from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.lie import LIE
+from splitbrain.harness.faults.maintenance import MAINTENANCE
 from splitbrain.harness.faults.members import MEMBERS
 from splitbrain.harness.faults.memory import MEMORY
 from splitbrain.harness.faults.packets import PACKETS
@@ -65,6 +66,7 @@ FAMILIES: dict[str, Family] = {
         VERSION,
         CRASH,
         COMPOUND,
+        MAINTENANCE,
     )
 }
 SCHEDULED = tuple(name for name, family in FAMILIES.items() if family.deck)

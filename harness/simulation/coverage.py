@@ -163,6 +163,7 @@ SITUATIONS: dict[str, str] = {
     "fault-compound": "a move of several faults is played",
     "fault-members": "the members of the cluster are changed",
     "fault-snapshot": "nodes are asked to take a snapshot",
+    "fault-maintenance": "nodes are asked to take a snapshot, in place of an adapter's maintenance",
     "fault-slow": "a processor is slow",
     "fault-transfer": "the leader is asked to transfer its leadership",
     "fault-stall": "a disk is slow",

@@ -23,6 +23,7 @@ AT_ONCE = (  # with one at most of those that end processes, and nothing that a 
     ("point", "replace"),
     ("memory",),
     ("version",),
+    ("maintenance",),
     ("crash",),
     ("compound",),
 )

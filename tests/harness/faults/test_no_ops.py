@@ -21,6 +21,7 @@ from splitbrain.harness.plan import Plan
 from splitbrain.harness.progress import Quiet
 from splitbrain.harness.run import run
 from splitbrain.harness.systems.administration import Operator
+from splitbrain.harness.systems.operator_calls import OperatorCalls
 
 
 def nothing(*_: Any) -> None:
@@ -43,6 +44,11 @@ def promised(operator: Operator, leader: str, _heir: str) -> str:
     return next(node for node in operator.nodes if node != leader)
 
 
+def refused(*_: Any) -> list[str]:
+    """The errors of an adapter whose requests the store refuses."""
+    return ["the store refused the request"]
+
+
 DOES_NOTHING: dict[str, dict[tuple[Any, str], Callable[..., Any]]] = {
     "partition": {(RemoteNetwork, "cut"): nothing, (RemoteNetwork, "heal"): nothing},
     "kill": {(ClusterNode, "kill"): nothing},
@@ -54,6 +60,7 @@ DOES_NOTHING: dict[str, dict[tuple[Any, str], Callable[..., Any]]] = {
     "members": {(Operator, "change"): nothing},
     "transfer": {(Operator, "hand_over"): promised},
     "snapshot": {(Operator, "take_snapshot"): nothing},
+    "maintenance": {(Operator, "maintain"): lambda *_, **__: False, (OperatorCalls, "recent_errors"): refused},
     "restart": {(ClusterNode, "kill_running"): lambda _node: 0},
     "rot": {(Flipped, "in_folder"): nothing},
     "power": {(ClusterNode, "kill"): nothing},

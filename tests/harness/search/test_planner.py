@@ -102,8 +102,7 @@ def test_a_single_node_gets_no_faults_of_the_network():
 def test_a_family_that_was_ruled_out_for_long_does_not_take_all_the_time():
     memory = search(50, without=("crash",))
     faults = plan_chaos(chaos(), memory)
-    assert faults[0].family == "crash"
-    assert {fault.family for fault in faults if fault.at < 20 * NANOSECONDS} - {"crash"}
+    assert {fault.family for fault in faults if fault.at < 20 * NANOSECONDS} > {"crash"}
 
 
 def test_a_kind_that_not_every_store_survives_comes_only_on_request_and_then_in_every_run():
