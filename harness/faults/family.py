@@ -59,6 +59,8 @@ class Deck(msgspec.Struct, frozen=True):
     ) -> Fault:
         """The fault that a card stands for. `order`: all nodes in a drawn order."""
         kind, targets, parameters = self.draws(card, draw, number)
+        if len(order) == 1 and targets == ("followers",):  # a single node has none, so the fault would hit nobody
+            targets = ("one",)
         return Fault(f"{family}-{number}", family, kind or family, targets, {"order": order, **parameters}, at, until)
 
 

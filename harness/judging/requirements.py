@@ -303,6 +303,11 @@ def _seen(phases: set[str], wanted: str, reason: str) -> str:
     return "none" if phases else "none: it never started"
 
 
+def _can_replace_leader(plan: Plan) -> bool:
+    """Returns whether the store has a leader, and the other nodes are a majority without it."""
+    return plan.led and plan.nodes >= 3
+
+
 def _election_requirements(log: RunLog) -> list[Requirement]:
     """Of the kills that hit a node in office, at least half must have been followed by an election in a later term.
 
@@ -312,7 +317,7 @@ def _election_requirements(log: RunLog) -> list[Requirement]:
     met = {fault.id for fault in reached(log)}
     kills = [fault for fault in log.schedule if fault.family in FATAL and "leader" in fault.targets]
     kills = [fault for fault in kills if fault.id in met or not isinstance(fault.at, Trigger)]
-    if not kills or not log.plan.led:
+    if not kills or not _can_replace_leader(log.plan):
         return []
     forced = [answer for fault in kills if (answer := _forced_election(fault, log)) is not None]
     asked = max(1, len(forced) // 2)
@@ -326,7 +331,7 @@ def _election_requirements(log: RunLog) -> list[Requirement]:
 
 def _succession_requirements(log: RunLog) -> list[Requirement]:
     """Where faults silence the leader, another node must have led during one of them: before that, nothing can go wrong."""
-    if not log.plan.led or not any(map(silences_leader, log.schedule)):
+    if not _can_replace_leader(log.plan) or not any(map(silences_leader, log.schedule)):
         return []
     away = [found for fault in log.schedule if fault.family in SILENCING and (found := absence(fault, log))]
     count = sum(each.replaced is not None for each in away)

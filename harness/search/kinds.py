@@ -7,6 +7,7 @@ from collections.abc import Collection
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.faults import crash
 from splitbrain.harness.faults.catalog import FAMILIES, ON_REQUEST, SCHEDULED, cards_of, family_of, nameable_cards_of
+from splitbrain.harness.faults.cluster_size import fits_cluster
 from splitbrain.harness.faults.compound import catalog as compound
 from splitbrain.harness.faults.version import VERSION
 from splitbrain.harness.plan import CHAOS, Plan
@@ -26,8 +27,7 @@ def excluded_families(plan: Plan, unavailable: Collection[str] = ()) -> set[str]
     excluded = {*unavailable, *(name[1:] for name in plan.faults if name.startswith("-"))}
     if not plan.other_build:
         excluded.add(VERSION.name)
-    if plan.nodes == 1:
-        excluded.update(family for family in SCHEDULED if FAMILIES[family].alone)
+    excluded.update(family for family in SCHEDULED if not fits_cluster(family, plan.nodes))
     return excluded
 
 
@@ -36,7 +36,11 @@ def allowed_kinds(plan: Plan, unavailable: Collection[str] = ()) -> dict[str, li
     if CHAOS not in plan.faults:
         return _requested_kinds(plan)
     excluded = excluded_families(plan, unavailable)
-    kinds = {family: _all_kinds(family) for family in SCHEDULED if family not in excluded}
+    kinds = {
+        family: [kind for kind in _all_kinds(family) if fits_cluster(kind, plan.nodes)]
+        for family in SCHEDULED
+        if family not in excluded
+    }
     kinds[crash.CRASH.name] = crash.kinds_without(excluded)
     kinds[compound.COMPOUND.name] = compound.kinds_without(excluded, node_count=plan.nodes, has_leader=plan.led)
     for kind in added_kinds(plan, unavailable):
