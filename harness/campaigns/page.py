@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 from itertools import islice
 
+from splitbrain.harness.campaigns.coverage import coverage_by_store
 from splitbrain.harness.campaigns.found import BACK, KNOWN, NEW, Found, earlier, share
 from splitbrain.harness.campaigns.report import CampaignReport, gone_since
 from splitbrain.harness.campaigns.summary import cell_names, pages_of_example, proof, sentence
@@ -23,9 +24,11 @@ STATUS = {NEW: "New", BACK: "Back: it was marked as fixed", KNOWN: "Known"}
 
 def render_page(night: CampaignReport, found: Sequence[Found]) -> str:
     """The page as one string."""
+    coverage = coverage_by_store(night.findings)
     return page_of(
         "campaign.html",
         night.outcome,
+        styles=["coverage.css"] if coverage else [],
         scripts=["copy.js"],
         title=f"{night.facts.campaign}: {night.outcome}",
         word=WORDS[night.outcome] if night.ended else "Not finished",
@@ -41,16 +44,8 @@ def render_page(night: CampaignReport, found: Sequence[Found]) -> str:
         status=STATUS,
         rules=RULES,
         share=share,
-        duration=duration,
+        coverage=coverage,
         pages=partial(pages_of_example, night),
         program=PROGRAM,
         typed=lambda path: shlex.quote(from_here(path)),
     )
-
-
-def duration(seconds: float) -> str:
-    """`7 h 12 min`, `48 s`."""
-    minutes = round(seconds / 60)
-    if seconds < 100:
-        return f"{seconds:.0f} s"
-    return f"{minutes // 60} h {minutes % 60} min" if minutes >= 60 else f"{minutes} min"

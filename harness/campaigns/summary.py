@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Sequence
 
+from splitbrain.harness.campaigns.coverage import coverage_by_store
 from splitbrain.harness.campaigns.found import BACK, KNOWN, NEW, Found, share
 from splitbrain.harness.campaigns.report import CampaignReport, gone_since
 from splitbrain.harness.campaigns.tallies import CellTally
 from splitbrain.harness.judging.findings import OUTCOMES
 from splitbrain.harness.phrases import counted, escape_for_terminal, joined
 from splitbrain.harness.plan import unusual
+from splitbrain.harness.reports.coverage import describe_map
 from splitbrain.harness.reports.pages import document_of
 from splitbrain.harness.simulation.coverage import SITUATIONS
 
@@ -29,6 +31,7 @@ def render_summary(night: CampaignReport, found: Sequence[Found]) -> str:
         done=", ".join(f"{count:,} {name}" for name, count in counts.items() if count) or "none",
         seconds=sum(tally.wall_seconds for tally in tallies),
         proof=proof(night),
+        coverage={store: describe_map(coverage) for store, coverage in coverage_by_store(night.findings).items()},
         found=found,
         share=share,
         pages={each.id: pages_of_example(night, each) for each in found},

@@ -61,6 +61,12 @@ def print_client_errors(errors: Iterable[ClientError], outcome: str) -> None:
         console().print(f"{label:<12}{error.count} x {source}{escape(error.message)} [dim]in {escape(operations)}[/]")
 
 
+def print_coverage(lines: Iterable[str]) -> None:
+    for index, line in enumerate(lines):
+        label = "coverage" if index == 0 else ""
+        console().print(f"{label:<12}{escape(line)}")
+
+
 COLOURS = {
     **dict.fromkeys(("pass", "valid"), "bold green"),
     **dict.fromkeys(("violation", "invalid"), "bold red"),

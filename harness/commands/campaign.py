@@ -12,17 +12,19 @@ import typer
 from rich.markup import escape
 
 from splitbrain.harness.campaigns.campaign import run_campaign
+from splitbrain.harness.campaigns.coverage import coverage_by_store
 from splitbrain.harness.campaigns.elsewhere import check_writable, copy
 from splitbrain.harness.campaigns.found import KNOWN, Found
 from splitbrain.harness.campaigns.remote import Workers
 from splitbrain.harness.campaigns.report import CampaignReport, found_in
 from splitbrain.harness.campaigns.settings import read_campaign, seconds_of
 from splitbrain.harness.campaigns.summary import github_lines
-from splitbrain.harness.commands.answer import COLOURS, Json, Results, as_json, console
+from splitbrain.harness.commands.answer import COLOURS, Json, Results, as_json, console, print_coverage
 from splitbrain.harness.judging.findings import EXIT_STATUS, worst
 from splitbrain.harness.phrases import counted
 from splitbrain.harness.program import PROGRAM
 from splitbrain.harness.progress import watcher
+from splitbrain.harness.reports.coverage import coverage_headline
 from splitbrain.harness.store import StoreError, from_here
 
 HELP = """Run many combinations of builds, clusters, workloads, faults and seeds, as a TOML file lists them.
@@ -114,6 +116,8 @@ def _tell(night: CampaignReport, found: list[Found], outcome: str) -> None:
         screen.print(f"{each.status:<11} {each.id}  {escape(each.words)}  ({counted(each.runs, 'run')})")
     for compared in night.comparisons:
         screen.print(f"compared    {escape(compared.line)}")
+    stores = coverage_by_store(night.findings)
+    print_coverage(f"{store}: {coverage_headline(coverage)}" for store, coverage in stores.items())
     if night.ended and any(each.status != KNOWN for each in found):
         screen.print(f"triage      {PROGRAM} triage {escape(from_here(night.folder))}")
     if not night.ended:

@@ -16,12 +16,14 @@ from splitbrain.harness.commands.answer import (
     as_json,
     console,
     print_client_errors,
+    print_coverage,
     tell_causes,
 )
 from splitbrain.harness.files import DAMAGED
 from splitbrain.harness.program import PROGRAM
 from splitbrain.harness.reports.causes import causes
 from splitbrain.harness.reports.counterexample import CounterexampleRow, rows, surroundings
+from splitbrain.harness.reports.coverage import describe_map
 from splitbrain.harness.reports.headline import outcome_of, sentences_of
 from splitbrain.harness.reports.reading import RunFiles, read_run
 from splitbrain.harness.reports.rules import rule_of
@@ -76,6 +78,8 @@ def command(
     if outcome == "violation" and rule:
         screen.print(f"the rule    {escape(rule.says)} ({escape(rule.source)})")
     print_client_errors(found.client_errors, outcome)
+    if coverage := found.coverage:
+        print_coverage(describe_map(coverage))
     _print_rows(rows(found))
     for fact in surroundings(found):
         screen.print(f"{escape(fact.name.lower()):<18}  {escape(fact.says)}")

@@ -1,4 +1,4 @@
-"""Describes in a few lines what a search has covered."""
+"""Describes in a few lines what a search has covered, and what it has never tried."""
 
 from __future__ import annotations
 
@@ -6,18 +6,94 @@ from collections.abc import Sequence
 
 from splitbrain.harness.ground.crash_coverage import PointSummary
 from splitbrain.harness.phrases import counted
-from splitbrain.harness.reports.crash_points import describe_coverage
+from splitbrain.harness.reports.coverage_map import (
+    CoverageMap,
+    SearchDepth,
+    Tile,
+    TileState,
+    count_tried,
+    map_coverage,
+    median_tries,
+)
 from splitbrain.harness.search.coverage import SearchCoverage
+
+MAX_NAMES = 6  # in one list; pages show all
+DEPTH_PHRASES = {
+    SearchDepth.BEGUN: "the search has only begun",
+    SearchDepth.PARTIAL: "the search has not tried everything yet",
+    SearchDepth.COMPLETE: "the search has tried everything that it knows of",
+}
 
 
 def coverage_lines(coverage: SearchCoverage, crash_points: Sequence[PointSummary]) -> list[str]:
+    return describe_map(map_coverage(coverage, crash_points))
+
+
+def describe_map(coverage: CoverageMap) -> list[str]:
+    """Returns a headline, followed by one fact per line."""
     totals = coverage.so_far
-    tried = sum(kind.total_tries > 0 for kind in coverage.kinds)
-    lines = [
-        f"{totals.seconds:.0f} s in {counted(totals.runs, 'run')} so far",
-        f"{counted(totals.elections, 'election')}, {counted(totals.restarts, 'restart')}",
-        f"{tried} of {len(coverage.kinds)} kinds of faults tried",
+    events = [
+        counted(totals.faults, "fault"),
+        counted(totals.elections, "election"),
+        counted(totals.restarts, "restart"),
     ]
-    if crash_points:
-        lines.append(describe_coverage(crash_points))
+    lines = [coverage_headline(coverage), ", ".join(events)]
+    if coverage.points:
+        lines.append(f"crash points: {_describe_tries(coverage.points)}")
+    lines.append(f"kinds of faults: {_describe_tries(coverage.kinds)}")
+    for label, names in (
+        ("last fault before a violation", failed_names(coverage)),
+        ("never tried", _untried_names(coverage)),
+        ("ruled out", coverage.ruled_out),
+    ):
+        if names:
+            lines.append(f"{label}: {_abbreviate(names)}")
     return lines
+
+
+def coverage_headline(coverage: CoverageMap) -> str:
+    totals = coverage.so_far
+    effort = f"{format_duration(totals.seconds)} under load in {counted(totals.runs, 'run')}"
+    return f"{DEPTH_PHRASES[coverage.depth]} ({effort})"
+
+
+def failed_names(coverage: CoverageMap) -> list[str]:
+    """Lists the crash points and kinds of faults that a violation followed."""
+    points = [
+        f"{tile.name} ({phase.name})"
+        for phase in coverage.phases
+        for tile in phase.tiles
+        if tile.state is TileState.FAILED
+    ]
+    return points + [tile.name for tile in coverage.kinds if tile.state is TileState.FAILED]
+
+
+def format_duration(seconds: float) -> str:
+    """Returns text such as `48 s`, `10 min` or `7 h 12 min`."""
+    if seconds < 100:
+        return f"{seconds:.0f} s"
+    hours, minutes = divmod(round(seconds / 60), 60)
+    return f"{hours} h {minutes} min" if hours else f"{minutes} min"
+
+
+def _describe_tries(tiles: Sequence[Tile]) -> str:
+    description = f"{count_tried(tiles):,} of {len(tiles):,} tried"
+    median = median_tries(tiles)
+    return f"{description}, half of them {median:,} times or more" if median > 1 else description
+
+
+def _untried_names(coverage: CoverageMap) -> list[str]:
+    """Lists the largest gaps first: crash points as a number, whole families, then single kinds."""
+    untried_points = len(coverage.points) - count_tried(coverage.points)
+    names = [counted(untried_points, "crash point")] if untried_points else []
+    names += [family.name for family in coverage.families if not family.tried]
+    for family in coverage.families:
+        if family.tried:
+            names += [tile.name for tile in family.tiles if tile.state is TileState.UNTRIED]
+    return names
+
+
+def _abbreviate(names: Sequence[str]) -> str:
+    if len(names) <= MAX_NAMES + 1:  # "and 1 more" would be no shorter than the name
+        return ", ".join(names)
+    return f"{', '.join(names[:MAX_NAMES])} and {len(names) - MAX_NAMES} more"

@@ -15,6 +15,7 @@ import msgspec
 from markupsafe import Markup
 
 from splitbrain.harness.phrases import counted, markdown, markdown_code
+from splitbrain.harness.reports.coverage import coverage_headline, failed_names, format_duration
 from splitbrain.harness.reports.reading import shorten
 
 PAGE = Path(__file__).parent / "page"
@@ -32,6 +33,7 @@ def environment() -> jinja2.Environment:
         lstrip_blocks=True,
     )
     found.filters |= {"counted": counted, "value": shorten, "code": lambda text: Markup(markdown_code(text))}  # noqa: S704
+    found.filters |= {"duration": format_duration, "coverage_headline": coverage_headline, "failed_names": failed_names}
     return found
 
 

@@ -20,6 +20,8 @@ from splitbrain.harness.ground.log_times import NOTES_BEGIN
 from splitbrain.harness.judging.client_errors import ClientError
 from splitbrain.harness.judging.earlier import findings_in, findings_of
 from splitbrain.harness.judging.findings import Finding, causes_first
+from splitbrain.harness.reports.coverage_map import CoverageMap, map_coverage
+from splitbrain.harness.search.coverage import SearchCoverage
 from splitbrain.workloads.generator import READS
 
 T = TypeVar("T")
@@ -221,6 +223,7 @@ class _Facts(msgspec.Struct):
     extended_seconds: float = 0.0
     client_errors: list[ClientError] = []
     crash_points: list[PointSummary] = []
+    coverage: SearchCoverage | None = None
 
 
 class RunFiles(msgspec.Struct):
@@ -243,8 +246,10 @@ class RunFiles(msgspec.Struct):
         return findings_in(self.run)
 
     @property
-    def crash_points(self) -> list[PointSummary]:
-        return msgspec.convert(self.run.get("crash_points", []), list[PointSummary])
+    def coverage(self) -> CoverageMap | None:
+        """What the search had covered after this run, or None if the run was not part of a search."""
+        facts = msgspec.convert(self.run, _Facts)
+        return map_coverage(facts.coverage, facts.crash_points) if facts.coverage else None
 
     @property
     def client_errors(self) -> list[ClientError]:

@@ -32,7 +32,6 @@ from splitbrain.harness.reports.counterexample import (
     rows,
     surroundings,
 )
-from splitbrain.harness.reports.crash_points import coverage_table
 from splitbrain.harness.reports.headline import WORDS, further_reasons, outcome_of, sentences_of
 from splitbrain.harness.reports.messages import choose, steps_of
 from splitbrain.harness.reports.nodelogs import last_words
@@ -67,10 +66,12 @@ def render(folder: Path) -> str:
     counterexample, play = (rows(run), played(run)) if failed else ([], None)
     shown = play.chapters[0].scenes if play and play.broken and run.nodes else []
     messages = choose(run)
+    coverage = run.coverage
     subject = Path(run.imported).name or f"{_build(run)}, seed {run.run.get('seed')}"
     return page_of(
         "page.html",
         outcome,
+        styles=["coverage.css"] if coverage else [],
         scripts=SCRIPTS,
         title=f"{WORDS[outcome]}: {subject} \N{MIDDLE DOT} Splitbrain",
         name=folder.name,
@@ -88,7 +89,7 @@ def render(folder: Path) -> str:
         reasons=further_reasons(run) if failed else run.run.get("reasons") if outcome != "pass" else [],
         facts=surroundings(run) if failed else [],
         client_errors=worth_showing(run.client_errors, outcome),
-        crash_points=coverage_table(run.crash_points),
+        coverage=coverage,
         rows=counterexample,
         timeline_data=as_data(timeline(run)) if run.operations or run.faults or run.cluster else "",
         messages=messages,
