@@ -23,6 +23,7 @@ from splitbrain.harness.commands.answer import (
     as_json,
     console,
     print_client_errors,
+    print_coverage,
     split,
     tell_causes,
 )
@@ -441,15 +442,6 @@ def _show(coverage: Coverage, *, each: bool) -> None:
     screen.print(f"{counted(states, 'abstract state')}, {counted(transitions, 'transition')} between them")
 
 
-def _print_coverage(record: RunResult) -> None:
-    if record.coverage is None:
-        return
-    label = "coverage"
-    for line in coverage_lines(record.coverage, record.crash_points):
-        console().print(f"{label:<12}{escape(line)}")
-        label = ""
-
-
 def tell(record: RunResult, *, with_promises: bool = False) -> None:
     """A run's outcome for a person."""
     screen = console()
@@ -471,7 +463,8 @@ def tell(record: RunResult, *, with_promises: bool = False) -> None:
     counts = ", ".join(f"{count} {type_}" for type_, count in record.operations.items())
     screen.print(f"operations  {counts}")
     print_client_errors(record.client_errors, record.outcome)
-    _print_coverage(record)
+    if record.coverage:
+        print_coverage(coverage_lines(record.coverage, record.crash_points))
     for promise in record.promises if with_promises else ():
         screen.print(f"{KEPT[promise.holds]:<9}   {promise.name}: {escape(promise.seen)}")
     page = Path(record.run, "report.html")
