@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from xml.etree import ElementTree as ET
 
 from splitbrain.checker.printable import printable
@@ -16,6 +17,7 @@ from splitbrain.harness.campaigns.found import KNOWN
 from splitbrain.harness.campaigns.jobs import reasons_of
 from splitbrain.harness.campaigns.report import CampaignReport
 from splitbrain.harness.campaigns.tallies import CellTally
+from splitbrain.harness.failures.replay import repeat_command
 from splitbrain.harness.judging.earlier import findings_in
 from splitbrain.harness.phrases import counted
 from splitbrain.harness.plan import unusual
@@ -58,7 +60,8 @@ def _cases(night: CampaignReport) -> Iterator[ET.Element]:
         for record in night.findings.of_cell[place]:
             failures = reasons_of(findings_in(record))
             new = [reason for name, reason in failures.items() if night.findings.signature(place, name) not in known]
-            said = [*dict.fromkeys([*new, *record.reasons]), f"run: {record.run}", f"again: {record.command}"]
+            command = repeat_command(cell.plan, Path(record.run), record.command) if record.run else record.command
+            said = [*dict.fromkeys([*new, *record.reasons]), f"run: {record.run}", f"again: {command}"]
             outcome = KNOWN if failures and not new else record.outcome
             yield _case(night, cell, f"seed {record.seed}", record.wall_seconds, outcome, said)
     for cell, found in ((each.cell, each.found) for each in night.comparisons):

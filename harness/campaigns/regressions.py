@@ -17,6 +17,7 @@ from splitbrain.harness.files import write_whole
 from splitbrain.harness.judging.earlier import findings_in
 from splitbrain.harness.judging.signature import signatures_of
 from splitbrain.harness.phrases import toml
+from splitbrain.harness.search.kinds import is_search
 from splitbrain.harness.usage import UsageError
 
 FILE = "regressions.toml"
@@ -69,7 +70,8 @@ def _of_run(run: Path, file: Path) -> tuple[str, dict[str, Any], str]:
         raise UsageError(f"{run} cannot be kept: {error}") from error
     if kept.outcome != "violation":
         raise UsageError(f"{run.name} did not fail ({kept.outcome or 'it was never judged'}): there is nothing to keep")
-    if matrix := _matrix(shlex.split(kept.command)):
+    # A search chooses its faults by what earlier runs have tried, so the same seed would give another run.
+    if not is_search(kept.plan) and (matrix := _matrix(shlex.split(kept.command))):
         for name in {"systems", "workloads"} & matrix.keys():
             matrix[name] = [renamed(value, Path(), file.parent) for value in matrix[name]]
         return "matrix", matrix, " ".join(signatures_of(findings_in(kept)))

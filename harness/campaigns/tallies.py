@@ -14,6 +14,7 @@ from scipy.spatial.distance import pdist
 from splitbrain.harness.campaigns.cells import Cell
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.failures.known import id_of
+from splitbrain.harness.failures.replay import repeat_command
 from splitbrain.harness.failures.statistics import Estimate, wilson
 from splitbrain.harness.judging.findings import OUTCOMES, worst
 from splitbrain.harness.judging.parts import RESTARTED
@@ -178,7 +179,7 @@ class CampaignResults:
         signature = self.signature(done.cell, found)
         self.tallies[done.cell].violations[signature] += 1
         run = str(self.folder / row.run) if row.run else ""
-        command = done.record.command if row.run else ""
+        command = repeat_command(self.cells[done.cell].plan, Path(run), done.record.command) if run else ""
         example = Example(done.cell, row.seed, done.record.build, reason, sum(row.operations), command, run)
         strain = self.strains.setdefault((done.cell, signature), Strain(signature, done.cell, example))
         strain.runs += 1

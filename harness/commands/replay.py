@@ -12,6 +12,7 @@ from rich.markup import escape
 
 from splitbrain.harness.commands.answer import Json, Results, as_json, console
 from splitbrain.harness.commands.run import SkipAdapterCheck, exit_status, tell
+from splitbrain.harness.failures.exclusive_faults import has_scripts
 from splitbrain.harness.failures.reductions import replaced
 from splitbrain.harness.failures.replay import (
     Recurrence,
@@ -33,7 +34,7 @@ from splitbrain.harness.usage import UsageError, known
 HELP = """Repeat a run, or a scenario file, once or many times.
 
 In the simulator, every event is identical as long as the node, the simulator and Python are the same. On real nodes, the run gets the same operations, and the same faults after the
-same events. It first lists what the cluster cannot do, and at the end how often the failure occurred.
+same events. With crash, compound or maintenance faults it gets new operations, because their steps take another time in each run. It first lists what the cluster cannot do, and at the end how often the failure occurred.
 
 Exit status: as for `run`, the worst of several runs; 4 also if a simulated replay of the same build diverged.
 
@@ -55,7 +56,8 @@ def command(
     cluster: Annotated[
         str,
         typer.Option(
-            help="Where to repeat it: local, docker, or sim, which is the default for the built-in Raft store and for no other.",
+            help="Where to repeat it: local, docker or sim. Default: where the run was made, but sim for the built-in"
+            " Raft store, unless the run has crash, compound or maintenance faults.",
             show_default=False,
         ),
     ] = "",
@@ -76,7 +78,9 @@ def command(
     if skip_adapter_check:
         original = msgspec.structs.replace(original, scenario=replaced(original.scenario, skip_adapter_check=True))
     plan = original.scenario.plan
-    cluster = cluster or ("sim" if plan.system == OWN else plan.cluster)
+    if not cluster:
+        # Simulated nodes have no crash points, and other scripts run differently there.
+        cluster = "sim" if plan.system == OWN and not has_scripts(original.scenario) else plan.cluster
     folder = Path(out).absolute()
     if cluster == "sim":
         require_ours(original.scenario, run)

@@ -35,7 +35,7 @@ TEST = """# {title}
 
 
 def test_{name}(replay):
-    # {rate}
+{story}    # {rate}
     replay("{scenario}", times={times})
 """
 
@@ -69,7 +69,8 @@ def write_bug_report(scenario: Scenario, run: Path, folder: Path | None) -> Path
         rate = f"It failed in {failed} of {counted(tried, 'run')}, so that {times} show it in 99 % of all cases."
     command = f"{NAME} replay {SCENARIO} --cluster {plan.cluster} --times {times}"
     name = re.sub(r"\W+", "_", folder.resolve().name)
-    test = TEST.format(title=title, command=command, name=name, rate=rate, times=times, scenario=SCENARIO)
+    story = "".join(f"    # {' '.join(printable(line).split())}\n" for line in scenario.story)
+    test = TEST.format(title=title, command=command, name=name, story=story, rate=rate, times=times, scenario=SCENARIO)
     (folder / f"test_{name}.py").write_text(test, encoding="utf-8")
     adapter = f"; its adapter is {renamed(plan.system, Path(), folder)}" if ".py" in plan.system else ""
     facts = _facts(found, scenario, rate, f"`{command}{build}` in this folder{markdown(adapter)}")

@@ -18,10 +18,19 @@ from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError
+from splitbrain.harness.failures.exclusive_faults import (
+    close_gaps,
+    has_scripts,
+    is_exclusive,
+    simpler_crashes,
+    spare_ns,
+    without_torn_writes,
+)
 from splitbrain.harness.failures.reductions import replaced, with_nodes
 from splitbrain.harness.failures.replay import SCENARIO, Original, replay_real
 from splitbrain.harness.failures.shrink import BudgetOver, Rate, Shrunk, digest, size_of
 from splitbrain.harness.failures.statistics import is_often
+from splitbrain.harness.faults.catalog import describe
 from splitbrain.harness.faults.schedule import postponed
 from splitbrain.harness.judging.earlier import is_interrupted
 from splitbrain.harness.judging.findings import Finding, causes_first
@@ -47,6 +56,7 @@ AROUND = 6.0  # seconds that a run takes beside its load
 MEASURED = 8  # runs
 FOR_MEASURING = 0.3  # of the budget
 HALF = 0.5
+MAX_STORY_FAULTS = 6
 SHORT = "r"  # the folder with runs of candidates: the path of a socket among a node's data has 107 characters at most
 MOST_TROUBLE = 3  # runs in a row that could not be made
 
@@ -74,7 +84,9 @@ def shrink_real(
     search.settle()
     rate = search.measured() if ended_by != "interrupt" else Rate(0, 0)
     found = Shrunk(
-        scenario=replaced(search.best, recurs=(rate.failed, rate.tried), stop_at_violation=False),
+        scenario=replaced(
+            search.best, recurs=(rate.failed, rate.tried), stop_at_violation=False, story=story_of(search.best)
+        ),
         before=size_of(scenario),
         after=size_of(search.best),
         minimal=False,
@@ -86,6 +98,13 @@ def shrink_real(
         wall_seconds=time.monotonic() - search.begun,
     )
     return found, search.shown
+
+
+def story_of(scenario: Scenario) -> tuple[str, ...]:
+    """Returns a line for each fault of a small scenario."""
+    if len(scenario.faults) > MAX_STORY_FAULTS:
+        return ()
+    return tuple(f"{fault.family}: {describe(fault, led=scenario.plan.led)}" for fault in scenario.faults)
 
 
 def failed_run(original: Original, out: Path, progress: Watcher) -> Path:
@@ -144,11 +163,17 @@ def nearest(scenario: Scenario, run: RunFiles) -> list[Any]:
     return sorted(faults, key=distance)
 
 
-def around(scenario: Scenario, faults: Sequence[Any], last: int, **plan: Any) -> Scenario:
-    """A short run with these faults, as far apart as they were; `last`: when the wrong answer came."""
-    early = min((fault.at for fault in faults), default=LEAD) - LEAD
-    faults = sorted(postponed(faults, -early), key=lambda fault: fault.at)
+def around(scenario: Scenario, faults: Sequence[Any], last: int, lead_ns: int = LEAD, **plan: Any) -> Scenario:
+    """Returns a short run with these faults, the first one after `lead_ns`. `last` is the time of the wrong response.
+
+    The faults stay as far apart as they were, except for the pauses around scripts.
+    """
+    ended_before = max((fault.until for fault in faults), default=LEAD)
+    first = min((fault.at for fault in faults), default=LEAD)
+    faults = close_gaps(sorted(postponed(faults, lead_ns - first), key=lambda fault: fault.at), LEAD)
     ended = max((fault.until for fault in faults), default=LEAD)
+    early = ended_before - ended
+    ended += spare_ns(faults)
     answered = last - early if last < scenario.plan.end else 0  # else the final reads show it, which come in any case
     latest = ended + round(AFTERWARDS * max(1.0, scenario.plan.tempo))
     seconds = math.ceil((max(ended, min(answered, latest)) + TAIL) * 10 / NANOSECONDS) / 10
@@ -178,7 +203,14 @@ class _Search:
     def to_the_end(self) -> None:
         """Finds something small that fails often, and then takes away of it what it can."""
         if self._first(self._bold()):
-            for smaller in (self._without_a_fault, self._with_less, self._sooner_over, self._with_less_load):
+            steps = (
+                self._without_a_fault,
+                self._with_simpler_crash,
+                self._with_less,
+                self._sooner_over,
+                self._with_less_load,
+            )
+            for smaller in steps:
                 while self._first(smaller()):
                     pass
 
@@ -202,7 +234,9 @@ class _Search:
             "concurrency": min(plan.concurrency, max(CLIENTS, plan.nodes)),
             "workloads": (self._wanted.subject,) if self._wanted.check == "history" else plan.workloads,
         }
-        for count in range(min(1, len(near)), min(NEAREST, len(near)) + 1):
+        yield around(self.best, near[:1], self._last, **few)
+        yield from self._single_scripts(few)
+        for count in range(2, min(NEAREST, len(near)) + 1):
             yield around(self.best, near[:count], self._last, **few)
         for fault in near[:1]:
             late = [turn * (fault.until - fault.at + LEAD) for turn in range(NEAREST)]
@@ -213,9 +247,25 @@ class _Search:
             patient = around(self.best, near[:1], self._last, **clients)
             yield replaced(patient, seconds=max(PATIENT, patient.plan.seconds))
 
+    def _single_scripts(self, few: dict[str, Any]) -> Iterator[Scenario]:
+        """Yields each of the nearest exclusive faults alone: it brings about all that it needs, except an old store."""
+        scripts = [fault for fault in self._near[:NEAREST] if is_exclusive(fault)]
+        for fault in scripts:
+            yield around(self.best, [fault], self._last, **few)
+            yield around(self.best, [without_torn_writes(fault)], self._last, **few)
+        for fault in scripts[:1]:
+            if fault.at > 2 * LEAD:  # it may need files that exist only after some time, such as a snapshot
+                yield around(self.best, [fault], self._last, fault.at, **few)
+
     def _without_a_fault(self) -> Iterator[Scenario]:
         for fault in self.best.faults:
             yield around(self.best, [each for each in self.best.faults if each != fault], when(read_run(self.shown))[1])
+
+    def _with_simpler_crash(self) -> Iterator[Scenario]:
+        faults = self.best.faults
+        for index, fault in enumerate(faults):
+            for simpler in simpler_crashes(fault):
+                yield replace(self.best, faults=(*faults[:index], simpler, *faults[index + 1 :]))
 
     def _with_less(self) -> Iterator[Scenario]:
         """Fewer nodes or clients."""
@@ -227,7 +277,9 @@ class _Search:
             yield replaced(self.best, concurrency=fewer)
 
     def _sooner_over(self) -> Iterator[Scenario]:
-        """The run until it failed."""
+        """The run until it failed. A script cannot be cut short."""
+        if has_scripts(self.best):
+            return
         last, faults = when(read_run(self.shown))[1], list[Any](self.best.faults)
         faults = [replace(fault, until=min(fault.until, last)) for fault in faults if fault.at < last]
         shorter = around(self.best, faults, last)
@@ -235,8 +287,11 @@ class _Search:
             yield shorter
 
     def _with_less_load(self) -> Iterator[Scenario]:
-        """The recorded operations of the key in question alone; or new ones, but fewer."""
-        if self.best.operations is None:
+        """The recorded operations of the key in question alone; or new ones, but fewer.
+
+        Scripts wait for updates, so with less load they would only take longer.
+        """
+        if self.best.operations is None and not has_scripts(self.best):
             key = (read_run(self.shown).violated or {}).get("key")
             asked = operations_of(recorded_events(self.shown / "history.jsonl"))
             if alone := tuple(each for each in asked if each.key == key):

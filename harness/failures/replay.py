@@ -12,6 +12,7 @@ import os
 import re
 import shlex
 import time
+import warnings
 from collections import Counter
 from pathlib import Path
 from typing import Any, TypeVar
@@ -19,15 +20,17 @@ from typing import Any, TypeVar
 import msgspec
 
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
+from splitbrain.harness.failures.exclusive_faults import has_scripts, prepare_replay
 from splitbrain.harness.failures.reductions import replaced
 from splitbrain.harness.failures.statistics import Estimate, wilson
 from splitbrain.harness.failures.translation import recurs, translated
 from splitbrain.harness.failures.validate import require_sense
 from splitbrain.harness.faults.catalog import family_of
+from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.judging.earlier import findings_in, is_interrupted
 from splitbrain.harness.judging.findings import Failure, failures_of
 from splitbrain.harness.other_node import answer, is_elsewhere
-from splitbrain.harness.phrases import escape_for_terminal
+from splitbrain.harness.phrases import escape_for_terminal, joined
 from splitbrain.harness.plan import CHAOS, CHECK_SKIPPED, Plan
 from splitbrain.harness.program import PROGRAM
 from splitbrain.harness.progress import Quiet, Watcher
@@ -36,6 +39,7 @@ from splitbrain.harness.reports.report import write_counterexample, write_report
 from splitbrain.harness.reports.tables import write_tables
 from splitbrain.harness.results import RunResult, judged_result, result_of
 from splitbrain.harness.run import run_scenario
+from splitbrain.harness.search.kinds import is_search
 from splitbrain.harness.simulation.scenario import Scenario, as_text, scenario_of
 from splitbrain.harness.simulation.simulate import simulate
 from splitbrain.harness.store import find_run, from_here
@@ -113,13 +117,22 @@ def original_of(out: Path, text: str) -> Original:
     folder = find_run(out, text)
     facts = _read(folder / "run.json", dict[str, Any])
     place = folder / SCENARIO
-    if not place.is_file():
-        if facts.get("cluster") == "sim":
-            raise UsageError(f"{folder} has no {SCENARIO}, so it cannot be repeated")
-        return Original(place, require_sense(_as_scenario(folder, facts), str(folder)))
-    return Original(
-        place, require_sense(_read(place, Scenario), str(place)), facts.get("trace_hash") or "", made_by(facts)
-    )
+    if place.is_file():
+        scenario = require_sense(_read(place, Scenario), str(place))
+        original = Original(place, scenario, facts.get("trace_hash") or "", made_by(facts))
+    elif facts.get("cluster") == "sim":
+        raise UsageError(f"{folder} has no {SCENARIO}, so it cannot be repeated")
+    else:
+        original = Original(place, require_sense(_as_scenario(folder, facts), str(folder)))
+    if has_scripts(original.scenario):
+        return msgspec.structs.replace(original, scenario=prepare_replay(original.scenario, _reached_faults(folder)))
+    return original
+
+
+def _reached_faults(folder: Path) -> set[str]:
+    """Returns the ids of the faults that a run has started and not given up."""
+    steps = {(line["fault"], line["phase"]) for line in recorded_events(folder / "faults.jsonl")}
+    return {fault for fault, phase in steps if phase == "requested" and (fault, "not-reached") not in steps}
 
 
 def renamed(text: str, here: Path, there: Path) -> str:
@@ -249,6 +262,13 @@ def _command(original: Original, out: Path, **options: str) -> str:
     return shlex.join([PROGRAM, "replay", from_here(folder if is_run else original.place), *words])
 
 
+def repeat_command(plan: Plan, run: Path, command: str) -> str:
+    """Returns the command that repeats a run: the one that made it, unless that would continue a search."""
+    if is_search(plan):
+        return shlex.join([PROGRAM, "replay", from_here(run), "--cluster", plan.cluster])
+    return command
+
+
 def replay_worlds(original: Original, first: int, times: int, out: Path, build: str, progress: Watcher) -> Recurrence:
     """Runs it in the simulator's memory, each time with other delays, disks, clocks and timeouts: the worlds from `first` on.
 
@@ -331,6 +351,8 @@ def must_hold(
     if skip_adapter_check:
         scenario = replaced(scenario, skip_adapter_check=True)
     tested, seen = False, ""
+    crashes = [fault.parameters for fault in scenario.faults if fault.family == CRASH.name]
+    missed_points = {str(crash["point"]) for crash in crashes if crash.get("point")}
     for number in range(1, times + 1):
         if time.monotonic() - begun > seconds:
             raise AssertionError(f"only {number - 1} of {times} runs could be made in {seconds:g} s: allow more time")
@@ -344,11 +366,16 @@ def must_hold(
             raise AssertionError(escape_for_terminal("\n".join(lines)))
         if record.outcome == "infrastructure":
             raise ClusterError(escape_for_terminal(record.reasons[0]))
-        phases = {line["phase"] for line in recorded_events(Path(record.run, "faults.jsonl"))}
-        tested |= bool(record.operations.get("ok")) and (not scenario.faults or "bitten" in phases)
-        seen = escape_for_terminal(record.reasons[0])
+        effects = [line for line in recorded_events(Path(record.run, "faults.jsonl")) if line["phase"] == "bitten"]
+        tested |= bool(record.operations.get("ok")) and (not scenario.faults or bool(effects))
+        missed_points -= {line.get("evidence", {}).get("point") for line in effects}
+        seen = record.reasons[0]
+    if missed_points:
+        seen = f"no node came to {joined([f'`{point}`' for point in sorted(missed_points)])}"
     if not tested:
-        raise AssertionError(f"nothing was tested in any of {times} runs: {seen}")
+        raise AssertionError(escape_for_terminal(f"nothing was tested in any of {times} runs: {seen}"))
+    if missed_points:  # a fix may remove the very call, so this is no failure
+        warnings.warn(escape_for_terminal(f"{file.name}: {seen} in any of {times} runs"), stacklevel=1)
 
 
 def page_of(run: Path) -> Path:

@@ -1,0 +1,98 @@
+"""Prepares exclusive faults, such as crash points and compound faults, for replays and for shrinking.
+
+Such a fault is a script. It waits for updates, elections and restarts, so it takes another time in each run, and all
+later faults shift. A repetition therefore needs spare time, and a load that follows the script instead of the clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from splitbrain.harness.cluster import NANOSECONDS, Fault
+from splitbrain.harness.faults.catalog import FAMILIES
+from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.schedule import postponed
+from splitbrain.harness.faults.triggers import grounded
+from splitbrain.harness.simulation.scenario import Scenario
+
+SPARE_SHARE = 0.5  # by this much, scripts may take longer than they did before the last fault is left out
+TAIL_NS = NANOSECONDS  # of load after the time for faults
+PLAIN_CRASH: dict[str, Any] = {"again": [], "promote": False, "restart_again": False, "survives": 0}
+"""The parameters of a single crash, after which the node only starts again."""
+
+
+def is_exclusive(fault: Fault) -> bool:
+    return FAMILIES[fault.family].exclusive
+
+
+def has_scripts(scenario: Scenario) -> bool:
+    """Returns whether the scenario runs exclusive faults on real nodes."""
+    return scenario.plan.cluster != "sim" and any(map(is_exclusive, scenario.faults))
+
+
+def prepare_replay(scenario: Scenario, reached: Collection[str]) -> Scenario:
+    """Returns the scenario that repeats a run with scripts. `reached` has the ids of the faults that it has reached.
+
+    The other faults are left out: they have chosen no crash point, so in a faster run they would be new faults. The
+    recorded operations are left out too, because they pause during each outage of the first run.
+    """
+    plan = scenario.plan
+    calibration_end_ns = scenario.periods[0] or plan.calibration
+    faults_end_ns = scenario.periods[1] or plan.faults_end
+    faults = grounded([fault for fault in scenario.faults if fault.id in reached], faults_end_ns)
+    last_start_ns = max((fault.at for fault in faults if isinstance(fault.at, int)), default=0)
+    faults_end_ns = max(faults_end_ns, last_start_ns + spare_ns(faults))
+    plan = replace(plan, seconds=max(plan.seconds, round((faults_end_ns + TAIL_NS) / NANOSECONDS, 1)))
+    # With a planned end in its periods, a run adds no faults of its own.
+    periods = calibration_end_ns, faults_end_ns, faults_end_ns
+    return replace(scenario, plan=plan, faults=faults, operations=None, periods=periods)
+
+
+def spare_ns(faults: Sequence[Fault]) -> int:
+    """Returns the time to add to a run, so that its last fault still starts if the earlier scripts are slower."""
+    earlier = sorted(_timed(faults), key=lambda fault: fault.at)[:-1]
+    return round(SPARE_SHARE * sum(fault.until - fault.at for fault in earlier if is_exclusive(fault)))
+
+
+def close_gaps(faults: Sequence[Any], max_gap_ns: int) -> list[Any]:
+    """Moves timed faults forward, so that no long pause is left before or after a script. They are sorted by start."""
+    moved: list[Any] = []
+    shift_ns = 0
+    for fault in faults:
+        if moved and (is_exclusive(fault) or is_exclusive(moved[-1])):
+            gap_ns = fault.at - shift_ns - max(earlier.until for earlier in moved)
+            shift_ns += max(0, gap_ns - max_gap_ns)
+        moved += postponed([fault], -shift_ns)
+    return moved
+
+
+def without_torn_writes(fault: Fault) -> Fault:
+    """Returns the fault with a power cut that keeps no unsynced data. Which data a seed keeps differs in each run."""
+    return _with_parameters(fault, {"survives": 0})
+
+
+def simpler_crashes(fault: Fault) -> Iterator[Fault]:
+    """Yields a crash fault with fewer steps: first with none of its extras, then without each of them."""
+    if fault.family != CRASH.name:
+        return
+    variants = [_with_parameters(fault, PLAIN_CRASH)]
+    variants += [_with_parameters(fault, {name: value}) for name, value in PLAIN_CRASH.items()]
+    further_crashes = list(fault.parameters.get("again", ()))
+    for index in range(len(further_crashes)):
+        variants.append(_with_parameters(fault, {"again": further_crashes[:index] + further_crashes[index + 1 :]}))
+    yield from (variant for variant in variants if variant != fault)
+
+
+def _with_parameters(fault: Fault, values: dict[str, Any]) -> Fault:
+    """Changes only the parameters that the fault has, and that affect it."""
+    changes = {name: value for name, value in values.items() if fault.parameters.get(name)}
+    if fault.family == CRASH.name and fault.kind in {"kill", "stall"}:
+        changes.pop("survives", None)
+    return replace(fault, parameters={**fault.parameters, **changes})
+
+
+def _timed(faults: Iterable[Fault]) -> list[Any]:
+    return [fault for fault in faults if isinstance(fault.at, int) and isinstance(fault.until, int)]

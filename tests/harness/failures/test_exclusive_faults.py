@@ -1,0 +1,168 @@
+"""Runs of a search on real nodes are repeated from their stored schedule, and shrunk to a single script."""
+
+import json
+from pathlib import Path
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+from recorded_run import SECOND, write_run
+
+from splitbrain.harness.__main__ import run_command_line
+from splitbrain.harness.campaigns.cells import Cell
+from splitbrain.harness.campaigns.jobs import JobResult, row_of
+from splitbrain.harness.campaigns.regressions import keep
+from splitbrain.harness.campaigns.tallies import CampaignResults
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.failures import real, replay
+from splitbrain.harness.failures.bug_report import write_bug_report
+from splitbrain.harness.failures.replay import original_of
+from splitbrain.harness.plan import Plan
+from splitbrain.harness.progress import Quiet
+from splitbrain.harness.reports.reading import read_run
+from splitbrain.harness.results import result_of
+from splitbrain.harness.simulation.scenario import as_text
+
+PLAN = Plan(faults=("chaos",), seconds=6.0, rate=60.0, concurrency=20, seed=7)
+FURTHER_CRASH = {"phase": "restart", "method": "power cut after", "point": "unlink meta"}
+
+
+def crash(number, start_s, end_s, point=None):
+    parameters = {"order": list(PLAN.node_ids), "survives": 5, "promote": True}
+    if point:
+        parameters |= {"phase": "leader", "method": "power cut before", "point": point, "again": [FURTHER_CRASH]}
+    return Fault(f"crash-{number}", "crash", "power", ("one",), parameters, int(start_s * SECOND), int(end_s * SECOND))
+
+
+# The wrong response of the recorded run comes at 5.1 s.
+REACHED = (crash(1, 0.5, 2.0, "sync db"), crash(2, 2.0, 4.0, "sync wal"), crash(3, 4.5, 6.0, "rename snap"))
+MISSED, SPARE = crash(4, 4.0, 4.5), crash(5, 5.3, 5.4)
+
+
+@pytest.fixture(scope="module")
+def failed(tmp_path_factory):
+    folder = write_run(tmp_path_factory.mktemp("search") / "run", violation=True, rate=60)
+    facts = json.loads((folder / "run.json").read_text())
+    facts |= {"plan": PLAN, "command": "splitbrain run --faults chaos --seed 7", "failure": {"check": "history"}}
+    (folder / "run.json").write_bytes(msgspec.json.encode(facts))
+    (folder / "schedule.json").write_bytes(msgspec.json.encode((*REACHED, MISSED, SPARE)))
+    steps = [(MISSED, "requested", MISSED.at), (MISSED, "not-reached", MISSED.until)]
+    for fault in REACHED:
+        steps += [(fault, phase, fault.at) for phase in ("requested", "installed", "bitten")]
+        steps.append((fault, "healed", fault.until))
+    lines = [{"fault": fault.id, "family": "crash", "phase": phase, "t": at} for fault, phase, at in steps]
+    (folder / "faults.jsonl").write_text("".join(f"{json.dumps(line)}\n" for line in lines))
+    return folder
+
+
+@pytest.fixture
+def shrink(failed, tmp_path, monkeypatch):
+    """Shrinks the run as if the store failed whenever `fails` says so. Returns the result and all scenarios run."""
+
+    def call(fails):
+        scenarios, files = [], read_run(failed)
+
+        def run_scenario(scenario, *_, **__):
+            scenarios.append(scenario)
+            folder = tmp_path / f"run-{len(scenarios)}"
+            folder.mkdir()
+            findings = files.findings if fails(scenario) else []
+            record = result_of(scenario.plan, "violation" if findings else "pass", [])
+            return replace(record, run=str(folder), findings=findings)
+
+        monkeypatch.setattr(real, "run_scenario", run_scenario)
+        monkeypatch.setattr(real, "read_run", lambda _: files)
+        scenario = original_of(tmp_path, str(failed)).scenario
+        return real.shrink_real(scenario, failed, tmp_path / "trials", 3600.0, Quiet())[0].scenario, scenarios
+
+    return call
+
+
+def points(scenario):
+    return [fault.parameters["point"] for fault in scenario.faults]
+
+
+def test_a_replay_has_the_faults_that_were_reached_and_time_for_slower_scripts(failed):
+    scenario = original_of(failed, str(failed)).scenario
+    assert scenario.faults == REACHED
+    assert scenario.operations is None
+    _, faults_end_ns, planned_end_ns = scenario.periods
+    assert faults_end_ns == planned_end_ns == 6.25 * SECOND, "the last start, and half of the two scripts before it"
+    assert scenario.plan.end > faults_end_ns
+
+
+@pytest.mark.slow
+def test_the_built_in_store_repeats_crash_points_on_real_nodes(failed, tmp_path, monkeypatch):
+    clusters = []
+
+    def run_scenario(scenario, *_, **__):
+        clusters.append(scenario.plan.cluster)
+        return result_of(scenario.plan, "pass", ["fine"])
+
+    monkeypatch.setattr(replay, "run_scenario", run_scenario)
+    assert run_command_line(["replay", str(failed), "--out", str(tmp_path)]) == 0
+    assert clusters == ["local"]
+
+
+def test_a_run_of_a_search_is_kept_with_its_schedule_and_not_as_a_seed(failed, tmp_path):
+    assert keep(failed, tmp_path / "regressions.toml").startswith("[[scenario]]")
+    assert original_of(tmp_path, str(tmp_path / "run.json")).scenario.faults == REACHED
+
+
+def test_a_campaign_names_the_replay_of_a_failed_search(failed):
+    record = result_of(PLAN, "violation", ["stale"], "splitbrain run --faults chaos --seed 7")
+    record = replace(record, run=str(failed), findings=read_run(failed).findings)
+    findings = CampaignResults((Cell(PLAN, 1),), failed.parent)
+    findings.take(JobResult(0, 0, record, [row_of(record)]))
+    (group,) = findings.groups()
+    assert group.best.example.command.endswith(f" replay {failed} --cluster local")
+
+
+@pytest.mark.slow
+def test_the_last_script_before_the_failure_is_tried_first_alone_and_early(shrink, failed, tmp_path):
+    result, tried = shrink(lambda scenario: "rename snap" in points(scenario))
+    assert [(fault.id, fault.at) for fault in tried[0].faults] == [("crash-3", real.LEAD)]
+    (fault,) = result.faults
+    assert [fault.parameters[name] for name in ("again", "promote", "survives")] == [[], False, 0]
+    assert (result.operations, result.plan.rate) == (None, PLAN.rate), "the script needs the load"
+    test = next(write_bug_report(result, failed, tmp_path / "bug").glob("test_*.py"))
+    assert "# crash: power cut before `rename snap`" in test.read_text()
+
+
+def test_an_earlier_script_is_tried_alone_before_several_together(shrink):
+    result, tried = shrink(lambda scenario: "sync wal" in points(scenario))
+    assert points(result) == ["sync wal"]
+    assert max(len(scenario.faults) for scenario in tried) == 1
+
+
+def test_a_further_crash_stays_if_the_failure_needs_it(shrink):
+    result, _ = shrink(lambda scenario: any(fault.parameters["again"] for fault in scenario.faults))
+    (fault,) = result.faults
+    assert (fault.parameters["again"], fault.parameters["promote"]) == ([FURTHER_CRASH], False)
+
+
+def test_a_script_that_needs_an_older_store_keeps_its_time(shrink):
+    result, _ = shrink(lambda scenario: any(fault.at > 4 * SECOND for fault in scenario.faults))
+    assert [(fault.id, fault.at) for fault in result.faults] == [("crash-3", 4.5 * SECOND)]
+
+
+def test_scripts_move_together_when_those_between_them_are_gone(failed):
+    scenario = original_of(failed, str(failed)).scenario
+    short = real.around(scenario, [crash(1, 3, 5), crash(2, 20, 22)], 21 * SECOND)
+    assert [(fault.at / SECOND, fault.until / SECOND) for fault in short.faults] == [(1.5, 3.5), (5.0, 7.0)]
+    assert short.plan.seconds < 10
+
+
+@pytest.mark.parametrize("restarted", [True, False])
+def test_a_test_says_that_its_crash_point_was_never_reached(failed, tmp_path, monkeypatch, restarted):
+    def run_scenario(scenario, *_, **__):
+        step = {"fault": "crash-1", "phase": "bitten" if restarted else "not-reached", "evidence": {}}
+        Path(tmp_path, "faults.jsonl").write_text(f"{json.dumps(step)}\n")
+        return replace(result_of(scenario.plan, "inconclusive", ["x"]), run=str(tmp_path), operations={"ok": 9})
+
+    monkeypatch.setattr(replay, "run_scenario", run_scenario)
+    file = tmp_path / "scenario.json"
+    file.write_bytes(as_text(replace(original_of(failed, str(failed)).scenario, faults=REACHED[:1])))
+    message = "no node came to `sync db`"
+    with pytest.warns(UserWarning, match=message) if restarted else pytest.raises(AssertionError, match=message):
+        replay.must_hold(file, 2, tmp_path)
