@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.ground.crash_coverage import summarize
+from splitbrain.harness.ground.crash_coverage import CoverageRecord, summarize
 from splitbrain.harness.judging.judge import Judgement, judge
 from splitbrain.harness.judging.requirements import warnings
 from splitbrain.harness.judging.run_log import RunLog, new_log
@@ -104,6 +104,11 @@ def run_scenario(
     coverage = None
     if memory is not None and log.progress:
         coverage = _remember(log, judgement, memory, folder, progress)
+    elif log.crash_visits:
+        record = CoverageRecord()
+        for visit in log.crash_visits:
+            record.add(visit)
+        log.crash_points = summarize(record, log.crash_visits)
     if judgement.outcome == "pass" and not draw_pass:
         draw = False
     return write_results(scenario, folder, facts, log, judgement, progress, draw=draw, coverage=coverage)

@@ -28,6 +28,8 @@ from splitbrain.harness.campaigns.settings import Campaign, Matrix
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.progress import Quiet
+from splitbrain.harness.search import memory_file
+from splitbrain.harness.search.memory import RunRecord, Totals
 
 MANY = Campaign(
     "many", (Matrix(seeds="1..60", block=5, clusters=("sim",), faults=("chaos",), builds=("bug:quorum-half",)),)
@@ -145,3 +147,29 @@ def test_campaigns_that_begin_together_on_one_scheduler_hear_their_own_results(
 
 def test_the_same_tree_travels_under_the_same_digest() -> None:
     assert tree() == tree()
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_workers_continue_the_search_of_the_results_folder(tmp_path):
+    cluster = load("distributed", lambda _: None).LocalCluster(
+        n_workers=1,
+        threads_per_worker=1,
+        processes=False,
+        protocol="tcp",
+        host="127.0.0.1",
+        dashboard_address="127.0.0.1:0",
+        resources={"local": 1},
+    )
+    plan = Plan(nodes=3, faults=("chaos",), seconds=10, rate=50, concurrency=6, out=str(tmp_path), name="nightly")
+    memory_file.add_run(plan, RunRecord(Totals(runs=41), []))
+    with cluster, closing(Workers(cluster.scheduler_address, tmp_path, lambda _: None)) as workers:
+        workers.begin(Job(0, 0, plan, (plan.seed,)))
+        results = []
+        while workers.busy():
+            results += workers.ended()
+    (result,) = results
+    assert result.record.coverage.so_far.runs == 42
+    memory = memory_file.load(plan)
+    assert memory.totals == result.record.coverage.so_far
+    assert memory.kinds
