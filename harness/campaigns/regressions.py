@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.checker.printable import printable_name
 from splitbrain.harness.campaigns.journal import KeptRun, read_facts
 from splitbrain.harness.campaigns.settings import Campaign, Matrix, Repeated, read_campaign
 from splitbrain.harness.failures.replay import SCENARIO, as_file, original_of, renamed
@@ -55,7 +56,9 @@ def keep(run: Path, file: Path) -> str:
             table, values, said = _of_scenario(run / SCENARIO if run.is_dir() else run, file)
         if msgspec.convert(values, TABLES[table]) in getattr(known, table):
             return ""
-        entry = "\n".join([f"[[{table}]] # {said}", *(f"{name} = {toml(value)}" for name, value in values.items()), ""])
+        # A signature may quote a node, and TOML allows no control characters in comments.
+        heading = f"[[{table}]] # {printable_name(said)}"
+        entry = "\n".join([heading, *(f"{name} = {toml(value)}" for name, value in values.items()), ""])
         write_whole(file, f"{text.rstrip()}\n\n{entry}")
     except OSError as error:
         raise UsageError(f"cannot write {file}: {error.strerror}") from error

@@ -14,6 +14,7 @@ from splitbrain.harness.failures.reductions import replaced
 from splitbrain.harness.failures.replay import SCENARIO, as_file, page_of, renamed
 from splitbrain.harness.failures.statistics import UNMEASURED, runs_to_show
 from splitbrain.harness.faults.catalog import describe
+from splitbrain.harness.judging.findings import Finding
 from splitbrain.harness.judging.signature import signature
 from splitbrain.harness.phrases import counted, joined, markdown
 from splitbrain.harness.plan import CHECK_SKIPPED, Plan
@@ -27,6 +28,7 @@ from splitbrain.harness.store import new_folder
 from splitbrain.harness.systems.catalog import USUAL
 
 PAGE, TEXT = "report.html", "issue.md"
+MAX_NAME_LENGTH = 60
 MOST_FAULTS = 3  # that are named
 # To files of the run, which stay behind.
 LINK = re.compile(r'<a [^>]*href="(?![a-z]+:|#)[^"]*"[^>]*>(.*?)</a>', re.DOTALL)
@@ -56,7 +58,7 @@ def write_bug_report(scenario: Scenario, run: Path, folder: Path | None) -> Path
     plan, store = scenario.plan, scenario.plan.tested
     cause = cause_of(found.findings)
     if folder is None:
-        folder = new_folder(beside(plan) / re.sub(r"[^\w.-]+", "-", f"{store}-{cause.rule or cause.check}"))
+        folder = new_folder(beside(plan) / _folder_name(store, cause))
     folder.mkdir(parents=True, exist_ok=True)
     (folder / SCENARIO).write_bytes(as_file(scenario, folder))
     page = LINK.sub(r"\1", page_of(run).read_text(encoding="utf-8"))
@@ -79,6 +81,12 @@ def write_bug_report(scenario: Scenario, run: Path, folder: Path | None) -> Path
     return folder
 
 
+def _folder_name(store: str, cause: Finding) -> str:
+    """Returns a name such as etcd-lost-update. The rule of a finding may be a long error message of the store."""
+    name = re.sub(r"[^\w.-]+", "-", f"{store}-{cause.rule or cause.check}")
+    return name[:MAX_NAME_LENGTH].rstrip("-.")
+
+
 def _facts(run: RunFiles, scenario: Scenario, rate: str, repeat: str) -> Iterator[tuple[str, str]]:
     """What somebody has to know who has never seen this store, or Splitbrain."""
     plan, rule = scenario.plan, rule_of(run.findings)
@@ -88,7 +96,8 @@ def _facts(run: RunFiles, scenario: Scenario, rate: str, repeat: str) -> Iterato
     faults = joined([f"{fault.family} ({describe(fault, led=plan.led)})" for fault in scenario.faults])
     faults = faults if 0 < len(scenario.faults) <= MOST_FAULTS else counted(len(scenario.faults), "fault")
     clients = f"{counted(plan.nodes, 'node')}, {counted(plan.concurrency, 'client')}"
-    yield "When", markdown(f"{clients}, {faults}, {plan.seconds:g} s. {rate}")
+    settings = f", with {joined(plan.varied_options)}" if plan.varied_options else ""
+    yield "When", markdown(f"{clients}, {faults}, {plan.seconds:g} s{settings}. {rate}")
     if plan.skip_adapter_check:
         yield "Caution", CHECK_SKIPPED
     yield "Repeat", repeat

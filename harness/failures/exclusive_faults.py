@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.faults.catalog import FAMILIES
 from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.maintenance import MAINTENANCE
 from splitbrain.harness.faults.schedule import postponed
 from splitbrain.harness.faults.triggers import grounded
 from splitbrain.harness.simulation.scenario import Scenario
@@ -84,6 +85,13 @@ def simpler_crashes(fault: Fault) -> Iterator[Fault]:
     for index in range(len(further_crashes)):
         variants.append(_with_parameters(fault, {"again": further_crashes[:index] + further_crashes[index + 1 :]}))
     yield from (variant for variant in variants if variant != fault)
+
+
+def single_actions(fault: Fault, actions: Sequence[str]) -> Iterator[Fault]:
+    """Yields a maintenance fault with each of the actions that it has called, alone."""
+    if fault.family == MAINTENANCE.name and "action" not in fault.parameters:
+        for action in actions:
+            yield replace(fault, parameters={**fault.parameters, "action": action})
 
 
 def _with_parameters(fault: Fault, values: dict[str, Any]) -> Fault:

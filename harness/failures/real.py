@@ -23,6 +23,7 @@ from splitbrain.harness.failures.exclusive_faults import (
     has_scripts,
     is_exclusive,
     simpler_crashes,
+    single_actions,
     spare_ns,
     without_torn_writes,
 )
@@ -101,10 +102,13 @@ def shrink_real(
 
 
 def story_of(scenario: Scenario) -> tuple[str, ...]:
-    """Returns a line for each fault of a small scenario."""
-    if len(scenario.faults) > MAX_STORY_FAULTS:
-        return ()
-    return tuple(f"{fault.family}: {describe(fault, led=scenario.plan.led)}" for fault in scenario.faults)
+    """Returns a line for the settings that chaos has varied, and one for each fault unless there are many."""
+    plan, lines = scenario.plan, []
+    if plan.varied_options:
+        lines.append(f"settings: {' '.join(plan.varied_options)}")
+    if len(scenario.faults) <= MAX_STORY_FAULTS:
+        lines += [f"{fault.family}: {describe(fault, led=plan.led)}" for fault in scenario.faults]
+    return tuple(lines)
 
 
 def failed_run(original: Original, out: Path, progress: Watcher) -> Path:
@@ -192,6 +196,8 @@ class _Search:
         self.runs = self.tried = 0
         self._wanted = cause_of(files.findings)
         self._near, self._last = nearest(scenario, files), when(files)[1]
+        called = (action for span in files.faults for action in span.evidence("installed").get("actions", ()))
+        self._actions = list(dict.fromkeys(called))  # of maintenance
         self._out, self._budget, self._progress = trials, budget, progress
         self._accepted: list[tuple[Scenario, Path]] = []
         self._likely: tuple[float, Scenario, Path] = (0.0, scenario, run)  # of those that were not accepted
@@ -205,7 +211,8 @@ class _Search:
         if self._first(self._bold()):
             steps = (
                 self._without_a_fault,
-                self._with_simpler_crash,
+                self._with_simpler_script,
+                self._with_default_settings,
                 self._with_less,
                 self._sooner_over,
                 self._with_less_load,
@@ -242,6 +249,9 @@ class _Search:
             late = [turn * (fault.until - fault.at + LEAD) for turn in range(NEAREST)]
             again = [replace(postponed([fault], each)[0], id=f"{fault.id}-{turn}") for turn, each in enumerate(late, 1)]
             yield around(self.best, again, self._last + late[-1], **few)
+        # Damage that only the final checks show may come from any script of the run.
+        for fault in filter(is_exclusive, near[NEAREST:]):
+            yield around(self.best, [fault], self._last, **few)
         yield around(self.best, near, self._last)
         for clients in (few, {}):  # what needs luck more than faults: such a run is over once it has failed
             patient = around(self.best, near[:1], self._last, **clients)
@@ -261,11 +271,19 @@ class _Search:
         for fault in self.best.faults:
             yield around(self.best, [each for each in self.best.faults if each != fault], when(read_run(self.shown))[1])
 
-    def _with_simpler_crash(self) -> Iterator[Scenario]:
+    def _with_simpler_script(self) -> Iterator[Scenario]:
         faults = self.best.faults
         for index, fault in enumerate(faults):
-            for simpler in simpler_crashes(fault):
+            for simpler in (*simpler_crashes(fault), *single_actions(fault, self._actions)):
                 yield replace(self.best, faults=(*faults[:index], simpler, *faults[index + 1 :]))
+
+    def _with_default_settings(self) -> Iterator[Scenario]:
+        """Leaves out the settings that chaos has varied: all of them, or else one at a time."""
+        varied = self.best.plan.varied_options
+        if varied:
+            yield replaced(self.best, varied_options=())
+        for option in varied:
+            yield replaced(self.best, varied_options=tuple(other for other in varied if other != option))
 
     def _with_less(self) -> Iterator[Scenario]:
         """Fewer nodes or clients."""
@@ -315,9 +333,8 @@ class _Search:
                 self._likely = max(
                     self._likely, (failed / (tried + 1), candidate, self.shown), key=lambda each: each[0]
                 )
-            self._progress.say(
-                f"{size}: failed in {failed} of {counted(tried, 'run')}{'' if often else ', which is too seldom'}"
-            )
+            verdict = f"failed in {failed} of {counted(tried, 'run')}{'' if often else ', which is too seldom'}"
+            self._progress.say(f"candidate {self.tried} ({size}): {verdict}")
             if often:
                 self.best = candidate
                 self._accepted.append((candidate, self.shown))

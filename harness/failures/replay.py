@@ -43,6 +43,7 @@ from splitbrain.harness.search.kinds import is_search
 from splitbrain.harness.simulation.scenario import Scenario, as_text, scenario_of
 from splitbrain.harness.simulation.simulate import simulate
 from splitbrain.harness.store import find_run, from_here
+from splitbrain.harness.systems.variation import option_names
 from splitbrain.harness.usage import UsageError
 from splitbrain.harness.world.conditions import Conditions
 from splitbrain.workloads.scripted import operations_of
@@ -62,6 +63,12 @@ class Original(msgspec.Struct, frozen=True):
     scenario: Scenario
     trace_hash: str = ""  # "": not known, or not of the simulator
     made_by: dict[str, str] = {}  # what a trace depends on beside the scenario, by name
+
+
+class _RunPlan(msgspec.Struct, frozen=True):
+    """The plan in run.json."""
+
+    plan: Plan = Plan()
 
 
 class Replay(msgspec.Struct, frozen=True):
@@ -123,7 +130,7 @@ def original_of(out: Path, text: str) -> Original:
     elif facts.get("cluster") == "sim":
         raise UsageError(f"{folder} has no {SCENARIO}, so it cannot be repeated")
     else:
-        original = Original(place, require_sense(_as_scenario(folder, facts), str(folder)))
+        original = Original(place, _as_scenario(folder, facts))
     if has_scripts(original.scenario):
         return msgspec.structs.replace(original, scenario=prepare_replay(original.scenario, _reached_faults(folder)))
     return original
@@ -165,7 +172,7 @@ def _read(path: Path, type_: type[T]) -> T:
 
 
 def _as_scenario(folder: Path, facts: dict[str, Any]) -> Scenario:
-    """A run that was drawn for a real cluster, from its files; its nodes had the limits of their build."""
+    """Rebuilds the scenario of a run on real nodes from its files. Raises `UsageError`."""
     try:
         plan = msgspec.convert(facts["plan"], Plan)
         failure = msgspec.convert(facts.get("failure"), Failure | None)
@@ -173,7 +180,9 @@ def _as_scenario(folder: Path, facts: dict[str, Any]) -> Scenario:
     except (KeyError, msgspec.DecodeError) as error:
         raise UsageError(f"{folder} cannot be replayed: {error}") from error
     faults = _read(folder / "schedule.json", tuple[Fault, ...])
-    return Scenario(plan, Conditions(), faults, operations_of(events), failure=failure)
+    scenario = require_sense(Scenario(plan, Conditions(), faults, operations_of(events), failure=failure), str(folder))
+    # The plan alone decides on the limits of the built-in nodes, such as the short logs for snapshot faults.
+    return replaced(scenario, conditions=scenario_of(plan).conditions)
 
 
 def made_by(facts: dict[str, Any]) -> dict[str, str]:
@@ -201,12 +210,24 @@ def scheduled(plan: Plan, path: str) -> Plan:
         raise UsageError(f"{path} is for a cluster of {nodes} nodes: use --nodes {nodes}")
     families = tuple(dict.fromkeys(fault.family for fault in faults))
     plan = msgspec.structs.replace(plan, faults=families, schedule=path, planned=faults)
+    plan = msgspec.structs.replace(plan, varied_options=_varied_options_of(file.parent, plan))
     require_sense(scenario_of(plan), path)
     starts = [fault.at for fault in faults if isinstance(fault.at, int)]
     if max(starts, default=0) >= plan.faults_end:
         needed = max(starts) / NANOSECONDS + 4
         raise UsageError(f"{path} has faults after the end of this run: use --time {needed:.0f} or more")
     return plan
+
+
+def _varied_options_of(folder: Path, plan: Plan) -> tuple[str, ...]:
+    """Returns the settings that chaos chose for the run in this folder, if it tested the same store. `--set` wins."""
+    if not (folder / "run.json").is_file():
+        return ()
+    earlier = _read(folder / "run.json", _RunPlan).plan
+    if earlier.system != plan.system:
+        return ()
+    given = option_names(plan.options)
+    return tuple(option for option in earlier.varied_options if option.partition("=")[0] not in given)
 
 
 # --- in the simulator -----------------------------------------------------------------------------------------------------

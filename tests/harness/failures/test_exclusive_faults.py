@@ -16,14 +16,15 @@ from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.failures import real, replay
 from splitbrain.harness.failures.bug_report import write_bug_report
+from splitbrain.harness.failures.exclusive_faults import single_actions
 from splitbrain.harness.failures.replay import original_of
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.progress import Quiet
 from splitbrain.harness.reports.reading import read_run
 from splitbrain.harness.results import result_of
-from splitbrain.harness.simulation.scenario import as_text
+from splitbrain.harness.simulation.scenario import as_text, scenario_of
 
-PLAN = Plan(faults=("chaos",), seconds=6.0, rate=60.0, concurrency=20, seed=7)
+PLAN = Plan(faults=("chaos",), seconds=6.0, rate=60.0, concurrency=20, seed=7, varied_options=("a=1", "b=2"))
 FURTHER_CRASH = {"phase": "restart", "method": "power cut after", "point": "unlink meta"}
 
 
@@ -91,6 +92,14 @@ def test_a_replay_has_the_faults_that_were_reached_and_time_for_slower_scripts(f
     assert scenario.plan.end > faults_end_ns
 
 
+def test_a_replay_has_the_limits_that_the_faults_gave_to_the_nodes(tmp_path):
+    plan = Plan(faults=("snapshot",))
+    (tmp_path / "run.json").write_bytes(msgspec.json.encode({"plan": plan, "cluster": "local"}))
+    (tmp_path / "schedule.json").write_text("[]")
+    limits = original_of(tmp_path, str(tmp_path)).scenario.conditions.limits
+    assert limits == scenario_of(plan).conditions.limits != scenario_of(Plan()).conditions.limits
+
+
 @pytest.mark.slow
 def test_the_built_in_store_repeats_crash_points_on_real_nodes(failed, tmp_path, monkeypatch):
     clusters = []
@@ -139,6 +148,24 @@ def test_a_further_crash_stays_if_the_failure_needs_it(shrink):
     result, _ = shrink(lambda scenario: any(fault.parameters["again"] for fault in scenario.faults))
     (fault,) = result.faults
     assert (fault.parameters["again"], fault.parameters["promote"]) == ([FURTHER_CRASH], False)
+
+
+def test_only_the_varied_settings_that_the_failure_needs_stay(shrink):
+    result, tried = shrink(lambda scenario: bool(scenario.faults) and "b=2" in scenario.plan.varied_options)
+    assert tried[0].plan.varied_options == PLAN.varied_options
+    assert (result.plan.varied_options, result.story[0]) == (("b=2",), "settings: b=2")
+
+
+def test_a_given_schedule_brings_the_varied_settings_of_its_run(failed):
+    assert replay.scheduled(Plan(options=("a=3",)), str(failed)).varied_options == ("b=2",)
+    assert replay.scheduled(Plan(system="etcd"), str(failed)).varied_options == ()
+
+
+def test_maintenance_is_tried_with_one_action_at_a_time():
+    fault = Fault("maintenance-1", "maintenance", "all", ("all",), {"order": ["n1"]}, 0, 1)
+    first, second = single_actions(fault, ["compact", "defragment"])
+    assert (first.parameters["action"], second.parameters["action"]) == ("compact", "defragment")
+    assert not list(single_actions(first, ["compact", "defragment"]))
 
 
 def test_a_script_that_needs_an_older_store_keeps_its_time(shrink):
