@@ -21,8 +21,10 @@ class CrashTrap:
         self._trap: Trap | None = None
         self._is_open = False  # whether the trap can still fire
         self._seen: dict[str, None] = {}  # an ordered set
+        self._repeats = 0
         self._fired_at: str | None = None
         self._fired_in: Listener | None = None  # belongs to the process in which the trap fired
+        self._stopping_thread: int | None = None
         self._held: list[tuple[Listener, SystemCall]] = []
 
     def arm(self, trap: Trap) -> None:
@@ -30,7 +32,8 @@ class CrashTrap:
         self._trap, self._is_open = trap, True
 
     def state(self) -> TrapState:
-        return TrapState(self._fired_at, tuple(self._seen))
+        has_stopped = self._stopping_thread is not None and _has_stopped(self._stopping_thread)
+        return TrapState(self._fired_at, tuple(self._seen), self._repeats, has_stopped)
 
     def close(self) -> str | None:
         """Keeps the trap from firing from now on, and returns the point at which it has fired, if any."""
@@ -54,7 +57,8 @@ class CrashTrap:
 
     def disarm(self) -> None:
         self.release()
-        self._trap, self._fired_at, self._seen = None, None, {}
+        self._trap, self._fired_at, self._seen, self._repeats = None, None, {}, 0
+        self._stopping_thread = None
 
     def forget(self, listener: Listener) -> None:
         """Drops the held calls of a process that has exited."""
@@ -67,11 +71,12 @@ class CrashTrap:
         if trap is None or point is None:
             self._proceed(listener, call)
             return
+        self._repeats = self._repeats + 1 if point in self._seen else 0
         self._seen[point] = None
-        if self._is_open and trap.matches(point):
+        if self._is_open and (mode := trap.mode_at(point)):
             self._is_open, self._fired_at, self._fired_in = False, point, listener
-            self._fire(trap.mode, point, listener, call)
-        elif self._fired_in is listener and trap.mode is TrapMode.BEFORE:
+            self._fire(mode, point, listener, call)
+        elif self._fired_in is listener and self._held:
             self._held.append((listener, call))  # otherwise other threads would move the files past the point
         else:
             self._proceed(listener, call)
@@ -82,6 +87,14 @@ class CrashTrap:
                 self._held.append((listener, call))
             case TrapMode.AFTER:
                 stop_after_call(call)
+                self._stopping_thread = call.thread
                 self._proceed(listener, call)
             case TrapMode.FAIL:
-                listener.refuse(call, errno.ENOSPC if point.startswith(("create", "allocate")) else errno.EIO)
+                listener.refuse(call, errno.ENOSPC if point.startswith(("create", "allocate", "write")) else errno.EIO)
+
+
+def _has_stopped(thread: int) -> bool:
+    try:
+        return Path(f"/proc/{thread}/stat").read_bytes().rpartition(b") ")[2].startswith(b"T")
+    except (FileNotFoundError, ProcessLookupError):
+        return True

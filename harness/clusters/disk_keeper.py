@@ -47,13 +47,18 @@ class NodeDisk:
         self._waiting: dict[Timer, Waiting] = {}
         self._trap = CrashTrap(data, self._handle)
 
-    def attach(self, channel: socket.socket) -> None:
-        """The node is about to start."""
+    def attach(self, channel: socket.socket, first_trap: dict[str, Any] | None) -> None:
+        """The node is about to start. `first_trap` was armed before this process existed."""
+        if first_trap is not None:
+            self.arm_trap(first_trap)
         self._turns.when_readable(channel.fileno(), partial(self._listen, channel))
 
     def _listen(self, channel: socket.socket) -> None:
         """The node has started, and tells where its syncs are reported, or why they are not."""
-        words, files, _, _ = socket.recv_fds(channel, WORDS_BYTES, 1)
+        try:
+            words, files, _, _ = socket.recv_fds(channel, WORDS_BYTES, 1)
+        except ConnectionResetError:  # it was killed before it had read which calls to report
+            words, files = b"", []
         self._turns.when_readable(channel.fileno(), None)
         channel.close()
         if files:
@@ -151,6 +156,11 @@ class NodeDisk:
             self._trouble = f"what was synced could not be copied: {error}"
         return True
 
+    def check_readable(self) -> None:
+        for path in (self._data, *self._data.rglob("*")):
+            if not os.access(path, os.R_OK) and path.exists():
+                raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))
+
     def keep(self) -> None:
         self._synced.settle()
 
@@ -206,8 +216,9 @@ class DiskKeeper(RpcServer):
 
     def _act(self, call: RpcCall, files: list[int]) -> Any:
         if call.method == "attach":
-            self._disk = self._disk or NodeDisk(self.loop, Path(*call.arguments))
-            return self._disk.attach(socket.socket(fileno=os.dup(files[0])))
+            data, first_trap = call.arguments
+            self._disk = self._disk or NodeDisk(self.loop, Path(data))
+            return self._disk.attach(socket.socket(fileno=os.dup(files[0])), first_trap)
         assert self._disk is not None  # it was started
         if self._disk.refusal:
             raise ValueError(f"the kernel does not report syncs (seccomp user notification): {self._disk.refusal}")

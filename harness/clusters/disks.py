@@ -16,6 +16,7 @@ from typing import IO, Any
 import msgspec
 
 from splitbrain.harness.clusters import reported_calls
+from splitbrain.harness.clusters.reported_calls import WITH_WRITES, WITHOUT_WRITES
 from splitbrain.harness.clusters.rpc_client import RpcServerProcess
 from splitbrain.harness.ground.disks import Manner, Syncs, Trap, TrapState
 from splitbrain.harness.ground.ground import GroundError
@@ -37,13 +38,19 @@ class KeptDisks:
         self._broken = broken
         self._keepers: dict[str, RpcServerProcess] = {}
         self._folders: dict[Path, socket.socket] = {}  # what containers find, and where they knock
+        self._reporting_writes: set[str] = set()
+        self._first_traps: dict[str, Trap] = {}  # of nodes that have never started, and so have no keeper yet
 
     def _attach(self, node: str, data: Path, channel: socket.socket) -> None:
         """A node is about to start, which will tell there where its syncs are reported."""
         if node not in self._keepers:
             name = f"the keeper of the disk of {node}"
             self._keepers[node] = RpcServerProcess(name, MODULE, self._errors, self._broken)
-        self._ask(node, "attach", str(data), seconds=START_SECONDS, files=[channel.fileno()])
+        with suppress(ConnectionError):  # its container was killed meanwhile
+            channel.send(WITH_WRITES if node in self._reporting_writes else WITHOUT_WRITES)
+        first_trap = self._first_traps.get(node)
+        self._ask(node, "attach", str(data), first_trap, seconds=START_SECONDS, files=[channel.fileno()])
+        self._first_traps.pop(node, None)
 
     def _ask(self, node: str, method: str, *arguments: Any, seconds: float = 0.0, files: Sequence[int] = ()) -> Any:
         return self._keepers[node].calls.ask(method, *arguments, seconds=seconds, files=files)
@@ -95,6 +102,9 @@ class KeptDisks:
     def syncs(self, node: str) -> Syncs:
         return msgspec.convert(self._ask(node, "syncs"), Syncs)
 
+    def check_readable(self, node: str) -> None:
+        self._ask(node, "check_readable", seconds=COPY_SECONDS)
+
     def keep(self, node: str) -> None:
         self._ask(node, "keep", seconds=COPY_SECONDS)
 
@@ -105,13 +115,26 @@ class KeptDisks:
         lost: dict[str, Any] = self._ask(node, "cut", seed, strict_names, seconds=COPY_SECONDS)
         return lost
 
+    def report_writes(self, node: str, *, enabled: bool) -> None:
+        if enabled:
+            self._reporting_writes.add(node)
+        else:
+            self._reporting_writes.discard(node)
+
     def arm_trap(self, node: str, trap: Trap) -> None:
-        self._ask(node, "arm_trap", trap)
+        if node in self._keepers:
+            self._ask(node, "arm_trap", trap)
+        else:
+            self._first_traps[node] = trap
 
     def trap_state(self, node: str) -> TrapState:
+        if node in self._first_traps:
+            return TrapState(None, ())
         return msgspec.convert(self._ask(node, "trap_state"), TrapState)
 
     def close_trap(self, node: str) -> str | None:
+        if self._first_traps.pop(node, None):
+            return None
         point: str | None = self._ask(node, "close_trap")
         return point
 

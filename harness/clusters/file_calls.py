@@ -11,10 +11,9 @@ import re
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
-from splitbrain.harness.clusters.reported_calls import Listener, SystemCall
+from splitbrain.harness.clusters.call_arguments import AT_FDCWD, descriptor_link, open_flags, read_path
+from splitbrain.harness.clusters.reported_calls import WRITES, Listener, SystemCall
 
-AT_FDCWD = -100 & 0xFFFFFFFF
-PATH_MAX = 4096
 MIN_RANDOM_LENGTH = 8
 
 
@@ -47,6 +46,7 @@ SIGNATURES = {
     "truncate": Signature("truncate", None, 0),
     "ftruncate": Signature("truncate", 0, None),
     "fallocate": Signature("allocate", 0, None),
+    **dict.fromkeys(WRITES, Signature("write", 0, None)),
 }
 
 
@@ -75,6 +75,8 @@ class CrashPointNamer:
         return f"{kind} {pattern_of(str(relative))}"
 
     def _relative_to_data(self, call: SystemCall, path: PurePosixPath) -> PurePosixPath | None:
+        if not path.is_absolute():  # a socket or a pipe
+            return None
         if self._data_as_seen is not None and path.is_relative_to(self._data_as_seen):
             return path.relative_to(self._data_as_seen)
         for ancestor in (path, *path.parents):
@@ -100,26 +102,15 @@ def pattern_of(path: str) -> str:
 
 def _path_of(listener: Listener, call: SystemCall, signature: Signature) -> PurePosixPath:
     """Returns the absolute path of the call's file, as the calling process sees it."""
-    fd = AT_FDCWD if signature.fd is None else call.arguments[signature.fd] & 0xFFFFFFFF
-    base = Path(f"/proc/{call.thread}", "cwd" if fd == AT_FDCWD else f"fd/{fd}")
+    base = Path(descriptor_link(call, AT_FDCWD if signature.fd is None else call.arguments[signature.fd]))
     if signature.path is None:
         return PurePosixPath(str(base.readlink()).removesuffix(" (deleted)"))
-    with listener.memory(call) as memory:
-        name = os.fsdecode(os.pread(memory, PATH_MAX, call.arguments[signature.path]).partition(b"\0")[0])
+    name = read_path(listener, call, signature.path)
     return PurePosixPath(os.path.normpath(name if name.startswith("/") else base.readlink() / name))
 
 
 def _effect_of_open(listener: Listener, call: SystemCall, *, exists: bool) -> str | None:
-    match call.name:
-        case "creat":
-            flags = os.O_CREAT | os.O_TRUNC
-        case "open":
-            flags = call.arguments[1]
-        case "openat":
-            flags = call.arguments[2]
-        case _:  # openat2 has them in the first field of struct open_how
-            with listener.memory(call) as memory:
-                flags = int.from_bytes(os.pread(memory, 8, call.arguments[2]), "little")
+    flags = open_flags(listener, call)
     if exists:
         return "truncate" if flags & os.O_TRUNC else None
     return "create" if flags & os.O_CREAT else None

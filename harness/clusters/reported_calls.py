@@ -36,7 +36,10 @@ class Numbers(NamedTuple):
 CALLS = ("seccomp", "connect", "openat", "fsync", "fdatasync", "msync", "sync", "syncfs", "pwritev2", "io_submit")
 NEW_CALLS = {"io_uring_setup": 425, "openat2": 437}  # the same everywhere
 X86_64_CALLS = {
+    "write": 1,
     "open": 2,
+    "pwrite64": 18,
+    "writev": 20,
     "truncate": 76,
     "ftruncate": 77,
     "rename": 82,
@@ -51,6 +54,7 @@ X86_64_CALLS = {
     "renameat": 264,
     "linkat": 265,
     "fallocate": 285,
+    "pwritev": 296,
     "renameat2": 316,
 }
 AARCH64_CALLS = {
@@ -61,6 +65,10 @@ AARCH64_CALLS = {
     "truncate": 45,
     "ftruncate": 46,
     "fallocate": 47,
+    "write": 64,
+    "writev": 66,
+    "pwrite64": 68,
+    "pwritev": 70,
     "tkill": 130,
     "renameat2": 276,
 }
@@ -96,6 +104,8 @@ FILE_CHANGES: dict[str, Condition] = {
     "open": (1, os.O_CREAT | os.O_TRUNC | O_DSYNC),
     "openat": (2, os.O_CREAT | os.O_TRUNC | O_DSYNC),
 }
+WRITES: dict[str, Condition] = dict.fromkeys(("write", "writev", "pwrite64", "pwritev"), ALWAYS)
+WITH_WRITES, WITHOUT_WRITES = b"w", b"-"  # the first byte on the socket says whether to report `WRITES`
 
 STANDARD_INPUT = "-"
 PR_SET_NO_NEW_PRIVS = 38
@@ -249,8 +259,9 @@ def main(path: str, *command: str) -> None:
     else:
         channel = socket.socket(socket.AF_UNIX)
         channel.connect(path)
+    writes = WRITES if channel.recv(1) == WITH_WRITES else {}
     try:
-        listener = report(SYNCS | FILE_CHANGES)
+        listener = report(SYNCS | FILE_CHANGES | writes)
     except OSError as error:
         channel.send((error.strerror or str(error)).encode())
     else:

@@ -13,11 +13,10 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.clusters.call_arguments import AT_FDCWD, descriptor_link, open_flags, read_path
 from splitbrain.harness.clusters.reported_calls import O_DSYNC, RWF_SYNCS, Listener, SystemCall
 
 OPENS = {"open": 0, "openat": 1, "openat2": 1}  # where the path is among their arguments
-HERE = -100 & 0xFFFFFFFF  # AT_FDCWD
-LONGEST_PATH = 4096
 UNKNOWN_PLACE = 1 << 63  # from here on, an offset is a negative number
 
 ASYNCHRONOUS = struct.Struct("=QIIHhIQQQQII")  # struct iocb
@@ -54,25 +53,21 @@ def made_safe(listener: Listener, call: SystemCall) -> Iterator[MadeSafe]:
                 for (place,) in struct.iter_unpack("=Q", os.pread(memory, 8 * min(second, MOST_REQUESTS), third)):
                     yield from _submitted(process, memory, place)
         case name if name in OPENS:
-            flags = {"open": second, "openat": third}.get(name)
-            if flags is not None and not flags & O_DSYNC:
-                return
-            with listener.memory(call) as memory:
-                flags = int.from_bytes(os.pread(memory, 8, third), "little") if flags is None else flags
-                if flags & O_DSYNC:
-                    path = _named(process, first if OPENS[name] else HERE, memory, call.arguments[OPENS[name]])
-                    yield MadeSafe(path, writes=True, creates=bool(flags & os.O_CREAT))
+            flags = open_flags(listener, call)
+            if flags & O_DSYNC:
+                folder = first if OPENS[name] else AT_FDCWD
+                path = _named(call, folder, read_path(listener, call, OPENS[name]))
+                yield MadeSafe(path, writes=True, creates=bool(flags & os.O_CREAT))
 
 
 def _file(process: str, number: int) -> str:
     return f"{process}/fd/{number & 0xFFFFFFFF}"
 
 
-def _named(process: str, folder: int, memory: int, place: int) -> str:
-    name = os.fsdecode(os.pread(memory, LONGEST_PATH, place).partition(b"\0")[0])
+def _named(call: SystemCall, folder: int, name: str) -> str:
     if name.startswith("/"):
-        return f"{process}/root{name}"
-    return f"{process}/cwd/{name}" if folder & 0xFFFFFFFF == HERE else f"{_file(process, folder)}/{name}"
+        return f"/proc/{call.thread}/root{name}"
+    return f"{descriptor_link(call, folder)}/{name}"
 
 
 def _mapped(process: str, start: int, end: int) -> Iterator[str]:

@@ -1,15 +1,20 @@
-"""Remembers which crash points a store has and which were tried, and chooses what to try next: the least tried first.
+"""Remembers which crash points a store has and which were tried, and chooses what to try next.
 
 The same call can be harmless while a node serves and fatal while it catches up, so a point counts once for each phase
 of a node's life.
+
+A search has time for only a few dozen crashes, so their order matters. Every pair of a point and a method has a cost,
+and the cheapest pairs come first. The cost is low for a crash between the updates of two files, because that is where
+a store must keep several files consistent, and it rises with every try.
 """
 
 from __future__ import annotations
 
 import enum
 import threading
-from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import pairwise
 
 import msgspec
 
@@ -17,42 +22,92 @@ import msgspec
 class Phase(enum.StrEnum):
     """What a node is doing when it crashes."""
 
+    FIRST_START = "first-start"  # starts with an empty data folder, before the cluster has formed
     LEADER = "leader"
     FOLLOWER = "follower"
     SERVING = "serving"  # in a store without leaders
-    RESTART = "restart"  # starts again after a kill
+    MAINTENANCE = "maintenance"  # runs the adapter's maintenance actions
+    RESTART = "restart"  # starts again after a kill or a crash
     CATCH_UP = "catch-up"  # starts again after it has missed many updates
     QUORUM = "quorum"  # starts again while the other nodes need it for a majority
 
 
+SERVING_PHASES = frozenset({Phase.LEADER, Phase.FOLLOWER, Phase.SERVING})
 STARTS = frozenset({Phase.RESTART, Phase.CATCH_UP, Phase.QUORUM})
 
+WRITE = "write"
+CALLS = ("rename", "create", "unlink", "truncate", "allocate", "sync", WRITE)
+METHOD_COSTS = {
+    method: dict(zip(CALLS, costs, strict=True))
+    for method, costs in {
+        # A rename or an unlink completes the update of one file, and a create begins that of the next. A sync changes
+        # nothing that a killed process could see; it matters for a power cut.
+        "kill before": (4, 1, 4, 4, 4, 3, 1),
+        "kill after": (0, 3, 1, 1, 3, 6, 1),
+        "power cut before": (2, 2, 3, 3, 4, 0, 2),
+        "power cut after": (4, 4, 4, 4, 4, 2, 2),
+        "stall before": (1, 1, 2, 2, 2, 0, 1),
+        "error in": (1, 1, 2, 2, 1, 0, 0),
+    }.items()
+}
+INHERITED_COST = 2  # for a point that is typical of a simpler phase
+TRIED_COST = 5  # for a point at which the node has been killed with another method
+REPEAT_COST = 12  # for each try with the same method
+MISS_COST = 6  # for each wait in vain since the point was last seen
+PROMISING_COST = 2
 
-class Visit(msgspec.Struct, frozen=True):
+# Most crashes are followed by others during the restart, so that phase needs few turns of its own.
+TURN_WEIGHTS = {Phase.MAINTENANCE: 1.5, Phase.FOLLOWER: 2.0, Phase.RESTART: 2.0}
+EXHAUSTED_WEIGHT = 2
+TURNS_WITHOUT_CRASH = 3  # what a visit counts for if the node reached no point at all
+VISITS_PER_EMPTY_VISIT = 4
+TYPICAL_SHARE = 1 / 4  # of the visits of a phase
+
+
+def call_of(point: str) -> str:
+    """Returns the kind of call: "sync" for `sync wal/*.wal`."""
+    return point.partition(" ")[0]
+
+
+def kind_of_method(method: str) -> str:
+    """Returns the kind of fault: "power" for `power cut before`."""
+    return method.partition(" ")[0]
+
+
+class Visit(msgspec.Struct, frozen=True, omit_defaults=True):
     """One attempt to crash a node in a phase."""
 
     phase: Phase
     method: str  # what is done at the point, such as "kill before"
-    fired_at: str | None  # None: the node reached none of the wanted points
-    seen: tuple[str, ...]  # all points that the node passed
-    missed: tuple[str, ...] = ()  # known points that were wanted, if none was reached
+    fired_at: str | None  # None: the node was not crashed
+    seen: tuple[str, ...]  # all points that the node passed, in order
+    missed: tuple[str, ...] = ()  # known points that were awaited in vain
+    late: bool = False  # no wanted point came, so the node was crashed at the next point of any kind
+    follow_up: bool = False  # the visit was part of the recovery from another crash
 
 
 class PointRecord(msgspec.Struct, omit_defaults=True):
     """What has happened at one point in one phase."""
 
     tries: dict[str, int] = {}  # method -> number of crashes
-    misses: int = 0  # how often it was awaited in vain; some points are reached only once in a node's life
+    misses: int = 0  # how often the point was awaited in vain since it was last seen
+    passes: int = 0  # the number of visits that saw it
+    follows: str | None = None  # the point before it
 
 
 class PhaseRecord(msgspec.Struct):
     visits: int = 0
     empty_visits: int = 0  # those on which the node reached no wanted point
+    turns: dict[str, int] = {}  # by kind of fault; faults at plain writes count as a kind of their own
     points: dict[str, PointRecord] = {}
 
     @property
     def has_untried_points(self) -> bool:
         return any(not point.tries and not point.misses for point in self.points.values())
+
+    @property
+    def typical_points(self) -> set[str]:
+        return {name for name, point in self.points.items() if point.passes >= TYPICAL_SHARE * self.visits}
 
 
 class CoverageRecord(msgspec.Struct):
@@ -64,30 +119,39 @@ class CoverageRecord(msgspec.Struct):
     def add(self, visit: Visit) -> None:
         phase = self.phases.setdefault(visit.phase, PhaseRecord())
         phase.visits += 1
-        phase.empty_visits += visit.fired_at is None
-        for point in visit.seen:
-            phase.points.setdefault(point, PointRecord())
+        phase.empty_visits += visit.fired_at is None or visit.late
+        if not visit.follow_up:
+            kind = WRITE if any(call_of(point) == WRITE for point in visit.seen) else kind_of_method(visit.method)
+            phase.turns[kind] = phase.turns.get(kind, 0) + (1 if visit.fired_at else TURNS_WITHOUT_CRASH)
         for point in visit.missed:
             phase.points.setdefault(point, PointRecord()).misses += 1
+        for previous, point in pairwise((None, *visit.seen)):
+            record = phase.points.setdefault(str(point), PointRecord())
+            record.passes += 1
+            record.misses = 0
+            record.follows = record.follows or previous
         if visit.fired_at is not None:
             tries = phase.points.setdefault(visit.fired_at, PointRecord()).tries
             tries[visit.method] = tries.get(visit.method, 0) + 1
 
 
 class Choice(msgspec.Struct, frozen=True):
-    """Where to crash next: at the first point in this phase that is not to be avoided. That may be an unknown one."""
+    """Where to crash next: at the first point in this phase for which `method_at` returns a method."""
 
     phase: Phase
-    method: str
-    wanted: tuple[str, ...]  # the known points that qualify
-    avoid: frozenset[str]
+    methods: dict[str, str]  # by point; for points that are not known yet, by kind of call
+    avoid: frozenset[str] = frozenset()  # the other known points
+    wanted: tuple[str, ...] = ()  # the known points that are expected to come
+
+    def method_at(self, point: str) -> str | None:
+        if point in self.avoid:
+            return None
+        return self.methods.get(point) or self.methods.get(call_of(point))
 
 
-Cost = tuple[int, int, bool]
-"""Of a point: its tries with one method and its misses, its tries with any method, and whether it is inherited."""
-UNTRIED: Cost = (0, 0, False)
-EXHAUSTED_WEIGHT = 2
-VISITS_PER_EMPTY_VISIT = 4
+def choose_any_point(phase: Phase, methods: Sequence[str]) -> Choice:
+    """Returns the choice that crashes a node at its next call, with the method that suits the call best."""
+    return Choice(phase, {call: min(methods, key=lambda method: METHOD_COSTS[method][call]) for call in CALLS})
 
 
 class CrashCoverage:
@@ -96,6 +160,8 @@ class CrashCoverage:
     def __init__(self) -> None:
         self.visits: list[Visit] = []  # those of this run
         self._record = CoverageRecord()
+        # Earlier runs may have had other settings of the store, so that this run cannot reach all of their points.
+        self._unreachable: dict[Phase, set[str]] = defaultdict(set)
         self._lock = threading.Lock()
 
     def resume_from(self, earlier_runs: CoverageRecord) -> None:
@@ -105,58 +171,97 @@ class CrashCoverage:
         with self._lock:
             self.visits.append(visit)
             self._record.add(visit)
+            unreachable = self._unreachable[visit.phase]
+            if visit.missed:
+                unreachable.update(self._phase(visit.phase).points)
+            unreachable.difference_update(visit.seen)
 
-    def choose(self, phases: Sequence[Phase], methods: Sequence[str]) -> Choice:
-        """Returns the phase whose turn it is, with its least tried points. Ties are broken by order."""
+    def has_points(self, phase: Phase) -> bool:
         with self._lock:
-            phase = min(phases, key=self._weighted_visits)
-            method = min(methods, key=lambda method: self._best_cost(phase, method))
-            best = self._best_cost(phase, method)
-            known = self._phase(phase).points
-            if self._should_explore(phase):
-                return Choice(phase, method, (), frozenset(known))
-            avoid = {point for point in (*known, *self._inherited(phase)) if self._cost(phase, method, point) > best}
-            return Choice(phase, method, tuple(point for point in known if point not in avoid), frozenset(avoid))
+            return bool(self._phase(phase).points)
 
-    def _weighted_visits(self, phase: Phase) -> int:
-        """Phases take turns, and those with untried points get more of them.
+    def choose(self, phases: Sequence[Phase], methods: Sequence[str], *, writes: bool = False) -> Choice:
+        """Returns the phase whose turn it is, with its cheapest points. Ties between phases are broken by order.
+
+        With `writes`, only plain writes are considered; otherwise only the other calls are.
+        """
+        calls = [call for call in CALLS if (call == WRITE) == writes]
+        kind = WRITE if writes else kind_of_method(methods[0])
+        with self._lock:
+            phase = min(phases, key=lambda phase: self._weighted_turns(phase, kind))
+            known, inherited = self._phase(phase).points, self._inherited(phase)
+            candidates = [point for point in (*known, *sorted(inherited)) if call_of(point) in calls]
+            best = {
+                point: _cheapest(point, known.get(point), methods, is_inherited=point in inherited)
+                for point in (*candidates, *calls)  # a bare call stands for the points that are not known yet
+            }
+            expected = {
+                point: best[point][0] + MISS_COST * record.misses
+                for point, record in known.items()
+                if point in best and point not in self._unreachable[phase]
+            }
+            limit = min(expected.values(), default=None)
+            if limit is None or self._should_explore(phase, limit):
+                limit = min(best[call][0] for call in calls)
+            chosen = {point: method for point, (cost, method) in best.items() if cost <= limit}
+            wanted = tuple(point for point in expected if point in chosen)
+            return Choice(phase, chosen, frozenset(candidates) - chosen.keys(), wanted)
+
+    def _weighted_turns(self, phase: Phase, kind: str) -> float:
+        """Phases take turns for each kind of fault, and those with untried points get more of them.
 
         A phase keeps some turns after all its points were tried, because a crash at a busy point, such as the sync
         of the log, meets other operations each time.
         """
         record = self._phase(phase)
-        return record.visits * (1 if record.has_untried_points else EXHAUSTED_WEIGHT)
+        weight = TURN_WEIGHTS.get(phase, 1.0)
+        if record.visits and not record.has_untried_points:
+            weight *= EXHAUSTED_WEIGHT
+        return (record.turns.get(kind, 0) + 0.5) * weight
 
-    def _should_explore(self, phase: Phase) -> bool:
+    def _should_explore(self, phase: Phase, cheapest_known: int) -> bool:
         """Returns whether to wait for a point that is not known yet.
 
+        A crash hides the points that would have come after it, so a phase is unknown until a node has passed all of it.
+
         A serving node syncs its log all the time. Unless a trap lets all known points pass, it fires there long before
-        a rare call comes, such as one of a compaction. Exploring continues for as long as it finds new points.
+        a rare call comes, such as one of a compaction. So a share of the visits keeps looking for such calls.
         """
         record = self._phase(phase)
-        if phase in STARTS or record.has_untried_points:
-            return False
-        return record.visits >= VISITS_PER_EMPTY_VISIT * record.empty_visits
+        if not record.empty_visits:
+            return True
+        is_due = record.visits >= VISITS_PER_EMPTY_VISIT * record.empty_visits
+        return phase in SERVING_PHASES and is_due and cheapest_known > PROMISING_COST
 
     def _phase(self, phase: Phase) -> PhaseRecord:
         return self._record.phases.get(phase) or PhaseRecord()
 
-    def _inherited(self, phase: Phase) -> Collection[str]:
+    def _inherited(self, phase: Phase) -> set[str]:
         """Returns the points that a node passes in this phase although they are typical of a simpler one.
 
-        A node restarts before it catches up, and it goes on to serve after a restart.
+        A node restarts before it catches up, it goes on to serve after a start, and it serves during maintenance. A
+        point that directly follows one of the phase's own points is part of the same work, so it is not inherited.
         """
-        if phase is Phase.RESTART:
-            return {point for serving in set(Phase) - STARTS for point in self._phase(serving).points}
-        return self._phase(Phase.RESTART).points if phase in STARTS else ()
+        if phase in SERVING_PHASES or phase is Phase.FIRST_START:
+            return set()
+        simpler = {Phase.RESTART} if phase is Phase.CATCH_UP else SERVING_PHASES
+        typical = {point for other in simpler for point in self._phase(other).typical_points}
+        known = self._phase(phase).points
+        own = known.keys() - typical
+        return {point for point in typical if point not in known or known[point].follows not in own}
 
-    def _best_cost(self, phase: Phase, method: str) -> Cost:
-        return min((self._cost(phase, method, point) for point in self._phase(phase).points), default=UNTRIED)
 
-    def _cost(self, phase: Phase, method: str, point: str) -> Cost:
-        record = self._phase(phase).points.get(point) or PointRecord()
-        tries = record.tries
-        return tries.get(method, 0) + record.misses, sum(tries.values()), point in self._inherited(phase)
+def _cheapest(point: str, record: PointRecord | None, methods: Sequence[str], *, is_inherited: bool) -> tuple[int, str]:
+    """Returns the cheapest method for a point, after its cost."""
+    tries = record.tries if record else {}
+
+    def cost(method: str) -> int:
+        others = [other for other in tries if other != method and kind_of_method(other) in {"kill", "power"}]
+        history = REPEAT_COST * tries.get(method, 0) + TRIED_COST * bool(others)
+        return METHOD_COSTS[method][call_of(point)] + INHERITED_COST * is_inherited + history
+
+    method = min(methods, key=cost)
+    return cost(method), method
 
 
 class PointSummary(msgspec.Struct, frozen=True):
@@ -166,14 +271,15 @@ class PointSummary(msgspec.Struct, frozen=True):
     point: str
     tries: int  # in this run
     total_tries: int  # in all runs of this store so far
+    methods: dict[str, int] = {}  # `total_tries` by method, such as "kill before"
 
 
 def summarize(record: CoverageRecord, visits: Iterable[Visit]) -> list[PointSummary]:
     """Lists all known points. `record` already includes `visits`, which are those of one run."""
     in_this_run = Counter((visit.phase, visit.fired_at) for visit in visits)
     return [
-        PointSummary(phase, point, in_this_run[phase, point], sum(point_record.tries.values()))
+        PointSummary(phase, point, in_this_run[phase, point], sum(history.tries.values()), dict(history.tries))
         for phase in Phase
         if phase in record.phases
-        for point, point_record in record.phases[phase].points.items()
+        for point, history in record.phases[phase].points.items()
     ]

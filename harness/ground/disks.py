@@ -8,6 +8,8 @@ from typing import Any, Protocol
 
 import msgspec
 
+from splitbrain.harness.ground.crash_coverage import call_of
+
 
 class Manner(msgspec.Struct, frozen=True):
     """How the syncs of a node go from now on."""
@@ -36,15 +38,19 @@ class TrapMode(enum.StrEnum):
 class Trap(msgspec.Struct, frozen=True):
     """Says at which crash point a node is to be stopped, and how."""
 
-    mode: TrapMode
+    mode: TrapMode | None  # at the points that `modes` does not name; None: they pass
     avoid: frozenset[str] = frozenset()
     only: str | None = None
     pattern: str | None = None  # as tests name points; see `fits_pattern`
+    modes: dict[str, TrapMode] = {}  # by point, or by kind of call
 
-    def matches(self, point: str) -> bool:
+    def mode_at(self, point: str) -> TrapMode | None:
+        """Returns what happens at a point, or None if the trap lets it pass."""
         if self.pattern is not None and not fits_pattern(point, self.pattern):
-            return False
-        return point not in self.avoid and self.only in {None, point}
+            return None
+        if point in self.avoid or self.only not in {None, point}:
+            return None
+        return self.modes.get(point) or self.modes.get(call_of(point)) or self.mode
 
 
 def fits_pattern(point: str, pattern: str) -> bool:
@@ -61,6 +67,8 @@ def fits_pattern(point: str, pattern: str) -> bool:
 class TrapState(msgspec.Struct, frozen=True):
     fired_at: str | None
     seen: tuple[str, ...]  # the crash points that the node has passed since the trap was armed, in order
+    repeats: int = 0  # the number of calls since the last point that was new
+    has_stopped: bool = False  # whether the call at which a trap fired in the mode AFTER has returned
 
 
 class Disks(Protocol):
@@ -76,6 +84,10 @@ class Disks(Protocol):
 
     def syncs(self, node: str) -> Syncs:
         """What became of its syncs until now."""
+        ...
+
+    def check_readable(self, node: str) -> None:
+        """Raises `GroundError` unless the node's files can be copied, which a power cut needs."""
         ...
 
     def keep(self, node: str) -> None:
@@ -94,8 +106,15 @@ class Disks(Protocol):
         """
         ...
 
+    def report_writes(self, node: str, *, enabled: bool) -> None:
+        """Says whether plain writes are crash points from the node's next start on. Every write is slower then."""
+        ...
+
     def arm_trap(self, node: str, trap: Trap) -> None:
-        """Starts to record the node's crash points, and stops the node at the first one that matches."""
+        """Starts to record the node's crash points, and stops the node at the first one that matches.
+
+        A trap may be armed before the node's first start.
+        """
         ...
 
     def trap_state(self, node: str) -> TrapState: ...

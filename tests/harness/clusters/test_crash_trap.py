@@ -3,7 +3,6 @@
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 import pytest
 
@@ -16,6 +15,7 @@ import os
 os.mkdir("snap")
 open("../outside", "w").close()
 with open("snap/0007.tmp", "w") as file:
+    os.write(file.fileno(), b"state")
     os.fsync(file.fileno())
 try:
     os.rename("snap/0007.tmp", os.path.abspath("snap/0007.snap"))
@@ -39,8 +39,8 @@ class Program:
         self.process = None
 
     def start(self, trap):
+        self.disks.arm_trap("n1", trap)
         with self.disks.reported("n1", self.data) as channel, self._output.open("wb") as output:
-            self.disks.arm_trap("n1", trap)
             command = reporting([sys.executable, "-I", "-S", "-c", SAVE_SNAPSHOT])
             self.process = subprocess.Popen(command, stdin=channel.fileno(), stdout=output, cwd=self.data)
 
@@ -51,7 +51,7 @@ class Program:
         return self._output.read_text()
 
     def is_stopped(self):
-        return Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(") ")[2][0] == "T"
+        return self.disks.trap_state("n1").has_stopped
 
 
 @pytest.fixture
@@ -98,6 +98,16 @@ def test_a_process_stops_right_after_a_call(program):
     program.start(Trap(TrapMode.AFTER, only=RENAME))
     wait_until(program.is_stopped)
     assert (program.files(), program.output()) == (["0007.snap"], "")
+
+
+def test_writes_to_the_data_folder_are_points_on_request(program):
+    program.disks.report_writes("n1", enabled=True)
+    program.start(Trap(None, modes={"write": TrapMode.BEFORE}))
+    wait_until(lambda: program.disks.trap_state("n1").fired_at == "write snap/*.tmp")
+    assert (program.data / "snap/0007.tmp").read_text() == ""
+    program.disks.release_trap("n1")
+    assert program.process.wait(60) == 0
+    assert [point for point in program.disks.trap_state("n1").seen if "write" in point] == ["write snap/*.tmp"]
 
 
 def test_a_call_can_fail(program):

@@ -1,8 +1,9 @@
-"""The search for crash points tries first what it has tried least."""
+"""The search for crash points tries first what it has tried least, and what is most likely to show a bug."""
 
-from splitbrain.harness.ground.crash_coverage import CrashCoverage, Phase, Visit
+from splitbrain.harness.ground.crash_coverage import CoverageRecord, CrashCoverage, Phase, Visit, summarize
 
-METHODS = ["kill before", "kill after"]
+KILLS = ["kill before", "kill after"]
+POWER_CUTS = ["power cut before", "power cut after"]
 STORE = {
     Phase.LEADER: ("sync log",),
     Phase.RESTART: ("create lock", "truncate log"),
@@ -10,38 +11,87 @@ STORE = {
 }
 
 
-def crash_once(coverage, store=STORE):
+def crash_once(coverage, store=STORE, methods=KILLS):
     """Plays a node that passes the points of its phase in order."""
-    choice = coverage.choose(list(store), METHODS)
+    choice = coverage.choose(list(store), methods)
     points = store[choice.phase]
-    point = next((point for point in points if point not in choice.avoid), None)
-    coverage.add(Visit(choice.phase, choice.method, point, points, () if point else choice.wanted))
-    return choice.phase, point, choice.method
+    point = next((point for point in points if choice.method_at(point)), None)
+    method = choice.method_at(point) if point else methods[0]
+    coverage.add(Visit(choice.phase, method, point, points, () if point else choice.wanted))
+    return choice.phase, point, method
+
+
+def crashes_of(coverage, count, store=STORE, methods=KILLS):
+    crashes = [crash_once(coverage, store, methods) for _ in range(count)]
+    return [crash for crash in crashes if crash[1] is not None]
+
+
+def next_run(coverage):
+    record = CoverageRecord()
+    for visit in coverage.visits:
+        record.add(visit)
+    resumed = CrashCoverage()
+    resumed.resume_from(record)
+    return resumed
 
 
 def test_every_point_is_tried_with_every_method():
-    coverage = CrashCoverage()
-    expected = {(phase, point, method) for phase, points in STORE.items() for point in points for method in METHODS}
-    assert {crash_once(coverage) for _ in range(3 * len(expected))} >= expected
+    expected = {(phase, point, method) for phase, points in STORE.items() for point in points for method in KILLS}
+    assert set(crashes_of(CrashCoverage(), 4 * len(expected))) >= expected
+
+
+def test_kills_begin_between_the_updates_of_two_files_and_try_each_point_before_a_second_method():
+    store = {Phase.RESTART: ("sync log", "create meta.new", "sync meta.new", "rename meta", "unlink old")}
+    assert [(method, point) for _, point, method in crashes_of(CrashCoverage(), 6, store)] == [
+        ("kill after", "rename meta"),
+        ("kill before", "create meta.new"),
+        ("kill after", "unlink old"),
+        ("kill before", "sync log"),
+        ("kill before", "sync meta.new"),
+    ]
+
+
+def test_power_cuts_begin_before_a_sync():
+    store = {Phase.RESTART: ("create meta.new", "sync meta.new", "rename meta")}
+    assert crash_once(CrashCoverage(), store, POWER_CUTS)[1:] == ("sync meta.new", "power cut before")
 
 
 def test_a_catch_up_begins_with_the_points_that_an_ordinary_restart_lacks():
     coverage = CrashCoverage()
-    crashes = [crash_once(coverage) for _ in range(6)]
-    assert [point for phase, point, _ in crashes if phase is Phase.CATCH_UP] == ["create snapshot", "rename snapshot"]
+    coverage.add(Visit(Phase.RESTART, KILLS[0], None, ("create lock", "truncate log", "create snapshot")))
+    store = {Phase.CATCH_UP: ("create lock", "truncate log", "rename download", "create snapshot", "unlink log")}
+    points = [point for _, point, _ in crashes_of(coverage, 5, store)]
+    assert points[:3] == ["rename download", "create snapshot", "unlink log"]
 
 
-def test_rare_points_of_a_serving_node_are_found_behind_a_frequent_one():
-    coverage, calls = CrashCoverage(), ("sync log", "create snapshot", "rename snapshot")
-    for _ in calls:
-        choice = coverage.choose([Phase.LEADER], METHODS)
-        point = next(point for point in calls if point not in choice.avoid)
-        coverage.add(Visit(Phase.LEADER, choice.method, point, calls[: calls.index(point) + 1]))
-    assert tuple(visit.fired_at for visit in coverage.visits) == calls
+def test_rare_points_of_a_serving_node_come_before_a_frequent_one():
+    store = {Phase.LEADER: ("sync log", "create snapshot", "rename snapshot")}
+    points = [point for _, point, _ in crashes_of(CrashCoverage(), 4, store)]
+    assert points == ["rename snapshot", "create snapshot", "sync log"]
 
 
-def test_a_point_that_never_comes_again_does_not_block_the_others():
+def test_points_that_other_settings_have_shown_cost_one_wait_and_are_not_written_off():
+    rare = ("create snapshot", "sync snapshot", "rename snapshot", "unlink log")
+    first_run = CrashCoverage()
+    first_run.add(Visit(Phase.RESTART, KILLS[0], None, ("sync log", *rare)))
+    second_run = next_run(first_run)
+    assert len(crashes_of(second_run, 8, {Phase.RESTART: ("sync log",)})) == 7
+    second_run.visits[:0] = first_run.visits
+    third_run = next_run(second_run)
+    assert {point for _, point, _ in crashes_of(third_run, 4, {Phase.RESTART: ("sync log", *rare)})} == set(rare)
+
+
+def test_plain_writes_are_chosen_only_if_they_are_reported():
     coverage = CrashCoverage()
-    coverage.add(Visit(Phase.LEADER, METHODS[0], "sync log", ("create once", "sync log")))
-    points = [crash_once(coverage, {Phase.LEADER: ("sync log",)})[1] for _ in range(6)]
-    assert points.count("sync log") >= 3
+    coverage.add(Visit(Phase.RESTART, KILLS[0], None, ("write meta", "sync meta")))
+    assert coverage.choose([Phase.RESTART], KILLS).wanted == ("sync meta",)
+    assert coverage.choose([Phase.RESTART], KILLS, writes=True).wanted == ("write meta",)
+
+
+def test_the_summary_counts_the_tries_of_each_method():
+    record = CoverageRecord()
+    visits = [Visit(Phase.LEADER, method, "sync log", ("sync log",)) for method in (*KILLS, KILLS[0])]
+    for visit in visits:
+        record.add(visit)
+    (point,) = summarize(record, visits[-1:])
+    assert (point.tries, point.total_tries, point.methods) == (1, 3, {"kill before": 2, "kill after": 1})

@@ -1,0 +1,201 @@
+"""Sets the traps of one crash fault: the first in the chosen phase, and further ones during the recovery.
+
+Bringing a node into a phase takes seconds, but another crash while it recovers costs only one more start.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from splitbrain.harness.faults.crash_phases import LAG_SECONDS, MANY_UPDATES, RECOVERY_SECONDS, CrashScript
+from splitbrain.harness.faults.crash_words import Crash, as_parameters, crashes_in
+from splitbrain.harness.faults.kill import KILLED
+from splitbrain.harness.faults.life import Evidence, FaultLife
+from splitbrain.harness.ground.crash_coverage import STARTS, Choice, Phase, Visit, choose_any_point
+from splitbrain.harness.ground.disks import Trap, TrapMode
+from splitbrain.harness.ground.fault_context import FaultContext
+
+METHODS = {
+    "kill": {"kill before": TrapMode.BEFORE, "kill after": TrapMode.AFTER},
+    "power": {"power cut before": TrapMode.BEFORE, "power cut after": TrapMode.AFTER},
+    "stall": {"stall before": TrapMode.BEFORE},
+    "error": {"error in": TrapMode.FAIL},
+}
+"""For each kind of fault, the ways to apply it at a point."""
+
+# The disk stands still for this long before the kill, while the network works. A node that acknowledges an update
+# before it is on disk gets the time to do so.
+FREEZE_SECONDS = 0.3
+CALL_SECONDS = 2.0  # the longest wait for the call after which a node is killed
+STALL_SECONDS = 2.0
+ERROR_SECONDS = 0.5  # for a node that ignores the error to act on it
+LATE_SECONDS = 1.0  # the wait for any point, after no wanted one has come
+BACKGROUND_SECONDS = 0.5  # for maintenance that continues after its action has returned
+# A node has caught up when it repeats its calls, as it does when it appends to its log, or makes no new ones.
+STEADY_REPEATS = 10
+QUIET_SECONDS = 2.0
+
+
+def trap_for(choice: Choice, kind: str) -> Trap:
+    return Trap(None, choice.avoid, modes={point: METHODS[kind][method] for point, method in choice.methods.items()})
+
+
+def pinned_choice(crash: Crash) -> Choice:
+    return Choice(crash.phase, {crash.point: crash.method})
+
+
+class CrashSeries:
+    """Crashes the victim of a script, and records each attempt in the coverage."""
+
+    def __init__(self, life: FaultLife, context: FaultContext, script: CrashScript) -> None:
+        self.crashes: list[Crash] = []
+        self._life, self._context, self._script = life, context, script
+        self._victim, self._disks = script.victim, context.disks
+        self._kind, self._parameters = life.fault.kind, life.fault.parameters
+        self._methods = list(METHODS[self._kind])
+        self._action: str | None = None  # the maintenance action that was called last
+
+    def crash_in_phase(self, choice: Choice) -> bool:
+        """Makes the first crash, and returns whether the victim reached a point. In a start phase, it is down now."""
+        phase, is_pinned = choice.phase, "point" in self._parameters
+        if self._kind in {"power", "error"}:
+            self._disks.expect_cut(self._victim.node)
+        if self._kind == "error":
+            self._victim.allow_exit(self._life.fault.id)
+        point, seen = self._watch(Choice(phase, {}) if self._parameters.get("late") else choice)
+        missed = choice.wanted if point is None else ()
+        late = point is None and self._script.is_worth_continuing()
+        if late:
+            # The phase is prepared, and a crash just after its work is a test as well.
+            choice = choice if is_pinned else choose_any_point(phase, self._methods)
+            self._disks.arm_trap(self._victim.node, trap_for(choice, self._kind))
+            self._script.wait_until(self._has_fired, LAG_SECONDS if is_pinned else LATE_SECONDS, scaled=False)
+            point = self._disks.close_trap(self._victim.node)
+        if point is None:
+            self._withdraw_excuse()
+            self._context.crash_coverage.add(Visit(phase, self._methods[0], None, seen, missed))
+            return False
+        crash = Crash(phase, str(choice.method_at(point)), point, late, self._action)
+        self._context.crash_coverage.add(Visit(phase, crash.method, point, seen, missed, late))
+        if phase not in STARTS:
+            self._life.tell("installed", mechanism="a trap on the node's file system calls")
+        self._apply(crash)
+        return True
+
+    def recover(self) -> None:
+        """Starts the victim after its first crash, and crashes it again as often as the fault asks for."""
+        script = self._script
+        if self._kind == "stall":
+            script.await_updates()
+            return
+        # The victim is still behind after a crash while it caught up. In the phase `quorum` it is still needed.
+        phase = script.phase if script.phase in STARTS else Phase.RESTART
+        while True:
+            choice = self._next_choice(phase)
+            point, seen = self._watch(choice, swap=phase is Phase.QUORUM)
+            method = choice.method_at(point) if point else None
+            # An earlier start may have completed the catching up, so its points are not missed.
+            missed = choice.wanted if point is None and phase is Phase.RESTART else ()
+            self._context.crash_coverage.add(
+                Visit(phase, method or self._methods[0], point, seen, missed, follow_up=True)
+            )
+            if point is None or method is None:
+                return
+            self._apply(Crash(phase, method, point))
+
+    def repeat_maintenance(self) -> None:
+        """Runs the maintenance again, which may now meet the files that the interrupted attempt has left."""
+        _, seen = self._watch(Choice(Phase.MAINTENANCE, {}))
+        self._context.crash_coverage.add(Visit(Phase.MAINTENANCE, self._methods[0], None, seen, follow_up=True))
+
+    def _next_choice(self, phase: Phase) -> Choice:
+        """Returns where to crash during the next start. A choice without points only records them."""
+        done = len(self.crashes)
+        # Another start beside the old leader would repair the damage that the phase `quorum` is meant to show.
+        if phase is Phase.QUORUM or self._kind == "error" or not self._context.is_under_load():
+            return Choice(phase, {})
+        if "point" in self._parameters:
+            pinned = crashes_in(self._parameters)
+            return pinned_choice(pinned[done]) if done < len(pinned) else Choice(phase, {})
+        if done < self._parameters.get("crashes", 1):
+            return self._context.crash_coverage.choose([phase], self._methods)
+        return Choice(phase, {})
+
+    def _watch(self, choice: Choice, *, swap: bool = False) -> tuple[str | None, tuple[str, ...]]:
+        """Lets the victim do the work of a phase under a trap. Returns where the trap fired, and all points passed."""
+        node, script = self._victim.node, self._script
+        self._disks.arm_trap(node, trap_for(choice, self._kind))
+        if choice.phase in STARTS:
+            if swap:
+                script.swap_majority()
+            script.start_victim(unless=self._has_fired)
+            if len(self._context.nodes) > 1:
+                self._await_catching_up()
+        elif choice.phase is Phase.MAINTENANCE:
+            self._run_maintenance()
+        else:
+            wanted = self._context.acknowledged() + MANY_UPDATES
+            script.wait_until(
+                lambda: self._has_fired() or self._context.acknowledged() >= wanted, LAG_SECONDS, scaled=False
+            )
+        return self._disks.close_trap(node), self._disks.trap_state(node).seen
+
+    def _await_catching_up(self) -> None:
+        points, changed_at = 0, self._life.now_seconds()
+
+        def is_done() -> bool:
+            nonlocal points, changed_at
+            state = self._disks.trap_state(self._victim.node)
+            if len(state.seen) > points:
+                points, changed_at = len(state.seen), self._life.now_seconds()
+            is_quiet = self._life.now_seconds() - changed_at > QUIET_SECONDS * min(self._life.tempo, 2.0)
+            return state.fired_at is not None or state.repeats >= STEADY_REPEATS or is_quiet or self._victim.down
+
+        self._script.wait_until(is_done, RECOVERY_SECONDS)
+
+    def _run_maintenance(self) -> None:
+        """Calls the maintenance actions in their order, until the trap fires."""
+        operator = self._context.operator
+        for action in operator.maintenance_actions:
+            self._action = action
+            # The action does not return while the trap holds the node.
+            self._script.call_until(partial(operator.maintain, self._victim.node, action), self._has_fired)
+            if self._has_fired():
+                return
+        self._script.wait_until(self._has_fired, BACKGROUND_SECONDS, scaled=False)
+
+    def _has_fired(self) -> bool:
+        return self._disks.trap_state(self._victim.node).fired_at is not None
+
+    def _withdraw_excuse(self) -> None:
+        """Reports an exit that was allowed for an error which never came."""
+        victim = self._victim
+        if self._kind == "error":
+            victim.forbid_exit(self._life.fault.id)
+            if victim.down and victim.machine.ended() != KILLED:
+                self._context.died(victim)
+
+    def _apply(self, crash: Crash) -> None:
+        """Applies the fault to the victim, which waits at the point."""
+        self.crashes.append(crash)
+        self._life.resolved["parameters"] = as_parameters(self.crashes)
+        self._life.tell("bitten", point=crash.point, **self._strike(METHODS[self._kind][crash.method]))
+
+    def _strike(self, mode: TrapMode) -> Evidence:
+        script, victim = self._script, self._victim
+        if self._kind == "stall":
+            script.wait_until(lambda: False, STALL_SECONDS)
+            self._disks.release_trap(victim.node)
+            return {}
+        if mode is TrapMode.AFTER:
+            script.wait_until(lambda: self._disks.trap_state(victim.node).has_stopped, CALL_SECONDS, scaled=False)
+        elif mode is TrapMode.FAIL:
+            script.wait_until(lambda: victim.down, ERROR_SECONDS, scaled=False)
+        elif victim.serving:
+            script.wait_until(lambda: False, FREEZE_SECONDS, scaled=False)
+        script.kill([victim])
+        victim.forbid_exit(self._life.fault.id)  # the error does not excuse a crash during the recovery
+        self._disks.report_writes(victim.node, enabled=False)
+        if self._kind == "kill":
+            return {}
+        return {"lost": victim.while_down(partial(self._disks.cut, victim.node, self._parameters.get("survives", 0)))}
