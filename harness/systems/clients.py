@@ -44,6 +44,11 @@ if TYPE_CHECKING:
     import asyncio
 
 FIRST_PAUSE, LONGEST_PAUSE = 0.04, 0.2  # seconds between two rounds in which no node could do it
+# While no node serves, all clients wait and would ask the same nodes hundreds of times a second. So the clients of one
+# place share what they learn: for these times, they skip a node that has just refused one of them. An operation's first
+# attempt is never skipped. REFUSAL_SECONDS is short because some bugs show only in a new leader's first milliseconds.
+UNREACHABLE_SECONDS = 0.1  # after a failed connection
+REFUSAL_SECONDS = 0.03  # after NotDone; only for operations that have already asked every node
 GRACE_SECONDS = 0.25  # beyond its deadline, for a method to come back
 DISCONNECT_SECONDS = 10.0
 BETWEEN_STACKS = 1.0  # seconds: all clients stand still while it is looked up where one of them hangs
@@ -55,6 +60,7 @@ GIVES = READS | {RECEIVE}  # operations that are answered with a value
 ABSENT = frozenset({404, 410})  # statuses that say that nothing is there
 CALLERS = ("clients.py:", "client_server.py:")  # the modules that call an adapter's methods
 PLAIN_RESULTS = frozenset({type(None), bool, int, str, list})  # certainly not awaitable
+CONNECT_FAILED = "connect-failed"
 SOMEBODY_ELSE = "*"  # can do it: a node said so without a name
 
 Done = Callable[[Completion], None]
@@ -78,9 +84,13 @@ class ClientGroup:
         """
         self.prefix = prefix
         self.system, self.nodes, self.home, self.done, self.broken = system, tuple(nodes), home, done, broken
+        self.has_own_connect = getattr(system.connect, "__func__", None) is not System.connect
         self.file = Path(inspect.getfile(type(system)))
         self.by_name = {node.name: node for node in nodes}
         self.leader = ""
+        self._unreachable_until = dict.fromkeys(self.by_name, 0.0)
+        # Reads and updates are kept apart, because a node may serve reads while it refuses updates.
+        self._refuses_until = {reads: dict.fromkeys(self.by_name, 0.0) for reads in (False, True)}
         self.loop: asyncio.AbstractEventLoop | None = None
         self.lock = threading.Lock()
         self._looked = 0.0
@@ -154,16 +164,30 @@ class ClientGroup:
         found = exact or [node.name for node in self.nodes if node.host == host]
         return found[0] if len(found) == 1 else ""
 
+    def record_attempt(self, name: str, attempt: Attempt, *, reads: bool) -> None:
+        """Remembers whether a node has refused an attempt."""
+        now, is_refused = time.monotonic(), not (attempt.status or attempt.sent)
+        self._unreachable_until[name] = now + UNREACHABLE_SECONDS if attempt.error == CONNECT_FAILED else 0.0
+        self._refuses_until[reads][name] = now + REFUSAL_SECONDS if is_refused else 0.0
+
+    def refusing_nodes(self, *, reads: bool) -> set[str]:
+        """Returns the nodes that have just refused such an operation."""
+        now = time.monotonic()
+        return {name for name, until in self._refuses_until[reads].items() if until > now}
+
     def after(self, node: str, named: str, asked: Collection[str]) -> str:
-        """Who is asked after a node that could not do it: whom it named, who led, or the next one; "" if all have been asked."""
+        """Who is asked after a node that could not do it: whom it named, who led, or the next one.
+
+        Returns "" if all have been asked, or have just refused a connection.
+        """
         if not self.system.moves:
             return ""
-        if (suggested := self.node_at(named)) and suggested not in asked:
-            return suggested
-        names = list(self.by_name)
+        now, names = time.monotonic(), list(self.by_name)
         place = names.index(node) + 1
-        order = (self.leader, *names[place:], *names[:place])
-        return next((name for name in order if name and name not in asked), "")
+        for name in (self.node_at(named), self.leader, *names[place:], *names[:place]):
+            if name and name not in asked and self._unreachable_until[name] <= now:
+                return name
+        return ""
 
 
 class Client:
@@ -238,7 +262,7 @@ class Client:
         return [_with_keys_of(request, attempt) for attempt in attempts]
 
     def _operate(self, request: Request) -> list[Attempt]:
-        """Attempts until one decides or the time is over. Nobody waits while there is a node that may do it."""
+        """Attempts until one decides or the time is over. A client pauses only once no node is left to ask."""
         home, end = self._home, time.monotonic() + request.deadline / NANOSECONDS
         reads = request.f.replace("-", "_") in READS
         name = request.prefer or (home.home if reads else home.leader or home.home)
@@ -253,6 +277,7 @@ class Client:
                 attempt = attempt if by in {"", name} else msgspec.structs.replace(attempt, by=by)
             attempts.append(attempt)
             refused = attempt.status == 0 and not attempt.sent
+            home.record_attempt(name, attempt, reads=reads)
             if attempt.status or not (refused or reads or home.system.repeats):
                 if not reads and not attempt.status:
                     home.leader = ""  # it may be paused, or cut off, while another leads
@@ -266,11 +291,11 @@ class Client:
                 home.leader = ""
             asked.add(name)
             following = home.after(name, named, asked)
-            if not following:
-                self._pause(min(pause, max(0.0, end - time.monotonic())))
+            while not following and (left := end - time.monotonic()) > 0:
+                self._pause(min(pause, left))
                 pause = min(pause * 2, LONGEST_PAUSE)
-                asked.clear()
-                following = home.after(name, named, asked) or name
+                asked = home.refusing_nodes(reads=reads)
+                following = home.after(name, named, asked) if home.system.moves else name
             name = following
         return attempts
 
@@ -286,12 +311,12 @@ class Client:
         who, _, number = request.op.rpartition("-")
         node = copy_node(home.by_name[name], seconds=max(seconds, 0.05), client=who, operation=int(number or 0))
         try:
-            client = self._connected(node)
+            client = self._connected(node) if home.has_own_connect else node
         except Exception as error:  # noqa: BLE001 - whatever an adapter raises: nothing was asked yet
             elsewhere, place = _elsewhere(error) or _refused(error, node), home.place(error, "connect")
             attempt = Attempt(name, error=words_of(error), sent=False, definite=bool(elsewhere), body=place)
             return self._blame(attempt, error, "connect"), elsewhere
-        begins(self._reached[name])
+        begins(self._reached.get(name, ""))
         try:
             result = home.wait(_call(home.system, request, client), seconds)
         except Differs as error:
@@ -364,6 +389,7 @@ class Client:
     def _drop(self, name: str) -> None:
         """Ends a connection. Libraries may take seconds for that, which no operation has."""
         kept = self._connections.pop(name, None)
+        self._reached.pop(name, None)
         if kept is not None and not isinstance(kept, Node):
             threading.Thread(target=self._disconnect, args=(kept,), daemon=True).start()
 
@@ -441,7 +467,7 @@ def words_of(error: BaseException) -> str:
     elif isinstance(error, TimeoutError):
         text = "timeout"
     elif isinstance(error, ConnectionRefusedError):
-        text = "connect-failed"
+        text = CONNECT_FAILED
     elif isinstance(error, ConnectionError | HTTPException):
         text = f"broken: {type(error).__name__}"
     elif type(error) is OSError and error.errno is None:

@@ -3,7 +3,7 @@
 `http.client` sends the head and the body of a request separately, and parses every response's headers as an e-mail.
 Here a request is one write, and a plain response with a Content-Length is recognized by one regular expression.
 `http.client` still renders each distinct request head and parses every other response, so its checks and exceptions
-apply unchanged. Only the standard library may be imported here, as in `system.py`.
+apply unchanged.
 """
 
 from __future__ import annotations
@@ -69,12 +69,12 @@ class HttpConnection:
         plain = PLAIN_HEAD.match(received)
         if plain is None or method == "HEAD":
             return self._read_any_response(method, received)
-        content = self._read_content(received[plain.end() :], int(plain["length"]))
+        content, length = received[plain.end() :], int(plain["length"])
+        if len(content) != length:
+            content = self._read_content(content, length)
         return HttpResponse(int(plain["status"]), plain["headers"], content, will_close=False)
 
     def _read_content(self, received: bytes, length: int) -> bytes:
-        if len(received) >= length:
-            return received[:length]
         content = _ResponseStream(self._socket, received).makefile("rb").read(length)
         if len(content) < length:
             raise IncompleteRead(content, length - len(content))
