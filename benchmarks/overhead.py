@@ -23,7 +23,7 @@ from pathlib import Path
 from benchmarks.figures import ROOT, Figure, heading, scratch, table
 
 SAMPLE_INTERVAL_SECONDS = 0.1
-WARM_UP_SECONDS = 5
+WARM_UP_SECONDS = 10  # the shortest run that all releases accept
 NANOSECONDS = 1e9
 CPUCLOCK_SCHED = 2  # as in linux/posix-timers.h
 

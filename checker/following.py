@@ -33,7 +33,9 @@ from .values import TOO_DEEP, require_shallow
 from .verdict import INVALID, UNKNOWN, Verdict
 
 _POLL_SECONDS = 0.05
+_POLL_SECONDS_FOR_RUN = 0.25  # a run shares the machine with its nodes, and larger batches take less CPU time
 _BLOCK = 1 << 20
+_WORKLOAD_FIELD = b'"workload":"'
 _ENOUGH = 1000
 """So many events wait at most for an answer that shows which model they are of."""
 _READ_TO_THE_END = frozenset({"queue"})
@@ -133,10 +135,16 @@ class _Reader:
         self._workloads: set[str] = set()
         self._warnings: list[str] = []
         self._result_fields = ResultFields()
+        # A run writes its history in one known way, so the lines of other workloads need not be parsed.
+        self._own_workload: bytes | None = None
+        if following.parent is not None and following.workload is not None:
+            self._own_workload = json.dumps(following.workload, ensure_ascii=False).encode()
         self.checker = None if following.model is None else Checker(following.model, budget)
 
     def take(self, line: int, text: bytes) -> Verdict | None:
         """Takes one line; the verdict if it is decided."""
+        if self._own_workload and _WORKLOAD_FIELD in text and self._own_workload not in text:
+            return None
         event = self._result_fields.apply(_event(line, text, self._following.model))
         event = dict(with_key(event)) if self._following.keyed else event
         workload = event.get("workload")
@@ -278,7 +286,7 @@ class _Growing:
             self.left = parent is not None and os.getppid() != parent
             if self.left or time.monotonic() - quiet_since >= self._following.idle:
                 return
-            time.sleep(_POLL_SECONDS)
+            time.sleep(_POLL_SECONDS if parent is None else _POLL_SECONDS_FOR_RUN)
 
     def _is_another(self) -> bool:
         """Whether the file was truncated, written anew, or replaced by another of its name; one that is removed stays."""

@@ -7,7 +7,6 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.checker import HistoryWriter
 from splitbrain.harness.judging.raft_events import lines_below
 from splitbrain.harness.judging.resources import must_stay_small
 from splitbrain.harness.judging.run_log import RunLog
@@ -66,10 +65,15 @@ class FolderRecording:
 
     def __init__(self, folder: RunFolder) -> None:
         self._folder = folder
-        self._history = HistoryWriter(folder.path / "history.jsonl")
+        # Unlike `HistoryWriter`, this does not validate each event: the check of the whole history does that anyway.
+        self._history = (folder.path / "history.jsonl").open("ab")
+        self._encoder = msgspec.json.Encoder(enc_hook=str)
+        self._count = 0
 
     def event(self, event: dict[str, Any]) -> None:
-        self._history.append(event)
+        self._history.write(self._encoder.encode({"i": self._count, **event}) + b"\n")
+        self._history.flush()
+        self._count += 1
 
     def line(self, file: str, line: dict[str, Any]) -> None:
         self._folder.append(file, line)

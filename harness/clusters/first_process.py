@@ -7,13 +7,13 @@ and nothing else, is the node (`process_tree.py`).
 A node ends with its program. If that ends with status 0 and leaves others behind, the node goes on until the last of them has ended, or until
 SIGHUP says that none of them serves. This process is called LEFT from then on. SIGTERM is passed on.
 
-It may run in any container that has a Python, so only the standard library is imported.
+It may run in any container that has a Python, so only the standard library is imported. Every start of a node waits
+for these imports, so `contextlib` and `signal` are avoided: with `enum`, they would double the time.
 """
 
-import contextlib
+import _signal as signal  # type: ignore[import-not-found]
 import ctypes
 import os
-import signal
 import sys
 
 PR_SET_PDEATHSIG, PR_SET_DUMPABLE, PR_SET_NAME, PR_SET_CHILD_SUBREAPER = 1, 4, 15, 36
@@ -24,6 +24,19 @@ COMMAND_LINE = slice(
 )  # places in /proc/<pid>/stat behind the name: where it begins and ends in the process's memory
 
 _libc = ctypes.CDLL(None)
+
+
+class Suppress:
+    """Like `contextlib.suppress`."""
+
+    def __init__(self, *exceptions: type[BaseException]) -> None:
+        self._exceptions = exceptions
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _type: object, error: object, _traceback: object) -> bool:
+        return isinstance(error, self._exceptions)
 
 
 def adopt_orphans() -> None:
@@ -49,7 +62,7 @@ def become(command: list[str]) -> None:
 def children(process: str = "self") -> list[str]:
     """What a process has started or adopted, by its id in /proc."""
     found: list[str] = []
-    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+    with Suppress(FileNotFoundError, ProcessLookupError):
         for thread in os.listdir(f"/proc/{process}/task"):  # noqa: PTH208 - each start would wait for the import
             with open(f"/proc/{process}/task/{thread}/children", encoding="ascii") as file:
                 found += file.read().split()
@@ -74,7 +87,7 @@ def stop(number: int, _frame: object) -> None:
     """Asks all to stop. Whoever wants that awaits their end."""
     signal.signal(number, signal.SIG_IGN)
     for each in descendants():
-        with contextlib.suppress(OSError):
+        with Suppress(OSError):
             os.kill(id_here(each), number)
 
 
@@ -89,7 +102,7 @@ def await_end(program: int) -> int:
     while ended != program:
         ended, status = os.wait()
     if not status or signal.getsignal(signal.SIGTERM) == signal.SIG_IGN:
-        with contextlib.suppress(ChildProcessError):  # none is left
+        with Suppress(ChildProcessError):  # none is left
             signal.signal(signal.SIGHUP, give_up)
             _libc.prctl(PR_SET_NAME, LEFT.encode())
             while True:
@@ -99,7 +112,7 @@ def await_end(program: int) -> int:
 
 def end_rest() -> None:
     """Kills what a program has left."""
-    with contextlib.suppress(OSError):  # none is left
+    with Suppress(OSError):  # none is left
         while True:
             for child in children():
                 os.kill(id_here(child), signal.SIGKILL)
@@ -125,7 +138,7 @@ def main(*command: str) -> None:
     end_rest()
     if status < 0:  # it ends by the same signal, but leaves no dump of its memory
         _libc.prctl(PR_SET_DUMPABLE, 0)
-        with contextlib.suppress(OSError):  # SIGKILL has no other effect anyway
+        with Suppress(OSError):  # SIGKILL has no other effect anyway
             signal.signal(-status, signal.SIG_DFL)
         os.kill(os.getpid(), -status)
     os._exit(status if status >= 0 else 128 - status)  # the first process of a container gets no signal from itself

@@ -30,7 +30,7 @@ class ProcessInNetwork:
         self.pid, self._status = pid, status
 
     def poll(self) -> int | None:
-        return self.wait(0)
+        return self.wait(0) if self._status.done() else None
 
     def wait(self, seconds: float) -> int | None:
         try:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import ctypes
 import os
 import socket
+import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
 from splitbrain.harness.ground.ground import GroundError
@@ -56,8 +56,21 @@ def new_network() -> int:
 
 def _apart(act: Callable[[], Result]) -> Result:
     """Acts in a thread of its own."""
-    with ThreadPoolExecutor(1, "in-namespace") as thread:
-        return thread.submit(act).result()
+    results: list[Result] = []
+    errors: list[BaseException] = []
+
+    def run() -> None:
+        try:
+            results.append(act())
+        except BaseException as error:  # noqa: BLE001 - raised again in the calling thread
+            errors.append(error)
+
+    thread = threading.Thread(target=run, name="in-namespace")
+    thread.start()
+    thread.join()
+    if errors:
+        raise errors.pop()
+    return results[0]
 
 
 def socket_in(namespace: str, kind: socket.SocketKind) -> socket.socket:

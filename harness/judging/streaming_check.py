@@ -52,6 +52,7 @@ class StreamingChecks:
                     *("--parent", str(os.getpid()), "--workload", name, "--model", WORKLOADS[name].model),
                     *_options(WORKLOADS[name].options),
                 ],
+                env={**os.environ, "OPENBLAS_NUM_THREADS": "1"},  # numpy's threads would spin, and get no work
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
