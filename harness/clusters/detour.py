@@ -44,6 +44,7 @@ RECEIVE_BUFFER_FORCED = 33  # SO_RCVBUFFORCE: beyond what users may have
 BUFFER_BYTES = 8 << 20  # where users may have only the usual 208 kB, bursts lose packets, and TCP sends them again
 ANSWER_SECONDS = 5.0
 LOOK_SECONDS = 0.02
+IDLE_LOOK_SECONDS = 0.25  # while no mended link waits to leave the detour
 END_SECONDS = 1.0
 
 
@@ -62,6 +63,7 @@ class Detour:
         self._damages: dict[Pair, list[Damage]] = {}
         self._pairs: set[Pair] = set()  # on the detour
         self._lock = threading.RLock()
+        self._mended = threading.Event()
 
     def spoil(self, pairs: Collection[Pair], damage: Damage) -> None:
         """See `Network.spoil`."""
@@ -81,6 +83,7 @@ class Detour:
         """See `Network.mend`."""
         with self._lock:
             self._forget(pairs, damage)
+            self._mended.set()
             if not self._process:
                 raise GroundError("the process that delays packets died, so the fault ended early")
             self._order()
@@ -142,8 +145,11 @@ class Detour:
     def _watch(self, process: subprocess.Popen[bytes]) -> None:
         """Looks which packets can go straight again; all of them if the process has died."""
         while self._process is process:
+            self._mended.wait(IDLE_LOOK_SECONDS)
             time.sleep(LOOK_SECONDS)
             with self._lock, suppress(GroundError):
+                if self._pairs <= self._damages.keys():
+                    self._mended.clear()
                 if self._process is process and self._pairs:
                     self._order()
 

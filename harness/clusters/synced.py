@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import errno
 import itertools
+import math
 import os
 import shutil
 import stat
@@ -31,7 +32,9 @@ import msgspec
 from splitbrain.harness.clusters.durable_names import DurableNames, Entry, Inode, Tree, inode_of
 
 BLOCK = 4096
-SHARE = 0.05  # of the time goes into copies of a file that is synced again and again, at most
+SHARE = 0.01  # of the time goes into copies of a file that is synced again and again, at most
+MIN_COPY_INTERVAL_SECONDS = 0.25  # on average, however small the file is
+COPY_BURST_SECONDS = 2.0  # a file may use the allowance of so much time at once, so rare syncs are always copied
 TICK = 20_000_000  # nanoseconds: two changes of a folder that are closer may bear the same time
 NAMES_SURVIVE_PROBABILITY = 0.5  # in a cut that loses only a part of what was not synced
 
@@ -57,7 +60,7 @@ class SyncedFile:
         self.behind = False  # a sync was passed over
         self.writes_through = False  # all of its writes are syncs
         self.blocks_through: set[int] = set()  # those that were written by syncs
-        self._next = 0.0  # when it may be copied again
+        self._next = -math.inf  # when it may be copied again
 
     def sync(self, *, at_once: bool) -> None:
         self.behind = True
@@ -70,7 +73,8 @@ class SyncedFile:
         copy(self.original, self.copy)
         self.behind = False
         self.blocks_through.clear()
-        self._next = began + (time.monotonic() - began) / SHARE
+        interval = max(MIN_COPY_INTERVAL_SECONDS, (time.monotonic() - began) / SHARE)
+        self._next = min(began, max(self._next, began - COPY_BURST_SECONDS)) + interval
 
     def lose(self, draw: Random | None) -> int:
         """Adds to the copy what survives of the rest; how many blocks are lost."""
@@ -150,7 +154,7 @@ class Synced:
         if not self.settled:
             return
         self._list()
-        found = Path(path).stat()
+        found = os.stat(path)  # noqa: PTH116 - once for each sync of the store
         if file := self._files.get(inode_of(found)):
             file.sync(at_once=self._at_once)
             self._syncs += 1

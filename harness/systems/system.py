@@ -1,6 +1,6 @@
 """What an adapter says about a store: how a node starts, who leads, and what a client does. The whole of it: docs/systems.md.
 
-Standard library alone: this module is imported in the environment of each adapter.
+Standard library and msgspec alone: this module is imported in the environment of each adapter.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ from email.message import Message
 from functools import cached_property
 from pathlib import Path
 from typing import Any
+
+import msgspec
 
 from splitbrain.harness.systems.http_connection import HttpConnection, parsed_headers
 
@@ -258,6 +260,10 @@ class Answer:
     @property
     def json(self) -> Any:
         """The content, read as JSON."""
+        try:
+            return msgspec.json.decode(self.content)
+        except ValueError:
+            pass  # `json` is slower, but accepts more (NaN, UTF-16), and raises the errors that adapters expect
         return json.loads(self.content)
 
 

@@ -348,3 +348,13 @@ def test_a_directory_that_replaces_another_needs_the_sync_of_its_parent(data: Pa
         synced.sync(data)
     synced.cut(None, strict_names=True)
     assert contents(data) == ({"log": b"old", "next/state": b"state"} if syncs_parent else before)
+
+
+def test_a_small_file_that_is_synced_all_the_time_is_copied_only_now_and_then(data, clock, monkeypatch):
+    synced, copies = begin(data), []
+    monkeypatch.setattr("splitbrain.harness.clusters.synced.copy", lambda *_: copies.append(clock[0]))
+    for _ in range(1000):
+        clock[0] += 0.01
+        synced.sync(data / "log")
+    assert copies[:3] == [0.01, 0.02, 0.03]
+    assert 40 <= len(copies) <= 50
