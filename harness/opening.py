@@ -17,6 +17,7 @@ from splitbrain.harness.clusters.live import LiveCluster
 from splitbrain.harness.clusters.local import open_local
 from splitbrain.harness.interrupts import held_back
 from splitbrain.harness.judging.consistency import LINEARIZABLE, promised
+from splitbrain.harness.judging.node_logs import capture_logs
 from splitbrain.harness.judging.run_log import RunLog
 from splitbrain.harness.judging.streaming_check import StreamingChecks
 from splitbrain.harness.loop import drive, new_loop
@@ -105,6 +106,8 @@ def drive_scenario(
             else:
                 if isinstance(cluster, LiveCluster):
                     cluster.supervise()
+                    if cluster.context.operator.has_local_state:
+                        loop.read_state = cluster.context.operator.local_state
                 drive(loop)
     except ClusterError as error:
         log.trouble(str(error))
@@ -194,6 +197,9 @@ def _close(cluster: Cluster, log: RunLog) -> None:
     """Takes the cluster down, however often somebody asks for haste: nothing is left behind."""
     try:
         with held_back():
+            if isinstance(cluster, LiveCluster):
+                outputs = {name: node.output for name, node in cluster.nodes.items()}
+                capture_logs(log, outputs, cluster.adapter.offer, cluster.now())
             cluster.close()
     except ClusterError as error:
         log.trouble(str(error))

@@ -53,7 +53,7 @@ from splitbrain.harness.reports.coverage import coverage_lines
 from splitbrain.harness.reports.reading import read_run
 from splitbrain.harness.reports.report import STEPS
 from splitbrain.harness.reports.rules import rule_of
-from splitbrain.harness.reports.sentences import reason
+from splitbrain.harness.reports.sentences import verdict_lines
 from splitbrain.harness.results import RunResult
 from splitbrain.harness.run import run
 from splitbrain.harness.simulation.coverage import Coverage, table
@@ -446,10 +446,12 @@ def tell(record: RunResult, *, with_promises: bool = False) -> None:
     """A run's outcome for a person."""
     screen = console()
     colour = COLOURS[record.outcome]
-    first, *more = map(reason, causes_first(findings_in(record)))
-    screen.print(f"[{colour}]{record.outcome}[/]  {escape(first)}")
-    for each in more[:5]:
-        screen.print(f"    {escape(each)}")
+    (headline, *facts), *more = map(verdict_lines, causes_first(findings_in(record)))
+    screen.print(f"[{colour}]{record.outcome}[/]  {escape(headline)}")
+    for fact in facts:
+        screen.print(f"        {escape(fact)}")
+    for lines in more[:5]:
+        screen.print("    " + escape("\n        ".join(lines)))
     if len(record.reasons) > 6:
         screen.print(f"    and {counted(len(record.reasons) - 6, 'more reason')}, in run.json")
     known = record.outcome == "violation" and record.run and Path(record.run, "run.json").is_file()

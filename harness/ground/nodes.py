@@ -131,6 +131,7 @@ class ClusterNode:
     def allow_exit(self, fault_id: str) -> None:
         """Excuses exits until `forbid_exit` is called for the same fault. Faults that overlap do not affect each other."""
         self._exit_allowed_by.add(fault_id)
+        self.output.excuse()
 
     def forbid_exit(self, fault_id: str) -> None:
         self._exit_allowed_by.discard(fault_id)
@@ -154,7 +155,7 @@ class ClusterNode:
             if self.down:
                 self._before()
                 self._ready = 0
-                self.output.mark_start()
+                self.output.mark_start(excused=self.may_exit)
                 self.machine.start()
                 self.start_count += 1
                 self.down = False
@@ -170,6 +171,7 @@ class ClusterNode:
         with self._lock:
             if pid == self.pid and not self.down:
                 self._ready = pid
+                self.output.mark_serving()
 
     def go_down(self) -> None:
         """It is about to end, or was found to have ended."""
