@@ -79,8 +79,8 @@ def _logs_in(data: Path) -> Iterator[Path]:
     return islice((Path(folder, name) for folder, name in files if CALLED_SO.search(name)), MOST_LOGS)
 
 
-def timed_lines(folder: Path, since: int, until: int) -> Iterator[tuple[int, str, str]]:
-    """What a node logged between two moments of the cluster's clock: (time, file, line). Nothing if no times were noted."""
+def _read_notes(folder: Path) -> dict[str, list[tuple[int, int]]]:
+    """Returns the times and sizes that were noted for each of a node's logs."""
     notes: dict[str, list[tuple[int, int]]] = {}
     with suppress(OSError):
         for line in (folder / LOG_TIMES).read_bytes().splitlines():
@@ -90,7 +90,25 @@ def timed_lines(folder: Path, since: int, until: int) -> Iterator[tuple[int, str
                 if known and size < known[-1][1]:
                     known.clear()  # the log was begun anew
                 known.append((at, size))
-    for name, known in notes.items():
+    return notes
+
+
+class LineClock:
+    """Looks up when the bytes of a node's logs were written."""
+
+    def __init__(self, folder: Path) -> None:
+        self._notes = _read_notes(folder)
+
+    def time_of(self, name: str, offset: int) -> int | None:
+        """Returns when the byte at `offset` was first seen, by the cluster's clock, or None if it never was."""
+        notes = self._notes.get(name, [])
+        index = bisect_left(notes, offset + 1, key=lambda note: note[1])
+        return notes[index][0] if index < len(notes) else None
+
+
+def timed_lines(folder: Path, since: int, until: int) -> Iterator[tuple[int, str, str]]:
+    """What a node logged between two moments of the cluster's clock: (time, file, line). Nothing if no times were noted."""
+    for name, known in _read_notes(folder).items():
         times, sizes = [at for at, _ in known], [size for _, size in known]
         for end, text in _lines(folder / name):
             place = bisect_left(sizes, end)
