@@ -42,6 +42,7 @@ from splitbrain.harness.judging.error_tracker import ErrorTracker
 from splitbrain.harness.judging.fault_timing import FaultTiming
 from splitbrain.harness.judging.findings import Finding
 from splitbrain.harness.judging.node_exits import record_exit
+from splitbrain.harness.judging.replicas import ReadState, ReplicaComparison, comparable_nodes
 from splitbrain.harness.judging.requirements import Requirement, still_missing, uncalibrated
 from splitbrain.harness.judging.run_log import (
     RunLog,
@@ -72,6 +73,7 @@ FINAL_ATTEMPT_MS = 1000
 STUCK = 2 * NANOSECONDS  # without an answer after a further fault
 AGAIN = NANOSECONDS // 10  # before final reads are asked once more, or nodes looked into
 AGREED = NANOSECONDS  # so long nodes answer alike, without a change, before they count as agreed
+REPLICA_INTERVAL_NS = NANOSECONDS // 2
 OPERATIONS_UNTOLD = 1_000  # at most, between two looks of the watcher
 SENT_ELSEWHERE, REFUSED, UNAVAILABLE = 307, 409, 503  # HTTP statuses
 HEALED_KEY = "healed"  # of the updates that a healed cluster must commit; no workload uses it
@@ -104,6 +106,7 @@ class Loop:
     begins: Callable[[], object] = lambda: None  # called when all is ready; the run begins when it returns
     proved: Callable[[], bool] = lambda: False  # whether somebody has proved a violation: there is no point in going on
     insight: Insight | None = None  # None: the nodes cannot be looked into
+    read_state: ReadState | None = None  # None: the adapter cannot read a node's own copy of the data
     start: int = 0  # cluster time at which the run began; everything recorded counts from here
     healing: set[str] = field(default_factory=set)  # faults whose heal has not been shown yet
     aiming: dict[str, Fault] = field(default_factory=dict)  # kills of the leader that wait for one
@@ -190,7 +193,7 @@ def drive(loop: Loop) -> None:
         loop.cluster.watch(NEEDED | loop.recording.wanted | loop.triggers.kinds)
         early, elected = _await_leader(loop)
         loop.begins()
-        loop.start = loop.cluster.now()
+        loop.start = loop.log.start_ns = loop.cluster.now()
         # What happened before the start is told by times below zero: only now is it known how far below.
         for event in early:
             _node(loop, event)
@@ -210,6 +213,7 @@ def drive(loop: Loop) -> None:
         loop.unhealed = not_healed(loop.log, loop.healing)
         if loop.insight is None or _recover(loop, loop.insight):
             _final_reads(loop)
+            _compare_replicas(loop)
         loop.log.ended = True
     finally:
         loop.recording.close()
@@ -428,9 +432,9 @@ def _comes(loop: Loop, true: Callable[[], object]) -> bool:
     return True
 
 
-def _pause(loop: Loop, deadline: int) -> None:
+def _pause(loop: Loop, deadline: int, duration_ns: int = AGAIN) -> None:
     """Lets a moment pass before the same is asked again."""
-    until = min(deadline, loop.cluster.now() + AGAIN)
+    until = min(deadline, loop.cluster.now() + duration_ns)
     while loop.cluster.now() < until and not loop.log.died:
         _poll(loop, until)
 
@@ -544,6 +548,27 @@ def _final_reads(loop: Loop) -> None:
     errors = [loop.errors.final_read_error(_what(op), node) for op, node in missing]
     if errors and all(errors):
         loop.log.final_adapter_error = errors[0]
+
+
+def _compare_replicas(loop: Loop) -> None:
+    """Compares the nodes' own copies of the data until they agree, or until a difference has proved to be stable."""
+    nodes = comparable_nodes(loop.log, loop.healing | loop.unhealed)
+    if loop.read_state is None or len(nodes) < 2 or loop.log.died:
+        return
+    comparison = ReplicaComparison(nodes, loop.read_state, now(loop), loop.recovery)
+    comparison.run_round(now(loop))
+    if comparison.summary is None:
+        loop.progress.say("waiting for the replicas to converge")
+    while comparison.summary is None:
+        _pause(loop, loop.cluster.now() + REPLICA_INTERVAL_NS, REPLICA_INTERVAL_NS)
+        if loop.log.died:
+            return
+        comparison.run_round(now(loop))
+    loop.progress.say(comparison.summary)
+    line = {"t": now(loop), "node": "", "kind": "replicas-compared", "summary": comparison.summary}
+    loop.recording.line("cluster.jsonl", line)
+    if comparison.finding is not None:
+        loop.log.findings.append(comparison.finding)
 
 
 def _what(op: Op) -> What:
@@ -738,7 +763,7 @@ def _node(loop: Loop, event: NodeEvent) -> None:
             loop.log.elections.append((at, event.node, term))
             _time_failover(loop)
         case "process-exited":
-            record_exit(loop.log, event, now(loop), loop.healing, loop.triggers.under_way.values())
+            record_exit(loop.log, event, now(loop))
         case "resigned":
             loop.log.resignations.append((at, event.node))
         case "refused":  # rightly: what was durable on its disk cannot be read any more

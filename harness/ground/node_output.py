@@ -4,9 +4,15 @@ from __future__ import annotations
 
 import os
 import re
+import threading
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
+
+import msgspec
+
+from splitbrain.harness.ground.log_patterns import NETWORK_ERROR, PYTHON_FRAME
+from splitbrain.harness.ground.log_scanner import find_errors
 
 STDOUT, STDERR = "stdout.log", "stderr.log"
 TAIL_BYTES = 1 << 20  # a log may have gigabytes; the stacks that follow a panic fit into this
@@ -23,21 +29,64 @@ CRASH = re.compile(
 )
 # Healthy nodes log these too, for example while a peer is down. They count only among the last lines.
 FATAL_LEVEL = re.compile(r"\b(fatal|panic|critical|assertion failed)\b", re.IGNORECASE)
-ERROR_LEVEL = re.compile(r"\berror\b|^[\w.]+(Error|Exception)\b", re.IGNORECASE)
+ERROR_LEVEL = re.compile(r"\berror\b|\[ERR\]|^[\w.]+(Error|Exception)\b", re.IGNORECASE)
+TRACEBACK = "Traceback (most recent call last):"
+EXCEPTION = re.compile(r"(Caused by: )?[\w.$]+(Error|Exception)\b")
+
+
+class OutputSpan(msgspec.Struct, frozen=True):
+    """The bytes of one file that one process wrote while no fault excused its errors."""
+
+    path: Path
+    start: int
+    end: int
+    served: bool  # whether the process ever accepted connections
 
 
 class NodeOutput:
-    """The output of a node's current process. Earlier processes of the node have appended to the same files."""
+    """The output of a node. All processes of the node append to the same files. Any thread may call the methods."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
+        self._lock = threading.Lock()
+        self._earlier_spans: list[OutputSpan] = []
+        # These describe the current process.
         self._start_offsets = {STDERR: 0, STDOUT: 0}
+        self._excused_from: dict[str, int] | None = None
+        self._served = False
 
-    def mark_start(self) -> None:
+    def mark_start(self, *, excused: bool = False) -> None:
         """Notes that a new process is about to start, so that older output is not taken for its own."""
-        for name in self._start_offsets:
-            path = self._folder / name
-            self._start_offsets[name] = path.stat().st_size if path.exists() else 0
+        with self._lock:
+            sizes = self._sizes()
+            self._earlier_spans += self._current_spans(sizes)
+            self._start_offsets, self._served = sizes, False
+            self._excused_from = sizes if excused else None
+
+    def mark_serving(self) -> None:
+        self._served = True
+
+    def excuse(self) -> None:
+        """Excuses all further errors of the current process: it may notice a fault long after the fault has ended."""
+        with self._lock:
+            self._excused_from = self._excused_from or self._sizes()
+
+    def unexcused_spans(self) -> list[OutputSpan]:
+        """Returns the parts of the output so far that the log oracle must check."""
+        with self._lock:
+            return self._earlier_spans + self._current_spans(self._sizes())
+
+    def _current_spans(self, sizes: Mapping[str, int]) -> list[OutputSpan]:
+        ends = self._excused_from or sizes
+        return [
+            OutputSpan(self._folder / name, start, ends[name], self._served)
+            for name, start in self._start_offsets.items()
+            if start < ends[name]
+        ]
+
+    def _sizes(self) -> dict[str, int]:
+        paths = {name: self._folder / name for name in (STDERR, STDOUT)}
+        return {name: path.stat().st_size if path.exists() else 0 for name, path in paths.items()}
 
     def tail(self) -> tuple[str, list[str]]:
         """Returns the name and the last lines of standard error, or of standard output if standard error is empty."""
@@ -49,10 +98,24 @@ class NodeOutput:
     def exit_details(self) -> dict[str, Any]:
         """Returns the fields of a `process-exited` event that come from the output."""
         details: dict[str, Any] = {"last_lines": self.tail()[1]}
-        error = find_first_error(self._read_lines(STDERR)) or find_first_error(self._read_lines(STDOUT))
-        if error is not None:
-            details["first_error"] = error
+        for name in (STDERR, STDOUT):
+            lines = self._read_lines(name)
+            if (error := find_first_error(lines)) is not None:
+                details["first_error"] = error
+                if frame := _frame_of(error, lines):
+                    details["error_frame"] = frame
+                break
         return details
+
+    def logged_errors(self) -> list[str]:
+        """Returns the errors that the current process has logged, in order, except for those of the network."""
+        errors = []
+        for name in (STDERR, STDOUT):
+            lines = self._read_lines(name)
+            for index, line in enumerate(lines):
+                if not line.startswith((" ", "\t")) and any(p.search(line) for p in (CRASH, FATAL_LEVEL, ERROR_LEVEL)):
+                    errors.append(_whole_message(lines, index))
+        return [error for error in errors if not NETWORK_ERROR.search(error)]
 
     def _read_lines(self, name: str) -> list[str]:
         try:
@@ -66,16 +129,37 @@ class NodeOutput:
 
 def find_first_error(lines: Sequence[str]) -> str | None:
     """Returns the line that most probably says why a process exited, or None if no line looks like an error."""
-    last_lines = lines[-TAIL_LINES:]
-    for pattern, candidates in ((CRASH, lines), (FATAL_LEVEL, last_lines), (ERROR_LEVEL, last_lines)):
-        for index, line in enumerate(candidates):
-            if not pattern.search(line) or line.startswith((" ", "\t")):  # indented lines belong to stack traces
-                continue
-            message = line.rstrip()
-            if message.endswith(":") and index + 1 < len(candidates):  # Rust puts the message on the next line
-                message += f" {candidates[index + 1].strip()}"
-            return message[:MAX_LINE_LENGTH]
+    # Indented lines belong to stack traces, which must not push the error out of the last lines.
+    unindented = [index for index, line in enumerate(lines) if not line.startswith((" ", "\t"))]
+    last = unindented[-TAIL_LINES:]
+    if len(last) >= 2 and lines[last[-2]] == TRACEBACK:  # Python also logs harmless ones, but ends with the fatal one
+        return _whole_message(lines, last[-1])
+    for pattern, candidates in ((CRASH, unindented), (FATAL_LEVEL, last), (ERROR_LEVEL, last)):
+        messages = [_whole_message(lines, index) for index in candidates if pattern.search(lines[index])]
+        if messages and pattern is not CRASH:  # a node that is about to exit may still complain about its peers
+            return next((message for message in messages if not NETWORK_ERROR.search(message)), messages[0])
+        if messages:
+            return messages[0]
     return None
+
+
+def _whole_message(lines: Sequence[str], index: int) -> str:
+    """Returns a line together with its continuation: the message of a Rust panic or of a logged exception."""
+    message = lines[index].rstrip()
+    following = lines[index + 1] if index + 1 < len(lines) else ""
+    if message.endswith(":") or following.lstrip().startswith("what():") or EXCEPTION.match(following):
+        message += f" {following.strip()}"
+    return " ".join(message.split())[:MAX_LINE_LENGTH]
+
+
+def _frame_of(error: str, lines: Sequence[str]) -> str | None:
+    """Returns the place that the stack trace of an error names, if that kind of trace is known."""
+    text = "\n".join([*lines, ""])
+    _, has_traceback, traceback = text.rpartition(TRACEBACK)
+    if has_traceback and error in traceback and (frame := re.search(PYTHON_FRAME, traceback)):
+        return frame[1]
+    content = text.encode()
+    return next((report.frame for report in find_errors(content, 0, len(content)) if report.message in error), None)
 
 
 def quote_output(details: Mapping[str, Any]) -> str | None:

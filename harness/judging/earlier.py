@@ -98,6 +98,7 @@ PROMISE = re.compile(
 )
 INVARIANT = re.compile(r"safety: ([a-z-]+): (.*)", re.DOTALL)
 ENDED = "a node ended by itself: " + ASSERTION
+QUOTING_NODES = ("assertion/", "exit/", "log/", "liveness/")  # today's signatures that may contain spaces
 NAME = re.compile(r"[a-z]+(?:-[a-z]+)*")
 DOTS = re.compile(r"[\d\u2026]+")  # an ellipsis stood for what `without_values` in `signature.py` takes away
 UNKNOWN_CAUSE = re.compile(r"a node.*: \w", re.DOTALL)  # behind a whole sentence
@@ -176,7 +177,7 @@ def signature_now(signature: str) -> str:
     if system == "liveness" and colon:
         step = rest.partition(": ")[0]
         return f"liveness/{step if step in RECOVERY else 'reads'}"
-    if not (colon and NAME.fullmatch(system) and " " in rest) or rest.startswith("assertion/"):
+    if not (colon and NAME.fullmatch(system) and " " in rest) or rest.startswith(QUOTING_NODES):
         return signature
     if system == "exit":
         return system

@@ -21,6 +21,7 @@ EXIT_STATUS = {"pass": 0, "violation": 1, "inconclusive": 3, "infrastructure": 4
 CONSEQUENCES = ("leader-completeness", "log-matching", "state-machine-safety", "election-safety", "same-state")
 INTERRUPTED = "interrupted before the end"
 MISSED = "missed-update"  # two transactions that replaced the same version: a lost update, as Elle calls it
+ONE_FACT_PER_LINE = frozenset({"exit", "log", "replicas", "liveness", "silent"})  # checks with such evidence
 IN_THE_NODES = frozenset({"invariant", "assertion", "exit"})
 """Checks that a node itself fails. Its run is over then."""
 
@@ -28,9 +29,14 @@ IN_THE_NODES = frozenset({"invariant", "assertion", "exit"})
 class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     """One thing that counts for the outcome of a run.
 
-    `check` is history, invariant, assertion, exit, liveness, requirement, undecided, events, trouble, heal, interrupted, stopped, ended, control or
-    kept. `rule` is what was broken: of a history how it is wrong (stale-read), of an invariant its name, of liveness the step that did not
-    happen. `part` tells causes with the same rule apart: what the node was that broke it (deposed-leader), or what it did wrong (one-half).
+    `check` is history, invariant, assertion, exit, log, replicas, liveness, silent, requirement, undecided, events,
+    trouble, heal, interrupted, stopped, ended, control or kept.
+
+    `rule` is what was broken: of a history how it is wrong (stale-read), of an invariant its name, of liveness the step
+    that did not happen, and of a log the error without its numbers.
+
+    `part` tells causes with the same rule apart: what the node was that broke it (deposed-leader), what it did wrong
+    (one-half), or the error with which it exited or stopped serving.
     """
 
     outcome: str  # that a run with nothing but this finding has
@@ -41,13 +47,20 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     promise: str = ""  # of a history: what its clients were promised
     node: str = ""
     evidence: str = ""
+    at_ns: int | None = None  # of a log line or a difference between replicas: when it was first seen
+
+    @property
+    def lines(self) -> list[str]:
+        """The evidence as a headline and further facts, or as a single item if it is prose."""
+        return self.evidence.split("\n") if self.check in ONE_FACT_PER_LINE else [self.evidence]
 
 
 class Failure(msgspec.Struct, frozen=True):
     """What went wrong, coarsely enough to tell whether another run fails in the same way.
 
     `check` and what `kind` is then: invariant (its name), history (the workload), liveness (election, commit, converge or
-    reads: the first that a healed cluster did not come to), assertion (its sentence without numbers), exit ("").
+    reads: the first that a healed cluster did not come to), assertion (its sentence without numbers), log (the
+    error without numbers), exit and replicas ("").
     """
 
     check: str
@@ -90,7 +103,12 @@ def promises_broken(findings: Iterable[Finding]) -> set[str]:
 
     Coarse on purpose: which workload happens to show a fault first is chance, and two builds are compared by this.
     """
-    names = {"liveness": "not live", "assertion": "own assertion failed"}
+    names = {
+        "liveness": "not live",
+        "assertion": "own assertion failed",
+        "log": "error in a log",
+        "replicas": "replicas differ",
+    }
     weaker = {"linearizable": "not linearizable", "eventually consistent": "not eventually consistent"}
     return {
         weaker.get(each.promise, "not as promised")

@@ -27,7 +27,10 @@ from splitbrain.harness.faults.rot import ROT
 from splitbrain.harness.judging.consensus import JUDGED, Promise, diverged, promises
 from splitbrain.harness.judging.consistency import STEPS, Check, judge_history, promised
 from splitbrain.harness.judging.disks import NOTHING, ComparedDisks, Logs, compared
+from splitbrain.harness.judging.error_signature import error_signature
 from splitbrain.harness.judging.findings import OUTCOMES, Finding, causes_first, worst
+from splitbrain.harness.judging.node_exits import exit_findings
+from splitbrain.harness.judging.node_logs import error_of_silent_node, find_logged_errors
 from splitbrain.harness.judging.raft_events import RaftCheck, judge_lines
 from splitbrain.harness.judging.requirements import LESS, STALL, Requirement, requirements
 from splitbrain.harness.judging.resources import ResourceCheck, judge_sizes, must_stay_small
@@ -79,6 +82,7 @@ def judge(log: RunLog, say: Callable[[str], None] = lambda _: None) -> Judgement
     log.findings += [*raft.findings, *(disks.findings if disks else ())]
     if log.plan.system == OWN and (sentence := diverged(log)):
         log.findings.append(Finding("violation", "invariant", JUDGED, evidence=sentence))
+    log.findings += find_logged_errors(log, [*log.found("assertion"), *exit_findings(log)])
     resources = judge_sizes(log.sizes, log.plan) if must_stay_small(log.plan) else None
     asked = [*requirements(log), *(resources.floors if resources else ())]
     findings = _findings(log, raft, asked, verdicts)
@@ -133,14 +137,15 @@ def _findings(log: RunLog, raft: RaftCheck, asked: list[Requirement], verdicts: 
     found = [finding for name, verdict in wrong for finding in wrong_answers(log, name, verdict)]
     found += broken
     found += [Finding("inconclusive", "events", node=node, evidence=LESS) for node in raft.gaps]
-    found += [*log.found("exit"), *_ended_by_themselves(log), *trouble]
+    exits = exit_findings(log)
+    found += [*log.found("exit"), *exits, *log.found("replicas", "log"), *trouble]
     if log.interrupted or log.stopped or not log.ended:
         found.append(
             Finding("inconclusive", "interrupted" if log.interrupted else "stopped" if log.stopped else "ended")
         )
     found += _unhealed(log)
     found += [] if trouble or log.interrupted else not_live
-    found += _unanswered_final_reads(log)
+    found += _unanswered_final_reads(log, exited={finding.node for finding in exits})
     # Requirements that are missed because the run was cut short say nothing.
     cut_short = log.found("invariant") or not_live or (trouble and not log.ended)
     missed = [] if cut_short else [each for each in asked if not each.met]
@@ -158,12 +163,6 @@ def _findings(log: RunLog, raft: RaftCheck, asked: list[Requirement], verdicts: 
     alone = log.plan.workloads[0] if len(log.plan.workloads) == 1 else ""
     found = found or [Finding("pass", "kept", subject=alone, promise=kept, evidence=_shown(log))]
     return [each for outcome in OUTCOMES for each in found if each.outcome == outcome]
-
-
-def _ended_by_themselves(log: RunLog) -> list[Finding]:
-    """Nodes that crashed under load; and those that end whenever they are started, unless they served again in the end."""
-    silent = {node for _, node in log.final_silent} - log.crashes.keys()
-    return [*log.crashes.values(), *(each for node, each in log.failed_starts.items() if node in silent)]
 
 
 def _shown(log: RunLog) -> str:
@@ -193,7 +192,7 @@ def _unhealed(log: RunLog) -> list[Finding]:
     ]
 
 
-def _unanswered_final_reads(log: RunLog) -> list[Finding]:
+def _unanswered_final_reads(log: RunLog, exited: set[str]) -> list[Finding]:
     """Returns a liveness violation if the healed cluster did not serve, unless the adapter may be the cause."""
     if not (log.final_missing or log.final_silent):
         return []
@@ -203,9 +202,19 @@ def _unanswered_final_reads(log: RunLog) -> list[Finding]:
             f" recovered. {ADVICE}"
         )
         return [Finding("infrastructure", "trouble", evidence=evidence)]
-    if not _had_its_chance(log) or not _adapter_has_worked(log):
-        return []  # the final reads are missing from the coverage requirements
-    return [Finding("violation", "liveness", "reads", evidence=_unanswered(log))]
+    silent = {node for _, node in log.final_silent}
+    if silent and silent <= exited:
+        return []  # the findings of these exits say that the nodes never served again
+    is_proved = _had_its_chance(log) and _adapter_has_worked(log)
+    if (culprit := error_of_silent_node(log)) is None:
+        # Without a proof, the final reads are missing from the coverage requirements.
+        return [Finding("violation", "liveness", "reads", evidence=_unanswered(log))] if is_proved else []
+    node, error = culprit
+    lines = [f"{node} runs, but does not serve", f"its first error: {error}"]
+    if not is_proved:
+        return [Finding("inconclusive", "silent", node=node, evidence="\n".join(lines))]
+    lines.append(_unanswered(log))
+    return [Finding("violation", "liveness", "reads", error_signature(error), node=node, evidence="\n".join(lines))]
 
 
 def _adapter_has_worked(log: RunLog) -> bool:
@@ -246,6 +255,9 @@ def _unanswered(log: RunLog) -> str:
 
 def moments_of(log: RunLog, raft: RaftCheck) -> Iterator[dict[str, Any]]:
     """When invariants broke, as lines for the timeline. What a simulation stops at may only have followed from it."""
+    for finding in log.found("log", "replicas"):
+        sentence = f"{finding.check}: {': '.join(finding.lines[:2])}"
+        yield {"t": max(0, finding.at_ns or 0), "node": finding.node, "kind": "invariant-broken", "sentence": sentence}
     seen = {(node, str(term)): at for at, node, term in log.elections}
     first = raft.election
     if first is None or (first.node, first.says) not in seen:

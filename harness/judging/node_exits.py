@@ -1,58 +1,97 @@
-"""Turns the exit of a node that no fault has killed into a finding."""
+"""Turns the exits of nodes that no fault has killed into findings.
+
+The `part` of such a finding is the node's own error without its numbers and paths. So one bug has one signature at
+every crash point and on every node, and the plain signature `exit` in a list of known failures covers all of them.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
 
-from splitbrain.harness.cluster import NANOSECONDS, Fault, NodeEvent
-from splitbrain.harness.faults.clock import CLOCK
-from splitbrain.harness.ground.node_output import quote_output
+from splitbrain.harness.cluster import NANOSECONDS, NodeEvent
+from splitbrain.harness.ground.log_patterns import NETWORK_ERROR
+from splitbrain.harness.ground.node_output import CRASH, quote_output
+from splitbrain.harness.judging.error_signature import error_signature
+from splitbrain.harness.judging.fault_history import describe_faults_before, is_excused
 from splitbrain.harness.judging.findings import Finding
-from splitbrain.harness.judging.run_log import CHANGES_OF_MEMBERS, RunLog, describe_in, last_crash_of
+from splitbrain.harness.judging.run_log import NodeExit, RunLog, describe_in, last_crash_of
 from splitbrain.harness.systems.catalog import OWN
 
 ASSERTION_STATUS = 70  # the exit status of a built-in node whose assertion has failed
 SIGKILL_STATUSES = frozenset({-9, 128 + 9})  # as Python and as shells report it
+SHELL_SIGNAL_STATUSES = range(128 + 1, 128 + 32)
 HOST_ERRORS = ("No space left on device", "Cannot allocate memory", "Too many open files")
 ASSERTION_MARKERS = ("assertion failed", "what this node has promised is lost")
 ASSERTION_PREFIX = "assertion failed: "
 TRUNCATED_COMMITTED = "that is committed: nodes that elected"  # a built-in node was told to drop committed entries
-EXCUSING_FAMILIES = CHANGES_OF_MEMBERS | {CLOCK.name}
-"""A correct node may exit under these faults: it was removed from the cluster, or it cannot trust its clock."""
-EXCUSE_GRACE_NS = 2 * NANOSECONDS  # after such a fault has healed, because correcting a clock also makes it jump
 
 
-def record_exit(
-    log: RunLog, event: NodeEvent, now_ns: int, healing: Collection[str], active: Collection[Fault]
-) -> None:
-    """Records a `process-exited` event. The exit ends the run, unless the node is restarted.
-
-    `healing` has the ids of the faults whose recovery is not confirmed yet; the `active` faults have not ended.
-    """
+def record_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
+    """Records a `process-exited` event. The exit ends the run, unless the node is restarted."""
     lines, code = event.fields.get("last_lines", []), event.fields.get("code")
     has_assertion_status = log.plan.system == OWN and code == ASSERTION_STATUS
     if has_assertion_status or any(marker in line for line in lines for marker in ASSERTION_MARKERS):
         log.findings.append(_failed_assertion(event))
-    elif event.fields.get("starts_again") and not _is_caused_by_host(event):
-        crashed = event.fields["crashed"] and not _is_excused(log, event.node, now_ns, healing)
-        _record_restartable_exit(log, event, now_ns, active, crashed=crashed)
-    else:
+    elif not event.fields.get("starts_again") or _is_caused_by_host(event):
         log.findings.append(_final_exit(log, event))
+    elif event.fields["crashed"] and not is_excused(log, event.node, now_ns):
+        log.crashes.setdefault(event.node, NodeExit(now_ns, event.fields))
+    else:
+        # The first of the starts that fail in the same way is nearest to the cause.
+        earlier, latest = log.failed_starts.get(event.node), NodeExit(now_ns, event.fields)
+        if earlier is None or _signature(earlier) != _signature(latest):
+            log.failed_starts[event.node] = latest
+
+
+def exit_findings(log: RunLog) -> list[Finding]:
+    """Returns a finding for each node that crashed while it served, or that exited and never served again."""
+    silent = {node for _, node in log.final_silent}
+    exits = {node: failed for node, failed in log.failed_starts.items() if node in silent} | log.crashes
+    in_order = sorted(exits.items(), key=lambda item: item[1].at_ns)
+    return [_exit_finding(log, node, node_exit, stayed_down=node in silent) for node, node_exit in in_order]
+
+
+def _exit_finding(log: RunLog, node: str, node_exit: NodeExit, *, stayed_down: bool) -> Finding:
+    crash = last_crash_of(log, node, node_exit.at_ns)
+    if not stayed_down:
+        headline = f"{node} ended by itself"
+    elif crash is not None or node not in log.crashes:
+        headline = f"{node} could not start again"
+    else:
+        headline = f"{node} ended by itself, and never served again"
+    if crash is not None:
+        headline += f" after {crash.id} ({describe_in(log, crash)})"
+    lines = [
+        headline,
+        quote_output(node_exit.fields) or "it wrote nothing",
+        f"exit status {node_exit.fields.get('code')} at {node_exit.at_ns / NANOSECONDS:.1f} s",
+    ]
+    if crash is None:
+        lines += describe_faults_before(log, node, node_exit.at_ns)
+    return Finding("violation", "exit", part=_signature(node_exit), node=node, evidence="\n".join(lines))
+
+
+def _signature(node_exit: NodeExit) -> str:
+    """Returns what the exit has in common with others of the same cause."""
+    fields = node_exit.fields
+    error, code = fields.get("first_error"), fields.get("code") or 0
+    if error is not None and CRASH.search(error):
+        return error_signature(error, fields.get("error_frame"))
+    # A process that a signal has ended had no chance to log why.
+    if code < 0 or code in SHELL_SIGNAL_STATUSES:
+        return f"signal {abs(code) % 128}"
+    if error is None or NETWORK_ERROR.search(error):
+        error = next((line for line in reversed(fields.get("last_lines", ())) if line.strip()), "")
+    return error_signature(error) or f"status {code}"
 
 
 def _is_caused_by_host(event: NodeEvent) -> bool:
     if event.fields.get("code") in SIGKILL_STATUSES:
         return True
-    return any(error in line for line in event.fields.get("last_lines", [])[-3:] for error in HOST_ERRORS)
-
-
-def _is_excused(log: RunLog, node: str, now_ns: int, healing: Collection[str]) -> bool:
-    since_ns = now_ns - round(EXCUSE_GRACE_NS * log.tempo)
-    just_healed = {step.fault for step in log.progress if step.phase == "healed" and step.at > since_ns}
-    on_node = {step.fault for step in log.progress if node in step.resolved.get("nodes", ())}
-    recent = on_node & {*healing, *just_healed}
-    return any(fault.family in EXCUSING_FAMILIES for fault in log.schedule if fault.id in recent)
+    lines = event.fields.get("last_lines", [])[-3:]
+    if CRASH.search(first_error := event.fields.get("first_error", "")):
+        lines = [first_error, *lines]  # the last lines of a panic are its stack trace
+    return any(error.lower() in line.lower() for line in lines for error in HOST_ERRORS)
 
 
 def _failed_assertion(event: NodeEvent) -> Finding:
@@ -85,21 +124,3 @@ def _describe_death(event: NodeEvent) -> str:
 def _quote(event: NodeEvent) -> str:
     quote = quote_output(event.fields)
     return f"; {quote}" if quote else ""
-
-
-def _record_restartable_exit(
-    log: RunLog, event: NodeEvent, now_ns: int, active: Collection[Fault], *, crashed: bool
-) -> None:
-    """Records a node's first crash, or the latest reason why it cannot be started again."""
-    node, status = event.node, f"exit {event.fields.get('code')}"
-    when = f"at {now_ns / NANOSECONDS:.1f} s"
-    if crash := last_crash_of(log, node):
-        when += f", after {crash.id} ({describe_in(log, crash)})"
-    elif active:
-        when += f", during {' and '.join(describe_in(log, fault) for fault in active)}"
-    what = f"ended by itself {when}" if crashed else f"never served again after it had ended by itself, last {when}"
-    finding = Finding("violation", "exit", node=node, evidence=f"{node} {what} ({status}){_quote(event)}")
-    if crashed:
-        log.crashes.setdefault(node, finding)
-    else:
-        log.failed_starts[node] = finding

@@ -5,6 +5,7 @@ Times are nanoseconds by the cluster's clock, counted from the start of the run.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from splitbrain.harness.cluster import Fault, FaultProgress, Trigger
 from splitbrain.harness.faults.catalog import FATAL, describe, family_of
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.ground.crash_coverage import PointSummary, Visit
+from splitbrain.harness.ground.node_output import OutputSpan
 from splitbrain.harness.judging.client_errors import FailedOperation
 from splitbrain.harness.judging.event_lines import Source
 from splitbrain.harness.judging.findings import IN_THE_NODES, Finding
@@ -23,6 +25,25 @@ from splitbrain.workloads.catalog import WORKLOADS
 
 CHANGES_OF_MEMBERS = frozenset({"members", "replace"})
 RECENT = 10_000  # completions among which the last answer is looked for
+
+
+class NodeExit(msgspec.Struct, frozen=True):
+    """A node ended by itself, and was started again."""
+
+    at_ns: int
+    fields: dict[str, Any]  # of the `process-exited` event
+
+
+class NodeLogs(msgspec.Struct, frozen=True):
+    """The output of real nodes at the end of a run, and the adapter's rules for it."""
+
+    spans: dict[str, list[OutputSpan]]  # by node
+    end_ns: int  # by the cluster's clock
+    error_patterns: tuple[str, ...] = ()
+    ignore_patterns: tuple[str, ...] = ()
+    fails_fast: bool = False
+    # For each node, the errors that its last process has logged. They are read only if a node does not serve.
+    last_errors: dict[str, list[str]] = {}
 
 
 class RunLog(msgspec.Struct):
@@ -42,8 +63,8 @@ class RunLog(msgspec.Struct):
     resignations: list[tuple[int, str]] = []  # (at, node): it says that it leads no longer
     refused: list[str] = []  # nodes that rightly refuse to start on a damaged disk
     findings: list[Finding] = []  # what was found wrong while it ran
-    crashes: dict[str, Finding] = {}  # node -> how it ended by itself while it served, and was started again
-    failed_starts: dict[str, Finding] = {}  # the same of nodes that had not served anybody since their last start
+    crashes: dict[str, NodeExit] = {}  # node -> how it ended by itself while it served, and was started again
+    failed_starts: dict[str, NodeExit] = {}  # the same of nodes that had not served anybody since their last start
     final_asked: int = 0
     final_missing: list[str] = []  # keys that no final read answered for
     final_silent: list[tuple[str, str]] = []  # (workload, node) where the node answered none of the final reads
@@ -59,12 +80,14 @@ class RunLog(msgspec.Struct):
     restarts: int = 0  # of real nodes
     crash_visits: list[Visit] = []
     crash_points: list[PointSummary] = []  # all that are known of this store
+    start_ns: int = 0  # the cluster's clock at the start of the run
     worst_stall: int = 0
     simulated_ns: int = 0  # of the simulator: how much virtual time the run took, and a digest of the way it went
     trace_hash: str = ""
     # What there is to judge when it is over.
     history: list[dict[str, Any]] = []
     lines: Mapping[str, Source] = {}  # node -> its protocol events, if they are to be judged
+    node_logs: NodeLogs | None = None
     data: Path | None = None  # the folder with the nodes' disks, if these can be compared
     sizes: list[dict[str, Any]] = []  # lines of cluster.jsonl, of a run that must show that its nodes do not grow
 
@@ -142,10 +165,12 @@ def describe_in(log: RunLog, fault: Fault) -> str:
     return describe(fault, led=log.plan.led, stand_in=resolved.get("stands_in_for_leader"))
 
 
-def last_crash_of(log: RunLog, node: str) -> Fault | None:
+def last_crash_of(log: RunLog, node: str, until_ns: float = math.inf) -> Fault | None:
     """Returns the latest fault that crashed a node at a crash point, unless another fault has hit the node since."""
     hits = [step for step in log.progress if step.phase == "bitten" and node in step.resolved.get("nodes", ())]
     for step in reversed(hits):
+        if step.at > until_ns:
+            continue
         fault = next(fault for fault in log.schedule if fault.id == step.fault)
         if fault.family != CRASH.name:
             return None

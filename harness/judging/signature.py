@@ -47,8 +47,9 @@ def signature(finding: Finding) -> str:
     """That of one finding."""
     if finding.check in {"invariant", "history"}:
         return "/".join(filter(None, (common(finding.rule), finding.part)))
-    rule = without_values(finding.rule) if finding.check == "assertion" else finding.rule
-    return "/".join(filter(None, (finding.check, rule)))
+    if finding.check == "assertion":
+        return "/".join(filter(None, (finding.check, without_values(finding.rule))))
+    return "/".join(filter(None, (finding.check, finding.rule, finding.part)))
 
 
 def common(rule: str) -> str:

@@ -31,9 +31,21 @@ def sentences_of(run: RunFiles) -> list[str]:
     if not run.findings:
         return _parted(f"the run stopped in the phase {run.run.get('phase', '?')!r}, before it was evaluated")
     seen = str((run.violated or {}).get("explanation") or "") if _histories(run) else ""
-    cause, told = _parted(first_of(run.findings)), _parted(seen) if seen else []
+    cause, told = _sentences_of_cause(run.findings), _parted(seen) if seen else []
     who = [found] if seen and (found := by_whom(run)) else []
     return [*cause[:1], *who, *cause[1:]] if cause == told else [*cause, *who, *told]
+
+
+def _sentences_of_cause(findings: Sequence[Finding]) -> list[str]:
+    cause = causes_first(findings)[0]
+    if cause.outcome != "violation" or len(cause.lines) == 1:
+        return _parted(said(cause))
+    return [_as_sentence(line) for line in cause.lines]  # quoted log lines must not be split
+
+
+def _as_sentence(text: str) -> str:
+    text = text if re.match(r"[a-z]+\d", text) else text[:1].upper() + text[1:]  # the name of a node stays as it is
+    return text if text.endswith((".", "!", "?", "`")) else f"{text}."
 
 
 def first_of(findings: Sequence[Finding]) -> str:

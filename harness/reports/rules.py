@@ -66,6 +66,8 @@ linearizable: Each operation takes effect at one moment between its request and 
 sessions: Each client reads its own writes, and never an older value than before. [Terry et al., 1994]
 live: Once the faults are over, the store answers again. [what every run requires]
 stays-up: A node does not end by itself under faults that the store must survive. [what every run requires]
+clean-log: A node does not panic, fail an assertion or hit a programming error. [the node's own log]
+replicas-agree: Once the faults are over, all replicas come to hold the same data. [what every run requires]
 asserted: The assertions that a node checks about itself hold. [an assertion in the node's code]
 failed-stays-failed: An operation that was answered as failed never takes effect. If it still may, its outcome has to be reported as unknown. [Jepsen's ok, fail and info]
 isolated: Transactions that overlap may miss each other's changes only as far as their isolation level allows. [Adya, 1999]
@@ -87,6 +89,8 @@ def rule_of(findings: Sequence[Finding]) -> Rule | None:
             names = {
                 "liveness": "live",
                 "exit": "stays-up",
+                "log": "clean-log",
+                "replicas": "replicas-agree",
                 "assertion": each.part or "asserted",
                 "history": "isolated" if common(each.rule) == MISSED else OF_HISTORIES.get(each.rule, ""),
             }

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+import msgspec
+
 from splitbrain.checker import rules
 from splitbrain.harness.faults.power import UNSYNCED_NAMES
 from splitbrain.harness.judging.consistency import EVENTUAL, LINEARIZABLE
@@ -19,6 +21,8 @@ STRICT_NAMES = (
 OF_CHECK = {
     "invariant": "safety: {rule}: {evidence}",
     "assertion": "safety: {evidence}",
+    "log": "safety: log: {evidence}",
+    "replicas": "safety: replicas: {evidence}",
     "undecided": "the checker could not decide {subject}: {evidence}",
     "events": "events of {node} may be missing, since they were not read in time: {evidence}",
     "heal": "{subject} could not be ended: {evidence}",
@@ -47,6 +51,8 @@ RULES = {
     "liveness": "a healed cluster did not come to work again",
     "exit": "a node ended by itself",
     "assertion": "an assertion of a node failed",
+    "log": "a node logged an error",
+    "replicas": "the replicas differ",
 }
 UNORDERED = frozenset({"echo", "kafka", "set", "unique-ids", "unordered-work-queue", "work-queue"})
 """Workloads whose answers are judged by rules, not by whether they fit one order."""
@@ -70,7 +76,18 @@ def named(signature: str) -> str:
 
 
 def reason(finding: Finding) -> str:
-    """A finding as `reasons` of a run have it."""
+    """Returns a finding as one entry of a run's `reasons`."""
+    return "; ".join(verdict_lines(finding))
+
+
+def verdict_lines(finding: Finding) -> list[str]:
+    """Returns a finding for the terminal: a short first line, and then one fact per line."""
+    headline, *facts = finding.lines
+    return [_with_kind(msgspec.structs.replace(finding, evidence=headline)), *facts]
+
+
+def _with_kind(finding: Finding) -> str:
+    """Returns the evidence after the words that say which kind of finding it is."""
     if finding.check == "history":
         broken = "gave wrong answers" if finding.subject in UNORDERED else f"is not {finding.promise}"
         if finding.promise not in {LINEARIZABLE, EVENTUAL}:
@@ -95,4 +112,4 @@ def reasons(findings: Iterable[Finding]) -> list[str]:
 
 def said(finding: Finding) -> str:
     """A finding without the words that only say of which kind it is, for a headline."""
-    return finding.evidence if finding.outcome == "violation" and finding.evidence else reason(finding)
+    return "; ".join(finding.lines) if finding.outcome == "violation" and finding.evidence else reason(finding)

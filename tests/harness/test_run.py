@@ -512,9 +512,9 @@ def test_a_node_that_ends_by_itself_is_a_finding_and_the_run_goes_on(
     assert lines(record, "history.jsonl")[-1]["t"] > 9 * NANOSECONDS
     if outcome == "violation":
         assert record.reasons[0].startswith(
-            "safety: exit: n2 ended" if crashed else "safety: exit: n2 never served again"
+            "safety: exit: n2 ended" if crashed else "safety: exit: n2 could not start again"
         )
-        assert record.reasons[0].endswith("(exit 3); its last lines: out of paper")
+        assert "; its last lines: out of paper; exit status 3 at 3.0 s" in record.reasons[0]
 
 
 @pytest.mark.parametrize("words", [{"code": 137}, {"last_lines": ["write failed: No space left on device"]}])

@@ -24,6 +24,17 @@ GO_STACKS = "goroutine 7 [running]:\nmain.apply(...)\n\t/src/error.go:12 +0x1d\n
             "its first error: FATAL cannot open the log; its last line: bye",
         ),
         ("FATAL: starting up\n" + "serving\n" * 50 + "a\nb\nc\n", "its last lines: a / b / c"),
+        (
+            "ERROR cannot load the database\njava.io.IOException: bad epoch\n"
+            + "\tat a.B.c(B.java:1)\n" * 30
+            + "bye\n",
+            "its first error: ERROR cannot load the database java.io.IOException: bad epoch; its last line: bye",
+        ),
+        ("ERROR peer: connection refused\nERROR bad checksum\n", "its first error: ERROR bad checksum"),
+        (
+            'app.BusyError: 5\nTraceback (most recent call last):\n  File "s.py", line 2, in f\nValueError: torn\n',
+            "its first error: ValueError: torn",
+        ),
         ("", None),
     ],
 )

@@ -1,0 +1,52 @@
+"""Looks up what faults had done to a node at some time of a run. Times are nanoseconds from the start of the run."""
+
+from __future__ import annotations
+
+from splitbrain.harness.cluster import FINAL_PHASES, NANOSECONDS, Fault, FaultProgress
+from splitbrain.harness.faults.clock import CLOCK
+from splitbrain.harness.judging.run_log import CHANGES_OF_MEMBERS, RunLog, describe_in
+
+EXCUSING_FAMILIES = CHANGES_OF_MEMBERS | {CLOCK.name}
+"""A correct node may exit under these faults: it was removed from the cluster, or it cannot trust its clock."""
+EXCUSE_GRACE_NS = 2 * NANOSECONDS  # after such a fault has healed, because correcting a clock also makes it jump
+MAX_NAMED_FAULTS = 3
+
+
+def is_excused(log: RunLog, node: str, at_ns: int) -> bool:
+    """Returns whether a node had a wrong clock or was out of the cluster at that time, or shortly before."""
+    grace_ns = round(EXCUSE_GRACE_NS * log.tempo)
+    for fault in log.schedule:
+        steps = _steps_until(log, fault, at_ns)
+        if fault.family not in EXCUSING_FAMILIES or not any(_hits(step, node) for step in steps):
+            continue
+        is_over = any(step.phase in FINAL_PHASES for step in steps)
+        if not is_over or any(step.phase == "healed" and step.at > at_ns - grace_ns for step in steps):
+            return True
+    return False
+
+
+def describe_faults_before(log: RunLog, node: str, at_ns: int) -> list[str]:
+    """Returns one line for each fault that was active at that time, and for the last earlier fault on the node."""
+    active, ended = [], []
+    for fault in log.schedule:
+        steps = _steps_until(log, fault, at_ns)
+        if not steps or any(step.phase in {"not-reached", "refused", "failed"} for step in steps):
+            continue
+        end_ns = next((step.at for step in steps if step.phase == "healed"), None)
+        if end_ns is None:
+            active.append(f"during {fault.id} ({describe_in(log, fault)})")
+        else:
+            ended.append((any(_hits(step, node) for step in steps), end_ns, fault))
+    lines = active[-MAX_NAMED_FAULTS:]
+    if ended:
+        _, end_ns, fault = max(ended, key=lambda entry: entry[:2])
+        lines.append(f"{(at_ns - end_ns) / NANOSECONDS:.1f} s after the end of {fault.id} ({describe_in(log, fault)})")
+    return lines or ["before any fault"]
+
+
+def _steps_until(log: RunLog, fault: Fault, at_ns: int) -> list[FaultProgress]:
+    return [step for step in log.progress if step.fault == fault.id and step.at <= at_ns]
+
+
+def _hits(step: FaultProgress, node: str) -> bool:
+    return node in step.resolved.get("nodes", ())
