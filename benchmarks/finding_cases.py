@@ -68,7 +68,12 @@ ZOOKEEPER_4643 = Signature(checks=frozenset({"history", "replicas"}))
 ZOOKEEPER_4394 = Signature(
     evidence="NullPointerException", log=r"NullPointerException.*\n\s+at \S*Learner\.syncWithLeader"
 )
-NATS_4195 = Signature(log=r"Error (unmarshalling|decrypting our) stream metafile|Bad stream encryption key")
+# Without its key, NATS reads the encrypted metadata as JSON. Metadata that a power cut has emptied or zeroed is another
+# failure.
+NATS_4195 = Signature(
+    log=r"Error unmarshalling stream metafile .*: invalid character '(?!\\x00)"
+    r"|Error decrypting our stream metafile|Bad stream encryption key"
+)
 
 
 def planted_cases() -> list[Case]:

@@ -34,7 +34,7 @@ class SearchError(Exception):
 
 
 class Refused(SearchError):
-    """The revision does not accept the command, as 0.2.0 does not accept faults on a single node."""
+    """The measured revision does not accept the command."""
 
 
 class Violation(msgspec.Struct, frozen=True):

@@ -132,3 +132,18 @@ def test_the_java_wrapper_puts_the_release_first_in_the_class_path():
         ["sh", "-c", script, "java", "-Xmx1m", "-cp", "old.jar", "Main", "x y"], text=True
     )
     assert printed == "-Xmx1m|-cp|/a b/new.jar:old.jar|Main|x y|"
+
+
+@pytest.mark.parametrize(
+    "error, is_bug",
+    [
+        ("invalid character '£' looking for beginning of value", True),
+        (r"invalid character '\x00' looking for beginning of value", False),
+        ("unexpected end of JSON input", False),
+    ],
+)
+def test_only_metadata_that_is_still_encrypted_shows_the_bug_of_nats(tmp_path, error, is_bug):
+    (case,) = select_cases(["nats-4195"])
+    (tmp_path / "nodes/n1").mkdir(parents=True)
+    (tmp_path / "nodes/n1/stderr.log").write_text(f'[WRN] Error unmarshalling stream metafile "meta.inf": {error}')
+    assert case.is_bug(Finding("violation", "liveness"), tmp_path) is is_bug

@@ -83,13 +83,14 @@ def _describe_tries(tiles: Sequence[Tile]) -> str:
 
 
 def _untried_names(coverage: CoverageMap) -> list[str]:
-    """Lists the largest gaps first: crash points as a number, whole families, then single kinds."""
+    """Lists the largest gaps first: crash points as a number, whole families, then the rest of other families."""
     untried_points = len(coverage.points) - count_tried(coverage.points)
     names = [counted(untried_points, "crash point")] if untried_points else []
     names += [family.name for family in coverage.families if not family.tried]
-    for family in coverage.families:
-        if family.tried:
-            names += [tile.name for tile in family.tiles if tile.state is TileState.UNTRIED]
+    begun_families = [family for family in coverage.families if family.tried]
+    for family in sorted(begun_families, key=lambda family: family.tried - len(family.tiles)):
+        kinds = [tile.name for tile in family.tiles if tile.state is TileState.UNTRIED]
+        names += [f"{len(kinds)} kinds of {family.name}"] if len(kinds) > 1 else kinds
     return names
 
 

@@ -59,9 +59,12 @@ def test_a_failed_point_is_named_only_in_the_phase_in_which_it_failed():
 def test_many_crash_points_do_not_make_up_for_untried_faults_and_long_lists_are_cut():
     coverage, points = after_a_night()
     kinds = [KindSummary(f"kill:{number}", 0, int(number == 0), 0) for number in range(11)]
+    kinds += [KindSummary(family, 0, 0, 0) for family in ("pause", "clock", "slow", "disk")]
     lines = coverage_lines(replace(coverage, kinds=kinds), points)
     assert lines[0].startswith("the search has only begun")
-    assert lines[-1].endswith("kill:6 and 4 more")
+    assert lines[-1] == "never tried: pause, clock, slow, disk, 10 kinds of kill"
+    lines = coverage_lines(replace(coverage, ruled_out=list("abcdefghij")), points)
+    assert lines[-1] == "ruled out: a, b, c, d, e, f and 4 more"
 
 
 def test_a_search_with_nothing_to_choose_from_is_not_called_complete():
