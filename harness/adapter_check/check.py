@@ -20,6 +20,7 @@ import msgspec
 
 from splitbrain.harness.adapter_check.bench import CLIENTS, Bench, NodeEnded, Unclear
 from splitbrain.harness.adapter_check.findings import AdapterFinding, AdapterFindings
+from splitbrain.harness.adapter_check.maintenance import check_local_state, check_maintenance
 from splitbrain.harness.adapter_check.operations import answers, opening, scripts
 from splitbrain.harness.adapter_check.outages import kill_all, late_effects, leaders
 from splitbrain.harness.adapter_check.plain import addresses, at_once, fresh, lists, registers, swaps
@@ -87,6 +88,8 @@ STEPS = (
     CheckStep("cutting clients off", cut_off, cuts=True, on=opening),
     CheckStep("losing answers", partial(lost_answers, breaks=False), cuts=True, on=opening),
     CheckStep("breaking connections before they answer", partial(lost_answers, breaks=True), cuts=True, on=opening),
+    CheckStep("reading the local state of each node", check_local_state, on=attrgetter("offer.local_state")),
+    CheckStep("calling the maintenance actions", check_maintenance, on=attrgetter("offer.maintenance")),
     CheckStep("asking who leads", leaders, ("leads",), apart=True),
     CheckStep("cutting nodes off from each other", late_effects, cuts=True, on=opening, apart=True, min_nodes=2),
     CheckStep("killing all nodes", kill_all, apart=True),

@@ -139,10 +139,16 @@ class Etcd(System):
                 state[b64decode(entry["key"]).decode()] = json.loads(value) if value.startswith("[") else value
         return state
 
-    def compact(self, node: Node) -> None:
-        """Discards all revisions before the current one, on all members."""
+    def compact(self, node: Node) -> bool:
+        """Discards all revisions before the current one, on all members, unless that has been done already."""
         revision = self.call(node, "maintenance/status", {})["header"]["revision"]
-        self.call(node, "kv/compaction", {"revision": revision, "physical": True})
+        try:
+            self.call(node, "kv/compaction", {"revision": revision, "physical": True})
+        except OSError as error:
+            if "has been compacted" in str(error):
+                return False
+            raise
+        return True
 
     def defragment(self, node: Node) -> None:
         self.call(node, "maintenance/defragment", {})

@@ -32,6 +32,8 @@ class PySyncObj(System):
     tempo = 2.0  # elections take more than a second
     environment: Mapping[str, str] = {"PYTHONPATH": os.pathsep.join(sys.path)}  # nodes need the libraries, too
     settings: Mapping[str, Any] = {"snapshot_entries": SNAPSHOT_ENTRIES}  # logCompactionMinEntries
+    varied: Mapping[str, Sequence[Any]] = {"snapshot_entries": (10, 50, 200, SNAPSHOT_ENTRIES)}
+    maintenance: Sequence[str] = ("compact",)
     reads = "GET"
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
@@ -54,11 +56,20 @@ class PySyncObj(System):
     def write(self, node: Node, key: str, value: str) -> None:
         self.call(node, "POST", "write", key, value)
 
+    def delete(self, node: Node, key: str) -> None:
+        self.call(node, "POST", "delete", key)
+
     def cas(self, node: Node, key: str, expected: str, value: str) -> bool:
         return bool(self.call(node, "POST", "cas", key, expected, value))
 
     def append(self, node: Node, key: str, element: str) -> None:
         self.call(node, "POST", "append", key, element)
+
+    def local_state(self, node: Node) -> Any:
+        return self.call(node, "GET", "state")
+
+    def compact(self, node: Node) -> None:
+        self.call(node, "GET", "compact")
 
     def call(self, node: Node, method: str, *words: str) -> Any:
         answer = ask(node, method, "/" + "/".join(words))
@@ -94,6 +105,10 @@ class Store(SyncObjConsumer):  # type: ignore[misc]
         self.values[key] = value
 
     @replicated  # type: ignore[untyped-decorator]
+    def delete(self, key: str) -> None:
+        self.values.pop(key, None)
+
+    @replicated  # type: ignore[untyped-decorator]
     def cas(self, key: str, expected: str, value: str) -> bool:
         if self.values.get(key) != expected:
             return False
@@ -127,6 +142,10 @@ def serve(store: Store, raft: SyncObj, host: str) -> None:
             if name == "leads":
                 status = raft.getStatus()
                 self.answer(200, status["raft_term"] if status["leader"] == status["self"] else 0)
+            elif name == "state":
+                self.answer(200, store.values.copy())
+            elif name == "compact":
+                self.answer(200, raft.forceLogCompaction())
             else:
                 self.answer(200, store.values.get(words[0]))
 

@@ -37,6 +37,7 @@ class RedisSentinel(System):
     packages = ("redis-server", "redis-sentinel")
     tempo = 2.5  # a failover takes three seconds
     server_settings: Sequence[str] = ("appendonly yes",)
+    maintenance: Sequence[str] = ("rewrite_log", "save_snapshot")
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         first = nodes[0]
@@ -85,6 +86,9 @@ class RedisSentinel(System):
     def write(self, client: redis.Redis, key: str, value: str) -> None:
         self.update(client, "SET", key, value)
 
+    def delete(self, client: redis.Redis, key: str) -> None:
+        self.update(client, "DEL", key)
+
     def cas(self, client: redis.Redis, key: str, expected: str, value: str) -> bool:
         return self.update(client, "EVAL", SWAP, 1, key, expected, value) == 1
 
@@ -93,6 +97,14 @@ class RedisSentinel(System):
 
     def elements(self, client: redis.Redis, key: str) -> object:
         return client.lrange(key, 0, -1)
+
+    def rewrite_log(self, node: Node) -> None:
+        with dial(node.host, node.port) as server:
+            server.bgrewriteaof()
+
+    def save_snapshot(self, node: Node) -> None:
+        with dial(node.host, node.port) as server:
+            server.bgsave(schedule=True)
 
     def update(self, client: redis.Redis, *command: object) -> object:
         """What Redis answers; if that is an error (a replica takes no updates), it has changed nothing."""

@@ -1,0 +1,133 @@
+"""The adapter check and the fault family `maintenance` call the actions that an adapter declares."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from splitbrain.harness.adapter_check.check import STEPS, try_out
+from splitbrain.harness.clusters.local import open_local
+from splitbrain.harness.failures.replay import original_of
+from splitbrain.harness.plan import Plan
+from splitbrain.harness.progress import Quiet
+from splitbrain.harness.run import run, run_scenario
+from splitbrain.harness.systems.catalog import make_ready
+
+STORE = Path(__file__).parents[1] / "systems" / "small_store.py"
+ADAPTER = f"""
+import json, sys
+from splitbrain.systems import NotDone, System, ask
+
+class Store(System):
+    settings = {{"threshold": 1000}}
+    varied = {{"threshold": (1, 2, 3)}}
+    maintenance = ["compact"]
+
+    def command(self, node, nodes):
+        (node.data.parent / "threshold").write_text(str(self.settings["threshold"]))
+        return [sys.executable, {str(STORE)!r}, node.name, node.host, node.port, node.data]
+
+    def call(self, node, what, key, **body):
+        response = ask(node, "POST", f"/{{what}}/{{key}}", body)
+        if response.status == 421:
+            raise NotDone("not the primary")
+        return response.json.get("value")
+
+    def read(self, node, key):
+        return self.call(node, "get", key)
+
+    def write(self, node, key, value):
+        self.call(node, "put", key, value=value)
+
+    def compact(self, node):
+        with (node.data.parent / "compactions").open("a") as file:
+            file.write("x")
+
+    def local_state(self, node):
+        return dict(map(json.loads, (node.data / "log").read_text().splitlines()))
+
+
+class Careless(Store):
+    maintenance = ["compact", "misspelled", "refused", "declined", "destructive"]
+
+    def misspelled(self, node):
+        return node.adress
+
+    def refused(self, node):
+        raise OSError("permission denied")
+
+    def declined(self, node):
+        return False
+
+    def destructive(self, node):
+        for key in Store.local_state(self, node):
+            self.write(node, key, "0")
+
+    def local_state(self, node):
+        return {{"role": "primary"}}
+"""
+
+
+@pytest.fixture
+def adapter_file(tmp_path):
+    file = tmp_path / "store.py"
+    file.write_text(ADAPTER)
+    return file
+
+
+def check(system):
+    steps = [step for step in STEPS if "maintenance" in step.says or "local state" in step.says]
+    return try_out(make_ready(system, "", {"cluster": "local", "seed": 1}, print), open_local, print, steps, 1)
+
+
+@pytest.mark.slow
+def test_correct_actions_pass_the_adapter_check(adapter_file):
+    result = check(f"{adapter_file}:Store")
+    assert len(result.tried) == 2
+    assert (result.findings, result.warnings) == ([], [])
+    assert not [note for note in result.notes if "local_state" in note]
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_the_adapter_check_names_each_wrong_action(adapter_file):
+    result = check(f"{adapter_file}:Careless")
+    assert [finding.method for finding in result.findings] == ["misspelled"]
+    warnings = {warning.method: warning.says for warning in result.warnings}
+    assert warnings.keys() == {"refused", "destructive"}
+    assert "permission denied" in warnings["refused"]
+    assert "changes the data" in warnings["destructive"]
+    notes = "\n".join(result.notes)
+    assert "declined() returns False on every node" in notes
+    assert "local_state(n1) lacks the key" in notes
+
+
+def small_plan(adapter_file, faults):
+    system, out = f"{adapter_file}:Store", str(adapter_file.parent)
+    return Plan(
+        system=system, out=out, nodes=1, faults=faults, seconds=10, rate=100, concurrency=4, skip_adapter_check=True
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_a_single_node_passes_under_maintenance_and_kills(adapter_file):
+    result = run(small_plan(adapter_file, ("maintenance", "kill")), Quiet(), draw_pass=False)
+    assert result.outcome == "pass", result.reasons
+    steps = map(json.loads, Path(result.run, "faults.jsonl").read_text().splitlines())
+    completed = [step["evidence"]["completed"] for step in steps if "completed" in step.get("evidence", {})]
+    assert completed
+    assert completed == [{"compact": ["n1"]}] * len(Path(result.run, "nodes/n1/compactions").read_text())
+    assert Path(result.run, "nodes/n1/threshold").read_text() == "1000"  # only chaos varies settings
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_a_replay_repeats_the_settings_that_chaos_chose(adapter_file):
+    result = run(small_plan(adapter_file, ("chaos",)), Quiet(), draw_pass=False)
+    threshold = Path(result.run, "nodes/n1/threshold").read_text()
+    scenario = original_of(adapter_file.parent, result.run).scenario
+    assert scenario.plan.varied_options == (f"threshold={threshold}",)
+    adapter_file.write_text(ADAPTER.replace("(1, 2, 3)", "(4, 5)"))
+    replay = run_scenario(scenario, Quiet(), draw=False)
+    assert Path(replay.run, "nodes/n1/threshold").read_text() == threshold
