@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection
 from random import Random
 
-from splitbrain.harness.faults.compound import failovers, recoveries, stale_leaders
+from splitbrain.harness.faults.compound import failovers, held_syncs, recoveries, stale_leaders
 from splitbrain.harness.faults.compound.real import run_move, track_syncs_if_possible
 from splitbrain.harness.faults.compound.simulated import end_move, start_move
 from splitbrain.harness.faults.family import Deck, Drawn, Family, OnNodes, OnSimulatedNodes, Range, Tempo
 from splitbrain.harness.faults.partition import PARTITION
 
-MOVES = {move.name: move for move in (*failovers.MOVES, *stale_leaders.MOVES, *recoveries.MOVES)}
+MOVES = {move.name: move for move in (*failovers.MOVES, *stale_leaders.MOVES, *recoveries.MOVES, *held_syncs.MOVES)}
 
 MAX_SEED = 2**31
 
