@@ -24,7 +24,7 @@ ANSWER_SECONDS = 1.0  # for what is answered once it is done: a leader gives a t
 # Until it is so: faults of other families may keep the cluster from it one after the other, and a busy machine takes seconds
 # for the restart of a node.
 PATIENCE_SECONDS = 18.0
-MAINTENANCE_SECONDS = 5.0
+MAINTENANCE_SECONDS = 20.0  # an action may start a program of its own, which takes long on a busy machine
 LOCAL_STATE_SECONDS = 5.0
 
 Ask = Callable[[str, str, Sequence[Any], float], Any]
