@@ -37,6 +37,7 @@ from splitbrain.harness.clusters.event_tail import EventTail
 from splitbrain.harness.clusters.meter import Meter
 from splitbrain.harness.clusters.reports import Reports
 from splitbrain.harness.clusters.supervisor import Supervisor
+from splitbrain.harness.clusters.updates import is_update
 from splitbrain.harness.engine.engine import words_of
 from splitbrain.harness.ground.cuts import Cuts
 from splitbrain.harness.ground.disks import Disks
@@ -51,7 +52,6 @@ from splitbrain.harness.systems.client_processes import ClientProcesses
 from splitbrain.harness.systems.client_server import NodeState, Place
 from splitbrain.harness.systems.loading import AdapterError
 from splitbrain.harness.systems.operator_calls import OperatorCalls
-from splitbrain.workloads.generator import is_read
 
 READY_SECONDS = 20.0
 COMMAND_SECONDS = 10.0
@@ -339,7 +339,7 @@ class LiveCluster:
             self._tail.tell_all()
 
     def submit(self, request: Request) -> None:
-        self._updating[request.worker] = not is_read(request.f, request.value)
+        self._updating[request.worker] = is_update(request)
         self._last_request_ns = self.now()
         self.companions.submit(request)
 
