@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import math
+
 from splitbrain.harness.cluster import FINAL_PHASES, NANOSECONDS, Fault, FaultProgress
 from splitbrain.harness.faults.clock import CLOCK
-from splitbrain.harness.judging.run_log import CHANGES_OF_MEMBERS, RunLog, describe_in
+from splitbrain.harness.faults.compound.catalog import COMPOUND, MOVES
+from splitbrain.harness.faults.crash_words import describe_crashes
+from splitbrain.harness.judging.run_log import CHANGES_OF_MEMBERS, RunLog, describe_in, last_crash_of
 
 EXCUSING_FAMILIES = CHANGES_OF_MEMBERS | {CLOCK.name}
 """A correct node may exit under these faults: it was removed from the cluster, or it cannot trust its clock."""
@@ -17,12 +21,25 @@ def is_excused(log: RunLog, node: str, at_ns: int) -> bool:
     grace_ns = round(EXCUSE_GRACE_NS * log.tempo)
     for fault in log.schedule:
         steps = _steps_until(log, fault, at_ns)
-        if fault.family not in EXCUSING_FAMILIES or not any(_hits(step, node) for step in steps):
+        if not _may_excuse(fault, steps, node):
             continue
         is_over = any(step.phase in FINAL_PHASES for step in steps)
         if not is_over or any(step.phase == "healed" and step.at > at_ns - grace_ns for step in steps):
             return True
     return False
+
+
+def _may_excuse(fault: Fault, steps: list[FaultProgress], node: str) -> bool:
+    if fault.family == COMPOUND.name:
+        # A move chooses its nodes as it goes, so it excuses all of them.
+        return bool(steps) and fault.kind in MOVES and not EXCUSING_FAMILIES.isdisjoint(MOVES[fault.kind].families)
+    return fault.family in EXCUSING_FAMILIES and any(_hits(step, node) for step in steps)
+
+
+def describe_last_crash(log: RunLog, node: str, at_ns: float = math.inf) -> str | None:
+    """Returns a clause such as "n2 was killed before ...", if the last fault on the node hit it at a crash point."""
+    crash = last_crash_of(log, node, at_ns)
+    return None if crash is None else describe_crashes(node, crash.parameters)
 
 
 def describe_faults_before(log: RunLog, node: str, at_ns: int) -> list[str]:

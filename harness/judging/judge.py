@@ -28,6 +28,7 @@ from splitbrain.harness.judging.consensus import JUDGED, Promise, diverged, prom
 from splitbrain.harness.judging.consistency import STEPS, Check, judge_history, promised
 from splitbrain.harness.judging.disks import NOTHING, ComparedDisks, Logs, compared
 from splitbrain.harness.judging.error_signature import error_signature
+from splitbrain.harness.judging.fault_history import describe_last_crash
 from splitbrain.harness.judging.findings import OUTCOMES, Finding, causes_first, worst
 from splitbrain.harness.judging.node_exits import exit_findings
 from splitbrain.harness.judging.node_logs import error_of_silent_node, find_logged_errors
@@ -210,7 +211,9 @@ def _unanswered_final_reads(log: RunLog, exited: set[str]) -> list[Finding]:
         # Without a proof, the final reads are missing from the coverage requirements.
         return [Finding("violation", "liveness", "reads", evidence=_unanswered(log))] if is_proved else []
     node, error = culprit
-    lines = [f"{node} runs, but does not serve", f"its first error: {error}"]
+    crash = describe_last_crash(log, node)
+    headline = f"{node} runs, but does not serve" if crash is None else f"{crash}, and now runs without serving"
+    lines = [headline, f"its first error: {error}"]
     if not is_proved:
         return [Finding("inconclusive", "silent", node=node, evidence="\n".join(lines))]
     lines.append(_unanswered(log))

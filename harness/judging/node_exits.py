@@ -12,9 +12,9 @@ from splitbrain.harness.cluster import NANOSECONDS, NodeEvent
 from splitbrain.harness.ground.log_patterns import NETWORK_ERROR
 from splitbrain.harness.ground.node_output import CRASH, quote_output
 from splitbrain.harness.judging.error_signature import error_signature
-from splitbrain.harness.judging.fault_history import describe_faults_before, is_excused
+from splitbrain.harness.judging.fault_history import describe_faults_before, describe_last_crash, is_excused
 from splitbrain.harness.judging.findings import Finding
-from splitbrain.harness.judging.run_log import NodeExit, RunLog, describe_in, last_crash_of
+from splitbrain.harness.judging.run_log import NodeExit, RunLog
 from splitbrain.harness.systems.catalog import OWN
 
 ASSERTION_STATUS = 70  # the exit status of a built-in node whose assertion has failed
@@ -52,21 +52,19 @@ def exit_findings(log: RunLog) -> list[Finding]:
 
 
 def _exit_finding(log: RunLog, node: str, node_exit: NodeExit, *, stayed_down: bool) -> Finding:
-    crash = last_crash_of(log, node, node_exit.at_ns)
+    cause = describe_last_crash(log, node, node_exit.at_ns)
     if not stayed_down:
-        headline = f"{node} ended by itself"
-    elif crash is not None or node not in log.crashes:
-        headline = f"{node} could not start again"
+        outcome = "ended by itself" if cause is None else "later ended by itself"
+    elif cause is not None or node not in log.crashes:
+        outcome = "could not start again"
     else:
-        headline = f"{node} ended by itself, and never served again"
-    if crash is not None:
-        headline += f" after {crash.id} ({describe_in(log, crash)})"
+        outcome = "ended by itself, and never served again"
     lines = [
-        headline,
+        f"{node} {outcome}" if cause is None else f"{cause}, and {outcome}",
         quote_output(node_exit.fields) or "it wrote nothing",
         f"exit status {node_exit.fields.get('code')} at {node_exit.at_ns / NANOSECONDS:.1f} s",
     ]
-    if crash is None:
+    if cause is None:
         lines += describe_faults_before(log, node, node_exit.at_ns)
     return Finding("violation", "exit", part=_signature(node_exit), node=node, evidence="\n".join(lines))
 

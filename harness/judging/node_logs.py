@@ -18,11 +18,11 @@ from collections.abc import Collection, Iterator, Mapping
 import msgspec
 
 from splitbrain.harness.cluster import NANOSECONDS
-from splitbrain.harness.ground.line_clock import LineClock
 from splitbrain.harness.ground.log_scanner import LogError, scan_log
+from splitbrain.harness.ground.log_times import LineClock
 from splitbrain.harness.ground.node_output import NodeOutput, OutputSpan
 from splitbrain.harness.judging.error_signature import error_signature
-from splitbrain.harness.judging.fault_history import describe_faults_before, is_excused
+from splitbrain.harness.judging.fault_history import describe_faults_before, describe_last_crash, is_excused
 from splitbrain.harness.judging.findings import Finding
 from splitbrain.harness.judging.run_log import NodeLogs, RunLog
 from splitbrain.harness.systems.loading import Offer
@@ -111,6 +111,8 @@ def _finding(log: RunLog, signature: str, occurrences: list[LoggedError]) -> Fin
     lines = [f"{first.node} logged an error {when}", f"`{first.error.message}`"]
     if first.error.frame is not None:
         lines.append(f"in {first.error.frame}")
+    if (crash := describe_last_crash(log, first.node, first.at_ns)) is not None:
+        lines.append(f"earlier, {crash}")
     lines += describe_faults_before(log, first.node, first.at_ns)
     if len(occurrences) > 1:
         nodes = ", ".join(sorted({logged.node for logged in occurrences}))

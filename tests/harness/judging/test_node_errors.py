@@ -7,6 +7,7 @@ import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress, NodeEvent
 from splitbrain.harness.failures.known import KnownFailure, status_of
+from splitbrain.harness.faults.compound.catalog import MOVES
 from splitbrain.harness.ground.log_times import LOG_TIMES
 from splitbrain.harness.ground.node_output import NodeOutput
 from splitbrain.harness.judging.error_signature import error_signature
@@ -45,9 +46,11 @@ class Run:
         with (self.folder / node / LOG_TIMES).open("a") as file:
             file.write(json.dumps(note) + "\n")
 
-    def fault(self, family, node, start, end):
+    def fault(self, family, node, start, end, kind=None):
         parameters = {"order": self.log.plan.node_ids, "offset_ms": 1000}
-        fault = Fault(f"{family}-1", family, family, (node,), parameters, start * NANOSECONDS, end * NANOSECONDS)
+        fault = Fault(
+            f"{family}-1", family, kind or family, (node,), parameters, start * NANOSECONDS, end * NANOSECONDS
+        )
         self.log.schedule += (fault,)
         for phase, at in (("installed", fault.at), ("healed", fault.until), ("heal-shown", fault.until)):
             self.log.progress.append(FaultProgress(fault.id, phase, at, {"nodes": [node]}))
@@ -114,6 +117,31 @@ def test_a_node_may_panic_while_its_clock_is_wrong_or_it_is_removed(run, monkeyp
     run.fault(family, "n1", 3, 5)
     run.write(node, seconds, PANIC)
     assert bool(run.findings()) == counts
+
+
+@pytest.mark.parametrize("changes_clock", [True, False])
+def test_a_node_may_panic_while_a_compound_fault_changes_a_clock(run, changes_clock):
+    kind = next(name for name, move in MOVES.items() if ("clock" in move.families) == changes_clock)
+    run.fault("compound", "n3", 3, 5, kind)
+    run.exit("n1", 4, PANIC, crashed=True)
+    run.write("n2", 4, NIL)
+    assert [finding.node for finding in run.findings()] == ([] if changes_clock else ["n1", "n2"])
+
+
+def test_a_failed_start_names_its_crash_point(run):
+    parameters = {"phase": "catch-up", "method": "kill before", "point": "create snap/*.snap"}
+    run.log.schedule = (Fault("crash-1", "crash", "kill", ("one",), parameters, 0, 1),)
+    run.log.progress.append(FaultProgress("crash-1", "bitten", 0, {"nodes": ["n2"]}, {"point": parameters["point"]}))
+    run.log.final_silent = [("register", "n2")]
+    run.outputs["n2"].mark_start()
+    for seconds in (2, 4):
+        run.exit("n2", seconds, PANIC, crashed=False)
+    (finding,) = run.findings()
+    assert finding.lines == [
+        "n2 was killed before creating `snap/*.snap` while it was catching up, and could not start again",
+        "its first error: panic: the log has a gap at 17",
+        "exit status 2 at 2.0 s",
+    ]
 
 
 @pytest.mark.parametrize("text, counts", [(PANIC, False), (NIL, True)])
