@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from splitbrain.harness.faults.compound.move import Move
-from splitbrain.harness.faults.compound.script import Effect, Script
+from splitbrain.harness.faults.compound.script import DELAY_STEP_SHARE, SLOW_LINK_SHARE, Effect, Script
 
 HANDOVER_ROUNDS = 3
 VISIBLE_UPDATES = 10  # if so many are lost, a later read almost certainly shows it
-
-# Durations are shares of the store's failover time, which is usually two or three election timeouts.
-SLOW_LINK_SHARE = 0.04  # about a heartbeat interval
 
 
 async def handover(script: Script) -> None:
@@ -27,20 +24,22 @@ async def handover(script: Script) -> None:
 
 
 async def deposed_leader(script: Script) -> None:
-    """Exposes votes for the longer instead of the newer log, and mistakes in the repair of a diverged log.
-
-    The first entries of the tail still reach the followers. They are committed by the successor, although the old leader
-    could not confirm that to its clients.
-    """
+    """Exposes votes for the longer instead of the newer log, and mistakes in the repair of a diverged log."""
     old_leader = await script.wait_for_stable_leader()
+    # While delayed responses still arrive, the leader goes on accepting updates, and so its uncommitted tail grows.
+    delay = await script.delay_responses(old_leader, step_count=3)
+    lost_requests = script.mute(old_leader)
+    await script.sleep(2 * DELAY_STEP_SHARE * script.failover_seconds)
+    # The last responses are lost. The successor commits their entries, which the old leader cannot confirm to clients.
     lost_responses = script.deafen(old_leader)
-    await script.sleep(2 * SLOW_LINK_SHARE * script.failover_seconds)
     isolation = script.isolate(old_leader)
-    script.end(lost_responses)
+    script.end(delay)
+    await script.sleep(2 * DELAY_STEP_SHARE * script.failover_seconds)
+    script.end(lost_requests, lost_responses)
     # On a slow link the repair of the log takes several heartbeats, which then meet the entries that are still wrong.
     slow_link = script.delay(script.edges_to(old_leader), SLOW_LINK_SHARE * script.failover_seconds)
-    successor = await script.wait_for_successor(old_leader)
     await script.wait_for_updates(3)  # fewer than the old leader has in its tail
+    successor = await script.wait_for_leader(script.others(old_leader))
     script.isolate(successor)
     script.end(isolation)
     await script.wait_for_successor(successor)

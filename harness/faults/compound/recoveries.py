@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.faults.compound.failovers import SLOW_LINK_SHARE, VISIBLE_UPDATES
+from splitbrain.harness.faults.compound.failovers import VISIBLE_UPDATES
 from splitbrain.harness.faults.compound.move import Move
 from splitbrain.harness.faults.compound.script import Script
 
@@ -19,7 +19,7 @@ async def followers_lose_power(script: Script) -> None:
     outage = script.cut_power(*followers)
     isolation = script.isolate(old_leader)
     # On slow links the next leader takes a while to learn what is committed.
-    slow_links = script.delay(script.all_edges(), SLOW_LINK_SHARE * script.failover_seconds)
+    slow_links = script.slow_down_links()
     script.end(outage)
     await script.wait_until_serving(followers)
     successor = await script.wait_for_leader(followers)
@@ -38,7 +38,7 @@ async def relapse(script: Script) -> None:
     node = script.others(leader)[0]
     absence = script.kill(node)
     # On slow links there are always uncommitted entries, so every snapshot is taken in the presence of some.
-    slow_links = script.delay(script.all_edges(), SLOW_LINK_SHARE * script.failover_seconds)
+    slow_links = script.slow_down_links()
     await script.wait_for_updates(MISSED_UPDATES, timeout_seconds=MAX_ABSENCE_SECONDS * script.controls.tempo)
     script.end(slow_links, absence)
     await script.wait_until_serving([node])

@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Generator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
+from itertools import combinations
 from random import Random
 
 from splitbrain.harness.cluster import Edge, Fault
@@ -30,6 +31,10 @@ ELECTION_TIMEOUT_SECONDS = 5.0
 UPDATE_TIMEOUT_SECONDS = 3.0
 START_TIMEOUT_SECONDS = 10.0
 ASSUMED_FAILOVER_SECONDS = 0.8  # until one has been observed
+
+# These are shares of the store's failover time, which is usually two or three election timeouts.
+SLOW_LINK_SHARE = 0.04
+DELAY_STEP_SHARE = 0.12
 
 
 class NoLeaderError(Exception):
@@ -211,8 +216,12 @@ class Script:
             self.verified[injection.mechanism] = is_effective
 
     def isolate(self, *nodes: str) -> Effect:
-        """Cuts each of the nodes off from all other nodes."""
-        injection = self.controls.cut(touching(nodes, self.nodes))
+        """Cuts each of the nodes off from all other nodes.
+
+        Messages are held back instead of dropped. TCP would deliver them afterwards as well, but only after a backoff
+        that can last as long as the isolation did.
+        """
+        injection = self.controls.hold(touching(nodes, self.nodes), None)
         effect = self.track(injection, f"isolated {joined(nodes)}", f"reconnected {joined(nodes)}")
         effect.isolated_nodes = nodes
         return effect
@@ -244,6 +253,26 @@ class Script:
         messages, duration = f"messages {self._describe_edges(edges)}", f"{seconds * 1000:.0f} ms"
         injection = self.controls.delay(edges, seconds)
         return self.track(injection, f"delayed {messages} by {duration}", f"ended the delay of {messages}")
+
+    def slow_down_links(self) -> Effect:
+        """Adds about a heartbeat interval to every round trip between nodes. More would cause many split votes."""
+        seconds = SLOW_LINK_SHARE * self.failover_seconds
+        injection = self.controls.delay(list(combinations(self.nodes, 2)), seconds)
+        return self.track(injection, f"slowed all round trips by {seconds * 1000:.0f} ms", "ended the slowdown")
+
+    async def delay_responses(self, leader: str, step_count: int) -> Effect:
+        """Delays the messages to the leader more and more, in steps that are too small to make the leader step down."""
+        step_seconds = DELAY_STEP_SHARE * self.failover_seconds
+        undos = ExitStack()
+        effect = self.track(
+            Injection("growing delay", undos.close, lambda: None),  # a probe would take as long as the delay
+            f"began to delay messages to {leader}, by up to {step_count * step_seconds * 1000:.0f} ms",
+            f"ended the delay of messages to {leader}",
+        )
+        for _ in range(step_count):
+            undos.callback(self.controls.delay(self.edges_to(leader), step_seconds).undo)
+            await self.sleep(step_seconds / 2)
+        return effect
 
     def pause(self, node: str) -> Effect:
         return self.track(self.controls.pause(node), f"paused {node}", f"resumed {node}", [node])

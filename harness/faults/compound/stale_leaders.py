@@ -5,23 +5,19 @@ from __future__ import annotations
 from splitbrain.harness.faults.compound.move import Move
 from splitbrain.harness.faults.compound.script import FEW_UPDATES, Effect, Script
 
-OVERWRITING_UPDATES = 20  # enough to change most of the keys that clients read
+OVERWRITING_UPDATES = 15  # enough to change most of the keys that clients read
 ROLLBACK_SECONDS = 60.0
+DELAY_STEPS = 14  # together they are longer than a failover
 
 # Durations are shares of the store's failover time, which is usually two or three election timeouts.
 HELD_RESPONSES_SHARE = 0.1
 READING_SHARE = 0.3  # for clients to get their responses from the old leader
-DELAY_STEP_SHARE = 0.12  # a longer silence could make the leader step down
-DELAY_STEPS = 14
 
 
 async def late_responses(script: Script) -> None:
     """Exposes leaders that trust a response for when it arrived, and not for when its request was sent."""
     leader = await script.wait_for_stable_leader()
-    step_seconds = DELAY_STEP_SHARE * script.failover_seconds
-    for _ in range(DELAY_STEPS):
-        script.delay(script.edges_to(leader), step_seconds)
-        await script.sleep(step_seconds / 2)
+    await script.delay_responses(leader, DELAY_STEPS)
     script.mute(leader)
     await script.wait_for_successor(leader)
     await _overwrite_and_read(script)
