@@ -66,7 +66,7 @@ ETCD_10219 = Signature(checks=frozenset({"exit", "liveness", "log"}), log=r"stat
 ETCD_14370 = Signature(checks=frozenset({"history"}))
 ZOOKEEPER_4643 = Signature(checks=frozenset({"history", "replicas"}))
 ZOOKEEPER_4394 = Signature(
-    evidence="NullPointerException", log=r"NullPointerException.*\n\s+at \S*Learner\.syncWithLeader"
+    evidence=r'syncWithLeader|"pif" is null', log=r"NullPointerException.*\n\s+at \S*Learner\.syncWithLeader"
 )
 # Without its key, NATS reads the encrypted metadata as JSON. Metadata that a power cut has emptied or zeroed is another
 # failure.
