@@ -553,7 +553,7 @@ def _final_reads(loop: Loop) -> None:
 def _compare_replicas(loop: Loop) -> None:
     """Compares the nodes' own copies of the data until they agree, or until a difference has proved to be stable."""
     nodes = comparable_nodes(loop.log, loop.healing | loop.unhealed)
-    if loop.read_state is None or len(nodes) < 2 or loop.log.died:
+    if loop.read_state is None or len(nodes) < 2 or over(loop):
         return
     comparison = ReplicaComparison(nodes, loop.read_state, now(loop), loop.recovery)
     comparison.run_round(now(loop))
@@ -561,7 +561,7 @@ def _compare_replicas(loop: Loop) -> None:
         loop.progress.say("waiting for the replicas to converge")
     while comparison.summary is None:
         _pause(loop, loop.cluster.now() + REPLICA_INTERVAL_NS, REPLICA_INTERVAL_NS)
-        if loop.log.died:
+        if over(loop):
             return
         comparison.run_round(now(loop))
     loop.progress.say(comparison.summary)
