@@ -9,7 +9,6 @@ Updates go through the leader, and any server answers reads from what it has.
 from __future__ import annotations
 
 import socket
-import subprocess
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -32,7 +31,9 @@ DEFAULTS: Mapping[str, Any] = {
     "prealloc_kb": 65_536,  # a log grows in steps of this size
     "snapshot_size_factor": 0.33,  # a follower gets a snapshot if the log that it lacks is larger; -1: always
     "snapshot_compression": ("", "gz"),
-    "purge_hours": 0,  # above 0, a server also removes old snapshots and logs when it starts
+    # Above 0, a server also removes all but three snapshots, and their logs, when it starts. Chaos leaves this off:
+    # ZooKeeper does not sync its periodic snapshots, so with a small `snap_count` a power cut can take all three.
+    "purge_hours": 0,
 }
 CONFIG_KEYS = {
     "snap_count": "snapCount",
@@ -100,9 +101,7 @@ class ZooKeeper(System):
         "prealloc_kb": (8, 64, 1024),
         "snapshot_size_factor": (0.33, -1.0, 10.0),
         "snapshot_compression": ("", "", "gz"),
-        "purge_hours": (0, 1),
     }
-    maintenance: Sequence[str] = ("purge",)
 
     @property
     def class_path(self) -> str:
@@ -209,14 +208,6 @@ class ZooKeeper(System):
             return state
         finally:
             self.disconnect(client)
-
-    def purge(self, node: Node) -> bool:
-        """Removes all but three snapshots, and the logs before them, with the tool that is meant for a cron job."""
-        if not (node.data / "version-2").is_dir():  # the server's files are not on this machine
-            return False
-        tool = ["java", *FLAGS, "-cp", self.class_path, "org.apache.zookeeper.server.PurgeTxnLog"]
-        subprocess.run([*tool, node.data, "-n", "3"], capture_output=True, timeout=node.seconds, check=True)
-        return True
 
 
 class ZooKeeperUnsynced(ZooKeeper):
