@@ -8,7 +8,6 @@ from __future__ import annotations
 import queue
 import time
 from collections import deque
-from contextlib import suppress
 
 from splitbrain.harness.cluster import NANOSECONDS, Report
 
@@ -39,8 +38,10 @@ class Reports:
         """Waits for a report, or until the clock shows `until`; all reports so far."""
         self._take_arrived()
         while not self._taken and not self._mistakes and (left_ns := until - self.now()) > 0:
-            with suppress(queue.Empty):
+            try:
                 self._taken += self._batches.get(timeout=left_ns / NANOSECONDS)
+            except queue.Empty:
+                continue
             self._take_arrived()
         if self._mistakes:
             raise self._mistakes.popleft()

@@ -95,7 +95,7 @@ class ClientGroup:
         self.lock = threading.Lock()
         self._looked = 0.0
         self._logged_places: set[str] = set()
-        self._places: dict[tuple[tuple[str, int], ...], str] = {}  # by the files and lines of a traceback
+        self._places: dict[tuple[tuple[int, int], ...], str] = {}  # by the lines and instructions of a traceback
         self.node_at = lru_cache(CACHED_ADDRESSES)(self._find_node)
 
     def wait(self, result: Any, seconds: float) -> Any:
@@ -120,7 +120,7 @@ class ClientGroup:
         calls = []
         entry = error.__traceback__
         while entry is not None:
-            calls.append((entry.tb_frame.f_code.co_filename, entry.tb_lineno))
+            calls.append((entry.tb_lineno, entry.tb_lasti))  # each access to its frame would call the audit hook
             entry = entry.tb_next
         key = tuple(calls)
         if key not in self._places:
@@ -462,7 +462,7 @@ def _named(system: System, request: Request) -> str:
 
 def words_of(error: BaseException) -> str:
     """An error as a history keeps it: a word, and what else there is to say."""
-    if isinstance(error, NotDone | Doubt):
+    if isinstance(error, (NotDone, Doubt)):
         text = str(error) or type(error).__name__
     elif isinstance(error, TimeoutError):
         text = "timeout"
