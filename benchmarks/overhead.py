@@ -4,13 +4,15 @@ Both revisions run the same `splitbrain run --faults chaos --budget ...`, one af
 from the start of a run's load to the end of its final reads. Options after `--` are passed on to `run`.
 
 CPU time is sampled for each process. The kernel's total for all processes also covers those that ended between two
-samples; that remainder counts as Splitbrain's, although some of it belongs to nodes.
+samples; that remainder counts as Splitbrain's, although some of it belongs to nodes. A node's own time includes the
+few milliseconds in which its process installs the seccomp filter.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import os
 import resource
 import subprocess
 import time
@@ -185,6 +187,7 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=1, help="of the first run; default: %(default)s")
     parser.add_argument("run_options", nargs="*", help="further options of `run`, after --")
     arguments = parser.parse_args()
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # otherwise every process would compile the changed modules again
     common = ["--system", arguments.system, "--nodes", "3", "--rate", "100"]
     search = [*common, "--faults", "chaos", "--seed", str(arguments.seed), "--budget", str(arguments.budget)]
     print(heading("overhead"), flush=True)
