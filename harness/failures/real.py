@@ -161,6 +161,9 @@ def nearest(scenario: Scenario, run: RunFiles) -> list[Any]:
     for fault in scenario.faults:
         if (span := spans.get(fault.id)) and span.start <= moments[1]:
             until = scenario.plan.faults_end if span.end is None else span.end
+            if is_exclusive(fault):
+                # After the failure a script may have waited long in vain. The load continues until it is done anyway.
+                until = min(until, max(moments[1], span.start + 1))
             follows = any(target == "actor" or target[0] == "$" for target in fault.targets)  # another one, that may go
             targets = tuple(span.nodes) if follows else fault.targets
             faults.append(replace(fault, at=span.start, until=until, targets=targets))

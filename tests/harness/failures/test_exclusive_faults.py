@@ -131,6 +131,7 @@ def test_a_campaign_names_the_replay_of_a_failed_search(failed):
 def test_the_last_script_before_the_failure_is_tried_first_alone_and_early(shrink, failed, tmp_path):
     result, tried = shrink(lambda scenario: "rename snap" in points(scenario))
     assert [(fault.id, fault.at) for fault in tried[0].faults] == [("crash-3", real.LEAD)]
+    assert tried[0].faults[0].until < real.LEAD + SECOND, "what the script did after the failure takes no planned time"
     (fault,) = result.faults
     assert [fault.parameters[name] for name in ("again", "promote", "survives")] == [[], False, 0]
     assert (result.operations, result.plan.rate) == (None, PLAN.rate), "the script needs the load"
