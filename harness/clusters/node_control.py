@@ -11,6 +11,7 @@ from functools import partial
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.file_calls import SIGNATURES, pattern_of
 from splitbrain.harness.clusters.live import READY_SECONDS, LiveCluster
+from splitbrain.harness.ground.crash_coverage import WRITE
 from splitbrain.harness.ground.disks import Disks, Trap, TrapMode
 from splitbrain.harness.ground.node_output import quote_output
 from splitbrain.harness.phrases import escape_for_terminal
@@ -18,8 +19,8 @@ from splitbrain.harness.usage import UsageError, known
 
 POLL_SECONDS = 0.01
 POINT_SECONDS = 20.0  # the default wait for a crash point
-STOP_SECONDS = 1.0  # for a process to stop after its call
-KINDS = {signature.kind for signature in SIGNATURES.values()} - {"open"}  # an open counts as create or truncate
+# An open counts as create or truncate. Plain writes are not intercepted, because that slows down every request.
+KINDS = {signature.kind for signature in SIGNATURES.values()} - {"open", WRITE}
 RECORD_ONLY = Trap(TrapMode.BEFORE, only="")  # no point has this name
 FAILED_CALL = "a call that the test has failed"  # the reason why a node may exit
 
@@ -194,7 +195,7 @@ class Hold:
         if state.fired_at is None:
             raise AssertionError(self._explain_miss(state.seen, seconds))
         if self._trap.mode is TrapMode.AFTER:
-            node.wait_until(node.process.machine.stopped, STOP_SECONDS)
+            node.wait_until(lambda: node.disks.trap_state(node.name).has_stopped, seconds)
         self._point = state.fired_at
         return self._point
 

@@ -14,13 +14,14 @@ from msgspec.structs import replace
 from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.faults.catalog import FAMILIES
 from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.crash_words import Crash, as_parameters, crashes_in
 from splitbrain.harness.faults.maintenance import MAINTENANCE
 from splitbrain.harness.faults.schedule import postponed
 from splitbrain.harness.faults.triggers import grounded
 from splitbrain.harness.simulation.scenario import Scenario
 
 SPARE_SHARE = 0.5  # by this much, scripts may take longer than they did before the last fault is left out
-TAIL_NS = NANOSECONDS  # of load after the time for faults
+TAIL_NS = 2 * NANOSECONDS  # of load after the time for faults
 PLAIN_CRASH: dict[str, Any] = {"again": [], "promote": False, "restart_again": False, "survives": 0}
 """The parameters of a single crash, after which the node only starts again."""
 
@@ -46,7 +47,8 @@ def prepare_replay(scenario: Scenario, reached: Collection[str]) -> Scenario:
     faults = grounded([fault for fault in scenario.faults if fault.id in reached], faults_end_ns)
     last_start_ns = max((fault.at for fault in faults if isinstance(fault.at, int)), default=0)
     faults_end_ns = max(faults_end_ns, last_start_ns + spare_ns(faults))
-    plan = replace(plan, seconds=max(plan.seconds, round((faults_end_ns + TAIL_NS) / NANOSECONDS, 1)))
+    # The first run may have gone on for long, while its last script waited for a node that could not start.
+    plan = replace(plan, seconds=round((faults_end_ns + TAIL_NS) / NANOSECONDS, 1))
     # With a planned end in its periods, a run adds no faults of its own.
     periods = calibration_end_ns, faults_end_ns, faults_end_ns
     return replace(scenario, plan=plan, faults=faults, operations=None, periods=periods)
@@ -76,10 +78,15 @@ def without_torn_writes(fault: Fault) -> Fault:
 
 
 def simpler_crashes(fault: Fault) -> Iterator[Fault]:
-    """Yields a crash fault with fewer steps: first with none of its extras, then without each of them."""
+    """Yields a crash fault with fewer steps: each of its crashes alone, the last first, then without each extra."""
     if fault.family != CRASH.name:
         return
-    variants = [_with_parameters(fault, PLAIN_CRASH)]
+    plain = _with_parameters(fault, PLAIN_CRASH)
+    # The first crash may have had fields that a later one lacks.
+    common = {name: value for name, value in plain.parameters.items() if name not in Crash.__struct_fields__}
+    later_crashes = crashes_in(fault.parameters)[1:]
+    variants = [replace(plain, parameters=common | as_parameters([crash])) for crash in reversed(later_crashes)]
+    variants.append(plain)
     variants += [_with_parameters(fault, {name: value}) for name, value in PLAIN_CRASH.items()]
     further_crashes = list(fault.parameters.get("again", ()))
     for index in range(len(further_crashes)):

@@ -31,6 +31,7 @@ from splitbrain.harness.failures.reductions import replaced, with_nodes
 from splitbrain.harness.failures.replay import SCENARIO, Original, replay_real
 from splitbrain.harness.failures.shrink import BudgetOver, Rate, Shrunk, digest, size_of
 from splitbrain.harness.failures.statistics import is_often
+from splitbrain.harness.failures.translation import node_error
 from splitbrain.harness.faults.catalog import describe
 from splitbrain.harness.faults.schedule import postponed
 from splitbrain.harness.judging.earlier import is_interrupted
@@ -57,6 +58,7 @@ AROUND = 6.0  # seconds that a run takes beside its load
 MEASURED = 8  # runs
 FOR_MEASURING = 0.3  # of the budget
 HALF = 0.5
+KNOWN_EXIT_SECONDS = 6.0
 MAX_STORY_FAULTS = 6
 SHORT = "r"  # the folder with runs of candidates: the path of a socket among a node's data has 107 characters at most
 MOST_TROUBLE = 3  # runs in a row that could not be made
@@ -138,6 +140,8 @@ def cause_of(findings: Iterable[Finding]) -> Finding:
 
 def _is_same(wanted: Finding, found: Finding) -> bool:
     """Whether a finding has the same rule, and, as far as is known, the same cause."""
+    if error := node_error(wanted):
+        return node_error(found) == error
     parts = {"", wanted.part, *COVERED.get(wanted.part, ())}
     same = [(each.outcome, each.check, common(each.rule)) for each in (wanted, found)]
     return same[0] == same[1] and (not wanted.part or found.part in parts)
@@ -145,6 +149,8 @@ def _is_same(wanted: Finding, found: Finding) -> bool:
 
 def when(run: RunFiles) -> tuple[int, int]:
     """From when to when that went wrong: the operations that contradict each other, or the moment when something broke."""
+    if (at_ns := cause_of(run.findings).at_ns) is not None:
+        return at_ns, at_ns
     told = [round(at * MILLISECOND) for row in rows(run) for at in (row.start, row.end) if at is not None]
     broke = run.broken.t if run.broken else run.end
     return min(told, default=broke), max(told, default=broke)
@@ -331,7 +337,7 @@ class _Search:
             failed, tried, size = 0, 0, size_of(candidate)
             while (often := is_often(failed, tried)) is None:
                 state = f"{size}: failed in {failed} of {tried}" if tried else str(size)
-                failed += self._fails(candidate, state, 1 - FOR_MEASURING)
+                failed += self._fails(self._impatient(candidate), state, 1 - FOR_MEASURING)
                 tried += 1
                 self._likely = max(
                     self._likely, (failed / (tried + 1), candidate, self.shown), key=lambda each: each[0]
@@ -343,6 +349,15 @@ class _Search:
                 self._accepted.append((candidate, self.shown))
                 return True
         return False
+
+    def _impatient(self, candidate: Scenario) -> Scenario:
+        """Returns the candidate with a shorter wait for a node that fails with the known error.
+
+        Otherwise most of each run is spent on a node that cannot start. The final measurement waits in full.
+        """
+        if self._wanted.check != "exit" or not node_error(self._wanted):
+            return candidate
+        return replaced(candidate, recovery_seconds=min(candidate.plan.recovery_seconds, KNOWN_EXIT_SECONDS))
 
     def _fails(self, scenario: Scenario, state: str, share: float) -> bool:
         """Whether a run of it fails in the same way. Raises BudgetOver if there is no time for it, and KeyboardInterrupt."""

@@ -23,7 +23,7 @@ from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
 from splitbrain.harness.failures.exclusive_faults import has_scripts, prepare_replay
 from splitbrain.harness.failures.reductions import replaced
 from splitbrain.harness.failures.statistics import Estimate, wilson
-from splitbrain.harness.failures.translation import recurs, translated
+from splitbrain.harness.failures.translation import node_error, recurs, translated
 from splitbrain.harness.failures.validate import require_sense
 from splitbrain.harness.faults.catalog import family_of
 from splitbrain.harness.faults.crash import CRASH
@@ -408,6 +408,12 @@ def page_of(run: Path) -> Path:
     return page
 
 
+def _failures_in(record: RunResult) -> list[Failure]:
+    """Returns the failures of a run. The error with which a node has exited is in its log, too."""
+    findings = findings_in(record)
+    return [*failures_of(findings), *(Failure("log", error) for error in map(node_error, findings) if error)]
+
+
 def _recurrence(
     cluster: str,
     expected: Failure | None,
@@ -417,7 +423,7 @@ def _recurrence(
 ) -> Recurrence:
     counted = [record for record in records if record.outcome != "infrastructure"]
     failed = [record for record in counted if record.failure]
-    same = sum(recurs(expected, failures_of(findings_in(record))) for record in failed)
+    same = sum(recurs(expected, _failures_in(record)) for record in failed)
     return Recurrence(
         cluster=cluster,
         expected=expected,

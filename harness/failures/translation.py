@@ -19,7 +19,7 @@ import msgspec
 
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.faults.catalog import FAMILIES
-from splitbrain.harness.judging.findings import Failure
+from splitbrain.harness.judging.findings import Failure, Finding
 
 # An invariant of the simulator that nodes' own events cannot show -> the one that they show in its place.
 SHOWN_AS = {"match-is-true": "commit-on-quorum", "release-order": "promise-kept"}
@@ -76,6 +76,16 @@ def recurs(expected: Failure | None, found: Sequence[Failure]) -> bool:
     if expected.check in {"history", "liveness"}:
         return any(each.check == expected.check for each in found)
     return expected in found
+
+
+def node_error(finding: Finding) -> str | None:
+    """Returns the signature of the error that a node has logged or exited with.
+
+    The same panic may end a node in one run, and appear only in its log in the next, where a fault kills it first.
+    """
+    if finding.outcome != "violation":
+        return None
+    return {"log": finding.rule, "exit": finding.part}.get(finding.check) or None
 
 
 def _orphans(kept: Sequence[Fault], before: Sequence[Fault]) -> dict[str, str]:

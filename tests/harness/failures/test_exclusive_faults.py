@@ -1,6 +1,8 @@
 """Runs of a search on real nodes are repeated from their stored schedule, and shrunk to a single script."""
 
+import ast
 import json
+import shutil
 from pathlib import Path
 
 import msgspec
@@ -12,12 +14,17 @@ from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.campaigns.cells import Cell
 from splitbrain.harness.campaigns.jobs import JobResult, row_of
 from splitbrain.harness.campaigns.regressions import keep
+from splitbrain.harness.campaigns.settings import read_campaign
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.failures import real, replay
 from splitbrain.harness.failures.bug_report import write_bug_report
 from splitbrain.harness.failures.exclusive_faults import single_actions
+from splitbrain.harness.failures.known import KnownFailure, read_known, status_of, write_known
 from splitbrain.harness.failures.replay import original_of
+from splitbrain.harness.faults.crash_words import crashes_in
+from splitbrain.harness.judging.findings import Failure, Finding
+from splitbrain.harness.judging.signature import signature
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.progress import Quiet
 from splitbrain.harness.reports.reading import read_run
@@ -38,6 +45,10 @@ def crash(number, start_s, end_s, point=None):
 # The wrong response of the recorded run comes at 5.1 s.
 REACHED = (crash(1, 0.5, 2.0, "sync db"), crash(2, 2.0, 4.0, "sync wal"), crash(3, 4.5, 6.0, "rename snap"))
 MISSED, SPARE = crash(4, 4.0, 4.5), crash(5, 5.3, 5.4)
+
+ERROR = "\x1b[# panic " + "the log is damaged " * 15
+LOGGED = Finding("violation", "log", ERROR, node="n1", evidence="n1 logged an error", at_ns=SECOND)
+EXITED = Finding("violation", "exit", part=ERROR, node="n1", evidence="n1 could not start again")
 
 
 @pytest.fixture(scope="module")
@@ -60,14 +71,17 @@ def failed(tmp_path_factory):
 def shrink(failed, tmp_path, monkeypatch):
     """Shrinks the run as if the store failed whenever `fails` says so. Returns the result and all scenarios run."""
 
-    def call(fails):
+    def call(fails, first=None, later=None):
+        """`first` replaces the finding of the failed run, and `later` that of the further runs."""
         scenarios, files = [], read_run(failed)
+        if first is not None:
+            files.run["findings"], files.checks = msgspec.to_builtins([first]), []
 
         def run_scenario(scenario, *_, **__):
             scenarios.append(scenario)
             folder = tmp_path / f"run-{len(scenarios)}"
             folder.mkdir()
-            findings = files.findings if fails(scenario) else []
+            findings = [later or files.findings[0]] if fails(scenario) else []
             record = result_of(scenario.plan, "violation" if findings else "pass", [])
             return replace(record, run=str(folder), findings=findings)
 
@@ -145,6 +159,12 @@ def test_an_earlier_script_is_tried_alone_before_several_together(shrink):
     assert max(len(scenario.faults) for scenario in tried) == 1
 
 
+def test_a_further_crash_is_tried_alone(shrink):
+    result, _ = shrink(lambda scenario: "unlink meta" in str(scenario.faults))
+    (fault,) = result.faults
+    assert crashes_in(fault.parameters) == crashes_in(FURTHER_CRASH)
+
+
 def test_a_further_crash_stays_if_the_failure_needs_it(shrink):
     result, _ = shrink(lambda scenario: any(fault.parameters["again"] for fault in scenario.faults))
     (fault,) = result.faults
@@ -167,6 +187,47 @@ def test_maintenance_is_tried_with_one_action_at_a_time():
     first, second = single_actions(fault, ["compact", "defragment"])
     assert (first.parameters["action"], second.parameters["action"]) == ("compact", "defragment")
     assert not list(single_actions(first, ["compact", "defragment"]))
+
+
+def test_a_logged_error_points_to_the_script_of_its_time_and_may_recur_as_an_exit(shrink):
+    result, tried = shrink(lambda scenario: "sync db" in points(scenario), LOGGED, EXITED)
+    assert points(tried[0]) == points(result) == ["sync db"]
+    assert result.recurs == (real.MEASURED, real.MEASURED)
+
+
+def test_candidates_wait_less_for_a_node_with_the_known_error_but_the_result_does_not(shrink):
+    result, tried = shrink(lambda scenario: bool(scenario.faults), EXITED)
+    assert tried[0].plan.recovery_seconds < PLAN.recovery_seconds
+    measured = tried[-real.MEASURED :]
+    assert {scenario.plan.recovery_seconds for scenario in (*measured, result)} == {PLAN.recovery_seconds}
+
+
+def test_a_replay_counts_an_exit_with_the_logged_error_as_the_same_failure(failed, tmp_path, monkeypatch):
+    findings = iter([EXITED, replace(EXITED, part="another error")])
+
+    def run_scenario(scenario, *_, **__):
+        record = result_of(scenario.plan, "violation", ["n1 ended"])
+        return replace(record, findings=[next(findings)], failure=Failure("exit"))
+
+    monkeypatch.setattr(replay, "run_scenario", run_scenario)
+    original = original_of(failed, str(failed))
+    original = replace(original, scenario=replace(original.scenario, failure=Failure("log", ERROR)))
+    recurrence = replay.replay_real(original, "local", 2, tmp_path, "", Quiet(), [])
+    assert (recurrence.same, recurrence.another) == (1, 1)
+
+
+@pytest.mark.slow
+def test_a_long_error_with_control_characters_can_be_reported_kept_and_known(failed, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    run = shutil.copytree(failed, tmp_path / "run")
+    facts = json.loads((run / "run.json").read_text()) | {"findings": [LOGGED], "failure": Failure("log", ERROR)}
+    (run / "run.json").write_bytes(msgspec.json.encode(facts))
+    folder = write_bug_report(original_of(run, str(run)).scenario, run, None)
+    ast.parse(next(folder.glob("test_*.py")).read_text())
+    keep(folder, Path("regressions.toml"))
+    assert read_campaign(Path("regressions.toml")).scenario
+    write_known(Path("known.toml"), [KnownFailure(f"store: {signature(LOGGED)}")])
+    assert status_of(read_known(Path("known.toml")), f"store: {signature(LOGGED)}", "store") == "known"
 
 
 def test_a_script_that_needs_an_older_store_keeps_its_time(shrink):
