@@ -1,6 +1,6 @@
 """The process that answers the syncs of one node: `python -m splitbrain.harness.clusters.disk_keeper`, started by `disks.py`.
 
-The node is started by `reported_calls.py`, so the kernel asks here before each of its syncs. It waits until the answer is there, and
+The node is started by `seccomp_launcher.py`, so the kernel asks here before each of its syncs. It waits until the answer is there, and
 so does a power cut: what the node was told to be safe is known to be.
 """
 

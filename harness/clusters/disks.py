@@ -15,8 +15,8 @@ from typing import IO, Any
 
 import msgspec
 
-from splitbrain.harness.clusters import reported_calls
-from splitbrain.harness.clusters.reported_calls import WITH_WRITES, WITHOUT_WRITES
+from splitbrain.harness.clusters import seccomp_launcher
+from splitbrain.harness.clusters.reported_calls import FILE_CHANGES, SYNCS, WRITES, filter_message
 from splitbrain.harness.clusters.rpc_client import RpcServerProcess
 from splitbrain.harness.ground.disks import Manner, Syncs, Trap, TrapState
 from splitbrain.harness.ground.ground import GroundError
@@ -25,7 +25,7 @@ from splitbrain.harness.parallel import in_parallel
 
 MODULE = "splitbrain.harness.clusters.disk_keeper"
 INSIDE = "/splitbrain/syncs"
-PROGRAM, SOCKET = "reported_calls.py", "socket"
+PROGRAM, SOCKET = "seccomp_launcher.py", "socket"
 START_SECONDS = 20.0  # for its process, on a busy machine
 COPY_SECONDS = 60.0  # for all data of a node
 
@@ -46,8 +46,9 @@ class KeptDisks:
         if node not in self._keepers:
             name = f"the keeper of the disk of {node}"
             self._keepers[node] = RpcServerProcess(name, MODULE, self._errors, self._broken)
+        writes = WRITES if node in self._reporting_writes else {}
         with suppress(ConnectionError):  # its container was killed meanwhile
-            channel.send(WITH_WRITES if node in self._reporting_writes else WITHOUT_WRITES)
+            channel.send(filter_message(SYNCS | FILE_CHANGES | writes))
         first_trap = self._first_traps.get(node)
         self._ask(node, "attach", str(data), first_trap, seconds=START_SECONDS, files=[channel.fileno()])
         self._first_traps.pop(node, None)
@@ -67,7 +68,7 @@ class KeptDisks:
         """What a container must have as `INSIDE` for a node that is started there with the words of `reporting_inside`."""
         folder = Path(tempfile.mkdtemp(prefix=scratch()))
         folder.chmod(0o755)
-        shutil.copy(reported_calls.__file__, folder / PROGRAM)
+        shutil.copy(seccomp_launcher.__file__, folder / PROGRAM)
         door = socket.socket(socket.AF_UNIX)
         door.bind(str(folder / SOCKET))
         door.listen()
@@ -150,7 +151,7 @@ class KeptDisks:
 
 def reporting(command: Sequence[str]) -> tuple[str, ...]:
     """The command of a program whose syncs are to be reported."""
-    return (sys.executable, "-I", "-S", reported_calls.__file__, reported_calls.STANDARD_INPUT, *command)
+    return (sys.executable, "-I", "-S", seccomp_launcher.__file__, seccomp_launcher.STANDARD_INPUT, *command)
 
 
 def reporting_inside(command: Sequence[str]) -> tuple[str, ...]:

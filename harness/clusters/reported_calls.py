@@ -4,9 +4,8 @@ A seccomp filter with user notification needs no rights, is inherited by everyth
 language, because it sits below all libraries. Calls could also be made through io_uring, unreported; so programs are told that this
 kernel has none. Programs for another processor type, such as 32-bit ones, are killed (SIGSYS) rather than left unwatched.
 
-`python -I -S reported_calls.py <socket> <program> <arguments>` starts a program whose syncs are reported, and sends its reports over the
-socket (`-`: its standard input). It may run in any container that has a Python, so only the standard library is imported. Not here: what connections (`connect_reports.py`) and
-syncs (`disk_keeper.py`) are answered with.
+`seccomp_launcher.py` starts a program under such a filter. `connect_reports.py` and `disk_keeper.py` decide how the
+reported calls are answered.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ import os
 import platform
 import select
 import signal
-import socket
 import struct
-import sys
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
+
+from splitbrain.harness.clusters.seccomp_launcher import SYSCALL_NUMBER, install_filter, restore_signals
 
 
 class Numbers(NamedTuple):
@@ -105,13 +104,7 @@ FILE_CHANGES: dict[str, Condition] = {
     "openat": (2, os.O_CREAT | os.O_TRUNC | O_DSYNC),
 }
 WRITES: dict[str, Condition] = dict.fromkeys(("write", "writev", "pwrite64", "pwritev"), ALWAYS)
-WITH_WRITES, WITHOUT_WRITES = b"w", b"-"  # the first byte on the socket says whether to report `WRITES`
 
-STANDARD_INPUT = "-"
-PR_SET_NO_NEW_PRIVS = 38
-SET_MODE_FILTER = 1
-NEW_LISTENER = 8
-WAIT_KILLABLE = 32  # Linux 5.19: the signals by which Go switches between its tasks do not repeat the call
 LOAD, EQUALS, HAS_BIT, RETURN = 0x20, 0x15, 0x45, 0x06  # instructions of the filter
 ALLOW, REPORT, REFUSE, KILL = 0x7FFF0000, 0x7FC00000, 0x00050000, 0x80000000
 NUMBER, PROCESSOR, ARGUMENTS = 0, 4, 16  # places in what a filter looks at
@@ -137,34 +130,20 @@ def filter_for(numbers: Numbers, reported: Mapping[str, Condition]) -> bytes:
     return b"".join(struct.pack("=HBBI", *step) for step in steps)
 
 
+def filter_message(reported: Mapping[str, Condition]) -> bytes:
+    """Returns what `seccomp_launcher.py` needs in order to have these calls reported."""
+    numbers = PROCESSORS.get(platform.machine())
+    if numbers is None:
+        return SYSCALL_NUMBER.pack(0)
+    return SYSCALL_NUMBER.pack(numbers.calls["seccomp"]) + filter_for(numbers, reported)
+
+
 def report(reported: Mapping[str, Condition]) -> int:
     """From now on these calls of this process are reported, and those of all that it starts; returns where.
 
     For a process with one thread that is about to become another program. Raises `OSError` where the kernel refuses.
     """
-    numbers = PROCESSORS.get(platform.machine())
-    if numbers is None:
-        raise OSError(errno.ENOSYS, f"not written for {platform.machine()} processors")
-    steps = filter_for(numbers, reported)
-    kept = ctypes.create_string_buffer(steps, len(steps))
-    program = struct.pack("@HP", len(steps) // 8, ctypes.addressof(kept))
-    _checked(_libc.prctl(PR_SET_NO_NEW_PRIVS, *map(ctypes.c_ulong, (1, 0, 0, 0))))
-
-    def install(flags: int) -> int:
-        return _checked(_libc.syscall(*map(ctypes.c_long, (numbers.calls["seccomp"], SET_MODE_FILTER, flags)), program))
-
-    try:
-        return install(NEW_LISTENER | WAIT_KILLABLE)
-    except OSError as error:
-        if error.errno != errno.EINVAL:
-            raise
-        return install(NEW_LISTENER)
-
-
-def _checked(result: int) -> int:
-    if result < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    return result
+    return install_filter(filter_message(reported))
 
 
 class SystemCall(NamedTuple):
@@ -245,34 +224,5 @@ class Listener:
 
 def execute(command: list[bytes] | tuple[str, ...], environment: Mapping[Any, Any]) -> None:
     """Becomes another program. Raises `OSError`."""
-    for ignored in (signal.SIGPIPE, signal.SIGXFSZ):  # by Python; that would last
-        signal.signal(ignored, signal.SIG_DFL)
+    restore_signals()
     os.execvpe(command[0], command, environment)  # noqa: S606 - no shell is wanted
-
-
-def main(path: str, *command: str) -> None:
-    """Becomes the program; where its syncs cannot be reported, the words of the kernel are sent instead."""
-    if path == STANDARD_INPUT:
-        channel = socket.socket(fileno=os.dup(0))
-        with open(os.devnull, "rb") as nothing:
-            os.dup2(nothing.fileno(), 0)
-    else:
-        channel = socket.socket(socket.AF_UNIX)
-        channel.connect(path)
-    writes = WRITES if channel.recv(1) == WITH_WRITES else {}
-    try:
-        listener = report(SYNCS | FILE_CHANGES | writes)
-    except OSError as error:
-        channel.send((error.strerror or str(error)).encode())
-    else:
-        socket.send_fds(channel, [b"reports"], [listener])
-        os.close(listener)
-    channel.close()
-    try:
-        execute(command, os.environ)
-    except OSError as error:
-        sys.exit(f"{command[0]} cannot be started: {error.strerror}")
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])
