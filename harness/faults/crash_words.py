@@ -66,7 +66,7 @@ def describe_crashes(node: str, parameters: Mapping[str, Any]) -> str | None:
         return None
     first, *again = crashes
     verb = KIND_WORDS.get(kind_of_method(first.method), "crashed")
-    places = [_describe_place(first), *(f"again {_describe_place(crash)}" for crash in again)]
+    places = [_describe_place(first), *(f"and again {_describe_place(crash)}" for crash in again)]
     return f"{node} {verb} {', '.join(places)}"
 
 

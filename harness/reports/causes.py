@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from splitbrain.checker import rules
+from splitbrain.harness.faults.crash_words import describe_crashes
 from splitbrain.harness.judging.parts import RECENTLY, is_new
 from splitbrain.harness.phrases import joined
 from splitbrain.harness.reports.counterexample import (
@@ -33,7 +34,7 @@ def causes(run: RunFiles) -> list[str]:
     """What is proved, nearest to the cause first; nothing where nothing is known."""
     wrong, last = impossible_operation(run), last_operation(run)
     if last is None:
-        return []
+        return _crash_before_outage(run)
     updates = [each for each in core_operations(run) if each.asked.f not in READS and each.type != "info" and each.node]
     missing = [each for each in updates if wrong is None or (each is not wrong and not _is_seen(each, wrong))]
     found = [(each, says) for each in missing for says in _while_answering(run, each)]
@@ -49,8 +50,46 @@ def causes(run: RunFiles) -> list[str]:
         found = [(wrong, _against(each, wrong)) for each in shown] + found
     reasons = [why for _, why in cycle_of(run)]
     order = [f"These transactions have no order: {'; '.join(reasons)}."] if 0 < len(reasons) <= MOST else []
-    told = list(dict.fromkeys(says for _, says in found))[:MOST]
+    crash = _crash_point(run, missing, wrong or last)
+    told = list(dict.fromkeys([*crash, *(says for _, says in found)]))[:MOST]
     return [*order, *told, *_logged(run, found[0][0] if found else last)]
+
+
+def _crashes(run: RunFiles) -> list[tuple[int, str, str]]:
+    """Returns the time, the node and the description of each fault that met a crash point."""
+    return sorted(
+        (at_ns, fault.nodes[0], clause)
+        for fault in run.faults
+        if (at_ns := fault.at("bitten")) is not None and fault.nodes
+        if (clause := describe_crashes(fault.nodes[0], fault.resolved.get("parameters") or {}))
+    )
+
+
+def _crash_before_outage(run: RunFiles) -> list[str]:
+    """Names the crash at a crash point after which a cluster never acknowledged an update again."""
+    if not any(finding.check == "liveness" for finding in run.findings):
+        return []
+    updates = [update for update in run.operations if update.type == "ok" and update.asked.f not in READS]
+    last_update_ns = max((update.start for update in updates), default=0)
+    later = [clause for at_ns, _, clause in _crashes(run) if at_ns >= last_update_ns]
+    return [f"No update succeeded after {clause}." for clause in later[:1]]
+
+
+def _crash_point(run: RunFiles, missing: list[Operation], wrong: Operation) -> list[str]:
+    """Names the first crash at a crash point after a missing update was acknowledged.
+
+    If there is none, it names the last crash of the node that gave the wrong answer.
+    """
+    answered_ns = wrong.end or wrong.start
+    crashes = [crash for crash in _crashes(run) if crash[0] <= answered_ns]
+    acknowledged = [update for update in missing if update.type == "ok" and (update.end or 0) <= wrong.start]
+    if acknowledged:
+        update = max(acknowledged, key=lambda update: update.end or 0)
+        for at_ns, _, clause in crashes:
+            if (delay_ns := at_ns - (update.end or 0)) >= 0:
+                return [f"{_ago(delay_ns)} after {update.node} had acknowledged {_called(update)}, {clause}."]
+    own = [(at_ns, clause) for at_ns, node, clause in crashes if node == wrong.node]
+    return [f"{_ago(answered_ns - at_ns)} before its answer, {clause}." for at_ns, clause in own[-1:]]
 
 
 def _is_seen(update: Operation, answer: Operation) -> bool:
