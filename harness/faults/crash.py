@@ -22,7 +22,7 @@ from random import Random
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.faults.crash_phases import CrashScript, possible_phases
 from splitbrain.harness.faults.crash_series import METHODS, CrashSeries
-from splitbrain.harness.faults.crash_words import label_crashes
+from splitbrain.harness.faults.crash_words import as_parameters, crashes_in, label_crashes
 from splitbrain.harness.faults.family import Deck, Drawn, Family, OnNodes, OnSimulatedNodes, Tempo
 from splitbrain.harness.faults.kill import KILL, kill, restart
 from splitbrain.harness.faults.life import FaultLife, await_serving
@@ -36,16 +36,24 @@ MINORITY = "minority"  # the card for kills that never take a majority down
 NO_POINT = "the node made no file system call in its data folder that was due to be tried"
 
 MAX_CRASHES = 4  # of one fault
-WRITE_SHARES = {"kill": 0.15, "error": 0.5}  # of the faults of a kind, whose points are plain writes
+WRITE_SHARES = {"kill": 0.1, "error": 0.5}  # of the faults of a kind, whose points are plain writes
 
 
 def _live(life: FaultLife, context: FaultContext, hit: Hit) -> None:
     """Runs one fault from its preparation to the recovery. It ends when that is done, not at its planned time."""
+    validate_parameters(life.fault)
+    if life.fault.parameters.get("phase") == Phase.FIRST_START:
+        _report_first_start(life, context, hit)
+        return
     choice = _choose(life, context)
     if choice is None:
         life.tell("not-reached", reason=f"no node can be in the phase {life.fault.parameters['phase']} now")
         return
     script = CrashScript(life, context, choice.phase, preferred=hit.nodes[0])
+    # More crashes of a store that an earlier one has broken would only hide the cause.
+    if context.acknowledged() and not script.await_updates(1):
+        life.tell("not-reached", reason="the cluster did not acknowledge updates")
+        return
     series = CrashSeries(life, context, script)
     victim, disks = script.victim, context.disks
     life.resolved["nodes"] = [victim.node]
@@ -72,12 +80,33 @@ def _live(life: FaultLife, context: FaultContext, hit: Hit) -> None:
         life.tell("not-reached", reason=NO_POINT)
 
 
-def _choose(life: FaultLife, context: FaultContext) -> Choice | None:
-    """Returns what the fault's parameters name, or else what has been tried least. Raises `ClusterError`."""
-    parameters, methods = life.fault.parameters, list(METHODS[life.fault.kind])
-    for name, allowed in (("phase", list(Phase)), ("method", methods)):
+def validate_parameters(fault: Fault) -> None:
+    """Raises `ClusterError` if a given schedule names a phase or a method that does not exist."""
+    parameters = fault.parameters
+    for name, allowed in (("phase", list(Phase)), ("method", list(METHODS[fault.kind]))):
         if name in parameters and parameters[name] not in allowed:
-            raise ClusterError(f"its {name} must be one of {', '.join(allowed)}, not {parameters[name]!r}")
+            raise ClusterError(
+                f"the {name} of {fault.id} must be one of {', '.join(allowed)}, not {parameters[name]!r}"
+            )
+    if parameters.get("phase") == Phase.FIRST_START and fault.kind != "kill":
+        raise ClusterError(f"{fault.id} must be of the kind kill, because its phase is {Phase.FIRST_START}")
+
+
+def _report_first_start(life: FaultLife, context: FaultContext, hit: Hit) -> None:
+    """Reports the crash that has happened while the cluster was opened (`harness/clusters/first_start.py`)."""
+    point = life.fault.parameters.get("point")
+    crashed_at = [visit.fired_at for visit in context.crash_coverage.visits if visit.phase is Phase.FIRST_START]
+    if point is None or point not in crashed_at:
+        life.tell("not-reached", reason=NO_POINT)
+        return
+    life.resolved["parameters"] = as_parameters(crashes_in(life.fault.parameters))
+    life.tell("bitten", point=point, note="before the load began")
+    await_serving(life, [context.nodes[node] for node in hit.nodes])
+
+
+def _choose(life: FaultLife, context: FaultContext) -> Choice | None:
+    """Returns what the fault's parameters name, or else what has been tried least."""
+    parameters, methods = life.fault.parameters, list(METHODS[life.fault.kind])
     has_leader, spares_majority = bool(life.resolved["leader"]), bool(parameters.get("spares_majority"))
     phases = possible_phases(context, has_leader=has_leader, spares_majority=spares_majority)
     if "phase" in parameters:

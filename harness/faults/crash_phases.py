@@ -49,6 +49,7 @@ class CrashScript:
         self._life, self._context = life, context
         self._killed: dict[str, ClusterNode] = {}  # at any time
         self._held_down: set[str] = set()  # killed and not started again yet
+        self._has_stalled = False  # whether the cluster has failed to acknowledge updates in time
         leader = life.resolved["leader"]
         names = list(dict.fromkeys([preferred, *life.fault.parameters["order"]]))
         # The leader comes last, so that it is neither the victim nor absent unless the phase is about it.
@@ -66,11 +67,12 @@ class CrashScript:
         if not self._minority:
             return
         if self.phase is Phase.CATCH_UP:
-            self.await_updates(MANY_UPDATES, LAG_SECONDS)
+            self.await_many_updates()
             if not self._life.fault.parameters.get("spares_majority"):
                 # Leaders keep recent entries in memory. Only after a restart do they have to send a snapshot instead.
                 self.kill(self._others)
                 self.start(self._others)
+            return
         self.await_updates()
         if self.phase is Phase.QUORUM:
             self.kill(self._others[: self._minority])
@@ -120,9 +122,9 @@ class CrashScript:
         self.await_updates(UPDATES_AS_LEADER)
 
     def is_worth_continuing(self) -> bool:
-        """Returns False once the victim has exited by itself, or the clients have stopped."""
+        """Returns False once the victim has exited by itself, the cluster has stalled, or the clients have stopped."""
         has_exited = self.victim.down and self.victim.node not in self._held_down
-        return not has_exited and self._context.is_under_load()
+        return not has_exited and not self._has_stalled and self._context.is_under_load()
 
     def restore(self) -> None:
         """Starts all nodes that this script has killed."""
@@ -145,12 +147,22 @@ class CrashScript:
         in_parallel(ClusterNode.start, down)
         self._report_steps("started", down)
 
-    def await_updates(
-        self, count: int = FEW_UPDATES, seconds: float = RECOVERY_SECONDS, unless: Callable[[], bool] = lambda: False
-    ) -> None:
+    def await_updates(self, count: int = FEW_UPDATES, unless: Callable[[], bool] = lambda: False) -> bool:
+        """Waits until the cluster has shown that it serves. Returns False if it has not in time."""
+        has_served = self._await_acknowledged(count, RECOVERY_SECONDS * self._life.tempo, unless)
+        self._has_stalled |= not has_served
+        return has_served
+
+    def await_many_updates(self, unless: Callable[[], bool] = lambda: False) -> None:
+        """Waits for as many updates as a store with a low threshold needs to take a snapshot."""
+        self._await_acknowledged(MANY_UPDATES, LAG_SECONDS, unless)
+
+    def _await_acknowledged(self, count: int, seconds: float, unless: Callable[[], bool]) -> bool:
         context = self._context
         wanted = context.acknowledged() + count
-        self.wait_until(lambda: context.acknowledged() >= wanted or not context.is_under_load() or unless(), seconds)
+        return self.wait_until(
+            lambda: context.acknowledged() >= wanted or not context.is_under_load() or unless(), seconds, scaled=False
+        )
 
     def wait_until(self, condition: Callable[[], bool], seconds: float, *, scaled: bool = True) -> bool:
         """Polls until the condition holds, and returns whether it does.

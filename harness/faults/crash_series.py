@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from functools import partial
 
-from splitbrain.harness.faults.crash_phases import LAG_SECONDS, MANY_UPDATES, RECOVERY_SECONDS, CrashScript
+from splitbrain.harness.faults.crash_phases import LAG_SECONDS, RECOVERY_SECONDS, CrashScript
 from splitbrain.harness.faults.crash_words import Crash, as_parameters, crashes_in
 from splitbrain.harness.faults.kill import KILLED
 from splitbrain.harness.faults.life import Evidence, FaultLife
 from splitbrain.harness.ground.crash_coverage import STARTS, Choice, Phase, Visit, choose_any_point
-from splitbrain.harness.ground.disks import Trap, TrapMode
+from splitbrain.harness.ground.disks import Trap, TrapMode, TrapState
 from splitbrain.harness.ground.fault_context import FaultContext
 
 METHODS = {
@@ -31,8 +31,10 @@ STALL_SECONDS = 2.0
 ERROR_SECONDS = 0.5  # for a node that ignores the error to act on it
 LATE_SECONDS = 1.0  # the wait for any point, after no wanted one has come
 BACKGROUND_SECONDS = 0.5  # for maintenance that continues after its action has returned
-# A node has caught up when it repeats its calls, as it does when it appends to its log, or makes no new ones.
-STEADY_REPEATS = 10
+# A node has caught up when it keeps repeating its calls, as it does when it appends to its log, or when it reaches no
+# new point for a long time. Polls are counted instead of calls, because a starting node makes bursts of calls.
+BUSY_POLLS = 15
+STEADY_SECONDS = {Phase.CATCH_UP: 1.0}  # a leader may take its time before it sends a snapshot
 QUIET_SECONDS = 2.0
 
 
@@ -88,8 +90,8 @@ class CrashSeries:
         if self._kind == "stall":
             script.await_updates()
             return
-        # The victim is still behind after a crash while it caught up. In the phase `quorum` it is still needed.
-        phase = script.phase if script.phase in STARTS else Phase.RESTART
+        is_still_behind = script.phase is Phase.CATCH_UP and not self.crashes[0].late
+        phase = script.phase if is_still_behind or script.phase is Phase.QUORUM else Phase.RESTART
         while True:
             choice = self._next_choice(phase)
             point, seen = self._watch(choice, swap=phase is Phase.QUORUM)
@@ -112,7 +114,7 @@ class CrashSeries:
         """Returns where to crash during the next start. A choice without points only records them."""
         done = len(self.crashes)
         # Another start beside the old leader would repair the damage that the phase `quorum` is meant to show.
-        if phase is Phase.QUORUM or self._kind == "error" or not self._context.is_under_load():
+        if phase is Phase.QUORUM or self._kind == "error" or not self._script.is_worth_continuing():
             return Choice(phase, {})
         if "point" in self._parameters:
             pinned = crashes_in(self._parameters)
@@ -130,26 +132,28 @@ class CrashSeries:
                 script.swap_majority()
             script.start_victim(unless=self._has_fired)
             if len(self._context.nodes) > 1:
-                self._await_catching_up()
+                self._await_catching_up(choice.phase)
         elif choice.phase is Phase.MAINTENANCE:
             self._run_maintenance()
         else:
-            wanted = self._context.acknowledged() + MANY_UPDATES
-            script.wait_until(
-                lambda: self._has_fired() or self._context.acknowledged() >= wanted, LAG_SECONDS, scaled=False
-            )
+            script.await_many_updates(unless=self._has_fired)
         return self._disks.close_trap(node), self._disks.trap_state(node).seen
 
-    def _await_catching_up(self) -> None:
-        points, changed_at = 0, self._life.now_seconds()
+    def _await_catching_up(self, phase: Phase) -> None:
+        previous, busy_polls, new_point_at = TrapState(None, ()), 0, self._life.now_seconds()
 
         def is_done() -> bool:
-            nonlocal points, changed_at
+            nonlocal previous, busy_polls, new_point_at
             state = self._disks.trap_state(self._victim.node)
-            if len(state.seen) > points:
-                points, changed_at = len(state.seen), self._life.now_seconds()
-            is_quiet = self._life.now_seconds() - changed_at > QUIET_SECONDS * min(self._life.tempo, 2.0)
-            return state.fired_at is not None or state.repeats >= STEADY_REPEATS or is_quiet or self._victim.down
+            if len(state.seen) > len(previous.seen):
+                busy_polls, new_point_at = 0, self._life.now_seconds()
+            elif state.repeats > previous.repeats:
+                busy_polls += 1
+            previous = state
+            seconds = self._life.now_seconds() - new_point_at
+            is_steady = busy_polls >= BUSY_POLLS and seconds >= STEADY_SECONDS.get(phase, 0.0)
+            is_quiet = seconds >= QUIET_SECONDS * min(self._life.tempo, 2.0)
+            return state.fired_at is not None or self._victim.down or is_steady or is_quiet
 
         self._script.wait_until(is_done, RECOVERY_SECONDS)
 

@@ -51,13 +51,19 @@ METHOD_COSTS = {
     }.items()
 }
 INHERITED_COST = 2  # for a point that is typical of a simpler phase
+SCRATCH_COST = 3  # for a file that is removed as soon as it is created, such as a probe for write permission
 TRIED_COST = 5  # for a point at which the node has been killed with another method
 REPEAT_COST = 12  # for each try with the same method
 MISS_COST = 6  # for each wait in vain since the point was last seen
 PROMISING_COST = 2
 
-# Most crashes are followed by others during the restart, so that phase needs few turns of its own.
-TURN_WEIGHTS = {Phase.MAINTENANCE: 1.5, Phase.FOLLOWER: 2.0, Phase.RESTART: 2.0}
+# The higher its weight, the fewer turns a phase gets. Code that runs rarely has the most bugs. Most crashes are
+# followed by others during the restart, so that phase needs few turns of its own.
+TURN_WEIGHTS = {Phase.CATCH_UP: 0.7, Phase.QUORUM: 0.8, Phase.FOLLOWER: 3.0, Phase.RESTART: 3.0}
+DEFAULT_TURN_WEIGHT = 1.5
+SLOW_PHASES = frozenset({Phase.CATCH_UP, Phase.QUORUM})
+SLOW_PHASE_WEIGHT = 4  # for stalls, errors and plain writes, which leave these phases to kills and power cuts at first
+KILLING_KINDS = frozenset({"kill", "power"})
 EXHAUSTED_WEIGHT = 2
 TURNS_WITHOUT_CRASH = 3  # what a visit counts for if the node reached no point at all
 VISITS_PER_EMPTY_VISIT = 4
@@ -108,6 +114,11 @@ class PhaseRecord(msgspec.Struct):
     @property
     def typical_points(self) -> set[str]:
         return {name for name, point in self.points.items() if point.passes >= TYPICAL_SHARE * self.visits}
+
+    @property
+    def scratch_points(self) -> set[str]:
+        pairs = [(str(record.follows), name) for name, record in self.points.items() if call_of(name) == "unlink"]
+        return {point for pair in pairs if pair[0] == pair[1].replace("unlink", "create", 1) for point in pair}
 
 
 class CoverageRecord(msgspec.Struct):
@@ -176,10 +187,6 @@ class CrashCoverage:
                 unreachable.update(self._phase(visit.phase).points)
             unreachable.difference_update(visit.seen)
 
-    def has_points(self, phase: Phase) -> bool:
-        with self._lock:
-            return bool(self._phase(phase).points)
-
     def choose(self, phases: Sequence[Phase], methods: Sequence[str], *, writes: bool = False) -> Choice:
         """Returns the phase whose turn it is, with its cheapest points. Ties between phases are broken by order.
 
@@ -191,8 +198,12 @@ class CrashCoverage:
             phase = min(phases, key=lambda phase: self._weighted_turns(phase, kind))
             known, inherited = self._phase(phase).points, self._inherited(phase)
             candidates = [point for point in (*known, *sorted(inherited)) if call_of(point) in calls]
+            scratch = self._phase(phase).scratch_points
+            extra = {
+                point: INHERITED_COST * (point in inherited) + SCRATCH_COST * (point in scratch) for point in candidates
+            }
             best = {
-                point: _cheapest(point, known.get(point), methods, is_inherited=point in inherited)
+                point: _cheapest(point, known.get(point), methods, extra.get(point, 0))
                 for point in (*candidates, *calls)  # a bare call stands for the points that are not known yet
             }
             expected = {
@@ -214,7 +225,9 @@ class CrashCoverage:
         of the log, meets other operations each time.
         """
         record = self._phase(phase)
-        weight = TURN_WEIGHTS.get(phase, 1.0)
+        weight = TURN_WEIGHTS.get(phase, DEFAULT_TURN_WEIGHT)
+        if phase in SLOW_PHASES and kind not in KILLING_KINDS:
+            weight *= SLOW_PHASE_WEIGHT
         if record.visits and not record.has_untried_points:
             weight *= EXHAUSTED_WEIGHT
         return (record.turns.get(kind, 0) + 0.5) * weight
@@ -244,21 +257,23 @@ class CrashCoverage:
         """
         if phase in SERVING_PHASES or phase is Phase.FIRST_START:
             return set()
-        simpler = {Phase.RESTART} if phase is Phase.CATCH_UP else SERVING_PHASES
-        typical = {point for other in simpler for point in self._phase(other).typical_points}
+        typical = {point for serving in SERVING_PHASES for point in self._phase(serving).typical_points}
+        if phase is Phase.CATCH_UP:
+            # A node stores what it receives with the calls that it also makes while it serves.
+            typical = self._phase(Phase.RESTART).typical_points - typical
         known = self._phase(phase).points
         own = known.keys() - typical
         return {point for point in typical if point not in known or known[point].follows not in own}
 
 
-def _cheapest(point: str, record: PointRecord | None, methods: Sequence[str], *, is_inherited: bool) -> tuple[int, str]:
+def _cheapest(point: str, record: PointRecord | None, methods: Sequence[str], extra_cost: int) -> tuple[int, str]:
     """Returns the cheapest method for a point, after its cost."""
     tries = record.tries if record else {}
 
     def cost(method: str) -> int:
-        others = [other for other in tries if other != method and kind_of_method(other) in {"kill", "power"}]
+        others = [other for other in tries if other != method and kind_of_method(other) in KILLING_KINDS]
         history = REPEAT_COST * tries.get(method, 0) + TRIED_COST * bool(others)
-        return METHOD_COSTS[method][call_of(point)] + INHERITED_COST * is_inherited + history
+        return METHOD_COSTS[method][call_of(point)] + extra_cost + history
 
     method = min(methods, key=cost)
     return cost(method), method

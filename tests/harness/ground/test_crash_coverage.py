@@ -51,6 +51,12 @@ def test_kills_begin_between_the_updates_of_two_files_and_try_each_point_before_
     ]
 
 
+def test_a_file_that_is_removed_at_once_comes_late():
+    store = {Phase.RESTART: ("create probe", "unlink probe", "unlink key", "create key")}
+    points = [point for _, point, _ in crashes_of(CrashCoverage(), 3, store)]
+    assert points == ["unlink key", "create key"]
+
+
 def test_power_cuts_begin_before_a_sync():
     store = {Phase.RESTART: ("create meta.new", "sync meta.new", "rename meta")}
     assert crash_once(CrashCoverage(), store, POWER_CUTS)[1:] == ("sync meta.new", "power cut before")

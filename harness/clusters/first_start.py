@@ -1,0 +1,164 @@
+"""Kills a node at a crash point of its very first start, before the cluster has formed.
+
+This happens while the cluster is being opened, so the run loop cannot do it. Afterwards the crash is added to the
+schedule as a fault with the phase `first-start`. The loop only reports that fault, and a replay finds it there.
+
+A node that cannot start after this crash is accused. So a search first lets one first start run to its end: that shows
+the points, and that the node starts without a crash.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from random import Random
+from typing import Any
+
+import msgspec
+
+from splitbrain.harness.cluster import Fault, FaultProgress
+from splitbrain.harness.faults.crash import CRASH, validate_parameters
+from splitbrain.harness.faults.crash_series import CALL_SECONDS, METHODS, trap_for
+from splitbrain.harness.faults.crash_words import Crash, as_parameters, describe_crashes
+from splitbrain.harness.faults.family import shuffled
+from splitbrain.harness.faults.targets import targets_of
+from splitbrain.harness.ground.crash_coverage import Choice, CoverageRecord, CrashCoverage, Phase, Visit
+from splitbrain.harness.ground.disks import Disks, TrapMode
+from splitbrain.harness.ground.fault_context import FaultContext
+from splitbrain.harness.ground.ground import GroundError
+from splitbrain.harness.ground.nodes import ClusterNode
+from splitbrain.harness.judging.run_log import NodeExit, RunLog
+from splitbrain.harness.plan import Plan
+
+FAULT_ID = f"{CRASH.name}-0"
+KIND = "kill"  # what a node writes during its first start, perhaps through the adapter's scripts, need not be synced
+REPEAT_SHARE = 1 / 4  # of the runs, once every point was tried
+POLL_SECONDS = 0.02
+START_SECONDS = 20.0
+QUIET_SECONDS = 1.0  # a node that listens and has reached no new point for this long has started
+MAX_STARTS = 3  # a node may clean up after the crash and exit, and count on its supervisor
+
+
+class FirstStartCrash:
+    """The cluster calls `arm` before it starts its nodes, and `strike` while they are starting."""
+
+    def __init__(self, fault: Fault, choice: Choice, plan: Plan) -> None:
+        self._fault, self._choice, self._tempo = fault, choice, max(1.0, plan.tempo)
+        self._node = targets_of(fault, "", plan.node_ids)[0]
+        self._is_armed = False
+        self._visit: Visit | None = None
+        self._crash: Crash | None = None
+        self._exit: dict[str, Any] | None = None  # of the last start, if none succeeded
+
+    def arm(self, disks: Disks | None) -> None:
+        if disks is not None:
+            disks.arm_trap(self._node, trap_for(self._choice, KIND))
+            self._is_armed = True
+
+    def strike(self, context: FaultContext) -> None:
+        """Waits for the point, kills the node there, and starts it again."""
+        if not self._is_armed:
+            return
+        node, disks = context.nodes[self._node], context.disks
+        try:
+            self._await_start(node, disks)
+        except GroundError:
+            return  # the kernel does not report calls, which the check of the fault family is going to say
+        point, seen = disks.close_trap(self._node), disks.trap_state(self._node).seen
+        method = self._choice.method_at(point) if point else None
+        if point is not None and method is not None:
+            self._crash = Crash(Phase.FIRST_START, method, point)
+            self._visit = Visit(Phase.FIRST_START, method, point, seen)
+            if METHODS[KIND][method] is TrapMode.AFTER:
+                _wait_until(lambda: disks.trap_state(self._node).has_stopped, CALL_SECONDS)
+            node.kill()
+            node.await_exit()
+            self._restart(node, context)
+        elif node.serving:
+            self._visit = Visit(Phase.FIRST_START, next(iter(METHODS[KIND])), None, seen, self._choice.wanted)
+        disks.disarm_trap(self._node)
+        if self._visit is not None:
+            context.crash_coverage.add(self._visit)
+
+    def add_to_schedule(self, log: RunLog) -> None:
+        if self._crash is not None:
+            parameters = {**self._fault.parameters, **as_parameters([self._crash])}
+            pinned = msgspec.structs.replace(self._fault, parameters=parameters)
+            log.schedule = (pinned, *(other for other in log.schedule if other.id != pinned.id))
+
+    def record_failed_opening(self, log: RunLog) -> None:
+        """Records the crash if the run has ended before the loop could report it."""
+        if self._crash is None or self._visit is None or log.progress:
+            return
+        self.add_to_schedule(log)
+        log.crash_visits = [self._visit]
+        resolved = {"nodes": [self._node]}
+        log.progress.append(FaultProgress(self._fault.id, "requested", 0, resolved))
+        log.progress.append(FaultProgress(self._fault.id, "bitten", 0, resolved, {"point": self._crash.point}))
+        if self._exit is not None:
+            log.failed_starts[self._node] = NodeExit(0, self._exit)
+            log.final_silent = [(workload, self._node) for workload in log.plan.workloads]
+        elif log.found("trouble"):
+            log.trouble(f"before that, {describe_crashes(self._node, as_parameters([self._crash]))}")
+
+    def _restart(self, node: ClusterNode, context: FaultContext) -> None:
+        node.allow_exit(self._fault.id)
+        for _ in range(MAX_STARTS):
+            context.disks.arm_trap(self._node, trap_for(Choice(Phase.FIRST_START, {}), KIND))
+            node.start()
+            self._await_start(node, context.disks)
+            if node.machine.ended() is None:
+                break
+            node.go_down()
+        node.forbid_exit(self._fault.id)
+        if node.down:
+            self._exit = {"code": node.machine.ended(), **node.output.exit_details()}
+            context.died(node)
+
+    def _await_start(self, node: ClusterNode, disks: Disks) -> None:
+        """Waits until the trap has fired, the node has exited, or the node has finished starting."""
+        points, changed_at = 0, time.monotonic()
+
+        def is_done() -> bool:
+            nonlocal points, changed_at
+            state = disks.trap_state(self._node)
+            if len(state.seen) > points or not node.serving:
+                points, changed_at = len(state.seen), time.monotonic()
+            is_quiet = time.monotonic() - changed_at > QUIET_SECONDS * self._tempo
+            return state.fired_at is not None or node.machine.ended() is not None or is_quiet
+
+        _wait_until(is_done, START_SECONDS * self._tempo)
+
+
+def plan_first_start(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstStartCrash | None:
+    """Returns the crash that the schedule asks for, or else the one that a search tries next, if any.
+
+    `earlier_runs` is given if the run is part of a search that may kill nodes at crash points. Raises `ClusterError`.
+    """
+    coverage, methods = CrashCoverage(), list(METHODS[KIND])
+    for fault in log.schedule:
+        if fault.family == CRASH.name and fault.parameters.get("phase") == Phase.FIRST_START:
+            validate_parameters(fault)
+            methods = [fault.parameters.get("method", methods[0])]
+            choice = coverage.choose([Phase.FIRST_START], methods)
+            if "point" in fault.parameters:
+                choice = Choice(Phase.FIRST_START, {fault.parameters["point"]: methods[0]})
+            return FirstStartCrash(fault, choice, log.plan)
+    if earlier_runs is None:
+        return None
+    rng = Random(f"{log.plan.seed}/nemesis/first-start")  # noqa: S311 - a schedule, not a secret
+    parameters = {"order": shuffled(rng, log.plan.node_ids)}
+    fault = Fault(FAULT_ID, CRASH.name, KIND, ("one",), parameters, log.calibration_end, log.calibration_end + 1)
+    record = earlier_runs.phases.get(Phase.FIRST_START)
+    if record is None:
+        return FirstStartCrash(fault, Choice(Phase.FIRST_START, {}), log.plan)
+    if not record.has_untried_points and rng.random() >= REPEAT_SHARE:
+        return None
+    coverage.resume_from(earlier_runs)
+    return FirstStartCrash(fault, coverage.choose([Phase.FIRST_START], methods), log.plan)
+
+
+def _wait_until(condition: Callable[[], bool], seconds: float) -> None:
+    deadline = time.monotonic() + seconds
+    while not condition() and time.monotonic() < deadline:
+        time.sleep(POLL_SECONDS)
