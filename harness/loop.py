@@ -349,7 +349,8 @@ def _faults(loop: Loop, at: int) -> None:
             loop.cluster.inject(fault)
         loop.aiming.clear()
     if loop.timing.must_hold(loop.triggers, loop.healing, at):
-        loop.triggers.hold(at, at + AGAIN)
+        # The hold counts from when the faults were due: if the loop is late, they would otherwise still be due.
+        loop.triggers.hold(min(at, loop.triggers.due), at + AGAIN)
         loop.log.held = True
     for act in loop.triggers.take(at):
         if isinstance(act, End) and (outlasting := loop.timing.fault_to_prolong(act.fault, at)):

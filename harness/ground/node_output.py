@@ -134,13 +134,15 @@ def find_first_error(lines: Sequence[str]) -> str | None:
     last = unindented[-TAIL_LINES:]
     if len(last) >= 2 and lines[last[-2]] == TRACEBACK:  # Python also logs harmless ones, but ends with the fatal one
         return _whole_message(lines, last[-1])
-    for pattern, candidates in ((CRASH, unindented), (FATAL_LEVEL, last), (ERROR_LEVEL, last)):
-        messages = [_whole_message(lines, index) for index in candidates if pattern.search(lines[index])]
-        if messages and pattern is not CRASH:  # a node that is about to exit may still complain about its peers
-            return next((message for message in messages if not NETWORK_ERROR.search(message)), messages[0])
-        if messages:
-            return messages[0]
-    return None
+    if (crash := next((index for index in unindented if CRASH.search(lines[index])), None)) is not None:
+        return _whole_message(lines, crash)
+    fatal = [index for index in last if FATAL_LEVEL.search(lines[index])]
+    errors = [index for index in last if ERROR_LEVEL.search(lines[index])]
+    # A node may log errors that it copes with before the one that ends it, which often comes with an exception.
+    with_exception = [index for index in errors if index + 1 < len(lines) and EXCEPTION.match(lines[index + 1])]
+    messages = [_whole_message(lines, index) for index in fatal or (*with_exception, *errors)]
+    # Until its end, a node may also complain about its peers.
+    return next((message for message in messages if not NETWORK_ERROR.search(message)), next(iter(messages), None))
 
 
 def _whole_message(lines: Sequence[str], index: int) -> str:
@@ -162,7 +164,7 @@ def _frame_of(error: str, lines: Sequence[str]) -> str | None:
     return next((report.frame for report in find_errors(content, 0, len(content)) if report.message in error), None)
 
 
-def quote_output(details: Mapping[str, Any]) -> str | None:
+def quote_output(details: Mapping[str, Any], separator: str = "; ") -> str | None:
     """Quotes the first error, or else the last lines, of `exit_details`. Returns None if the node wrote nothing."""
     last_lines = [line[:MAX_LINE_LENGTH] for line in details.get("last_lines", ())]
     error = details.get("first_error")
@@ -171,4 +173,4 @@ def quote_output(details: Mapping[str, Any]) -> str | None:
     if CRASH.search(error) or not last_lines or last_lines[-1].strip() in error:
         return f"its first error: {error}"
     # A logged error may be harmless, and the real cause may be the last line, without a telling word.
-    return f"its first error: {error}; its last line: {last_lines[-1]}"
+    return f"its first error: {error}{separator}its last line: {last_lines[-1]}"

@@ -61,7 +61,7 @@ def _exit_finding(log: RunLog, node: str, node_exit: NodeExit, *, stayed_down: b
         outcome = "ended by itself, and never served again"
     lines = [
         f"{node} {outcome}" if cause is None else f"{cause}, and {outcome}",
-        quote_output(node_exit.fields) or "it wrote nothing",
+        quote_output(node_exit.fields, separator="\n") or "it wrote nothing",
         f"exit status {node_exit.fields.get('code')} at {node_exit.at_ns / NANOSECONDS:.1f} s",
     ]
     if cause is None:

@@ -25,7 +25,7 @@ GO_STACKS = "goroutine 7 [running]:\nmain.apply(...)\n\t/src/error.go:12 +0x1d\n
         ),
         ("FATAL: starting up\n" + "serving\n" * 50 + "a\nb\nc\n", "its last lines: a / b / c"),
         (
-            "ERROR cannot load the database\njava.io.IOException: bad epoch\n"
+            "ERROR skipping a snapshot\nERROR cannot load the database\njava.io.IOException: bad epoch\n"
             + "\tat a.B.c(B.java:1)\n" * 30
             + "bye\n",
             "its first error: ERROR cannot load the database java.io.IOException: bad epoch; its last line: bye",
