@@ -13,6 +13,7 @@ from splitbrain.harness.cluster import Cluster, ClusterError
 from splitbrain.harness.clusters.docker import open_docker
 from splitbrain.harness.clusters.elsewhere import open_elsewhere
 from splitbrain.harness.clusters.file_need import require_files
+from splitbrain.harness.clusters.first_start import FirstStartCrash, plan_first_start
 from splitbrain.harness.clusters.live import LiveCluster
 from splitbrain.harness.clusters.local import open_local
 from splitbrain.harness.interrupts import held_back
@@ -87,10 +88,14 @@ def drive_scenario(
     """
     cluster: Cluster | None = None
     live_checks: StreamingChecks | None = None
+    first_start: FirstStartCrash | None = None
     try:
-        cluster = _opened(scenario, adapter, folder, log, progress)
+        first_start = _first_start_crash(adapter, log, memory)
+        cluster = _opened(scenario, adapter, folder, log, progress, first_start)
         if CHAOS in scenario.plan.faults:
             _fit_chaos(cluster, log, progress, memory)
+        if first_start is not None:
+            first_start.add_to_schedule(log)
         if isinstance(cluster, LiveCluster) and memory is not None:
             cluster.context.crash_coverage.resume_from(copy.deepcopy(memory.crash_points))
         if CHAOS in scenario.plan.faults or _require_families(cluster, log):
@@ -128,6 +133,8 @@ def drive_scenario(
             _close(cluster, log)
         if isinstance(cluster, LiveCluster):
             _record_coverage(cluster, log)
+        if first_start is not None:
+            first_start.record_failed_opening(log)
         if isinstance(cluster, SimulatedCluster):
             try:
                 keep_contents(folder.path, logs_of(cluster))
@@ -151,11 +158,29 @@ def _record_coverage(cluster: LiveCluster, log: RunLog) -> None:
     log.crash_visits = cluster.context.crash_coverage.visits
 
 
-def _opened(scenario: Scenario, adapter: Adapter, folder: RunFolder, log: RunLog, progress: Watcher) -> Cluster:
+def _first_start_crash(adapter: Adapter, log: RunLog, memory: SearchMemory | None) -> FirstStartCrash | None:
+    if log.plan.cluster not in OPENERS:
+        return None
+    # If the adapter has another command for the first start, nobody knows which one is right after a crash.
+    if memory is None or adapter.offer.first_start or "crash:kill" not in allowed_kinds(log.plan).get("crash", ()):
+        return plan_first_start(log, None)
+    return plan_first_start(log, memory.crash_points)
+
+
+def _opened(
+    scenario: Scenario,
+    adapter: Adapter,
+    folder: RunFolder,
+    log: RunLog,
+    progress: Watcher,
+    first_start: FirstStartCrash | None,
+) -> Cluster:
     plan = scenario.plan
     if plan.cluster == "sim":
         return open_simulated(scenario, folder.path, progress.say)
     opener = OPENERS.get(plan.cluster) or partial(open_elsewhere, plan.at)
+    if first_start is not None:
+        opener = partial(opener, first_start=first_start)
     return opener(
         node_ids=plan.node_ids,
         adapter=adapter,

@@ -21,6 +21,7 @@ from splitbrain.harness.clusters import first_process, other_user
 from splitbrain.harness.clusters.cleanup import Step
 from splitbrain.harness.clusters.containers import Container, ContainerSpec
 from splitbrain.harness.clusters.disks import KeptDisks, reporting_inside
+from splitbrain.harness.clusters.first_start import FirstStartCrash
 from splitbrain.harness.clusters.helped_network import HelpedNetwork
 from splitbrain.harness.clusters.host_network import HostNetwork
 from splitbrain.harness.clusters.live import Backend, LiveCluster
@@ -198,6 +199,7 @@ def open_docker(
     workers: int,
     say: Callable[[str], None],
     families: Collection[str] = (),
+    first_start: FirstStartCrash | None = None,
 ) -> LiveCluster:
     """Brings up a cluster whose nodes all listen; `families`: the faults for which it has to be ready.
 
@@ -218,4 +220,4 @@ def open_docker(
         backend.no_disks = (
             f"the image {adapter.image.name} has no python3, which Splitbrain needs to observe the disks of its nodes"
         )
-    return LiveCluster(node_ids, adapter, backend, reports, workers)
+    return LiveCluster(node_ids, adapter, backend, reports, workers, first_start)

@@ -15,6 +15,7 @@ import msgspec
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters import other_user
 from splitbrain.harness.clusters.disks import KeptDisks
+from splitbrain.harness.clusters.first_start import FirstStartCrash
 from splitbrain.harness.clusters.live import Backend, LiveCluster
 from splitbrain.harness.clusters.local_networks import LocalNetwork, NamespaceNetwork, RedirectedNetwork
 from splitbrain.harness.clusters.processes import LocalMachine
@@ -118,6 +119,7 @@ def open_local(
     workers: int,
     say: Callable[[str], None],
     families: Collection[str] = (),
+    first_start: FirstStartCrash | None = None,
 ) -> LiveCluster:
     """Brings up a cluster whose nodes all listen; `families`: the faults for which it has to be ready.
 
@@ -128,4 +130,4 @@ def open_local(
     reports = Reports()
     backend = LocalBackend(folder, reports, say, with_disks=act_on_disks(families), as_others=not adapter.offer.events)
     backend.run_as = adapter.offer.run_as
-    return LiveCluster(node_ids, adapter, backend, reports, workers)
+    return LiveCluster(node_ids, adapter, backend, reports, workers, first_start)

@@ -111,14 +111,14 @@ class CrashScript:
         self.kill(lagging)
         self.await_updates()
         paused = [node for node in others[-self._minority :] if node.pause()]
-        self._report_steps("paused", paused)
+        self._life.report_step("paused", paused)
         try:
             self.start(lagging)
             self.wait_until(lambda: self._current_leader() is not None or self.victim.down, RECOVERY_SECONDS)
         finally:
             for node in paused:
                 node.resume()
-            self._report_steps("resumed", paused)
+            self._life.report_step("resumed", paused)
         self.await_updates(UPDATES_AS_LEADER)
 
     def is_worth_continuing(self) -> bool:
@@ -137,7 +137,7 @@ class CrashScript:
             node.go_down()
             self._killed[node.node] = node
             self._held_down.add(node.node)
-        self._report_steps("killed", killed)
+        self._life.report_step("killed", killed)
         for node in killed:
             node.await_exit()
 
@@ -145,7 +145,7 @@ class CrashScript:
         down = [node for node in nodes if node.node in self._held_down]
         self._held_down -= {node.node for node in down}
         in_parallel(ClusterNode.start, down)
-        self._report_steps("started", down)
+        self._life.report_step("started", down)
 
     def await_updates(self, count: int = FEW_UPDATES, unless: Callable[[], bool] = lambda: False) -> bool:
         """Waits until the cluster has shown that it serves. Returns False if it has not in time."""
@@ -182,10 +182,6 @@ class CrashScript:
         call = threading.Thread(target=function, name=f"call-{self._life.fault.id}", daemon=True)
         call.start()
         self.wait_until(lambda: condition() or not call.is_alive(), RECOVERY_SECONDS)
-
-    def _report_steps(self, action: str, nodes: Sequence[ClusterNode]) -> None:
-        if nodes:
-            self._life.tell("step", action=action, nodes=[node.node for node in nodes])
 
     def _current_leader(self) -> str | None:
         leader = self._context.operator.leader()

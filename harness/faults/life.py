@@ -58,6 +58,11 @@ class FaultLife:
         """A step of this fault."""
         self._tell(self.fault.id, phase, self.resolved, evidence)
 
+    def report_step(self, action: str, nodes: Sequence[ClusterNode]) -> None:
+        """Reports that a script has killed, started, paused or resumed nodes. The timeline shows their outages."""
+        if nodes:
+            self.tell("step", action=action, nodes=[node.node for node in nodes])
+
     def wait_for_end(self, seconds: float | None = None) -> bool:
         """Whether the fault was asked to heal; waits for it, at most so long. Raises `Abandoned`."""
         ended = self._ended.wait(seconds)

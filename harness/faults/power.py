@@ -58,8 +58,8 @@ def mark_durable(context: FaultContext) -> None:
 
 
 def refusal(stage: FaultContext) -> str:
-    """Raises `GroundError` if the syncs of the nodes cannot be tracked here."""
-    mark_durable(stage)
+    """Raises `GroundError` if the files of the nodes cannot be copied here."""
+    in_parallel(stage.disks.check_readable, list(stage.nodes))
     return ""
 
 

@@ -32,9 +32,8 @@ UPDATES = TAKING.union(
     ("write", "put", "cas", "append", "delete", "add", "remove", "enqueue", "push", "acquire", "release", "transfer")
 )
 PROMISES, DISKS = "promises", "disks"  # files of checks/ that judge no workload
-DOWN = frozenset(
-    {"kill", "power", "rot", "memory", "point", "crash"}
-)  # families whose nodes are down until the fault ends
+DOWN = frozenset({"kill", "power", "rot", "memory", "point"})  # families whose nodes are down until the fault ends
+SCRIPT_ACTIONS = {"kill": ("killed", "started"), "pause": ("paused", "resumed")}  # what begins and ends an outage
 ENDS_OF_LEADERSHIP = frozenset({"resigned", "process-exited", "started", "ready"})
 
 
@@ -436,6 +435,7 @@ def outages(run: RunFiles, family: str) -> list[Span]:
         if fault.family in (DOWN if family == "kill" else {family}) and fault.at("installed") is not None
         for node in fault.nodes
     ]
+    hit += _scripted_outages(run, *SCRIPT_ACTIONS[family])
     if family != "kill":
         deaths = outages(run, "kill")
         return [each for span in hit if (each := _until_death(span, deaths)).end is None or each.end > each.start]
@@ -446,6 +446,20 @@ def outages(run: RunFiles, family: str) -> list[Span]:
     return hit + [
         Span(node, at, min((t for t, each in back if each == node and t > at), default=None)) for at, node in exits
     ]
+
+
+def _scripted_outages(run: RunFiles, first_action: str, last_action: str) -> list[Span]:
+    """Returns the outages within faults that are scripts. Such a fault reports each of its steps."""
+    steps = [step for fault in (*run.faults, *run.not_reached) for step in fault.steps if step.phase == "step"]
+    spans = []
+    since: dict[str, int] = {}
+    for step in sorted(steps, key=lambda step: step.t):
+        for node in step.evidence.get("nodes", ()):
+            if step.evidence.get("action") == first_action:
+                since.setdefault(node, step.t)
+            elif step.evidence.get("action") == last_action and node in since:
+                spans.append(Span(node, since.pop(node), step.t))
+    return spans + [Span(node, start, None) for node, start in since.items()]
 
 
 def _until_death(span: Span, deaths: Iterable[Span]) -> Span:

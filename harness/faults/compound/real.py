@@ -74,11 +74,17 @@ class RealControls:
     def pause(self, node: str) -> Injection:
         target = self.context.nodes[node]
         was_serving = target.pause()
-        return Injection("pause", target.resume, lambda: target.machine.stopped() if was_serving else None)
+        self.life.report_step("paused", [target] if was_serving else [])
+
+        def resume() -> None:
+            target.resume()
+            self.life.report_step("resumed", [target] if was_serving else [])
+
+        return Injection("pause", resume, lambda: target.machine.stopped() if was_serving else None)
 
     def kill(self, nodes: Sequence[str]) -> Injection:
         killed = self._kill(nodes)
-        return Injection("kill", partial(in_parallel, ClusterNode.start, killed), partial(self._are_gone, killed))
+        return Injection("kill", partial(self._start, ClusterNode.start, killed), partial(self._are_gone, killed))
 
     def expect_power_cut(self, nodes: Sequence[str]) -> None:
         in_parallel(self.context.disks.expect_cut, nodes)
@@ -92,7 +98,7 @@ class RealControls:
             finally:
                 node.start()
 
-        undo = partial(in_parallel, drop_unsynced_data_and_start, killed)
+        undo = partial(self._start, drop_unsynced_data_and_start, killed)
         return Injection("power cut", undo, partial(self._are_gone, killed))
 
     def stop_clock(self, node: str) -> Injection:
@@ -120,11 +126,16 @@ class RealControls:
         nodes = [self.context.nodes[name] for name in names]
         # A node that has exited by itself belongs to the supervisor, unless a fault allowed the exit.
         killed = [node for node in nodes if node.kill_running() or node.may_exit]
+        self.life.report_step("killed", killed)
         for node in killed:
             node.go_down()
             if node.await_exit() not in {KILLED, None} and not node.may_exit:  # it crashed just before the signal
                 self.context.died(node)
         return killed
+
+    def _start(self, start: Callable[[ClusterNode], None], nodes: Sequence[ClusterNode]) -> None:
+        in_parallel(start, nodes)
+        self.life.report_step("started", nodes)
 
     def _are_gone(self, killed: Sequence[ClusterNode]) -> bool | None:
         if not killed:

@@ -5,82 +5,178 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.cluster import NANOSECONDS, Fault
+from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
+from splitbrain.harness.faults.crash import validate_parameters
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.progress import Quiet
 from splitbrain.harness.reports.report import render
-from splitbrain.harness.run import run_scenario
+from splitbrain.harness.run import run, run_scenario
 from splitbrain.harness.simulation.scenario import scenario_of
 
 ADAPTER = '''
-"""The small store. At each start it replaces its metadata file; the build `unsafe` removes the old file first."""
+"""The small store, with a metadata file that it replaces at each start, and a backup that maintenance replaces."""
 import os, sys
 sys.path[:0] = [{systems!r}, {systems!r} + "/wrong"]
+
+
+def replace(name, unsafe):
+    """With `unsafe`, there is a moment at which the file is missing."""
+    with open(name + ".new", "w") as file:
+        os.write(file.fileno(), b"content")
+        os.fsync(file.fileno())
+    if unsafe and os.path.exists(name):
+        os.unlink(name)
+    os.rename(name + ".new", name)
+
+
+def back_up(build):
+    """An unsafe build takes what an interrupted backup has left for complete."""
+    if build == "unsafe-backup" and os.path.exists("backup.new"):
+        os.rename("backup.new", "backup")
+    else:
+        replace("backup", unsafe=False)
+
 
 if __name__ == "__main__":
     import small_store
     build, *arguments = sys.argv[1:]
     if os.path.exists("log") and not os.path.exists("meta"):
         sys.exit("fatal: the metadata is missing")
-    with open("meta.new", "w") as file:
-        os.fsync(file.fileno())
-    if build == "unsafe" and os.path.exists("meta"):
-        os.unlink("meta")
-    os.rename("meta.new", "meta")
+    for name in ("id", "backup"):
+        if os.path.exists(name) and not os.path.getsize(name):
+            sys.exit(f"fatal: the file {{name}} is empty")
+    if build == "unsafe-id" and not os.path.exists("id"):
+        with open("id", "w") as file:
+            file.write("content")
+    replace("meta", unsafe=build == "unsafe")
+
+    class Store(small_store.Store):
+        def do(self, what, key, body):
+            if what != "back-up":
+                return super().do(what, key, body)
+            back_up(build)
+            return 200, {{}}
+
+    small_store.Store = Store
     small_store.main(*arguments)
 
 from right import Right
 
 
 class WithMetadata(Right):
+    maintenance = ("back_up",)
+
     def command(self, node, nodes):
         return [sys.executable, "-S", __file__, self.build, node.name, node.host, node.port, node.data]
+
+    def back_up(self, node):
+        self.call(node, "back-up", "")
 '''
 RESTART = {"order": ("n1",), "phase": "restart"}
+FIRST_START = {"order": ("n1",), "phase": "first-start", "method": "kill after", "point": "create id"}
+RENAME_META = {"phase": "restart", "method": "kill before", "point": "rename meta"}
+
+
+def single_node(adapter, build, folder):
+    """Returns the options of a short run."""
+    return {
+        "system": str(adapter),
+        "build": build,
+        "nodes": 1,
+        "workloads": ("append",),
+        "faults": ("crash",),
+        "seconds": 4.0,
+        "rate": 50.0,
+        "concurrency": 2,
+        "skip_adapter_check": True,
+        "out": str(folder / "results"),
+    }
 
 
 @pytest.fixture
-def run_crashes(tmp_path):
-    adapter = tmp_path / "store.py"
-    adapter.write_text(ADAPTER.format(systems=str(Path(__file__).parents[1] / "systems")))
+def adapter(tmp_path):
+    path = tmp_path / "store.py"
+    path.write_text(ADAPTER.format(systems=str(Path(__file__).parents[1] / "systems")))
+    return path
 
-    def run(build, parameters):
-        """Runs one crash of a single node."""
+
+@pytest.fixture
+def run_crashes(adapter, tmp_path):
+    def run_fault(build, parameters):
+        """Runs one crash fault on a single node."""
         crash = Fault("crash-1", "crash", "kill", ("one",), parameters, 2 * NANOSECONDS, 2 * NANOSECONDS + 1)
-        plan = Plan(
-            system=str(adapter),
-            build=build,
-            nodes=1,
-            workloads=("append",),
-            faults=("crash",),
-            planned=(crash,),
-            seconds=4.0,
-            rate=50.0,
-            concurrency=2,
-            skip_adapter_check=True,
-            out=str(tmp_path / "results"),
-        )
+        plan = Plan(**single_node(adapter, build, tmp_path), planned=(crash,))
         return run_scenario(scenario_of(plan), Quiet(), draw=False)
 
-    return run
+    return run_fault
+
+
+def saved_parameters(record):
+    return json.loads(Path(record.run, "schedule.json").read_text())[0]["parameters"]
 
 
 @pytest.mark.slow
 def test_a_crash_chooses_its_point_and_saves_it_for_replays(run_crashes):
     record = run_crashes("safe", RESTART)
     assert record.outcome in {"pass", "inconclusive"}, record.reasons
-    scenario = Path(record.run, "scenario.json")
-    faults = json.loads(scenario.read_text())["faults"] if scenario.exists() else None
-    faults = faults or json.loads(Path(record.run, "schedule.json").read_text())
-    assert faults[0]["parameters"]["point"] == "rename meta"
+    tries = {point.point: point.methods for point in record.crash_points if point.phase == "restart"}
+    assert (tries["create meta.new"], tries["rename meta"]) == ({}, {"kill after": 1})
+    parameters = saved_parameters(record)
+    assert (parameters["method"], parameters["point"]) == ("kill after", "rename meta")
     assert "rename meta" in render(Path(record.run))
 
 
-@pytest.mark.thorough("harness/faults/crash.py", "harness/faults/crash_phases.py", "harness/clusters/crash_trap.py")
-@pytest.mark.parametrize("build", ["unsafe", "safe"])
-def test_a_store_that_removes_a_file_before_replacing_it_does_not_start_again(run_crashes, build):
-    record = run_crashes(build, {**RESTART, "method": "kill before", "point": "rename meta"})
-    assert (record.outcome == "violation") == (build == "unsafe"), record.reasons
-    if build == "unsafe":
-        assert "after crash-1 (kill before `rename meta` (restart))" in record.reasons[0]
-        assert "its first error: fatal: the metadata is missing" in record.reasons[0]
+@pytest.mark.slow
+def test_a_node_that_cannot_start_after_a_crash_in_its_first_start_is_accused(run_crashes):
+    record = run_crashes("unsafe-id", FIRST_START)
+    assert record.outcome == "violation", record.reasons
+    assert "n1 was killed after creating `id` while it was starting for the first time" in record.reasons[0]
+    assert "fatal: the file id is empty" in record.reasons[0]
+
+
+@pytest.mark.thorough
+def test_a_search_watches_one_first_start_and_crashes_the_next(adapter, tmp_path):
+    plan = Plan(**{**single_node(adapter, "safe", tmp_path), "faults": ("crash:kill",), "seconds": 10.0})
+    records = [run(plan, Quiet(), draw_pass=False) for _ in range(2)]
+    assert "violation" not in {record.outcome for record in records}
+    assert [saved_parameters(record).get("phase") == "first-start" for record in records] == [False, True]
+    assert any(point.tries for point in records[1].crash_points if point.phase == "first-start")
+
+
+BUGS = {
+    "unsafe": (
+        {**RESTART, "method": "kill after", "point": "create meta.new", "again": [RENAME_META]},
+        "and again before renaming a file to `meta` while it was restarting",
+        "fatal: the metadata is missing",
+    ),
+    "unsafe-backup": (
+        {"order": ("n1",), "phase": "maintenance", "method": "kill after", "point": "create backup.new"},
+        "n1 was killed after creating `backup.new` during maintenance (`back_up`)",
+        "fatal: the file backup is empty",
+    ),
+}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("bug", BUGS)
+@pytest.mark.parametrize("is_fixed", [False, True])
+def test_a_bug_that_needs_several_steps_is_found_and_its_fix_passes(run_crashes, bug, is_fixed):
+    parameters, cause, error = BUGS[bug]
+    record = run_crashes("safe" if is_fixed else bug, parameters)
+    assert (record.outcome == "violation") != is_fixed, record.reasons
+    if not is_fixed:
+        assert cause in record.reasons[0]
+        assert error in record.reasons[0]
+
+
+@pytest.mark.thorough
+def test_a_fault_can_ask_for_plain_writes_as_points(run_crashes):
+    record = run_crashes("safe", {**RESTART, "writes": True})
+    assert record.outcome != "violation", record.reasons
+    assert saved_parameters(record)["point"] == "write meta.new"
+
+
+@pytest.mark.parametrize("parameters", [{"phase": "sleep"}, {"method": "error in"}])
+def test_a_phase_or_a_method_that_does_not_exist_is_refused(parameters):
+    with pytest.raises(ClusterError, match="of crash-1 must be one of"):
+        validate_parameters(Fault("crash-1", "crash", "kill", ("one",), parameters, 0, 1))
