@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import logging
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -178,7 +179,7 @@ def _opened(
     plan = scenario.plan
     if plan.cluster == "sim":
         return open_simulated(scenario, folder.path, progress.say)
-    opener = OPENERS.get(plan.cluster) or partial(open_elsewhere, plan.at)
+    opener: Callable[..., Cluster] = OPENERS.get(plan.cluster) or partial(open_elsewhere, plan.at)
     if first_start is not None:
         opener = partial(opener, first_start=first_start)
     return opener(
