@@ -1,7 +1,7 @@
 """Holds real nodes in their syncs, so that a move can strike between two steps of an election.
 
-Nothing here knows a file name. The sync of the log is the one that comes with every update. The start of a campaign is
-the first file system call that a restarted node makes after it has been idle.
+Nothing here knows a file name. The sync of the log is the one that comes with every update. A campaign begins with the
+first file system call that a node without a leader makes after it has been idle.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ from splitbrain.harness.faults.compound.script import (
 )
 from splitbrain.harness.ground.disks import Trap, TrapMode
 
-NO_POINT = ""  # a trap for it only records the points that the node passes
+ANY_CALL = Trap(TrapMode.BEFORE)
+ANY_SYNC = Trap(TrapMode.BEFORE, pattern="sync *")
+NO_CALL = Trap(None)  # it only records the points that a node passes
+
 SAMPLES = 3
 UPDATES_PER_SAMPLE = 2
 POLL_SECONDS = 0.005  # each poll is a request to the process that answers the node's system calls
@@ -28,39 +31,30 @@ IDLE_SHARE = 1 / 5  # of the failover time: longer than the gaps within a start,
 
 
 class DiskHold:
-    """Holds a node at its next call of one kind. All of its later file system calls then wait too."""
+    """Holds a node at its next call that matches a trap. All of its later file system calls then wait too."""
 
-    def __init__(self, script: Script, node: str, point: str | None, description: str) -> None:
-        """Releases the node from any earlier hold. Without a `point`, any call that changes its files is held."""
+    def __init__(self, script: Script, node: str, trap: Trap) -> None:
+        """Releases the node from any earlier hold, without letting a matching call slip through in between."""
         self.node = node
-        self._script, self._description = script, description
+        self._script, self._trap = script, trap
         self._disks = real_controls(script).context.disks
-        self._trap = Trap(TrapMode.BEFORE, only=point)
+        self.point: str | None = None  # at which the node waits
         self._has_fired = False
-        self._is_recorded = False  # whether the steps of the move show the current wait
-        self._disks.arm_trap(node, self._trap)
+        self._disks.arm_trap(node, trap)
         injection = Injection("held sync", partial(self._disks.disarm_trap, node), lambda: self._has_fired or None)
-        self.effect = script.track(
-            injection, f"set a trap for {description} of {node}", f"removed the trap from {node}"
-        )
+        self.effect = script.track(injection, f"began to hold the disk of {node}", f"released the disk of {node}")
 
     def is_waiting(self) -> bool:
-        is_waiting = self._disks.trap_state(self.node).fired_at is not None
-        self._has_fired |= is_waiting
-        return is_waiting
+        self.point = self.point or self._disks.trap_state(self.node).fired_at
+        self._has_fired |= self.point is not None
+        return self.point is not None
 
     async def wait(self, timeout_seconds: float) -> None:
         await wait_for_all(self._script, [self], timeout_seconds)
 
-    def record_if_waiting(self) -> None:
-        step = f"{self.node} waits in {self._description}"
-        if self.is_waiting() and not self._is_recorded:
-            self._is_recorded = True
-            self._script.record(step)
-
     def advance(self) -> None:
-        """Lets the calls that wait continue, and holds the node at the next one."""
-        self._is_recorded = False
+        """Lets the calls that wait continue, and holds the node at the next matching one."""
+        self.point = None
         self._disks.arm_trap(self.node, self._trap)
 
 
@@ -71,7 +65,7 @@ class CampaignHold(DiskHold):
     """
 
     def __init__(self, script: Script, node: str) -> None:
-        super().__init__(script, node, None, "the first campaign")
+        super().__init__(script, node, ANY_CALL)
         self._last_busy_seconds = script.elapsed_seconds
         self._is_campaigning = False
 
@@ -87,67 +81,57 @@ class CampaignHold(DiskHold):
         return self._is_campaigning
 
 
-class Logs:
-    """Holds the syncs of the nodes' logs."""
-
-    def __init__(self, script: Script, point: str) -> None:
-        self._script, self._point = script, point
-
-    @classmethod
-    async def find(cls, script: Script) -> Logs:
-        """Watches a few updates to learn which sync belongs to the log. If there is none, holds never take effect."""
-        disks = real_controls(script).context.disks
-        counts: Counter[str] = Counter()
-        try:
-            for _ in range(SAMPLES):
-                for node in script.nodes:
-                    disks.arm_trap(node, Trap(TrapMode.BEFORE, only=NO_POINT))
-                if not await script.wait_for_updates(UPDATES_PER_SAMPLE):
-                    break
-                for node in script.nodes:
-                    counts.update(point for point in disks.trap_state(node).seen if point.startswith("sync "))
-        finally:
+async def find_log_sync(script: Script) -> Trap:
+    """Watches a few updates, and returns a trap for the sync that most of them come with, or else for any sync."""
+    disks = real_controls(script).context.disks
+    counts: Counter[str] = Counter()
+    try:
+        for _ in range(SAMPLES):
             for node in script.nodes:
-                disks.disarm_trap(node)
-        point = max(counts, key=counts.__getitem__, default=NO_POINT)
-        script.record(f"updates come with `{point}`" if point else "updates come without a sync")
-        return cls(script, point)
+                disks.arm_trap(node, NO_CALL)
+            if not await script.wait_for_updates(UPDATES_PER_SAMPLE):
+                break
+            for node in script.nodes:
+                counts.update(point for point in disks.trap_state(node).seen if point.startswith("sync "))
+    finally:
+        for node in script.nodes:
+            disks.disarm_trap(node)
+    if not counts:
+        return ANY_SYNC
+    return Trap(TrapMode.BEFORE, only=max(counts, key=counts.__getitem__))
 
-    def hold(self, node: str) -> DiskHold:
-        return DiskHold(self._script, node, self._point, "the sync of the log")
 
-
-async def wait_for_all(script: Script, holds: Sequence[DiskHold], timeout_seconds: float) -> None:
-    """Waits until all of the nodes are held, or the time is over. Each of them is polled all the time."""
+async def wait_for_all(script: Script, holds: Sequence[DiskHold], timeout_seconds: float) -> bool:
+    """Waits until all of the nodes are held, and returns whether they are. Each of them is polled all the time."""
 
     def are_all_waiting() -> bool:
         return sum(hold.is_waiting() for hold in holds) == len(holds)
 
-    await script.wait_until(are_all_waiting, timeout_seconds, POLL_SECONDS)
+    if not await script.wait_until(are_all_waiting, timeout_seconds, POLL_SECONDS):
+        return False
     for hold in holds:
-        hold.record_if_waiting()
+        script.record(f"{hold.node} waits before `{hold.point}`")
+    return True
 
 
 async def catch_new_leader(script: Script, holds: Sequence[DiskHold]) -> DiskHold:
-    """Waits until one of the nodes is elected, before any of them has synced an entry of the new term.
+    """Lets the nodes take one sync at a time until one of them is elected, and returns the hold of that node.
 
-    Returns the hold of that node. Raises `NoLeaderError`.
-
-    Some stores keep their votes in the log. So a node that waits is let on, one sync at a time, until there is a leader.
+    Then none of them has synced an entry of the new term. A voter that responds before its vote is durable is even
+    still held in the sync of that vote. Raises `NoLeaderError`.
     """
     by_node = {hold.node: hold for hold in holds}
     waiting: list[DiskHold] = []
-
-    deadline = script.elapsed_seconds + max(
-        ELECTION_TIMEOUT_SECONDS * script.controls.tempo, 3 * script.failover_seconds
-    )
+    timeout_seconds = max(ELECTION_TIMEOUT_SECONDS * script.controls.tempo, 3 * script.failover_seconds)
+    deadline = script.elapsed_seconds + timeout_seconds
     while script.elapsed_seconds < deadline:
         waiting += [hold for hold in holds if hold not in waiting and hold.is_waiting()]
+        # Messages that a node has sent before its sync arrive meanwhile.
+        await script.sleep(POLL_SECONDS if waiting else LEADER_POLL_SECONDS / 2)
         if leader := script.current_leader(list(by_node)):
             script.record(f"{leader} leads")
             return by_node[leader]
         if waiting:
             waiting.pop(0).advance()
-        await script.sleep(POLL_SECONDS if waiting else LEADER_POLL_SECONDS)
-    script.record("no leader appeared in time")
+    script.record(f"no leader appeared within {timeout_seconds:.3g} s")
     raise NoLeaderError

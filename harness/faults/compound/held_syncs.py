@@ -11,12 +11,19 @@ from collections.abc import Sequence
 from functools import partial
 
 from splitbrain.harness.faults.compound.controls import Injection
-from splitbrain.harness.faults.compound.disk_holds import CampaignHold, Logs, catch_new_leader, wait_for_all
+from splitbrain.harness.faults.compound.disk_holds import (
+    ANY_SYNC,
+    CampaignHold,
+    DiskHold,
+    catch_new_leader,
+    find_log_sync,
+    wait_for_all,
+)
 from splitbrain.harness.faults.compound.failovers import VISIBLE_UPDATES, handover
 from splitbrain.harness.faults.compound.move import Move
 from splitbrain.harness.faults.compound.real import RealControls, real_controls
 from splitbrain.harness.faults.compound.recoveries import followers_lose_power
-from splitbrain.harness.faults.compound.script import LEADER_POLL_SECONDS, Script
+from splitbrain.harness.faults.compound.script import ELECTION_TIMEOUT_SECONDS, LEADER_POLL_SECONDS, Script
 from splitbrain.harness.ground.disks import Manner
 
 STALL_SHARE = 1 / 4  # of the failover time: several heartbeats, but less than an election timeout
@@ -32,13 +39,13 @@ def _split_voters(script: Script, *candidates: str) -> tuple[list[str], list[str
 async def double_vote(script: Script) -> None:
     """Asks the same voters twice in one term, with a power cut in between.
 
-    If they have forgotten their votes, the term has two leaders, and both then serve clients.
+    If they have forgotten their votes, or have responded before the votes were durable, the term has two leaders, and
+    both then serve clients.
     """
     rival = await script.wait_for_stable_leader()
     favorite = script.others(rival)[0]
     voters, bystanders = _split_voters(script, rival, favorite)
     script.controls.expect_power_cut(voters)
-    logs = await Logs.find(script)
 
     # The voters fall behind, so that they can vote for either candidate. Both candidates get ready for the same term.
     outage = script.kill(*voters)
@@ -49,12 +56,14 @@ async def double_vote(script: Script) -> None:
         script.kill(node)
     campaigns = [CampaignHold(script, rival), CampaignHold(script, favorite)]
     script.end(rival_outage)
-    await wait_for_all(script, campaigns, 2 * script.failover_seconds)
+    are_ready = await wait_for_all(script, campaigns, 2 * script.failover_seconds)
     script.end(outage)
+    # With pre-vote, nodes campaign only once the voters are back.
+    if not are_ready and not await wait_for_all(script, campaigns, ELECTION_TIMEOUT_SECONDS * script.controls.tempo):
+        return
     await script.wait_until_serving(voters)
-    await wait_for_all(script, campaigns, 2 * script.failover_seconds)  # with pre-vote, they campaign only now
 
-    *voter_holds, favorite_hold = [logs.hold(node) for node in (*voters, favorite)]
+    *voter_holds, favorite_hold = [DiskHold(script, node, ANY_SYNC) for node in (*voters, favorite)]
     await catch_new_leader(script, [favorite_hold, *voter_holds])
     outage = script.cut_power(*voters)
     silence = script.hold([(favorite, voter) for voter in voters])  # voters that hear a leader ignore candidates
@@ -77,12 +86,12 @@ async def figure_8(script: Script) -> None:
     """Follows figure 8 of the Raft paper: entries of an old term reach a majority, and are overwritten all the same."""
     first = await script.wait_for_stable_leader()
     script.controls.expect_power_cut(script.others(first))
-    logs = await Logs.find(script)
+    log_sync = await find_log_sync(script)
 
     # (a) The first leader takes updates that reach no other node. (b) Its successor keeps its first entry to itself.
     isolation = script.isolate(first)
     await script.sleep(STALL_SHARE * script.failover_seconds)  # the followers sync what was on its way
-    holds = [logs.hold(node) for node in script.others(first)]
+    holds = [DiskHold(script, node, log_sync) for node in script.others(first)]
     second_hold = await catch_new_leader(script, holds)
     await second_hold.wait(STALL_SHARE * script.failover_seconds)
     second = second_hold.node
@@ -94,15 +103,15 @@ async def figure_8(script: Script) -> None:
 
     # (c) The first leader returns. While its own log is stalled, it can send only the entries of its old term.
     await script.wait_until_serving([first, *voters])
-    first_hold, *voter_holds = [logs.hold(node) for node in (first, *voters)]
+    first_hold, *voter_holds = [DiskHold(script, node, log_sync) for node in (first, *voters)]
     if await catch_new_leader(script, [first_hold, *voter_holds]) is not first_hold:
         return
     await script.sleep(STALL_SHARE * script.failover_seconds)
     script.end(first_hold.effect)
+    await wait_for_all(script, voter_holds, script.failover_seconds)
     for hold in voter_holds:
-        await hold.wait(script.failover_seconds)
         hold.advance()
-    await voter_holds[-1].wait(STALL_SHARE * script.failover_seconds)
+    await wait_for_all(script, voter_holds, STALL_SHARE * script.failover_seconds)
     await script.sleep(STALL_SHARE / 2 * script.failover_seconds)  # for the leader to apply what it takes for committed
 
     # (d) The second leader returns, and overwrites these entries.
@@ -119,13 +128,12 @@ async def figure_8(script: Script) -> None:
 async def stale_tail(script: Script) -> None:
     """Lets a node with uncommitted entries hear what is committed before it gets the entries that replace its own."""
     old_leader = await script.wait_for_stable_leader()
-    logs = await Logs.find(script)
     isolation = script.isolate(old_leader)
     leader = await script.wait_for_successor(old_leader)
     outage = script.kill(old_leader)  # otherwise it would campaign, and depose its successor when it returns
     script.end(isolation)
     await script.wait_for_updates(VISIBLE_UPDATES)
-    hold = logs.hold(leader)
+    hold = DiskHold(script, leader, ANY_SYNC)
     await hold.wait(script.failover_seconds)
     script.end(outage)
     await script.wait_until_serving([old_leader])
@@ -145,7 +153,7 @@ async def all_disks_fail(script: Script) -> None:
     """Fails the syncs of all nodes and then cuts their power. An update that is acknowledged meanwhile is lost."""
     script.controls.expect_power_cut(script.nodes)
     await script.wait_for_updates()
-    injection = _fail_syncs(real_controls(script), script.nodes, script.rng.choice((errno.EIO, errno.ENOSPC)))
+    injection = fail_syncs(real_controls(script), script.nodes, script.rng.choice((errno.EIO, errno.ENOSPC)))
     failure = script.track(injection, "made the syncs of all nodes fail", "cut the power of all nodes and started them")
     await script.wait_for_updates(VISIBLE_UPDATES, script.failover_seconds)
     script.end(failure)
@@ -153,7 +161,7 @@ async def all_disks_fail(script: Script) -> None:
     await script.wait_for_updates()
 
 
-def _fail_syncs(controls: RealControls, nodes: Sequence[str], error: int) -> Injection:
+def fail_syncs(controls: RealControls, nodes: Sequence[str], error: int) -> Injection:
     """Fails all syncs of the nodes, which may then exit. Undoing the fault restarts them as after a power cut."""
     context, fault_id, manner = controls.context, controls.life.fault.id, Manner(error=error)
 
