@@ -556,7 +556,8 @@ def _compare_replicas(loop: Loop) -> None:
     nodes = comparable_nodes(loop.log, loop.healing | loop.unhealed)
     if loop.read_state is None or len(nodes) < 2 or over(loop):
         return
-    comparison = ReplicaComparison(nodes, loop.read_state, now(loop), loop.recovery)
+    used_keys = {op.key for op in loop.load.final_ops()}
+    comparison = ReplicaComparison(nodes, loop.read_state, used_keys, now(loop), loop.recovery)
     comparison.run_round(now(loop))
     if comparison.summary is None:
         loop.progress.say("waiting for the replicas to converge")

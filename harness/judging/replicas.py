@@ -42,8 +42,10 @@ def comparable_nodes(log: RunLog, unhealed: Collection[str]) -> list[str]:
 class ReplicaComparison:
     """Compares the replicas in rounds. The caller lets time pass between the rounds."""
 
-    def __init__(self, nodes: Collection[str], read_state: ReadState, start_ns: int, recovery_ns: int) -> None:
-        self._nodes, self._read_state = nodes, read_state
+    def __init__(
+        self, nodes: Collection[str], read_state: ReadState, used_keys: Collection[str], start_ns: int, recovery_ns: int
+    ) -> None:
+        self._nodes, self._read_state, self._used_keys = nodes, read_state, used_keys
         self._start_ns, self._recovery_ns = start_ns, recovery_ns
         self._differences: Differences = {}
         self._stable_since_ns = start_ns
@@ -55,6 +57,9 @@ class ReplicaComparison:
         """Reads every replica once, and sets `summary` if no further round is needed."""
         states = {node: state for node in self._nodes if (state := self._read_state(node)) is not None}
         differences = find_differences(states)
+        if differences and not self._holds_client_data(states):
+            self.summary = "the replicas could not be compared: `local_state` returns no key that the clients used"
+            return
         if differences != self._differences:
             self._differences, self._stable_since_ns, self._stable_rounds = differences, now_ns, 0
         self._stable_rounds += 1
@@ -67,6 +72,10 @@ class ReplicaComparison:
             self.summary = f"the replicas differ in {counted(len(differences), 'key')}"
         if self.summary is None and now_ns - self._start_ns >= MAX_RECOVERY_TIMES * self._recovery_ns:
             self.summary = "the replicas could not be compared, because they kept changing"
+
+    def _holds_client_data(self, states: Mapping[str, Mapping[str, Any]]) -> bool:
+        """An older adapter's `local_state` may return a status instead. A store may put a prefix before keys."""
+        return any(used in key for state in states.values() for key in state for used in self._used_keys)
 
     def _describe_agreement(self, states: Mapping[str, Mapping[str, Any]]) -> str:
         unreadable = [node for node in self._nodes if node not in states]

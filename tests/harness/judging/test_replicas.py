@@ -24,7 +24,7 @@ def compare(state_of_n3, step_seconds=1):
     """Returns the finished comparison and how long it took. `state_of_n3` is a function of the time."""
     seconds = 0
     comparison = ReplicaComparison(
-        NODES, lambda node: state_of_n3(seconds) if node == "n3" else STATE, 0, RECOVERY_SECONDS * NANOSECONDS
+        NODES, lambda node: state_of_n3(seconds) if node == "n3" else STATE, STATE, 0, RECOVERY_SECONDS * NANOSECONDS
     )
     while True:
         comparison.run_round(seconds * NANOSECONDS)
@@ -129,3 +129,11 @@ def test_a_real_store_with_a_diverging_follower_and_a_dying_thread(tmp_path, is_
     assert "n3 has 0." in page
     assert "logged an error" in page
     assert json.loads((folder / "run.json").read_text())["phase"] == "reported"
+
+
+def test_an_older_method_that_returns_a_status_accuses_nobody():
+    comparison = ReplicaComparison(NODES, lambda node: {"role": node}, ["r0", "a1"], 0, NANOSECONDS)
+    for seconds in range(5):
+        comparison.run_round(seconds * NANOSECONDS)
+    assert comparison.finding is None
+    assert "returns no key that the clients used" in comparison.summary
