@@ -57,6 +57,8 @@ def _live(life: FaultLife, context: FaultContext, hit: Hit) -> None:
     series = CrashSeries(life, context, script)
     victim, disks = script.victim, context.disks
     life.resolved["nodes"] = [victim.node]
+    # The steps that lead into the phase may break the node before any point, and a replay has to repeat them.
+    life.resolved["parameters"] = {"phase": choice.phase.value}
 
     def restore() -> None:
         disks.disarm_trap(victim.node)
