@@ -44,10 +44,12 @@ def adopt_orphans() -> None:
     _libc.prctl(PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
-def become(command: list[str]) -> None:
+def become(command: list[str], parent: int) -> None:
     """Turns this process into the program, which leads a session and dies with its parent."""
     os.setsid()
     _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    if os.getppid() != parent:  # it was killed before the line above, so the signal will never come
+        os._exit(NOT_STARTED)
     for ignored in (signal.SIGPIPE, signal.SIGXFSZ):  # by Python; that would last
         signal.signal(ignored, signal.SIG_DFL)
     with open("/proc/self/environ", "rb") as file:  # Python may have added to its own
@@ -130,9 +132,10 @@ def hide_words() -> None:
 def main(*command: str) -> None:
     adopt_orphans()
     signal.signal(signal.SIGTERM, stop)
+    parent = os.getpid()
     program = os.fork()
     if not program:
-        become(list(command))
+        become(list(command), parent)
     hide_words()
     status = await_end(program)
     end_rest()

@@ -29,6 +29,14 @@ def _refusal(stage: FaultContext) -> str:
     return ""
 
 
+def restart_if_exited(node: ClusterNode, fault_id: str) -> None:
+    # Testing for the exit and marking the node as down must be one step. If another fault restarted the node in
+    # between, a second process would start beside the running one, and the store would be blamed for its failure.
+    node.claim_unexpected_exit()
+    node.forbid_exit(fault_id)
+    node.start()
+
+
 def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
     """Exit statuses show the fault, and that the nodes may have more memory again and serve its end."""
     targets = [stage.nodes[node] for node in hit.nodes]
@@ -56,10 +64,7 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
                 if size_of(pid):
                     bound(pid, before.get(pid, next(iter(before.values()))))
             life.tries(partial(settled, each), EXIT_SECONDS)
-            if each.machine.ended() is not None:
-                each.go_down()
-            each.forbid_exit(life.fault.id)
-            each.start()
+            restart_if_exited(each, life.fault.id)
 
     def dies() -> Evidence | None:
         for each in targets:
