@@ -6,7 +6,9 @@ nodes waits for such a process, and a helper container holds nothing else.
 
 from __future__ import annotations
 
+import array
 import base64
+import mmap
 import os
 import signal
 import socket
@@ -78,6 +80,22 @@ def words_of(error: Exception) -> str:
     return f"{error.strerror} ({os.fsdecode(error.filename)})" if error.filename else error.strerror
 
 
+class Receiver:
+    """Receives messages into one buffer. `recvmsg` would map and unmap CALL_BYTES of memory for each of them."""
+
+    def __init__(self, channel: socket.socket) -> None:
+        self._channel = channel
+        self._buffer = mmap.mmap(-1, CALL_BYTES, mmap.MAP_PRIVATE)
+
+    def receive(self, ancillary_bytes: int, flags: int = 0) -> tuple[bytes, list[tuple[int, int, bytes]]]:
+        """Returns a message and its ancillary data. The message is empty if the other end is gone."""
+        try:
+            length, ancillary, _, _ = self._channel.recvmsg_into([self._buffer], ancillary_bytes, flags)
+        except ConnectionResetError:  # the other end has exited without reading everything
+            return b"", []
+        return self._buffer[:length], ancillary
+
+
 class RpcServer:
     """The harness, as such a process sees it."""
 
@@ -96,12 +114,15 @@ class RpcServer:
 
     def serve(self, act: Callable[[RpcCall, list[int]], Any]) -> None:
         """Answers calls until the harness is gone. `act` also gets the files that came with a call, which are closed after it."""
+        receiver = Receiver(self._control)
 
         def read() -> None:
-            try:
-                content, files, _, _ = socket.recv_fds(self._control, CALL_BYTES, FILES, socket.MSG_DONTWAIT)
-            except ConnectionResetError:
-                content, files = b"", []
+            descriptors = array.array("i")
+            content, ancillary = receiver.receive(socket.CMSG_LEN(FILES * descriptors.itemsize), socket.MSG_DONTWAIT)
+            for _, kind, data in ancillary:
+                if kind == socket.SCM_RIGHTS:
+                    descriptors.frombytes(data)
+            files = descriptors.tolist()
             self._gone = not content
             if content:
                 call = msgspec.msgpack.decode(content, type=RpcCall)
@@ -128,7 +149,7 @@ class Launcher(RpcServer):
 
     def _reap(self, woken: socket.socket) -> None:
         """Takes the exit status of all that have ended, also of those whose parents ended before them."""
-        woken.recv(CALL_BYTES)
+        woken.recv(mmap.PAGESIZE)
         with suppress(ChildProcessError):
             while (child := os.waitpid(-1, os.WNOHANG))[0]:
                 if number := self.running.pop(child[0], 0):

@@ -19,7 +19,7 @@ from typing import IO, Any
 import msgspec
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.rpc import CALL_BYTES, CREDENTIALS, RpcCall, RpcReply
+from splitbrain.harness.clusters.rpc import CALL_BYTES, CREDENTIALS, Receiver, RpcCall, RpcReply
 from splitbrain.harness.ground.ground import Arrival, GroundError, Pair
 
 ANSWER_SECONDS = 10.0  # on top of what the call itself waits
@@ -98,6 +98,7 @@ class RpcServerProcess:
         # The kernel doubles this: what is longer than is read at once is refused here.
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, CALL_BYTES // 2)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+        self._receiver = Receiver(self._socket)
         self.calls = RpcClient(name, self.send)
         with theirs:
             self._process = subprocess.Popen(
@@ -130,10 +131,7 @@ class RpcServerProcess:
 
     def _next(self) -> RpcReply | None:
         """The next answer; None once there will be none. The kernel translates the ids of processes, which may be others in there."""
-        try:
-            content, extra, _, _ = self._socket.recvmsg(CALL_BYTES, socket.CMSG_SPACE(CREDENTIALS.size))
-        except ConnectionResetError:  # it has ended without reading the last call
-            return None
+        content, extra = self._receiver.receive(socket.CMSG_SPACE(CREDENTIALS.size))
         if not content:
             return None
         reply = msgspec.msgpack.decode(content, type=RpcReply)

@@ -10,6 +10,7 @@ store that verifies checksums lazily would otherwise exit at some later time, an
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import time
 from pathlib import Path
@@ -28,6 +29,7 @@ from splitbrain.harness.ground.ground import GroundError
 from splitbrain.harness.world.scene import Installed, SimulatedFaultContext, die, rotting
 
 LEAST_BYTES = 4096
+CHUNK_BYTES = 1 << 16
 NEIGHBOURS = 32  # bytes on each side of the flipped one, by which a rewritten file is recognized
 PLACE = 0.3  # of the bit, as a share of the file, where a fault does not say it
 START_SECONDS = 15.0  # for a node to notice, or to serve
@@ -75,6 +77,30 @@ def _write_through(context: FaultContext, node: str) -> None:
             context.disks.keep(node)
 
 
+def size_without_padding(path: Path) -> int:
+    """Returns the size of a file without the zeros at its end, since logs are often allocated far ahead.
+
+    Holes are not read. That would be slow, and would make them look like data to every later copy of the file.
+    """
+    with path.open("rb", buffering=0) as file:
+        extents, end = [], 0
+        try:
+            while True:
+                start = file.seek(end, os.SEEK_DATA)
+                end = file.seek(start, os.SEEK_HOLE)
+                extents.append((start, end))
+        except OSError as error:
+            if error.errno != errno.ENXIO:  # there is no further data
+                raise
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)  # no read-ahead into the holes
+        for start, end in reversed(extents):
+            for offset in reversed(range(start, end, CHUNK_BYTES)):
+                chunk = os.pread(file.fileno(), min(CHUNK_BYTES, end - offset), offset)
+                if chunk != bytes(len(chunk)):
+                    return offset + len(chunk.rstrip(b"\0"))
+    return 0
+
+
 class Flipped(msgspec.Struct):
     """One bit of a file that is no longer what it was, or is again."""
 
@@ -86,7 +112,7 @@ class Flipped(msgspec.Struct):
     def in_folder(cls, folder: Path, place: float) -> Flipped | None:
         """A byte of the file with the most data, so far (a share of it) from its beginning; None if there is none."""
         files = [path for path in folder.rglob("*") if path.is_file() and not path.is_symlink()]
-        sizes = {path: len(path.read_bytes().rstrip(b"\0")) for path in files}  # logs are often allocated ahead
+        sizes = {path: size_without_padding(path) for path in files}
         path = max(sizes, key=sizes.__getitem__, default=None)
         return cls(path, round(sizes[path] * place)) if path and sizes[path] >= LEAST_BYTES else None
 
