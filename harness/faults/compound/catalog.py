@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from random import Random
 
 from splitbrain.harness.faults.compound import failovers, held_syncs, recoveries, stale_leaders
@@ -25,6 +25,21 @@ def kinds_without(families: Collection[str], *, node_count: int, has_leader: boo
         for move in MOVES.values()
         if move.is_possible(families, node_count=node_count, has_leader=has_leader)
     ]
+
+
+def expand_to_possible_moves(
+    names: Sequence[str], excluded_families: Collection[str], *, node_count: int, has_leader: bool
+) -> tuple[str, ...]:
+    """Replaces `compound` in a list of faults with the moves that suit the store, unless all of them do."""
+    kinds = kinds_without(excluded_families, node_count=node_count, has_leader=has_leader)
+    if COMPOUND.name not in names or len(kinds) in {0, len(MOVES)}:
+        return tuple(names)
+    return tuple(dict.fromkeys(kind for name in names for kind in (kinds if name == COMPOUND.name else [name])))
+
+
+def moves_that_need_a_leader(names: Collection[str]) -> list[str]:
+    """Returns those names in a list of faults that ask for such a move."""
+    return [name for move in MOVES.values() if move.needs_leader and (name := f"{COMPOUND.name}:{move.name}") in names]
 
 
 def _draw(kind: str, rng: Random, _number: int) -> Drawn:

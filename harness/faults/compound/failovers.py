@@ -6,6 +6,7 @@ from splitbrain.harness.faults.compound.move import Move
 from splitbrain.harness.faults.compound.script import DELAY_STEP_SHARE, SLOW_LINK_SHARE, Effect, Script
 
 HANDOVER_ROUNDS = 3
+LAGGING_ROUNDS = 2  # with pre-vote, it is a matter of luck which node asks for votes first
 VISIBLE_UPDATES = 10  # if so many are lost, a later read almost certainly shows it
 
 
@@ -51,14 +52,16 @@ async def deposed_leader(script: Script) -> None:
 
 async def lagging_follower(script: Script) -> None:
     """Exposes votes for a node that lacks committed entries of the current term."""
-    leader = await script.wait_for_stable_leader()
-    lag = script.isolate(*script.largest_minority(leader))
-    # The lagging nodes are campaigning already when the others begin to miss the leader.
-    await script.sleep(script.failover_seconds)
-    await script.wait_for_updates(1)
-    script.isolate(leader)
-    script.end(lag)
-    await script.wait_for_successor(leader)
+    for _ in range(LAGGING_ROUNDS):
+        leader = await script.wait_for_stable_leader()
+        lag = script.isolate(*script.largest_minority(leader))
+        # The lagging nodes are campaigning already when the others begin to miss the leader.
+        await script.sleep(0.7 * script.failover_seconds)
+        await script.wait_for_updates(1)
+        isolation = script.isolate(leader)
+        script.end(lag)
+        await script.wait_for_successor(leader)
+        script.end(isolation)
     await script.wait_for_updates()
 
 

@@ -21,6 +21,7 @@ class Move:
     # that cannot inject it, does not get the move.
     families: frozenset[str]
     needs_leader: bool = True
+    caveat: str | None = None  # for reports: which correct stores need not survive the move
     simulated_play: Play | None = None  # the nearest equivalent, if `play` works on real nodes only
 
     def is_possible(self, excluded_families: Collection[str], *, node_count: int, has_leader: bool) -> bool:

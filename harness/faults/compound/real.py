@@ -9,7 +9,7 @@ from functools import partial
 from splitbrain.harness.cluster import NANOSECONDS, Edge
 from splitbrain.harness.faults.clock import each_clock
 from splitbrain.harness.faults.compound.controls import Injection
-from splitbrain.harness.faults.compound.move import Move
+from splitbrain.harness.faults.compound.move import MIN_NODES, Move
 from splitbrain.harness.faults.compound.script import NoLeaderError, Script
 from splitbrain.harness.faults.kill import KILLED
 from splitbrain.harness.faults.life import FaultLife, await_serving
@@ -186,12 +186,23 @@ def run_move(move: Move, life: FaultLife, context: FaultContext) -> None:
 
 
 def _why_impossible(move: Move, controls: RealControls) -> str | None:
+    """Chaos never draws such a move, but `--faults compound` and a schedule from another machine may have one."""
     context = controls.context
     if not move.is_possible((), node_count=len(context.nodes), has_leader=controls.has_leader):
-        return "the move needs a leader and at least three nodes"
-    if move.families & DISK_FAMILIES and context.disk_keeper is None:
-        return context.no_disks
-    return None if context.cuts else context.refusal
+        return "the move needs a leader" if len(context.nodes) >= MIN_NODES else f"the move needs {MIN_NODES} nodes"
+    if context.cuts is None:
+        return context.refusal
+    node = next(iter(context.nodes.values()))
+    try:
+        if move.families & DISK_FAMILIES:
+            if context.disk_keeper is None:
+                return context.no_disks
+            context.disks.syncs(node.node)
+        if "clock" in move.families:
+            each_clock(node, lambda clocks: clocks.ahead(MONOTONIC))
+    except GroundError as error:
+        return str(error)
+    return None
 
 
 def _drive(move: Move, script: Script, life: FaultLife) -> None:

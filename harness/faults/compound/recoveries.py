@@ -7,7 +7,7 @@ from splitbrain.harness.faults.compound.move import Move
 from splitbrain.harness.faults.compound.script import Script
 
 MISSED_UPDATES = 150  # with a small snapshot threshold, a node that has missed so many needs a snapshot
-MAX_ABSENCE_SECONDS = 3.5  # times the store's tempo
+MAX_ABSENCE_FAILOVERS = 4
 
 
 async def followers_lose_power(script: Script) -> None:
@@ -39,7 +39,7 @@ async def relapse(script: Script) -> None:
     absence = script.kill(node)
     # On slow links there are always uncommitted entries, so every snapshot is taken in the presence of some.
     slow_links = script.slow_down_links()
-    await script.wait_for_updates(MISSED_UPDATES, timeout_seconds=MAX_ABSENCE_SECONDS * script.controls.tempo)
+    await script.wait_for_updates(MISSED_UPDATES, timeout_seconds=MAX_ABSENCE_FAILOVERS * script.failover_seconds)
     script.end(slow_links, absence)
     await script.wait_until_serving([node])
     # From now on updates need the node, so they show that it has caught up.

@@ -51,6 +51,12 @@ class Effect:
     isolated_nodes: Sequence[str] = ()
 
 
+def parse_step(line: str) -> tuple[float, str]:
+    """Splits an entry of `Script.steps` into the seconds since the start of the move, and the text."""
+    seconds, _, step = line.partition(" s: ")
+    return float(seconds), step
+
+
 @types.coroutine
 def _suspend(seconds: float) -> Generator[float, None, None]:
     yield seconds
@@ -66,6 +72,8 @@ class Script:
         self.steps: list[str] = []
         self.verified: dict[str, bool] = {}  # mechanism -> whether it was seen to be effective
         self._effects: list[Effect] = []
+        self._claims: set[tuple[str, int]] = set()  # (node, term) of the leaders that were seen
+        self._obsolete_claims: set[tuple[str, int]] = set()
         self._start_seconds = controls.now_seconds()
 
     @property
@@ -142,7 +150,10 @@ class Script:
         silenced = {node for effect in self._effects for node in effect.silenced_nodes}
         asked = [node for node in among or self.nodes if node not in silenced and self.controls.is_serving(node)]
         terms = {node: self.controls.leader_term(node) for node in asked}
-        return max((node for node in asked if terms[node]), key=terms.__getitem__, default=None)
+        claimants = [node for node in asked if terms[node] and (node, terms[node]) not in self._obsolete_claims]
+        # A store without terms always reports 1, so its claims cannot be told apart.
+        self._claims.update((node, terms[node]) for node in claimants if terms[node] > 1)
+        return max(claimants, key=terms.__getitem__, default=None)
 
     async def wait_for_leader(self, among: Sequence[str] | None = None) -> str:
         """Returns the leader as soon as one of these nodes claims to be it. Raises `NoLeaderError`.
@@ -177,6 +188,7 @@ class Script:
 
     async def wait_for_successor(self, *absent: str) -> str:
         """Waits for a leader among the other nodes, right after the last one was struck. Raises `NoLeaderError`."""
+        self._obsolete_claims |= self._claims  # an earlier leader may return before it has heard of its successor
         start_seconds = self.controls.now_seconds()
         successor = await self.wait_for_leader(self.others(*absent))
         if self.controls.has_leader:

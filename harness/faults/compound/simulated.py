@@ -24,6 +24,8 @@ from splitbrain.harness.faults.power import POWER
 from splitbrain.harness.world.scene import Installed, SimulatedFaultContext
 from splitbrain.raftnode.replica import LEADER
 
+TYPICAL_FAILOVER_SECONDS = 0.3  # of the built-in store
+
 
 class SimulatedControls:
     """See `Controls`."""
@@ -34,6 +36,8 @@ class SimulatedControls:
     def __init__(self, scene: SimulatedFaultContext, fault: Fault) -> None:
         self._scene, self._fault = scene, fault
         self._highest_commit_index = 0
+        if not scene.failover_seconds:
+            scene.failover_seconds.append(TYPICAL_FAILOVER_SECONDS)
         self.failover_seconds = scene.failover_seconds
 
     def now_seconds(self) -> float:

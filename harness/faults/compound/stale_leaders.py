@@ -7,6 +7,7 @@ from splitbrain.harness.faults.compound.script import FEW_UPDATES, Effect, Scrip
 
 OVERWRITING_UPDATES = 15  # enough to change most of the keys that clients read
 ROLLBACK_SECONDS = 60.0
+HOW_TO_EXCLUDE = "`--faults chaos,-clock` leaves out wrong clocks."
 DELAY_STEPS = 14  # together they are longer than a failover
 
 # Durations are shares of the store's failover time, which is usually two or three election timeouts.
@@ -88,11 +89,13 @@ MOVES = (
         summary="the leader's clock stops, the leader is replaced, and then it receives old responses",
         play=stopped_clock,
         families=frozenset({"partition", "clog", "clock"}),
+        caveat=f"A store whose leases assume a bounded clock drift need not survive this; {HOW_TO_EXCLUDE}",
     ),
     Move(
         name="clock-rollback",
         summary="the leader's wall clock is set back, and the leader is replaced",
         play=clock_rollback,
         families=frozenset({"partition", "clock"}),
+        caveat=f"A store that requires synchronized wall clocks need not survive this; {HOW_TO_EXCLUDE}",
     ),
 )

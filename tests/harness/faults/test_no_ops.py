@@ -77,6 +77,7 @@ DOES_NOTHING: dict[str, dict[tuple[Any, str], Callable[..., Any]]] = {
 }
 
 
+KINDS = {"compound": "compound:lagging-follower"}  # where not every kind uses the mechanism that is switched off
 FIRST = "partition"
 LATER = pytest.mark.thorough("harness/judging/requirements.py", "harness/loop.py", "harness/faults", "harness/clusters")
 
@@ -99,7 +100,7 @@ def test_a_run_whose_faults_do_nothing_does_not_pass(
     monkeypatch.setattr(Agent, "refusal", lambda *_: "")
     plan = Plan(
         nodes=3,
-        faults=(family,),
+        faults=(KINDS.get(family, family),),
         other_build="current",
         seconds=10.0,
         rate=100.0,
