@@ -36,6 +36,7 @@ BACKGROUND_SECONDS = 0.5  # for maintenance that continues after its action has 
 BUSY_POLLS = 15
 STEADY_SECONDS = {Phase.CATCH_UP: 1.0}  # a leader may take its time before it sends a snapshot
 QUIET_SECONDS = 2.0
+FIRST_POINT_SECONDS = 5.0  # some stores listen long before they touch a file
 
 
 def trap_for(choice: Choice, kind: str) -> Trap:
@@ -152,7 +153,7 @@ class CrashSeries:
             previous = state
             seconds = self._life.now_seconds() - new_point_at
             is_steady = busy_polls >= BUSY_POLLS and seconds >= STEADY_SECONDS.get(phase, 0.0)
-            is_quiet = seconds >= QUIET_SECONDS * min(self._life.tempo, 2.0)
+            is_quiet = seconds >= (QUIET_SECONDS if state.seen else FIRST_POINT_SECONDS) * min(self._life.tempo, 2.0)
             return state.fired_at is not None or self._victim.down or is_steady or is_quiet
 
         self._script.wait_until(is_done, RECOVERY_SECONDS)

@@ -56,6 +56,9 @@ TRIED_COST = 5  # for a point at which the node has been killed with another met
 REPEAT_COST = 12  # for each try with the same method
 MISS_COST = 6  # for each wait in vain since the point was last seen
 PROMISING_COST = 2
+# Exploring waits for the very cheapest calls, and otherwise lets all points pass to learn them. Maintenance is repeated
+# after a crash, which shows its points anyway.
+EXPLORING_LIMITS = {Phase.MAINTENANCE: 1}
 
 # The higher its weight, the fewer turns a phase gets. Code that runs rarely has the most bugs. Most crashes are
 # followed by others during the restart, so that phase needs few turns of its own.
@@ -213,7 +216,7 @@ class CrashCoverage:
             }
             limit = min(expected.values(), default=None)
             if limit is None or self._should_explore(phase, limit):
-                limit = min(best[call][0] for call in calls)
+                limit = max(min(best[call][0] for call in calls), EXPLORING_LIMITS.get(phase, 0))
             chosen = {point: method for point, (cost, method) in best.items() if cost <= limit}
             wanted = tuple(point for point in expected if point in chosen)
             return Choice(phase, chosen, frozenset(candidates) - chosen.keys(), wanted)

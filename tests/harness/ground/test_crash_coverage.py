@@ -57,6 +57,11 @@ def test_a_file_that_is_removed_at_once_comes_late():
     assert points == ["unlink key", "create key"]
 
 
+def test_the_first_maintenance_is_not_spent_on_watching():
+    store = {Phase.MAINTENANCE: ("sync log", "truncate meta")}
+    assert crash_once(CrashCoverage(), store)[1:] == ("truncate meta", "kill after")
+
+
 def test_power_cuts_begin_before_a_sync():
     store = {Phase.RESTART: ("create meta.new", "sync meta.new", "rename meta")}
     assert crash_once(CrashCoverage(), store, POWER_CUTS)[1:] == ("sync meta.new", "power cut before")
