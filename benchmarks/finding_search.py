@@ -193,4 +193,5 @@ def record_violations(search: Search, case: Case, run: Run) -> None:
 
 def _violation(finding: Finding, run: Run) -> Violation:
     label = f"{finding.check}/{finding.rule}" if finding.rule else finding.check
-    return Violation(label, finding.evidence[:MAX_EVIDENCE_LENGTH], run.run)
+    evidence = "; ".join(finding.evidence.splitlines())
+    return Violation(label, evidence[:MAX_EVIDENCE_LENGTH], run.run)

@@ -32,7 +32,7 @@ run = pathlib.Path(tempfile.mkdtemp(dir=options["--out"]))
 findings = [{"outcome": "violation", **step["finding"]}] if "finding" in step else []
 print(json.dumps({"runs": [{"outcome": "violation" if findings else "pass", "run": str(run), "findings": findings}]}))
 """
-STALE_READ = {"finding": {"check": "history", "rule": "stale-read"}}
+STALE_READ = {"finding": {"check": "history", "rule": "stale-read", "evidence": "one fact\nanother fact"}}
 SNAPSHOT_PANIC = {
     "finding": {"check": "exit", "node": "n1"},
     "log": "panic: 1a state.commit 142 is out of range [7, 9]",
@@ -65,6 +65,7 @@ def test_another_violation_is_listed_and_the_search_goes_on_until_the_known_bug_
     assert (status, search["bug"]["label"]) == (0, "exit")
     assert [violation["label"] for violation in search["other_violations"]] == ["history/stale-read"]
     assert "| etcd-10219 | 600 s | 1 of 1 |" in table
+    assert "- other violation in etcd-10219: one fact; another fact (" in table
 
 
 def test_another_violation_does_not_count_as_the_known_bug(measure):
