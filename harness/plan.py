@@ -25,6 +25,7 @@ from splitbrain.harness.faults.catalog import (
 )
 from splitbrain.harness.faults.chaos import STRATEGIES
 from splitbrain.harness.faults.cluster_size import fits_cluster, min_nodes
+from splitbrain.harness.faults.compound.catalog import expand_to_possible_moves, moves_that_need_a_leader
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.disk import DISK
 from splitbrain.harness.faults.maintenance import MAINTENANCE, NO_ACTIONS
@@ -336,6 +337,7 @@ def fit(plan: Plan, offer: Offer, say: Callable[[str], None] = lambda _: None) -
     if CHAOS in faults:
         beyond = [f"-{family}" for family in SCHEDULED if _is_beyond(family, plan.cluster, offer)]
         faults = (*faults, *[name for name in beyond if name not in faults])
+    named_faults, faults = faults, _fit_moves(plan, faults, offer)
     for name in () if CHAOS in faults else faults:
         if lacking := _needed(family_of(name), plan.cluster) - set(offer.methods):
             raise UsageError(f"the adapter of {plan.system} has no methods for {name} faults ({_listed(lacking)})")
@@ -351,7 +353,7 @@ def fit(plan: Plan, offer: Offer, say: Callable[[str], None] = lambda _: None) -
         workloads=chosen,
         asked=plan.workloads if chosen != plan.workloads else (),
         faults=faults,
-        asked_faults=plan.faults if spared else (),
+        asked_faults=plan.faults if spared or faults != named_faults else (),
         promises=promises,
         operation_timeout_ms=round(plan.operation_timeout_ms * offer.patience),
         attempt_timeout_ms=round(plan.attempt_timeout_ms * offer.patience),
@@ -369,6 +371,14 @@ def _default_workloads(fitting: Sequence[str], promise: str) -> tuple[str, ...]:
         groups.append(WITH_DELETES)
     candidates = [[name for name in group if name in fitting] for group in groups]
     return tuple(names[0] for names in candidates if names) or tuple(fitting[:1])
+
+
+def _fit_moves(plan: Plan, faults: tuple[str, ...], offer: Offer) -> tuple[str, ...]:
+    """Narrows `compound` to the moves that suit the store. Raises `UsageError` if a named move needs a leader in vain."""
+    if not offer.leads and (names := moves_that_need_a_leader(faults)):
+        raise UsageError(f"the adapter of {plan.system} has no method `leads`, which {joined(names)} faults need")
+    beyond = [family for family in SCHEDULED if _is_beyond(family, plan.cluster, offer)]
+    return expand_to_possible_moves(faults, beyond, node_count=plan.nodes, has_leader=offer.leads)
 
 
 def _is_beyond(family: str, cluster: str, offer: Offer) -> bool:

@@ -11,6 +11,7 @@ from splitbrain.checker import rules
 from splitbrain.harness.faults.crash_words import describe_crashes
 from splitbrain.harness.judging.parts import RECENTLY, is_new
 from splitbrain.harness.phrases import joined
+from splitbrain.harness.reports.compound_faults import explain_move
 from splitbrain.harness.reports.counterexample import (
     core_operations,
     cycle_of,
@@ -52,7 +53,8 @@ def causes(run: RunFiles) -> list[str]:
     order = [f"These transactions have no order: {'; '.join(reasons)}."] if 0 < len(reasons) <= MOST else []
     crash = _crash_point(run, missing, wrong or last)
     told = list(dict.fromkeys([*crash, *(says for _, says in found)]))[:MOST]
-    return [*order, *told, *_logged(run, found[0][0] if found else last)]
+    move = explain_move(run, (wrong or last).end or (wrong or last).start)
+    return [*order, *told, *move, *_logged(run, found[0][0] if found else last)]
 
 
 def _crashes(run: RunFiles) -> list[tuple[int, str, str]]:

@@ -124,6 +124,15 @@ def test_one_run_can_be_judged_by_another_level_than_the_adapter_promises() -> N
     assert "--consistency read-committed" in command_of(fitted)
 
 
+def test_compound_faults_are_narrowed_to_the_moves_that_suit_the_store() -> None:
+    offer = offer_of(type("Theirs", (System,), {"read": print, "write": print, "durable": False})())
+    fitted = fit(Plan(system="theirs.py", faults=("compound",)), offer)
+    assert fitted.faults == ("compound:swizzle",)
+    assert fitted.as_asked().faults == ("compound",)
+    with pytest.raises(UsageError, match="no method `leads`"):
+        fit(Plan(system="theirs.py", faults=("compound:handover",)), offer)
+
+
 def test_clients_wait_as_long_as_the_adapter_says() -> None:
     asked = Plan(system="theirs.py")
     adapter = type("Theirs", (System,), {"read": print, "write": print, "patience": 3})
