@@ -167,7 +167,7 @@ def compare(current: Measurement, earlier: Measurement, revision: str) -> list[F
         values = [measurement.cpu_ms_per_tested_second(kinds) for measurement in (current, earlier)]
         return Figure(name, values[0], "ms", values[1] or None, revision)
 
-    overhead = [kind for kind in Kind if kind != Kind.NODES]
+    overhead: list[Kind] = [kind for kind in Kind if kind != Kind.NODES]
     rates = [measurement.operations / measurement.tested_seconds for measurement in (current, earlier)]
     return [
         Figure("wall time with the cluster under test", current.tested_percent, "%", earlier.tested_percent, revision),

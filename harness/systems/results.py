@@ -6,7 +6,7 @@ Standard library alone, as `clients.py`.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any
 
@@ -42,7 +42,7 @@ def _text(found: Any) -> str:
     return found.decode(errors="replace") if isinstance(found, bytes) else str(found)
 
 
-def _values_in(*kinds: type) -> Callable[[Any], bool]:
+def _values_in(*kinds: type[Collection[Any]]) -> Callable[[Any], bool]:
     def fits(found: Any) -> bool:
         if found is None:
             return True
