@@ -119,6 +119,9 @@ class Ovsdb(System):
     def write(self, client: Client, key: str, value: str) -> None:
         client.change({"op": "delete", **of(key)}, pair(key, value))
 
+    def delete(self, client: Client, key: str) -> None:
+        client.change({"op": "delete", **of(key)})
+
     def cas(self, client: Client, key: str, expected: str | None, value: str) -> bool:
         rows = [] if expected is None else [{"value": expected}]
         same = {"op": "wait", "timeout": 0, **of(key), "columns": ["value"], "until": "==", "rows": rows}

@@ -30,7 +30,7 @@ DEFAULTS: Mapping[str, Any] = {
     "snap_count": 100_000,  # a server takes a snapshot and starts a new log after half to all of so many transactions
     "prealloc_kb": 65_536,  # a log grows in steps of this size
     "snapshot_size_factor": 0.33,  # a follower gets a snapshot if the log that it lacks is larger; -1: always
-    "snapshot_compression": ("", "gz"),
+    "snapshot_compression": ("none", "gz"),
     # Above 0, a server also removes all but three snapshots, and their logs, when it starts. Chaos leaves this off:
     # ZooKeeper does not sync its periodic snapshots, so with a small `snap_count` a power cut can take all three.
     "purge_hours": 0,
@@ -100,7 +100,7 @@ class ZooKeeper(System):
         "snap_count": (10, 20, 50, 100, 1000),
         "prealloc_kb": (8, 64, 1024),
         "snapshot_size_factor": (0.33, -1.0, 10.0),
-        "snapshot_compression": ("", "", "gz"),
+        "snapshot_compression": ("none", "none", "gz"),
     }
 
     @property
@@ -112,6 +112,7 @@ class ZooKeeper(System):
         return {"class_path": class_path_of(Path(home).expanduser().absolute())} if home else {}
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
+        chosen = {key: self.settings.get(name, "none") for name, key in CONFIG_KEYS.items()}
         settings = [
             f"dataDir={node.data}",
             "tickTime=500",
@@ -119,7 +120,7 @@ class ZooKeeper(System):
             "syncLimit=4",
             "admin.enableServer=false",
             "standaloneEnabled=false",  # a single server runs the same protocol, and is its own leader
-            *[f"{key}={self.settings[name]}" for name, key in CONFIG_KEYS.items() if self.settings.get(name)],
+            *[f"{key}={value}" for key, value in chosen.items() if value != "none"],
             *[f"server.{each.number}={each.host}:2888:3888;{self.port}" for each in nodes],
         ]
         (node.data / "zoo.cfg").write_text("\n".join(settings))

@@ -141,3 +141,17 @@ def test_an_error_of_ovsdb_is_told_in_its_own_words(tmp_path: Path) -> None:
         client = ovsdb.Client(Node("n1", 1, *server.getsockname(), tmp_path, seconds=10.0))
         with contextlib.closing(client), pytest.raises(OSError, match="unknown database"):
             client.ask("Test")
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_nats_keeps_its_small_files_but_not_the_limit_that_caused_them(tmp_path):
+    adapter_of("nats-stream")
+    adapter = make_ready("nats-stream", "", {"cluster": "local", "seed": 1}, print, ("small_files=true",))
+    elements = [letter * 10_000 for letter in "abcdefghijklmno"]
+    with contextlib.closing(open_in(tmp_path, adapter)) as cluster:
+        clients = Clients(Watched(cluster))
+        for element in elements:
+            assert clients.ask("n1", "append", "a", element).status == 200
+        assert clients.ask("n1", "elements", "a").body["value"] == elements
+        assert len(list(tmp_path.glob("nodes/n1/data/jetstream/*/streams/splitbrain/msgs/*.blk"))) > 3
