@@ -21,8 +21,8 @@ from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.pause import PAUSE
 from splitbrain.harness.faults.power import POWER
+from splitbrain.harness.world.operators import leads
 from splitbrain.harness.world.scene import Installed, SimulatedFaultContext
-from splitbrain.raftnode.replica import LEADER
 
 TYPICAL_FAILOVER_SECONDS = 0.3  # of the built-in store
 
@@ -44,8 +44,8 @@ class SimulatedControls:
         return self._scene.world.now / NANOSECONDS
 
     def leader_term(self, node: str) -> int:
-        core = self._scene.hosts[node].core
-        return core.term if core.role == LEADER else 0
+        host = self._scene.hosts[node]
+        return host.core.term if leads(host) else 0
 
     def acknowledged_updates(self) -> int:
         """Counts committed entries, which the leader acknowledges at once."""
