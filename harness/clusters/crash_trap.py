@@ -20,6 +20,7 @@ class CrashTrap:
         self._proceed = proceed
         self._trap: Trap | None = None
         self._is_open = False  # whether the trap can still fire
+        self._ignored: frozenset[str] = frozenset()
         self._seen: dict[str, None] = {}  # an ordered set
         self._repeats = 0
         self._fired_at: str | None = None
@@ -29,7 +30,10 @@ class CrashTrap:
 
     def arm(self, trap: Trap) -> None:
         self.disarm()
-        self._trap, self._is_open = trap, True
+        self._trap, self._is_open, self._ignored = trap, True, trap.startup
+
+    def end_startup(self) -> None:
+        self._ignored = frozenset()
 
     def state(self) -> TrapState:
         has_stopped = self._stopping_thread is not None and _has_stopped(self._stopping_thread)
@@ -68,7 +72,7 @@ class CrashTrap:
         """Lets a call proceed, holds it or fails it."""
         trap = self._trap
         point = self._namer.name(listener, call) if trap else None
-        if trap is None or point is None:
+        if trap is None or point is None or (point in self._ignored and not self._held):
             self._proceed(listener, call)
             return
         self._repeats = self._repeats + 1 if point in self._seen else 0

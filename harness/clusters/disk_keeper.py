@@ -180,6 +180,9 @@ class NodeDisk:
     def arm_trap(self, trap: dict[str, Any]) -> None:
         self._trap.arm(msgspec.convert(trap, Trap))
 
+    def end_startup(self) -> None:
+        self._trap.end_startup()
+
     def trap_state(self) -> TrapState:
         return self._trap.state()
 

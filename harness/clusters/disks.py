@@ -128,6 +128,9 @@ class KeptDisks:
         else:
             self._first_traps[node] = trap
 
+    def end_startup(self, node: str) -> None:
+        self._ask(node, "end_startup")
+
     def trap_state(self, node: str) -> TrapState:
         if node in self._first_traps:
             return TrapState(None, ())

@@ -51,8 +51,8 @@ def _live(life: FaultLife, context: FaultContext, hit: Hit) -> None:
         return
     script = CrashScript(life, context, choice.phase, preferred=hit.nodes[0])
     # More crashes of a store that an earlier one has broken would only hide the cause.
-    if context.acknowledged() and not script.await_updates(1):
-        life.tell("not-reached", reason="the cluster did not acknowledge updates")
+    if not script.await_health():
+        life.tell("not-reached", reason="a node was down, or the cluster did not acknowledge updates")
         return
     series = CrashSeries(life, context, script)
     victim, disks = script.victim, context.disks
@@ -157,7 +157,7 @@ def _draw(card: str, rng: Random, _number: int) -> Drawn:
         "promote": rng.random() < 0.5,
         "effects": rng.randint(1, 4),  # for the simulator
         "crashes": rng.randint(1, MAX_CRASHES),
-        "restart_again": rng.random() < 1 / 3,
+        "restart_again": rng.random() < 0.5,
         "writes": rng.random() < WRITE_SHARES.get(kind, 0.0),
     }
     if card == MINORITY:

@@ -24,6 +24,7 @@ FEW_UPDATES = 5
 UPDATES_AS_LEADER = 25  # for clients to see the state of a promoted node
 MANY_UPDATES = 150
 LAG_SECONDS = 4.0  # the longest wait for many updates
+HEALTH_SECONDS = 2.0  # for a node that the supervisor is restarting
 RECOVERY_SECONDS = 10.0  # the longest wait for a start or an election
 
 
@@ -61,6 +62,13 @@ class CrashScript:
     def touched_nodes(self) -> list[ClusterNode]:
         return list({self.victim.node: self.victim, **self._killed}.values())
 
+    def await_health(self) -> bool:
+        """Returns whether all nodes listen, and the cluster still acknowledges updates if it ever has."""
+        nodes = self._context.nodes.values()
+        if not self.wait_until(lambda: all(node.serving for node in nodes), HEALTH_SECONDS):
+            return False
+        return not self._context.acknowledged() or self.await_updates(1)
+
     def prepare_start(self) -> None:
         """Kills the victim, and puts the other nodes into the state in which it is to start again."""
         self.kill([self.victim])
@@ -77,11 +85,14 @@ class CrashScript:
         if self.phase is Phase.QUORUM:
             self.kill(self._others[: self._minority])
 
-    def start_victim(self, unless: Callable[[], bool] = lambda: False) -> None:
+    def start_victim(
+        self, unless: Callable[[], bool] = lambda: False, on_listening: Callable[[], None] = lambda: None
+    ) -> None:
         """Starts the victim, and waits until it listens and the cluster serves, or until the victim has exited."""
         victim = self.victim
         self.start([victim])
         self.wait_until(lambda: unless() or victim.serving or victim.down, RECOVERY_SECONDS)
+        on_listening()
         self.await_updates(unless=lambda: unless() or victim.down)
 
     def restart_victim(self) -> None:

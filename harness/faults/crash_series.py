@@ -39,8 +39,9 @@ QUIET_SECONDS = 2.0
 FIRST_POINT_SECONDS = 5.0  # some stores listen long before they touch a file
 
 
-def trap_for(choice: Choice, kind: str) -> Trap:
-    return Trap(None, choice.avoid, modes={point: METHODS[kind][method] for point, method in choice.methods.items()})
+def trap_for(choice: Choice, kind: str, startup: frozenset[str] = frozenset()) -> Trap:
+    modes = {point: METHODS[kind][method] for point, method in choice.methods.items()}
+    return Trap(None, choice.avoid, modes=modes, startup=startup)
 
 
 def pinned_choice(crash: Crash) -> Choice:
@@ -57,6 +58,7 @@ class CrashSeries:
         self._kind, self._parameters = life.fault.kind, life.fault.parameters
         self._methods = list(METHODS[self._kind])
         self._action: str | None = None  # the maintenance action that was called last
+        self._startup: frozenset[str] = frozenset()  # of the latest trap
 
     def crash_in_phase(self, choice: Choice) -> bool:
         """Makes the first crash, and returns whether the victim reached a point. In a start phase, it is down now."""
@@ -78,7 +80,7 @@ class CrashSeries:
             self._withdraw_excuse()
             self._context.crash_coverage.add(Visit(phase, self._methods[0], None, seen, missed))
             return False
-        crash = Crash(phase, str(choice.method_at(point)), point, late, self._action)
+        crash = Crash(phase, str(choice.method_at(point)), point, late, point in self._startup, self._action)
         self._context.crash_coverage.add(Visit(phase, crash.method, point, seen, missed, late))
         if phase not in STARTS:
             self._life.tell("installed", mechanism="a trap on the node's file system calls")
@@ -104,7 +106,7 @@ class CrashSeries:
             )
             if point is None or method is None:
                 return
-            self._apply(Crash(phase, method, point))
+            self._apply(Crash(phase, method, point, listening=point in self._startup))
 
     def repeat_maintenance(self) -> None:
         """Runs the maintenance again, which may now meet the files that the interrupted attempt has left."""
@@ -127,11 +129,12 @@ class CrashSeries:
     def _watch(self, choice: Choice, *, swap: bool = False) -> tuple[str | None, tuple[str, ...]]:
         """Lets the victim do the work of a phase under a trap. Returns where the trap fired, and all points passed."""
         node, script = self._victim.node, self._script
-        self._disks.arm_trap(node, trap_for(choice, self._kind))
+        self._startup = self._startup_points(choice.phase)
+        self._disks.arm_trap(node, trap_for(choice, self._kind, self._startup))
         if choice.phase in STARTS:
             if swap:
                 script.swap_majority()
-            script.start_victim(unless=self._has_fired)
+            script.start_victim(unless=self._has_fired, on_listening=partial(self._disks.end_startup, node))
             if len(self._context.nodes) > 1:
                 self._await_catching_up(choice.phase)
         elif choice.phase is Phase.MAINTENANCE:
@@ -139,6 +142,19 @@ class CrashSeries:
         else:
             script.await_many_updates(unless=self._has_fired)
         return self._disks.close_trap(node), self._disks.trap_state(node).seen
+
+    def _startup_points(self, phase: Phase) -> frozenset[str]:
+        """Returns the points that count only once the victim listens.
+
+        A node may rewrite its log when it starts, and again when it installs a snapshot. Only the second call belongs
+        to the catching up, but a trap would always fire at the first.
+        """
+        if phase is not Phase.CATCH_UP:
+            return frozenset()
+        if "point" in self._parameters:
+            upcoming = crashes_in(self._parameters)[len(self.crashes) :]
+            return frozenset(crash.point for crash in upcoming[:1] if crash.listening)
+        return self._context.crash_coverage.typical_points(Phase.RESTART)
 
     def _await_catching_up(self, phase: Phase) -> None:
         previous, busy_polls, new_point_at = TrapState(None, ()), 0, self._life.now_seconds()

@@ -17,6 +17,7 @@ class Crash(msgspec.Struct, frozen=True, omit_defaults=True):
     method: str
     point: str
     late: bool = False  # the trap was armed only after the node had finished the work of the phase
+    listening: bool = False  # the trap let the point pass until the node listened
     action: str | None = None  # the maintenance action that was running
 
 

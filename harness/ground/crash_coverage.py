@@ -190,6 +190,10 @@ class CrashCoverage:
                 unreachable.update(self._phase(visit.phase).points)
             unreachable.difference_update(visit.seen)
 
+    def typical_points(self, phase: Phase) -> frozenset[str]:
+        with self._lock:
+            return frozenset(self._phase(phase).typical_points)
+
     def choose(self, phases: Sequence[Phase], methods: Sequence[str], *, writes: bool = False) -> Choice:
         """Returns the phase whose turn it is, with its cheapest points. Ties between phases are broken by order.
 

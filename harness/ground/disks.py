@@ -43,6 +43,7 @@ class Trap(msgspec.Struct, frozen=True):
     only: str | None = None
     pattern: str | None = None  # as tests name points; see `fits_pattern`
     modes: dict[str, TrapMode] = {}  # by point, or by kind of call
+    startup: frozenset[str] = frozenset()  # points that are neither trapped nor recorded before `end_startup`
 
     def mode_at(self, point: str) -> TrapMode | None:
         """Returns what happens at a point, or None if the trap lets it pass."""
@@ -115,6 +116,10 @@ class Disks(Protocol):
 
         A trap may be armed before the node's first start.
         """
+        ...
+
+    def end_startup(self, node: str) -> None:
+        """From now on, the trap treats its `startup` points like all others."""
         ...
 
     def trap_state(self, node: str) -> TrapState: ...

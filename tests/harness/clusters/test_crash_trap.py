@@ -38,9 +38,11 @@ class Program:
             self.disks = KeptDisks(errors, pytest.fail)
         self.process = None
 
-    def start(self, trap):
+    def start(self, trap, *, end_startup=False):
         self.disks.arm_trap("n1", trap)
         with self.disks.reported("n1", self.data) as channel, self._output.open("wb") as output:
+            if end_startup:
+                self.disks.end_startup("n1")
             command = reporting([sys.executable, "-I", "-S", "-c", SAVE_SNAPSHOT])
             self.process = subprocess.Popen(command, stdin=channel.fileno(), stdout=output, cwd=self.data)
 
@@ -108,6 +110,14 @@ def test_writes_to_the_data_folder_are_points_on_request(program):
     program.disks.release_trap("n1")
     assert program.process.wait(60) == 0
     assert [point for point in program.disks.trap_state("n1").seen if "write" in point] == ["write snap/*.tmp"]
+
+
+@pytest.mark.parametrize("is_over", [False, True])
+def test_points_of_the_startup_count_only_once_that_is_over(program, is_over):
+    program.start(Trap(TrapMode.FAIL, only=RENAME, startup=frozenset({RENAME})), end_startup=is_over)
+    program.process.wait(60)
+    assert program.output() == ("error 5\n" if is_over else "renamed\n")
+    assert (RENAME in program.disks.trap_state("n1").seen) == is_over
 
 
 def test_a_call_can_fail(program):

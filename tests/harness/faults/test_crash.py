@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
+from splitbrain.harness.faults import crash_phases
 from splitbrain.harness.faults.crash import validate_parameters
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.progress import Quiet
@@ -174,6 +175,13 @@ def test_a_fault_can_ask_for_plain_writes_as_points(run_crashes):
     record = run_crashes("safe", {**RESTART, "writes": True})
     assert record.outcome != "violation", record.reasons
     assert saved_parameters(record)["point"] == "write meta.new"
+
+
+def test_no_crash_starts_while_a_node_is_down(stage, monkeypatch):
+    monkeypatch.setattr(crash_phases, "HEALTH_SECONDS", 0.01)
+    stage.nodes["n2"].kill()
+    stage.live("crash:kill", ["n1"], order=("n1", "n2"))
+    assert stage.phases == ["not-reached"]
 
 
 @pytest.mark.parametrize("parameters", [{"phase": "sleep"}, {"method": "error in"}])
