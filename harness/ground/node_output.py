@@ -30,6 +30,7 @@ CRASH = re.compile(
 # Healthy nodes log these too, for example while a peer is down. They count only among the last lines.
 FATAL_LEVEL = re.compile(r"\b(fatal|panic|critical|assertion failed)\b", re.IGNORECASE)
 ERROR_LEVEL = re.compile(r"\berror\b|\[ERR\]|^[\w.]+(Error|Exception)\b", re.IGNORECASE)
+JSON_STACK_TRACE = re.compile(r',\s*"stack(_?trace)?":\s*"(?:[^"\\]|\\.)*"')
 TRACEBACK = "Traceback (most recent call last):"
 EXCEPTION = re.compile(r"(Caused by: )?[\w.$]+(Error|Exception)\b")
 
@@ -147,7 +148,7 @@ def find_first_error(lines: Sequence[str]) -> str | None:
 
 def _whole_message(lines: Sequence[str], index: int) -> str:
     """Returns a line together with its continuation: the message of a Rust panic or of a logged exception."""
-    message = lines[index].rstrip()
+    message = JSON_STACK_TRACE.sub("", lines[index].rstrip())
     following = lines[index + 1] if index + 1 < len(lines) else ""
     if message.endswith(":") or following.lstrip().startswith("what():") or EXCEPTION.match(following):
         message += f" {following.strip()}"
@@ -166,11 +167,11 @@ def _frame_of(error: str, lines: Sequence[str]) -> str | None:
 
 def quote_output(details: Mapping[str, Any], separator: str = "; ") -> str | None:
     """Quotes the first error, or else the last lines, of `exit_details`. Returns None if the node wrote nothing."""
-    last_lines = [line[:MAX_LINE_LENGTH] for line in details.get("last_lines", ())]
+    last_lines = [JSON_STACK_TRACE.sub("", line)[:MAX_LINE_LENGTH] for line in details.get("last_lines", ())]
     error = details.get("first_error")
     if error is None:
         return f"its last lines: {' / '.join(last_lines[-QUOTED_LINES:])}" if last_lines else None
-    if CRASH.search(error) or not last_lines or last_lines[-1].strip() in error:
+    if CRASH.search(error) or not last_lines or " ".join(last_lines[-1].split()) in error:
         return f"its first error: {error}"
     # A logged error may be harmless, and the real cause may be the last line, without a telling word.
     return f"its first error: {error}{separator}its last line: {last_lines[-1]}"

@@ -21,6 +21,7 @@ ASSERTION_STATUS = 70  # the exit status of a built-in node whose assertion has 
 SIGKILL_STATUSES = frozenset({-9, 128 + 9})  # as Python and as shells report it
 SHELL_SIGNAL_STATUSES = range(128 + 1, 128 + 32)
 HOST_ERRORS = ("No space left on device", "Cannot allocate memory", "Too many open files")
+ADDRESS_IN_USE = "address already in use"
 ASSERTION_MARKERS = ("assertion failed", "what this node has promised is lost")
 ASSERTION_PREFIX = "assertion failed: "
 TRUNCATED_COMMITTED = "that is committed: nodes that elected"  # a built-in node was told to drop committed entries
@@ -34,7 +35,7 @@ def record_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
         log.findings.append(_failed_assertion(event))
     elif not event.fields.get("starts_again") or _is_caused_by_host(event):
         log.findings.append(_final_exit(log, event))
-    elif event.fields["crashed"] and not is_excused(log, event.node, now_ns):
+    elif _has_crashed(event) and not is_excused(log, event.node, now_ns):
         log.crashes.setdefault(event.node, NodeExit(now_ns, event.fields))
     else:
         # The first of the starts that fail in the same way is nearest to the cause.
@@ -81,6 +82,11 @@ def _signature(node_exit: NodeExit) -> str:
     if error is None or NETWORK_ERROR.search(error):
         error = next((line for line in reversed(fields.get("last_lines", ())) if line.strip()), "")
     return error_signature(error) or f"status {code}"
+
+
+def _has_crashed(event: NodeEvent) -> bool:
+    """Returns whether the process had served. If its address was in use, another process accepted the connections."""
+    return event.fields["crashed"] and ADDRESS_IN_USE not in event.fields.get("first_error", "").lower()
 
 
 def _is_caused_by_host(event: NodeEvent) -> bool:

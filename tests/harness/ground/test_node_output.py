@@ -35,6 +35,10 @@ GO_STACKS = "goroutine 7 [running]:\nmain.apply(...)\n\t/src/error.go:12 +0x1d\n
             'app.BusyError: 5\nTraceback (most recent call last):\n  File "s.py", line 2, in f\nValueError: torn\n',
             "its first error: ValueError: torn",
         ),
+        (
+            '{"level":"fatal","msg":"no log","stacktrace":"main.open\\n\\t\\"a.go\\":7"}\n',
+            'its first error: {"level":"fatal","msg":"no log"}',
+        ),
         ("", None),
     ],
 )

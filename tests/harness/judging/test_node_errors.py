@@ -162,6 +162,11 @@ def test_a_panic_that_ends_a_node_is_one_finding(run, text):
     assert [finding.check for finding in run.findings()] == ["exit"]
 
 
+def test_a_process_that_cannot_bind_its_address_has_not_served(run):
+    run.exit("n1", 1, "FATAL listen tcp 10.0.0.1:80: bind: address already in use\n", crashed=True)
+    assert run.findings() == []
+
+
 def test_a_full_disk_of_the_host_is_recognized_in_a_go_panic(run):
     run.exit("n1", 1, f"panic: write /data/wal: no space left on device{STACK}", crashed=True)
     assert [finding.outcome for finding in run.findings()] == ["infrastructure"]
