@@ -152,7 +152,20 @@ def _whole_message(lines: Sequence[str], index: int) -> str:
     following = lines[index + 1] if index + 1 < len(lines) else ""
     if message.endswith(":") or following.lstrip().startswith("what():") or EXCEPTION.match(following):
         message += f" {following.strip()}"
+    if (cause := _root_cause(lines, index + 2)) is not None and cause not in message:
+        message += f" {cause}"
     return " ".join(message.split())[:MAX_LINE_LENGTH]
+
+
+def _root_cause(lines: Sequence[str], start: int) -> str | None:
+    """Returns the last cause in the Java stack trace at `start`. The outer exception often says nothing specific."""
+    cause = None
+    for index in range(start, len(lines)):
+        if lines[index].startswith("Caused by: "):
+            cause = lines[index]
+        elif not lines[index].startswith("\t"):
+            break
+    return cause
 
 
 def _frame_of(error: str, lines: Sequence[str]) -> str | None:

@@ -39,6 +39,10 @@ GO_STACKS = "goroutine 7 [running]:\nmain.apply(...)\n\t/src/error.go:12 +0x1d\n
             '{"level":"fatal","msg":"no log","stacktrace":"main.open\\n\\t\\"a.go\\":7"}\n',
             'its first error: {"level":"fatal","msg":"no log"}',
         ),
+        (
+            "ERROR exiting\na.StartException: failed\n\tat a.B.c(B.java:1)\nCaused by: a.EOFException\n\t... 3 more\nbye",
+            "its first error: ERROR exiting a.StartException: failed Caused by: a.EOFException; its last line: bye",
+        ),
         ("", None),
     ],
 )
