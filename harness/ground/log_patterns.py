@@ -101,7 +101,7 @@ HOST_ERROR = re.compile(
 
 NETWORK_ERROR = re.compile(
     r"connection ?(refused|reset|aborted|closed)|broken ?pipe|timed? ?out|unreachable|no route to host|not ?connected"
-    r"|addr(ess already )?in ?use|addrinuse|socket closed|eofexception|unexpectedeof|deadline exceeded|\bdial tcp",
+    r"|addr(ess already )?in ?use|addrinuse|socket closed|unexpectedeof|deadline exceeded|\bdial tcp",
     re.IGNORECASE,
 )
 """Faults cause these errors all the time."""

@@ -40,8 +40,8 @@ GO_STACKS = "goroutine 7 [running]:\nmain.apply(...)\n\t/src/error.go:12 +0x1d\n
             'its first error: {"level":"fatal","msg":"no log"}',
         ),
         (
-            "ERROR exiting\na.StartException: failed\n\tat a.B.c(B.java:1)\nCaused by: a.EOFException\n\t... 3 more\nbye",
-            "its first error: ERROR exiting a.StartException: failed Caused by: a.EOFException; its last line: bye",
+            "ERROR exiting\na.StartException\n\tat a.B.c()\nCaused by: a.EOFException\n\t... 3 more\nERROR bye",
+            "its first error: ERROR exiting a.StartException Caused by: a.EOFException; its last line: ERROR bye",
         ),
         ("", None),
     ],
