@@ -6,6 +6,7 @@ What an outcome means for the operation is decided in `harness/worker.py`. Stand
 from __future__ import annotations
 
 import contextlib
+import importlib
 import inspect
 import queue
 import socket
@@ -17,7 +18,7 @@ from dataclasses import replace
 from functools import lru_cache
 from http.client import HTTPException
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -39,9 +40,6 @@ from splitbrain.harness.systems.system import (
     reached,
     unasked,
 )
-
-if TYPE_CHECKING:
-    import asyncio
 
 FIRST_PAUSE, LONGEST_PAUSE = 0.04, 0.2  # seconds between two rounds in which no node could do it
 # While no node serves, all clients wait and would ask the same nodes hundreds of times a second. So the clients of one
@@ -91,7 +89,7 @@ class ClientGroup:
         self._unreachable_until = dict.fromkeys(self.by_name, 0.0)
         # Reads and updates are kept apart, because a node may serve reads while it refuses updates.
         self._refuses_until = {reads: dict.fromkeys(self.by_name, 0.0) for reads in (False, True)}
-        self.loop: asyncio.AbstractEventLoop | None = None
+        self.loop: Any = None  # asyncio's event loop, once an `async` method has been called
         self.lock = threading.Lock()
         self._looked = 0.0
         self._logged_places: set[str] = set()
@@ -102,8 +100,7 @@ class ClientGroup:
         """What a method returned, whether it is `async` or not."""
         if type(result) in PLAIN_RESULTS or not inspect.isawaitable(result):
             return result
-        import asyncio  # few adapters need it, and every client process would pay for the import
-
+        asyncio = importlib.import_module("asyncio")  # few adapters need it, and it is slow to import
         with self.lock:
             if self.loop is None:
                 self.loop = asyncio.new_event_loop()
