@@ -58,6 +58,7 @@ AROUND = 6.0  # seconds that a run takes beside its load
 MEASURED = 8  # runs
 FOR_MEASURING = 0.3  # of the budget
 HALF = 0.5
+AT_THE_BEGINNING = 2  # faults near the first operation of a counterexample that are tried alone
 KNOWN_EXIT_SECONDS = 6.0
 MAX_STORY_FAULTS = 6
 SHORT = "r"  # the folder with runs of candidates: the path of a socket among a node's data has 107 characters at most
@@ -161,7 +162,7 @@ def nearest(scenario: Scenario, run: RunFiles) -> list[Any]:
     spans, moments = {span.id: span for span in run.faults}, when(run)
 
     def distance(fault: Any) -> tuple[int, int]:
-        return min(max(0, fault.at - each, each - fault.until) for each in moments), -fault.at
+        return min(_distance(fault, moment) for moment in moments), -fault.at
 
     faults = []
     for fault in scenario.faults:
@@ -174,6 +175,10 @@ def nearest(scenario: Scenario, run: RunFiles) -> list[Any]:
             targets = tuple(span.nodes) if follows else fault.targets
             faults.append(replace(fault, at=span.start, until=until, targets=targets))
     return sorted(faults, key=distance)
+
+
+def _distance(fault: Any, moment_ns: int) -> int:
+    return int(max(0, fault.at - moment_ns, moment_ns - fault.until))
 
 
 def around(scenario: Scenario, faults: Sequence[Any], last: int, lead_ns: int = LEAD, **plan: Any) -> Scenario:
@@ -204,7 +209,8 @@ class _Search:
         self.begun = time.monotonic()
         self.runs = self.tried = 0
         self._wanted = cause_of(files.findings)
-        self._near, self._last = nearest(scenario, files), when(files)[1]
+        self._near = nearest(scenario, files)
+        self._earliest, self._last = when(files)
         called = (action for span in files.faults for action in span.evidence("installed").get("actions", ()))
         self._actions = list(dict.fromkeys(called))  # of maintenance
         self._out, self._budget, self._progress = trials, budget, progress
@@ -251,6 +257,9 @@ class _Search:
             "workloads": (self._wanted.subject,) if self._wanted.check == "history" else plan.workloads,
         }
         yield around(self.best, near[:1], self._last, **few)
+        # An update may be lost under one fault, and be missed only under a later one that has nothing to do with it.
+        for fault in sorted(near, key=lambda fault: _distance(fault, self._earliest))[:AT_THE_BEGINNING]:
+            yield around(self.best, [fault], self._last, **few)
         yield from self._single_scripts(few)
         for count in range(2, min(NEAREST, len(near)) + 1):
             yield around(self.best, near[:count], self._last, **few)

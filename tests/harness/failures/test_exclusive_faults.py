@@ -159,6 +159,15 @@ def test_an_earlier_script_is_tried_alone_before_several_together(shrink):
     assert max(len(scenario.faults) for scenario in tried) == 1
 
 
+def test_the_fault_under_which_an_update_was_lost_is_tried_early(shrink, monkeypatch):
+    monkeypatch.setattr(real, "when", lambda _: (SECOND, 5 * SECOND))
+    monkeypatch.setattr(real, "NEAREST", 1)
+    _, tried = shrink(lambda scenario: "sync db" in points(scenario))
+    first, second, *_ = dict.fromkeys(tuple(points(scenario)) for scenario in tried)
+    assert (first, second) == (("rename snap",), ("sync db",))
+    assert len([scenario for scenario in tried if points(scenario) == ["rename snap"]]) == 2, "it was tried only once"
+
+
 def test_a_further_crash_is_tried_alone(shrink):
     result, _ = shrink(lambda scenario: "unlink meta" in str(scenario.faults))
     (fault,) = result.faults
