@@ -16,7 +16,7 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.ground.crash_coverage import CoverageRecord, summarize
-from splitbrain.harness.judging.judge import Judgement, judge
+from splitbrain.harness.judging.judge import judge
 from splitbrain.harness.judging.requirements import warnings
 from splitbrain.harness.judging.run_log import RunLog, new_log
 from splitbrain.harness.opening import check_adapter, drive_scenario
@@ -29,7 +29,7 @@ from splitbrain.harness.results import RunResult, write_results
 from splitbrain.harness.search import memory_file
 from splitbrain.harness.search.coverage import SearchCoverage, summarize_search
 from splitbrain.harness.search.kinds import is_search
-from splitbrain.harness.search.memory import SearchMemory
+from splitbrain.harness.search.memory import RunRecord, SearchMemory
 from splitbrain.harness.search.run_record import record_run
 from splitbrain.harness.simulation.scenario import Scenario, scenario_of
 from splitbrain.harness.store import RunFolder
@@ -103,7 +103,7 @@ def run_scenario(
     judgement = judge(log, progress.say)
     coverage = None
     if memory is not None and log.progress:
-        coverage = _remember(log, judgement, memory, folder, progress)
+        coverage = _remember(log, record_run(log, judgement, _fingerprint(facts)), memory, folder, progress)
     elif log.crash_visits:
         record = CoverageRecord()
         for visit in log.crash_visits:
@@ -114,11 +114,16 @@ def run_scenario(
     return write_results(scenario, folder, facts, log, judgement, progress, draw=draw, coverage=coverage)
 
 
+def _fingerprint(facts: dict[str, Any]) -> str:
+    """Returns text that changes with the adapter's code, the store's version and the digest of its build."""
+    system = facts["system"]
+    return " ".join([system["digest"], system["version"], str(facts["build"].get("digest", ""))]).strip()
+
+
 def _remember(
-    log: RunLog, judgement: Judgement, memory: SearchMemory, folder: RunFolder, progress: Watcher
+    log: RunLog, record: RunRecord, memory: SearchMemory, folder: RunFolder, progress: Watcher
 ) -> SearchCoverage:
     """Adds the run to the memory of the search. If that fails, the outcome of the run is still valid."""
-    record = record_run(log, judgement)
     try:
         folder.write(memory_file.RUN_RECORD_FILE, record)
         memory = memory_file.add_run(log.plan, record)

@@ -23,6 +23,7 @@ from splitbrain.harness.campaigns import journey
 from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.campaigns.pool import LOOK_SECONDS, WorkerPool, limit_of, without_result
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.plan import Plan
 from splitbrain.harness.program import PROGRAM
 from splitbrain.harness.search import memory_file
 from splitbrain.harness.search.kinds import is_search
@@ -118,9 +119,16 @@ class Workers(WorkerPool):
         done = msgspec.json.decode(answer, type=JobResult)
         if done.record.run:
             done.record.run = str(run)
-            memory_file.add_remote_run(errand.plan, run)
+            self._remember(errand.plan, run)
             done.rows[0] = msgspec.structs.replace(done.rows[0], run=run.name)
         return done
+
+    def _remember(self, plan: Plan, run: Path) -> None:
+        """Adds a run to the memory of the search. If that fails, the run's result still counts."""
+        try:
+            memory_file.add_remote_run(plan, run)
+        except (OSError, ClusterError, msgspec.DecodeError) as error:
+            self._say(f"later runs will not know what {run.name} has tried: {error}")
 
     def _unpacked(self, packed: bytes, campaign: Path) -> Path:
         """Where the folder of a run is now; another worker may have begun one of the same name."""

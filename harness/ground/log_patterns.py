@@ -36,7 +36,10 @@ GO_FRAME = r"(?m)^ *(?!runtime\.|panic\(|net/http\.|internal/)(?:[\w.@-]+/)*([\w
 
 RUST_PANIC = r"thread '.*' (?:\(\d+\) )?panicked at "
 RUST_MESSAGE = r"(?:\S+:\n)?"  # since Rust 1.73, the message has a line of its own
-RUST_BUGS = r"assertion|index out of bounds|attempt to |called `Option::unwrap|internal error: entered unreachable"
+RUST_BUGS = (
+    r"assertion|index out of bounds|called `Option::unwrap|internal error: entered unreachable"
+    r"|attempt to (?:add|subtract|multiply|divide|negate|shift|calculate the remainder) "
+)
 
 SANITIZER_FRAME = r"(?m)^ +#\d+ (?:0x\w+ in )?(?!_|0x)([\w:~]+)"
 
@@ -95,16 +98,18 @@ DEFAULT_PATTERNS = (
 )
 
 HOST_ERROR = re.compile(
-    r"no space left on device|cannot allocate memory|too many open files|out of memory|bad_alloc", re.IGNORECASE
+    r"no space left on device|cannot allocate memory|too many open files|out of memory|bad_alloc"
+    r"|newosproc|failed to (create new OS|spawn) thread|unable to create (new )?native thread|can't start new thread",
+    re.IGNORECASE,
 )
 """The machine ran out of a resource, so the store is not at fault."""
 
 NETWORK_ERROR = re.compile(
-    r"connection ?(refused|reset|aborted|closed)|broken ?pipe|timed? ?out|unreachable|no route to host|not ?connected"
+    r"connection ?(refused|reset|aborted|closed)|broken ?pipe|timed? ?out|(host|network) ?(is )?unreachable|no route to host|not ?connected"
     r"|addr(ess already )?in ?use|addrinuse|socket closed|unexpectedeof|deadline exceeded|\bdial tcp",
     re.IGNORECASE,
 )
 """Faults cause these errors all the time."""
 
-HANDLED = re.compile(r"\b(TRACE|DEBUG|INFO)\b|(?i:\bignor(e|ed|ing)\b)")
+HANDLED = re.compile(r"\b(TRACE|DEBUG|INFO|FINE(R|ST)?)\b|(\[|level=)(trace|debug|info)\b|(?i:\bignor(e|ed|ing)\b)")
 """In the line before a logged Java exception, this shows that the program expects the exception."""

@@ -47,7 +47,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     promise: str = ""  # of a history: what its clients were promised
     node: str = ""
     evidence: str = ""
-    at_ns: int | None = None  # of a log line or a difference between replicas: when it was first seen
+    at_ns: int | None = None  # of a log line, an exit or a difference between replicas: when it was first seen
 
     @property
     def lines(self) -> list[str]:

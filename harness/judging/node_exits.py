@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 
 from splitbrain.harness.cluster import NANOSECONDS, NodeEvent
-from splitbrain.harness.ground.log_patterns import NETWORK_ERROR
+from splitbrain.harness.ground.log_patterns import HOST_ERROR, NETWORK_ERROR
 from splitbrain.harness.ground.node_output import CRASH, quote_output
 from splitbrain.harness.judging.error_signature import error_signature
 from splitbrain.harness.judging.fault_history import describe_faults_before, describe_last_crash, is_excused
@@ -20,7 +20,6 @@ from splitbrain.harness.systems.catalog import OWN
 ASSERTION_STATUS = 70  # the exit status of a built-in node whose assertion has failed
 SIGKILL_STATUSES = frozenset({-9, 128 + 9})  # as Python and as shells report it
 SHELL_SIGNAL_STATUSES = range(128 + 1, 128 + 32)
-HOST_ERRORS = ("No space left on device", "Cannot allocate memory", "Too many open files")
 ADDRESS_IN_USE = "address already in use"
 ASSERTION_MARKERS = ("assertion failed", "what this node has promised is lost")
 ASSERTION_PREFIX = "assertion failed: "
@@ -67,7 +66,8 @@ def _exit_finding(log: RunLog, node: str, node_exit: NodeExit, *, stayed_down: b
     ]
     if cause is None:
         lines += describe_faults_before(log, node, node_exit.at_ns)
-    return Finding("violation", "exit", part=_signature(node_exit), node=node, evidence="\n".join(lines))
+    evidence = "\n".join(lines)
+    return Finding("violation", "exit", part=_signature(node_exit), node=node, evidence=evidence, at_ns=node_exit.at_ns)
 
 
 def _signature(node_exit: NodeExit) -> str:
@@ -95,7 +95,7 @@ def _is_caused_by_host(event: NodeEvent) -> bool:
     lines = event.fields.get("last_lines", [])[-3:]
     if CRASH.search(first_error := event.fields.get("first_error", "")):
         lines = [first_error, *lines]  # the last lines of a panic are its stack trace
-    return any(error.lower() in line.lower() for line in lines for error in HOST_ERRORS)
+    return any(HOST_ERROR.search(line) for line in lines)
 
 
 def _failed_assertion(event: NodeEvent) -> Finding:

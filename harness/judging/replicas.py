@@ -50,6 +50,7 @@ class ReplicaComparison:
         self._differences: Differences = {}
         self._stable_since_ns = start_ns
         self._stable_rounds = 0
+        self._all_read_ns = start_ns  # when all replicas that differ were last read
         self.finding: Finding | None = None
         self.summary: str | None = None  # set when the comparison is over
 
@@ -59,6 +60,8 @@ class ReplicaComparison:
         differences = find_differences(states)
         if differences and not self._holds_client_data(states):
             self.summary = "the replicas could not be compared: `local_state` returns no key that the clients used"
+            return
+        if self._has_lost_sight_of_a_difference(states, now_ns):
             return
         if differences != self._differences:
             self._differences, self._stable_since_ns, self._stable_rounds = differences, now_ns, 0
@@ -72,6 +75,13 @@ class ReplicaComparison:
             self.summary = f"the replicas differ in {counted(len(differences), 'key')}"
         if self.summary is None and now_ns - self._start_ns >= MAX_RECOVERY_TIMES * self._recovery_ns:
             self.summary = "the replicas could not be compared, because they kept changing"
+
+    def _has_lost_sight_of_a_difference(self, states: Mapping[str, Mapping[str, Any]], now_ns: int) -> bool:
+        """Returns whether a replica that differed is unreadable for the moment, so that this round shows nothing."""
+        compared = {node for values in self._differences.values() for node in values}
+        if compared <= states.keys():
+            self._all_read_ns = now_ns
+        return not compared <= states.keys() and now_ns - self._all_read_ns < self._recovery_ns
 
     def _holds_client_data(self, states: Mapping[str, Mapping[str, Any]]) -> bool:
         """An older adapter's `local_state` may return a status instead. A store may put a prefix before keys."""

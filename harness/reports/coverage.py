@@ -54,6 +54,8 @@ def describe_map(coverage: CoverageMap) -> list[str]:
 def coverage_headline(coverage: CoverageMap) -> str:
     totals = coverage.so_far
     effort = f"{format_duration(totals.seconds)} under load in {counted(totals.runs, 'run')}"
+    if coverage.since_change is not None:
+        effort += f", but only {format_duration(coverage.since_change.seconds)} since the store or its adapter changed"
     return f"{DEPTH_PHRASES[coverage.depth]} ({effort})"
 
 

@@ -59,6 +59,7 @@ class CoverageMap(msgspec.Struct, frozen=True):
     phases: list[TileRow]
     families: list[TileRow]
     ruled_out: list[str]
+    since_change: Totals | None = None
 
     @property
     def points(self) -> list[Tile]:
@@ -109,6 +110,7 @@ def map_coverage(coverage: SearchCoverage, crash_points: Sequence[PointSummary])
         phases=[TileRow(name, tiles) for name, tiles in phases.items()],
         families=[TileRow(name, tiles) for name, tiles in families.items()],
         ruled_out=coverage.ruled_out,
+        since_change=coverage.since_change,
     )
 
 

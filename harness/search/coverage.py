@@ -34,6 +34,7 @@ class SearchCoverage(msgspec.Struct, frozen=True):
     kinds: list[KindSummary]  # all that the run could choose from
     ruled_out: list[str] = []  # families that chaos left out because of the user, the adapter or the machine
     failed_points: list[FailedPoint] = []
+    since_change: Totals | None = None  # the part of `so_far` after the store or its adapter last changed, if one did
 
 
 def summarize_search(plan: Plan, memory: SearchMemory, run: RunRecord, unavailable: Collection[str]) -> SearchCoverage:
@@ -45,4 +46,5 @@ def summarize_search(plan: Plan, memory: SearchMemory, run: RunRecord, unavailab
         record = memory.kinds.get(kind, KindRecord())
         kinds.append(KindSummary(kind, tries[kind], record.tries, record.failures))
     ruled_out = [family for family in SCHEDULED if family not in allowed and CHAOS in plan.faults]
-    return SearchCoverage(run.totals, memory.totals, kinds, ruled_out, memory.failed_points)
+    since_change = memory.since_change if memory.since_change != memory.totals else None
+    return SearchCoverage(run.totals, memory.totals, kinds, ruled_out, memory.failed_points, since_change)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from typing import Literal
 
 import msgspec
 
@@ -29,7 +30,7 @@ class Totals(msgspec.Struct, frozen=True):
         )
 
 
-class Attempt(msgspec.Struct, frozen=True):
+class FaultAttempt(msgspec.Struct, frozen=True):
     """A fault that was started."""
 
     kind: str  # as in `--faults`, for example "kill:leader"
@@ -49,9 +50,10 @@ class RunRecord(msgspec.Struct, frozen=True):
     """What one run has tried."""
 
     totals: Totals
-    attempts: list[Attempt]
+    attempts: list[FaultAttempt]
     crash_visits: list[Visit] = []
     failed_point: FailedPoint | None = None
+    fingerprint: str = ""  # of the adapter and the store's version
 
 
 class KindRecord(msgspec.Struct, omit_defaults=True):
@@ -66,14 +68,19 @@ class KindRecord(msgspec.Struct, omit_defaults=True):
 class SearchMemory(msgspec.Struct):
     """The sum of all runs with one store."""
 
-    version: int = 1
+    version: Literal[1] = 1
     totals: Totals = Totals()
+    fingerprint: str = ""  # in the last run
+    since_change: Totals = Totals()  # of the runs with that fingerprint
     kinds: dict[str, KindRecord] = {}
     crash_points: CoverageRecord = msgspec.field(default_factory=CoverageRecord)
     failed_points: list[FailedPoint] = []
 
     def add(self, run: RunRecord) -> None:
+        if run.fingerprint != self.fingerprint:
+            self._note_change(run.fingerprint)
         self.totals += run.totals
+        self.since_change += run.totals
         for attempt in run.attempts:
             record = self.kinds.setdefault(attempt.kind, KindRecord())
             record.attempts += 1
@@ -84,6 +91,13 @@ class SearchMemory(msgspec.Struct):
             self.crash_points.add(visit)
         if run.failed_point is not None and run.failed_point not in self.failed_points:
             self.failed_points.append(run.failed_point)
+
+    def _note_change(self, fingerprint: str) -> None:
+        """The search continues with a changed store, but the failures of the old one may be fixed."""
+        self.fingerprint, self.since_change = fingerprint, Totals()
+        self.failed_points = []
+        for record in self.kinds.values():
+            record.failures = 0
 
     def attempts_by_kind(self) -> Counter[str]:
         return Counter({kind: record.attempts for kind, record in self.kinds.items()})

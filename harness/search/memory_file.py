@@ -19,22 +19,27 @@ MAX_NAME_LENGTH = 80
 
 
 def path_for(plan: Plan) -> Path:
-    """Returns the file for the plan's store. Each build, set of options and cluster size has its own."""
+    """Returns the file for the plan's store. Each adapter, build, set of options and cluster has its own."""
     store = f"{plan.tested} {plan.nodes} nodes"
     readable = re.sub(r"[^\w=-]+", "-", store, flags=re.ASCII)[:MAX_NAME_LENGTH]
-    digest = hashlib.sha256(store.encode(errors="replace")).hexdigest()[:8]
+    identity = " ".join([str(Path(plan.system)), store, plan.cluster, *plan.at])
+    digest = hashlib.sha256(identity.encode(errors="replace")).hexdigest()[:8]
     return Path(plan.out, FOLDER, f"{readable}-{digest}.json")
 
 
 def load(plan: Plan) -> SearchMemory:
-    """Returns the saved memory, or an empty one. Raises `ClusterError` if the file is damaged."""
+    """Returns the saved memory, or an empty one. Raises `ClusterError` if the file cannot be read."""
     path = path_for(plan)
     try:
         return msgspec.json.decode(path.read_bytes(), type=SearchMemory)
     except (FileNotFoundError, NotADirectoryError):
         return SearchMemory()
+    except OSError as error:
+        raise ClusterError(f"{path} cannot be read: {error.strerror}") from error
     except DAMAGED as error:
-        raise ClusterError(f"{path} is damaged ({error}); delete it to start the search anew") from error
+        raise ClusterError(
+            f"{path} is damaged, or from a later release ({error}); delete it to start the search anew"
+        ) from error
 
 
 def save(plan: Plan, memory: SearchMemory) -> None:

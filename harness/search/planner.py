@@ -94,9 +94,9 @@ class _Planner:
             faults += episode
             if episode_type == MIXTURE:
                 end_ns += self._to_ns(GAP_SECONDS)
-                seconds = (end_ns - start_ns) / NANOSECONDS
-            else:
-                seconds = self._expected_seconds(episode_type)
+            seconds = (end_ns - start_ns) / NANOSECONDS
+            if episode_type != MIXTURE:
+                seconds = max(seconds, self._expected_seconds(episode_type))
             self._usage[episode_type] += seconds / TIME_SHARES[episode_type]
             expected_seconds += seconds
             start_ns = end_ns + 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 
 from splitbrain.harness.cluster import FINAL_PHASES, NANOSECONDS, Fault
@@ -9,12 +10,15 @@ from splitbrain.harness.ground.crash_coverage import Phase
 from splitbrain.harness.judging.judge import Judgement
 from splitbrain.harness.judging.run_log import RunLog, last_crash_of
 from splitbrain.harness.search.kinds import kind_of
-from splitbrain.harness.search.memory import Attempt, FailedPoint, RunRecord, Totals
+from splitbrain.harness.search.memory import FailedPoint, FaultAttempt, RunRecord, Totals
 
 
-def record_run(log: RunLog, judgement: Judgement) -> RunRecord:
+def record_run(log: RunLog, judgement: Judgement, fingerprint: str) -> RunRecord:
+    """Returns what the run has tried. `fingerprint` changes whenever the store is known to have changed."""
+    # Without the final reads and checks, a run has not shown that the store survived its faults.
+    is_checked = log.ended or judgement.outcome == "violation"
     culprit = _last_fault_before_violation(log, judgement)
-    attempts = list(_attempts(log, culprit))
+    attempts = list(_attempts(log, culprit, is_checked=is_checked))
     last_response_ns = log.completions[-1][0] if log.completions else 0
     totals = Totals(
         runs=1,
@@ -26,17 +30,20 @@ def record_run(log: RunLog, judgement: Judgement) -> RunRecord:
     failed_point = None
     if culprit is not None and {"phase", "point"} <= culprit.parameters.keys():
         failed_point = FailedPoint(Phase(culprit.parameters["phase"]), culprit.parameters["point"])
-    return RunRecord(totals, attempts, log.crash_visits, failed_point)
+    return RunRecord(totals, attempts, log.crash_visits if is_checked else [], failed_point, fingerprint)
 
 
-def _attempts(log: RunLog, culprit: Fault | None) -> Iterator[Attempt]:
+def _attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool) -> Iterator[FaultAttempt]:
     for fault in log.schedule:
         times = {step.phase: step.at for step in log.progress if step.fault == fault.id}
         if "requested" not in times:
             continue
         end_ns = max(times.values()) if times.keys() & FINAL_PHASES else max(step.at for step in log.progress)
-        seconds = round((end_ns - times["requested"]) / NANOSECONDS, 3)
-        yield Attempt(kind_of(fault), seconds, took_effect="bitten" in times, failed=fault is culprit)
+        duration_ns = end_ns - times["requested"]
+        if isinstance(fault.at, int) and isinstance(fault.until, int):
+            duration_ns = max(duration_ns, fault.until - fault.at)  # the next fault does not come any earlier
+        took_effect = is_checked and "bitten" in times
+        yield FaultAttempt(kind_of(fault), round(duration_ns / NANOSECONDS, 3), took_effect, failed=fault is culprit)
 
 
 def _last_fault_before_violation(log: RunLog, judgement: Judgement) -> Fault | None:
@@ -44,15 +51,16 @@ def _last_fault_before_violation(log: RunLog, judgement: Judgement) -> Fault | N
     violations = [finding for finding in judgement.findings if finding.outcome == "violation"]
     if not violations:
         return None
+    times = [finding.at_ns for finding in violations if finding.at_ns is not None]
+    violation_ns = min([*times, *_impossible_operation_times(log, judgement)], default=math.inf)
     for finding in violations:
-        if finding.check != "history" and finding.node and (crash := last_crash_of(log, finding.node)):
+        if finding.check != "history" and finding.node and (crash := last_crash_of(log, finding.node, violation_ns)):
             return crash
-    violation_ns = min(_impossible_operation_times(log, judgement), default=None)
     effective = {step.fault for step in log.progress if step.phase == "bitten"}
     started = [
         step.fault
         for step in log.progress
-        if step.phase == "requested" and step.fault in effective and (violation_ns is None or step.at <= violation_ns)
+        if step.phase == "requested" and step.fault in effective and step.at <= violation_ns
     ]
     return next((fault for fault in log.schedule if started and fault.id == started[-1]), None)
 

@@ -112,6 +112,11 @@ def frame(message: Any) -> bytes:
     return LENGTH.pack(len(payload)) + payload
 
 
+def _sorted_if_set(value: Any) -> Any:
+    """Sets cross the pipe as lists, and each process would order them by its own hashes."""
+    return sorted(value, key=repr) if isinstance(value, set | frozenset) else value
+
+
 class ClientServer:
     """One such process."""
 
@@ -172,6 +177,8 @@ class ClientServer:
                         f"environment() ({place_of(method)}) returned {shown(result)}; it must return a dict"
                     )
                 result = {str(name): str(value) for name, value in result.items()}
+            if call.method == "local_state" and isinstance(result, Mapping):
+                result = {key: _sorted_if_set(value) for key, value in result.items()}
             self.tell(AdapterReply(call.number, result))
         except AdapterError as error:
             self.tell(AdapterReply(call.number, failure=str(error)))

@@ -262,7 +262,7 @@ class Answer:
         """The content, read as JSON."""
         try:
             return msgspec.json.decode(self.content)
-        except ValueError:
+        except (ValueError, msgspec.DecodeError):
             pass  # `json` is slower, but accepts more (NaN, UTF-16), and raises the errors that adapters expect
         return json.loads(self.content)
 

@@ -53,6 +53,7 @@ BUGS = [
 ]
 ABORTS = [
     f"panic: the log has a gap\n{GO_STACK}",
+    f"panic: unreachable\n{GO_STACK}",
     "thread 'main' panicked at src/wal.rs:4:5:\nbad checksum\n",
     "terminate called after throwing an instance of 'std::logic_error'\n  what():  gap\n",
     "Kernel pid terminated (application_controller)\n",
@@ -69,6 +70,11 @@ HARMLESS = [
     "thread 'peer' panicked at src/net.rs:4:5:\ncalled `Result::unwrap()` on an `Err` value: ConnectionReset\n",
     f"panic: write /data/wal: no space left on device\n{GO_STACK}",
     f"fatal error: runtime: out of memory\n{GO_STACK}",
+    f"fatal error: newosproc\n{GO_STACK}",
+    "thread 'main' panicked at src/main.rs:4:5:\nfailed to spawn thread: Resource temporarily unavailable\n",
+    "thread 'peer' panicked at src/net.rs:4:5:\nattempt to connect to peer failed: Connection refused\n",
+    f"FINE: probing\njava.lang.NullPointerException\n{JAVA_STACK}",
+    f"12:00 [debug] probing\njava.lang.NullPointerException\n{JAVA_STACK}",
     "==7==ERROR: LeakSanitizer: detected memory leaks\n",
     "=CRASH REPORT====\n    exception error: no match of right hand side value {error,closed}\n",
     'put key=a value="panic: runtime error: x"\nput key=b value=java.lang.NullPointerException\n',

@@ -167,8 +167,11 @@ def test_a_process_that_cannot_bind_its_address_has_not_served(run):
     assert run.findings() == []
 
 
-def test_a_full_disk_of_the_host_is_recognized_in_a_go_panic(run):
-    run.exit("n1", 1, f"panic: write /data/wal: no space left on device{STACK}", crashed=True)
+@pytest.mark.parametrize(
+    "error", ["panic: write /data/wal: no space left on device", "fatal error: runtime: out of memory"]
+)
+def test_a_lack_of_the_hosts_resources_is_recognized_in_a_go_panic(run, error):
+    run.exit("n1", 1, f"{error}{STACK}", crashed=True)
     assert [finding.outcome for finding in run.findings()] == ["infrastructure"]
 
 

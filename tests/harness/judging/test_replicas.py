@@ -137,3 +137,8 @@ def test_an_older_method_that_returns_a_status_accuses_nobody():
         comparison.run_round(seconds * NANOSECONDS)
     assert comparison.finding is None
     assert "returns no key that the clients used" in comparison.summary
+
+
+def test_a_replica_that_is_unreadable_now_and_then_cannot_hide_its_difference():
+    comparison, _ = compare(lambda seconds: None if seconds % 4 == 3 else {**STATE, "a": 2})
+    assert comparison.finding.node == "n3"

@@ -8,13 +8,14 @@ import pytest
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.ground.crash_coverage import Phase, Visit
 from splitbrain.harness.plan import Plan
+from splitbrain.harness.reports.coverage import coverage_lines
 from splitbrain.harness.search import memory_file
 from splitbrain.harness.search.coverage import summarize_search
-from splitbrain.harness.search.memory import Attempt, RunRecord, Totals
+from splitbrain.harness.search.memory import FailedPoint, FaultAttempt, RunRecord, Totals
 
 RUN = RunRecord(
     Totals(runs=1, seconds=30, faults=1, elections=2, restarts=3),
-    [Attempt("kill:leader", 2.0, took_effect=True), Attempt("pause:one", 1.0, took_effect=False)],
+    [FaultAttempt("kill:leader", 2.0, took_effect=True), FaultAttempt("pause:one", 1.0, took_effect=False)],
     [Visit(Phase.RESTART, "kill before", "create lock", ("create lock", "sync log"))],
 )
 
@@ -35,7 +36,7 @@ def test_concurrent_runs_all_count(plan):
 def test_each_build_and_cluster_size_has_its_own_memory_inside_the_results_folder(plan, tmp_path):
     memory_file.add_run(plan, RUN)
     assert memory_file.path_for(plan).parent.parent == tmp_path
-    for change in ({"build": "other"}, {"nodes": 3}, {"options": ("a=/c",)}):
+    for change in ({"build": "other"}, {"nodes": 3}, {"system": "other/my store.py"}, {"options": ("a=/c",)}):
         assert memory_file.load(msgspec.structs.replace(plan, **change)).totals.runs == 0
     assert memory_file.load(msgspec.structs.replace(plan, seed=9, name="nightly")).totals.runs == 1
 
@@ -56,3 +57,13 @@ def test_a_damaged_file_is_named_and_kept(plan):
     with pytest.raises(ClusterError, match=r"\.json is damaged.*delete it"):
         memory_file.add_run(plan, RUN)
     assert path.read_text() == "{"
+
+
+def test_a_changed_store_continues_the_search_but_does_not_inherit_its_hours_or_failures(plan):
+    failed = msgspec.structs.replace(RUN, fingerprint="1.0", failed_point=FailedPoint(Phase.RESTART, "create lock"))
+    coverage = summarize_search(plan, memory_file.add_run(plan, failed), failed, ())
+    assert (coverage.since_change, len(coverage.failed_points)) == (None, 1)
+    fixed = msgspec.structs.replace(RUN, fingerprint="1.1")
+    coverage = summarize_search(plan, memory_file.add_run(plan, fixed), fixed, ())
+    assert (coverage.so_far.runs, coverage.since_change.runs, coverage.failed_points) == (2, 1, [])
+    assert "60 s under load in 2 runs, but only 30 s since" in coverage_lines(coverage, [])[0]

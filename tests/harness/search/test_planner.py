@@ -10,7 +10,7 @@ from splitbrain.harness.faults.catalog import FAMILIES, FATAL
 from splitbrain.harness.faults.compound.catalog import MOVES
 from splitbrain.harness.plan import Plan, checked
 from splitbrain.harness.search.kinds import allowed_kinds, kind_of
-from splitbrain.harness.search.memory import Attempt, RunRecord, SearchMemory, Totals
+from splitbrain.harness.search.memory import FaultAttempt, RunRecord, SearchMemory, Totals
 from splitbrain.harness.search.planner import plan_chaos
 
 
@@ -23,7 +23,7 @@ def remember(memory, faults, script_seconds=3.0):
     attempts = []
     for fault in faults:
         seconds = script_seconds if FAMILIES[fault.family].exclusive else (fault.until - fault.at) / NANOSECONDS
-        attempts.append(Attempt(kind_of(fault), seconds, took_effect=True))
+        attempts.append(FaultAttempt(kind_of(fault), seconds, took_effect=True))
     memory.add(RunRecord(Totals(runs=1), attempts))
 
 
@@ -110,3 +110,12 @@ def test_a_kind_that_not_every_store_survives_comes_only_on_request_and_then_in_
     for seed in range(10):
         plan = checked(Plan(nodes=3, faults=("chaos", "power:unsynced-names"), seed=seed))
         assert "power:unsynced-names" in map(kind_of, plan_chaos(plan, SearchMemory()))
+
+
+def test_scripts_that_end_at_once_do_not_fill_the_schedule():
+    memory = search(8)
+    for kind, record in memory.kinds.items():
+        if kind.startswith("maintenance"):
+            record.attempts *= 300  # so each has taken 10 ms
+    families = Counter(fault.family for fault in plan_chaos(chaos(2, seconds=120), memory))
+    assert 0 < families["maintenance"] < families["crash"] + families["compound"]

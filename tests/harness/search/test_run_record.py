@@ -1,0 +1,45 @@
+"""What the search remembers of a run."""
+
+from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress
+from splitbrain.harness.judging.findings import Finding
+from splitbrain.harness.judging.judge import Judgement
+from splitbrain.harness.judging.run_log import new_log
+from splitbrain.harness.plan import Plan
+from splitbrain.harness.search.run_record import record_run
+
+
+def record(outcome, findings=(), *, ended=True):
+    """Records a run with a pause at 1 s and a crash at 20 s, each planned for a second and over after 10 ms."""
+    point = {"order": ("n1",), "phase": "restart", "point": "sync log"}
+    faults = (
+        Fault("pause-1", "pause", "pause", ("leader",), {"order": ("n1",)}, NANOSECONDS, 2 * NANOSECONDS),
+        Fault("crash-1", "crash", "kill", ("one",), point, 20 * NANOSECONDS, 21 * NANOSECONDS),
+    )
+    log = new_log(Plan(faults=("chaos",)), faults)
+    log.ended = ended
+    for fault in faults:
+        log.progress += [
+            FaultProgress(fault.id, "requested", fault.at),
+            FaultProgress(fault.id, "bitten", fault.at, {"nodes": ["n1"]}, {"point": "sync log"}),
+            FaultProgress(fault.id, "heal-shown", fault.at + NANOSECONDS // 100),
+        ]
+    return record_run(log, Judgement(outcome, list(findings), {}, [], None), "")
+
+
+def test_a_fault_after_the_violation_is_not_blamed():
+    early = record("violation", [Finding("violation", "log", node="n1", at_ns=3 * NANOSECONDS)])
+    assert ([attempt.kind for attempt in early.attempts if attempt.failed], early.failed_point) == (
+        ["pause:leader"],
+        None,
+    )
+    late = record("violation", [Finding("violation", "exit", node="n1", at_ns=25 * NANOSECONDS)])
+    assert late.failed_point.point == "sync log"
+
+
+def test_a_quick_fault_is_charged_its_place_in_the_schedule():
+    assert [attempt.seconds for attempt in record("pass").attempts] == [1, 1]
+
+
+def test_an_interrupted_run_covers_nothing():
+    assert record("pass").totals.faults == 2
+    assert record("inconclusive", ended=False).totals.faults == 0
