@@ -74,8 +74,16 @@ class Etcd(System):
     }
     maintenance: Sequence[str] = ("compact", "defragment", "download_snapshot", "move_leader")
 
+    def __init_subclass__(cls) -> None:
+        """The varied settings reach etcd through `prepare` and `environment`, so a subclass can cut them off."""
+        super().__init_subclass__()
+        if "varied" not in vars(cls) and ("prepare" in vars(cls) or callable(cls.environment)):
+            cls.varied = {}
+
     def prepare(self) -> Mapping[str, Any]:
         variables = {VARIABLES[name]: str(self.settings[name]) for name in VARIABLES if self.settings.get(name)}
+        if variables and callable(self.environment):
+            raise TypeError(f"the method `environment` of {type(self).__name__} has to set {', '.join(variables)}")
         if variables:
             self.environment = {**self.environment, **variables}
         return resolve_program(self.settings)

@@ -214,6 +214,8 @@ def offer_of(system: System) -> Offer:
             raise AdapterError(f"{kind.__name__}.{name} is {getattr(system, name)!r}; it must be {expected}")
     file = Path(inspect.getfile(kind))
     methods = {name for name, value in inspect.getmembers(kind, callable) if not name.startswith("_")}
+    if _has_outdated_delete(kind):
+        methods.remove("delete")
     without = {f.replace("-", "_") for f in getattr(kind, "_operations", ())}  # operations of our own node's clients
     told = {name: getattr(system, name) for name in Offer.__struct_fields__ if hasattr(System, name)} | {
         "name": kind.__name__,
@@ -232,6 +234,19 @@ def offer_of(system: System) -> Offer:
         return msgspec.convert(msgspec.to_builtins(told, enc_hook=str), Offer, strict=False)
     except msgspec.ValidationError as error:
         raise AdapterError(f"{kind.__name__}: {error}") from error
+
+
+def _has_outdated_delete(kind: type[System]) -> bool:
+    """Returns whether a user's class overrides `write`, but inherits `delete` from a shipped adapter.
+
+    Such a class may keep its keys in another place, which the inherited method does not know.
+    """
+
+    def is_shipped(method: str) -> bool:
+        owner = next(base for base in kind.__mro__ if method in vars(base))
+        return Path(inspect.getfile(owner)).resolve().parent == Path(__file__).resolve().parent
+
+    return hasattr(kind, "delete") and hasattr(kind, "write") and is_shipped("delete") and not is_shipped("write")
 
 
 def _optional_declarations(system: System) -> dict[str, Any]:

@@ -127,11 +127,9 @@ class Nats(System):
         async with await self.dial(node) as connection:
             await retry_until(until, lambda: self.create(connection.jetstream(), replicas))
             changes: dict[str, object] = {}
-            if self.initial_max_bytes:
-                changes["max_bytes"] = -1
             if self.settings.get("compression", "none") != "none":
                 changes["compression"] = self.settings["compression"]
-            if changes:
+            if changes or self.initial_max_bytes:
                 await retry_until(until, lambda: self.configure_stream(connection, changes))
 
     @property
@@ -141,6 +139,8 @@ class Nats(System):
 
     async def configure_stream(self, connection: Client, changes: Mapping[str, object]) -> None:
         config = (await call_api(connection, f"STREAM.INFO.{self.stream_name}"))["config"]
+        if self.initial_max_bytes:  # also if the node has responded with a stale configuration
+            config["max_bytes"] = -1
         await call_api(connection, f"STREAM.UPDATE.{self.stream_name}", {**config, **changes})
 
     async def create(self, stream: JetStreamContext, replicas: int) -> None:
