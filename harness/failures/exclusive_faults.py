@@ -57,7 +57,8 @@ def prepare_replay(scenario: Scenario, reached: Collection[str]) -> Scenario:
 def spare_ns(faults: Sequence[Fault]) -> int:
     """Returns the time to add to a run, so that its last fault still starts if the earlier scripts are slower."""
     earlier = sorted(_timed(faults), key=lambda fault: fault.at)[:-1]
-    return round(SPARE_SHARE * sum(fault.until - fault.at for fault in earlier if is_exclusive(fault)))
+    scripts_ns: int = sum(fault.until - fault.at for fault in earlier if is_exclusive(fault))
+    return round(SPARE_SHARE * scripts_ns)
 
 
 def close_gaps(faults: Sequence[Any], max_gap_ns: int) -> list[Any]:

@@ -252,7 +252,7 @@ class _Search:
     def _bold(self) -> Iterator[Scenario]:
         """The likeliest faults with few clients; then the likeliest one again and again, or for longer; then all that there was."""
         plan, near = self.best.plan, self._near
-        few = {
+        few: dict[str, Any] = {
             "concurrency": min(plan.concurrency, max(CLIENTS, plan.nodes)),
             "workloads": (self._wanted.subject,) if self._wanted.check == "history" else plan.workloads,
         }
