@@ -10,6 +10,7 @@ Exit status: 0 done, 1 a control showed a bug, 2 wrong usage, 3 interrupted, or 
 from __future__ import annotations
 
 import argparse
+import hashlib
 import math
 import signal
 import statistics
@@ -263,6 +264,15 @@ def format_measurement(measurement: Measurement) -> str:
     return "\n".join(lines)
 
 
+def folder_name(label: str) -> str:
+    """Returns a name that changes with uncommitted changes too, so that a measurement never resumes on other code."""
+    commit, _, changes = label.partition(" ")
+    if not changes:
+        return commit
+    diff = subprocess.run(["git", "-C", str(ROOT), "diff", "HEAD"], capture_output=True, check=False).stdout
+    return f"{commit}-changed-{hashlib.sha256(diff).hexdigest()[:8]}"
+
+
 def main(arguments: Sequence[str]) -> int:
     parser = make_parser()
     options = parser.parse_intermixed_args(arguments, Options())
@@ -278,7 +288,7 @@ def main(arguments: Sequence[str]) -> int:
             print(f"{case.name:30} {case.group:8} {store:16} {'control' if case.is_control else 'bug'}")
         return 0
     title = heading(f"Finding power of revision {label}")
-    folder = options.out.absolute() / label.replace(" ", "-")
+    folder = options.out.absolute() / folder_name(label)
     folder.mkdir(parents=True, exist_ok=True)
     journal = folder / "tries.jsonl"
     try:
@@ -292,8 +302,11 @@ def main(arguments: Sequence[str]) -> int:
     (folder / "measurement.json").write_text(as_json)
     print(as_json if options.json else f"{title}\n{format_measurement(measurement)}")
     controls = {case.name for case in cases if case.is_control}
-    if any(search.bug and search.case in controls for search in searches):
-        return CONTROL_FAILED
+    for search in searches:
+        # A fixed release may have other bugs, but the correct build of the built-in store has none.
+        is_correct_build = any(case.name == search.case and case.is_control and not case.release for case in cases)
+        if (search.bug and search.case in controls) or (is_correct_build and search.other_violations):
+            return CONTROL_FAILED
     return INCOMPLETE if skipped else 0
 
 

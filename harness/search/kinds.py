@@ -44,7 +44,7 @@ def allowed_kinds(plan: Plan, unavailable: Collection[str] = ()) -> dict[str, li
     kinds[crash.CRASH.name] = crash.kinds_without(excluded)
     kinds[compound.COMPOUND.name] = compound.kinds_without(excluded, node_count=plan.nodes, has_leader=plan.led)
     for kind in added_kinds(plan, unavailable):
-        kinds[family_of(kind)].append(kind)
+        kinds.setdefault(family_of(kind), []).append(kind)
     return {family: names for family, names in kinds.items() if names}
 
 

@@ -42,7 +42,9 @@ def _attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool) -> Iterat
         duration_ns = end_ns - times["requested"]
         if isinstance(fault.at, int) and isinstance(fault.until, int):
             duration_ns = max(duration_ns, fault.until - fault.at)  # the next fault does not come any earlier
-        took_effect = is_checked and "bitten" in times
+        # A move that gave up early has not tested what it is for.
+        gave_up = any(step.fault == fault.id and step.evidence.get("completed") is False for step in log.progress)
+        took_effect = is_checked and "bitten" in times and not gave_up
         yield FaultAttempt(kind_of(fault), round(duration_ns / NANOSECONDS, 3), took_effect, failed=fault is culprit)
 
 

@@ -12,6 +12,7 @@ from splitbrain.harness.faults.family import Deck, Drawn, Family, OnNodes, OnSim
 from splitbrain.harness.faults.partition import PARTITION
 
 MOVES = {move.name: move for move in (*failovers.MOVES, *stale_leaders.MOVES, *recoveries.MOVES, *held_syncs.MOVES)}
+DEFAULT_MOVES = tuple(name for name, move in MOVES.items() if not move.on_request)
 
 MAX_SEED = 2**31
 
@@ -23,7 +24,7 @@ def kinds_without(families: Collection[str], *, node_count: int, has_leader: boo
     return [
         f"{COMPOUND.name}:{move.name}"
         for move in MOVES.values()
-        if move.is_possible(families, node_count=node_count, has_leader=has_leader)
+        if not move.on_request and move.is_possible(families, node_count=node_count, has_leader=has_leader)
     ]
 
 
@@ -32,7 +33,7 @@ def expand_to_possible_moves(
 ) -> tuple[str, ...]:
     """Replaces `compound` in a list of faults with the moves that suit the store, unless all of them do."""
     kinds = kinds_without(excluded_families, node_count=node_count, has_leader=has_leader)
-    if COMPOUND.name not in names or len(kinds) in {0, len(MOVES)}:
+    if COMPOUND.name not in names or len(kinds) in {0, len(DEFAULT_MOVES)}:
         return tuple(names)
     return tuple(dict.fromkeys(kind for name in names for kind in (kinds if name == COMPOUND.name else [name])))
 
@@ -60,7 +61,14 @@ COMPOUND = Family(
         track_syncs_if_possible,
     ),
     simulated=OnSimulatedNodes(lambda scene, done: start_move(MOVES[done.fault.kind], scene, done), end_move),
-    deck=Deck(Tempo(lasts=(2.0, 2.4), gap=(0.2, 0.4)), tuple(MOVES), _draw, opening=(), on_leader="handover"),
+    deck=Deck(
+        Tempo(lasts=(2.0, 2.4), gap=(0.2, 0.4)),
+        DEFAULT_MOVES,
+        _draw,
+        opening=(),
+        on_leader="handover",
+        on_request=tuple(name for name, move in MOVES.items() if move.on_request),
+    ),
     shapes=tuple(MOVES),
     parameters=(Range("seed", 0, MAX_SEED),),
     begins=lambda fault, _nodes, _resolved: MOVES[fault.kind].summary,

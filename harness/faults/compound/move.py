@@ -21,6 +21,7 @@ class Move:
     # that cannot inject it, does not get the move.
     families: frozenset[str]
     needs_leader: bool = True
+    on_request: bool = False  # many correct stores need not survive it, so it is played only if the user names it
     caveat: str | None = None  # for reports: which correct stores need not survive the move
     simulated_play: Play | None = None  # the nearest equivalent, if `play` works on real nodes only
 

@@ -89,7 +89,8 @@ MOVES = (
         summary="the leader's clock stops, the leader is replaced, and then it receives old responses",
         play=stopped_clock,
         families=frozenset({"partition", "clog", "clock"}),
-        caveat=f"A store whose leases assume a bounded clock drift need not survive this; {HOW_TO_EXCLUDE}",
+        on_request=True,
+        caveat="A store whose leases assume a bounded clock drift need not survive this.",
     ),
     Move(
         name="clock-rollback",

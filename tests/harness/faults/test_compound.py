@@ -116,8 +116,8 @@ def test_moves_are_left_out_with_the_families_that_they_use():
         names = kinds_without(families, node_count=node_count, has_leader=has_leader)
         return {name.removeprefix("compound:") for name in names}
 
-    assert kinds() == set(MOVES)
-    assert kinds() - kinds("clock") == {"stopped-clock", "clock-rollback"}
+    assert kinds() == set(MOVES) - {"stopped-clock"}
+    assert kinds() - kinds("clock") == {"clock-rollback"}
     assert "relapse" in kinds("power") - kinds("kill")
     assert "swizzle" in kinds(has_leader=False)
     assert "handover" not in kinds(has_leader=False)
