@@ -9,24 +9,28 @@ the points, and that the node starts without a crash.
 
 from __future__ import annotations
 
+import re
+import shutil
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from random import Random
 from typing import Any
 
 import msgspec
 
 from splitbrain.harness.cluster import Fault, FaultProgress
-from splitbrain.harness.faults.crash import CRASH, validate_parameters
+from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.crash_parameters import validate_parameters
 from splitbrain.harness.faults.crash_series import CALL_SECONDS, METHODS, trap_for
-from splitbrain.harness.faults.crash_words import Crash, as_parameters, describe_crashes
+from splitbrain.harness.faults.crash_words import FIRST_START_ADVICE, Crash, as_parameters, describe_crashes
 from splitbrain.harness.faults.family import shuffled
 from splitbrain.harness.faults.targets import targets_of
 from splitbrain.harness.ground.crash_coverage import Choice, CoverageRecord, CrashCoverage, Phase, Visit
 from splitbrain.harness.ground.disks import Disks, TrapMode
 from splitbrain.harness.ground.fault_context import FaultContext
 from splitbrain.harness.ground.ground import GroundError
-from splitbrain.harness.ground.nodes import ClusterNode
+from splitbrain.harness.ground.nodes import ClusterNode, Program
 from splitbrain.harness.judging.run_log import NodeExit, RunLog
 from splitbrain.harness.plan import Plan
 
@@ -37,21 +41,30 @@ POLL_SECONDS = 0.02
 START_SECONDS = 20.0
 QUIET_SECONDS = 1.0  # a node that listens and has reached no new point for this long has started
 MAX_STARTS = 3  # a node may clean up after the crash and exit, and count on its supervisor
+SHELLS = frozenset({"sh", "ash", "bash", "busybox", "csh", "dash", "fish", "ksh", "mksh", "tcsh", "zsh"})
+SHEBANG_BYTES = 256
 
 
 class FirstStartCrash:
-    """The cluster calls `arm` before it starts its nodes, and `strike` while they are starting."""
+    """The cluster calls `inspect` and `arm` before it starts its nodes, and `strike` while they are starting."""
 
-    def __init__(self, fault: Fault, choice: Choice, plan: Plan) -> None:
+    def __init__(self, fault: Fault, choice: Choice, plan: Plan, *, is_scheduled: bool = False) -> None:
         self._fault, self._choice, self._tempo = fault, choice, max(1.0, plan.tempo)
         self._node = targets_of(fault, "", plan.node_ids)[0]
+        self._is_scheduled = is_scheduled  # by the user or a replay, and not chosen by the search
+        self._is_skipped = False
         self._is_armed = False
         self._visit: Visit | None = None
         self._crash: Crash | None = None
         self._exit: dict[str, Any] | None = None  # of the last start, if none succeeded
 
+    def inspect(self, program: Program) -> None:
+        """Keeps a search from crashing a shell: its set-up steps are usually the adapter's, not the store's."""
+        if program.name == self._node and not self._is_scheduled:
+            self._is_skipped = runs_shell(program.command, program.environment)
+
     def arm(self, disks: Disks | None) -> None:
-        if disks is not None:
+        if disks is not None and not self._is_skipped:
             disks.arm_trap(self._node, trap_for(self._choice, KIND))
             self._is_armed = True
 
@@ -99,10 +112,11 @@ class FirstStartCrash:
             log.failed_starts[self._node] = NodeExit(0, self._exit)
             log.final_silent = [(workload, self._node) for workload in log.plan.workloads]
         elif log.found("trouble"):
-            log.trouble(f"before that, {describe_crashes(self._node, as_parameters([self._crash]))}")
+            cause = describe_crashes(self._node, as_parameters([self._crash]))
+            log.trouble(f"before that, {cause}; {FIRST_START_ADVICE}")
 
     def _restart(self, node: ClusterNode, context: FaultContext) -> None:
-        node.allow_exit(self._fault.id)
+        node.allow_exit(self._fault.id, excuse_log=False)
         for _ in range(MAX_STARTS):
             context.disks.arm_trap(self._node, trap_for(Choice(Phase.FIRST_START, {}), KIND))
             node.start()
@@ -143,7 +157,7 @@ def plan_first_start(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstS
             choice = coverage.choose([Phase.FIRST_START], methods)
             if "point" in fault.parameters:
                 choice = Choice(Phase.FIRST_START, {fault.parameters["point"]: methods[0]})
-            return FirstStartCrash(fault, choice, log.plan)
+            return FirstStartCrash(fault, choice, log.plan, is_scheduled=True)
     if earlier_runs is None:
         return None
     rng = Random(f"{log.plan.seed}/nemesis/first-start")  # noqa: S311 - a schedule, not a secret
@@ -156,6 +170,26 @@ def plan_first_start(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstS
         return None
     coverage.resume_from(earlier_runs)
     return FirstStartCrash(fault, coverage.choose([Phase.FIRST_START], methods), log.plan)
+
+
+def runs_shell(command: Sequence[str], environment: Mapping[str, str]) -> bool:
+    """Returns whether a command starts a shell or a shell script, directly or through `env`."""
+    program = _program_of(command)
+    if program is None:
+        return False
+    if Path(program).name in SHELLS or Path(program).suffix == ".sh":
+        return True
+    try:
+        with Path(shutil.which(program, path=environment.get("PATH")) or program).open("rb") as file:
+            first_line = file.readline(SHEBANG_BYTES).decode(errors="replace")
+    except OSError:
+        return False  # the program may exist only in an image
+    return first_line.startswith("#!") and Path(_program_of(first_line[2:].split()) or "").name in SHELLS
+
+
+def _program_of(command: Sequence[str]) -> str | None:
+    """Returns the first word that is not `env`, or an option or an assignment of `env`."""
+    return next((word for word in command if not re.fullmatch(r"(.*/)?env|-.*|\w+=.*", word)), None)
 
 
 def _wait_until(condition: Callable[[], bool], seconds: float) -> None:

@@ -19,7 +19,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from random import Random
 
-from splitbrain.harness.cluster import ClusterError, Fault
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.faults.crash_parameters import validate_parameters
 from splitbrain.harness.faults.crash_phases import CrashScript, possible_phases
 from splitbrain.harness.faults.crash_series import METHODS, CrashSeries
 from splitbrain.harness.faults.crash_words import as_parameters, crashes_in, label_crashes
@@ -31,7 +32,7 @@ from splitbrain.harness.faults.words import who
 from splitbrain.harness.ground.crash_coverage import STARTS, WRITE, Choice, Phase, call_of
 from splitbrain.harness.ground.fault_context import FaultContext, Hit
 
-RELATED_FAMILY = {"kill": "kill", "power": "power", "stall": "stall", "error": "disk"}
+RELATED_FAMILIES = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall"}, "error": {"disk", "power"}}
 MINORITY = "minority"  # the card for kills that never take a majority down
 NO_POINT = "the node made no file system call in its data folder that was due to be tried"
 
@@ -59,6 +60,9 @@ def _live(life: FaultLife, context: FaultContext, hit: Hit) -> None:
     life.resolved["nodes"] = [victim.node]
     # The steps that lead into the phase may break the node before any point, and a replay has to repeat them.
     life.resolved["parameters"] = {"phase": choice.phase.value}
+    if "point" not in life.fault.parameters:
+        life.resolved["parameters"]["crashes"] = 0  # until there is one; otherwise a replay would choose a point
+    has_side_effects = choice.phase in {*STARTS, Phase.MAINTENANCE} or _traps_writes(life.fault)
 
     def restore() -> None:
         disks.disarm_trap(victim.node)
@@ -71,27 +75,23 @@ def _live(life: FaultLife, context: FaultContext, hit: Hit) -> None:
         if series.crash_in_phase(choice):
             series.recover()
             _expose_damage(life, script, series)
-        elif choice.phase in STARTS:
-            life.tell("bitten", restarted=victim.node, note=NO_POINT)
+        elif has_side_effects:
+            _report_without_crash(life, script)
         if _traps_writes(life.fault) and (not series.crashes or life.fault.kind == "stall"):
             disks.report_writes(victim.node, enabled=False)
             script.restart_victim()  # a process cannot remove its filter, which slows down every write
-    if series.crashes or choice.phase in STARTS:
+    if series.crashes or has_side_effects:
         await_serving(life, script.touched_nodes)
     else:
         life.tell("not-reached", reason=NO_POINT)
 
 
-def validate_parameters(fault: Fault) -> None:
-    """Raises `ClusterError` if a given schedule names a phase or a method that does not exist."""
-    parameters = fault.parameters
-    for name, allowed in (("phase", list(Phase)), ("method", list(METHODS[fault.kind]))):
-        if name in parameters and parameters[name] not in allowed:
-            raise ClusterError(
-                f"the {name} of {fault.id} must be one of {', '.join(allowed)}, not {parameters[name]!r}"
-            )
-    if parameters.get("phase") == Phase.FIRST_START and fault.kind != "kill":
-        raise ClusterError(f"{fault.id} must be of the kind kill, because its phase is {Phase.FIRST_START}")
+def _report_without_crash(life: FaultLife, script: CrashScript) -> None:
+    """Reports a fault that met no point, but has restarted the victim or run its maintenance. A replay needs it too."""
+    if script.phase not in STARTS:
+        life.tell("installed", mechanism="a trap on the node's file system calls")
+    action = "maintained" if script.phase is Phase.MAINTENANCE else "restarted"
+    life.tell("bitten", **{action: script.victim.node}, note=NO_POINT, completed=False)
 
 
 def _report_first_start(life: FaultLife, context: FaultContext, hit: Hit) -> None:
@@ -169,7 +169,7 @@ def kinds_without(families: Collection[str]) -> list[str]:
     """Returns the kinds of crashes for a store that is not meant to survive these fault families, as `crash:KIND`."""
     if CRASH.name in families or KILL.name in families:  # every kind kills nodes to bring them into a phase
         return []
-    return [f"{CRASH.name}:{kind}" for kind in CARDS if RELATED_FAMILY[kind] not in families]
+    return [f"{CRASH.name}:{kind}" for kind in CARDS if RELATED_FAMILIES[kind].isdisjoint(families)]
 
 
 CARDS = ("kill",) * 9 + ("power",) * 4 + ("error", "stall")

@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 
+from splitbrain.harness.faults.kill import await_killed, kill_nodes
 from splitbrain.harness.faults.life import FaultLife
 from splitbrain.harness.ground.crash_coverage import Phase
 from splitbrain.harness.ground.fault_context import FaultContext
@@ -142,15 +143,11 @@ class CrashScript:
         self.start(list(self._killed.values()))
 
     def kill(self, nodes: Sequence[ClusterNode]) -> None:
-        # A node that has exited by itself belongs to the supervisor, unless a fault allowed the exit.
-        killed = [node for node in nodes if node.kill_running() or node.may_exit]
+        killed = kill_nodes(self._life, nodes)
         for node in killed:
-            node.go_down()
             self._killed[node.node] = node
             self._held_down.add(node.node)
-        self._life.report_step("killed", killed)
-        for node in killed:
-            node.await_exit()
+        await_killed(self._context, killed)
 
     def start(self, nodes: Sequence[ClusterNode]) -> None:
         down = [node for node in nodes if node.node in self._held_down]

@@ -63,6 +63,9 @@ class CrashSeries:
     def crash_in_phase(self, choice: Choice) -> bool:
         """Makes the first crash, and returns whether the victim reached a point. In a start phase, it is down now."""
         phase, is_pinned = choice.phase, "point" in self._parameters
+        if not is_pinned and self._parameters.get("crashes") == 0:
+            self._watch(Choice(phase, {}))
+            return False
         if self._kind in {"power", "error"}:
             self._disks.expect_cut(self._victim.node)
         if self._kind == "error":
@@ -189,17 +192,18 @@ class CrashSeries:
         return self._disks.trap_state(self._victim.node).fired_at is not None
 
     def _withdraw_excuse(self) -> None:
-        """Reports an exit that was allowed for an error which never came."""
+        """Lets an exit and logged errors count again, because the error that would have excused them never came."""
         victim = self._victim
         if self._kind == "error":
             victim.forbid_exit(self._life.fault.id)
+            victim.output.withdraw_excuse(self._life.fault.id)
             if victim.down and victim.machine.ended() != KILLED:
                 self._context.died(victim)
 
     def _apply(self, crash: Crash) -> None:
         """Applies the fault to the victim, which waits at the point."""
         self.crashes.append(crash)
-        self._life.resolved["parameters"] = as_parameters(self.crashes)
+        self._life.resolved["parameters"] = {**as_parameters(self.crashes), "crashes": len(self.crashes)}
         self._life.tell("bitten", point=crash.point, **self._strike(METHODS[self._kind][crash.method]))
 
     def _strike(self, mode: TrapMode) -> Evidence:
@@ -219,4 +223,7 @@ class CrashSeries:
         self._disks.report_writes(victim.node, enabled=False)
         if self._kind == "kill":
             return {}
-        return {"lost": victim.while_down(partial(self._disks.cut, victim.node, self._parameters.get("survives", 0)))}
+        lost = victim.while_down(partial(self._disks.cut, victim.node, self._parameters.get("survives", 0)))
+        if self._kind == "power":
+            self._disks.expect_cut(victim.node)  # for a further cut during the recovery
+        return {"lost": lost}

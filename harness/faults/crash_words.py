@@ -41,6 +41,9 @@ PHASE_WORDS = {
     Phase.CATCH_UP: "while it was catching up",
     Phase.QUORUM: "while it was rejoining to complete a majority",
 }
+FIRST_START_ADVICE = (
+    "if the adapter's own set-up was interrupted, start the node through `sh -c`: a search then spares its first start"
+)
 
 
 def crashes_in(parameters: Mapping[str, Any]) -> list[Crash]:

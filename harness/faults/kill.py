@@ -89,6 +89,23 @@ def _wait_status(code: int | None) -> str:
     return "killed by signal 9" if code == KILLED else f"exited with status {code} just before the signal"
 
 
+def kill_nodes(life: FaultLife, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
+    """Kills nodes as a step of a script, and returns those that the script has to start again."""
+    # A node that has exited by itself belongs to the supervisor, unless a fault allowed the exit.
+    killed = [node for node in nodes if node.kill_running() or node.may_exit]
+    for node in killed:
+        node.go_down()
+    life.report_step("killed", killed)
+    return killed
+
+
+def await_killed(context: FaultContext, killed: Sequence[ClusterNode]) -> None:
+    """Waits until the nodes have exited, and reports those that crashed just before the signal."""
+    for node in killed:
+        if node.await_exit() not in {KILLED, None} and not node.may_exit:
+            context.died(node)
+
+
 def _strike(life: FaultLife, targets: Sequence[ClusterNode], hit: dict[str, int]) -> set[str]:
     """Kills the targets that are running, and waits for the others to start so that they can be killed too.
 

@@ -137,8 +137,8 @@ class CoverageRecord(msgspec.Struct):
         if not visit.follow_up:
             kind = WRITE if any(call_of(point) == WRITE for point in visit.seen) else kind_of_method(visit.method)
             phase.turns[kind] = phase.turns.get(kind, 0) + (1 if visit.fired_at else TURNS_WITHOUT_CRASH)
-        for point in visit.missed:
-            phase.points.setdefault(point, PointRecord()).misses += 1
+        for missed in visit.missed:
+            phase.points.setdefault(missed, PointRecord()).misses += 1
         for previous, point in pairwise((None, *visit.seen)):
             record = phase.points.setdefault(str(point), PointRecord())
             record.passes += 1

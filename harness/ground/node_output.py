@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -53,24 +53,29 @@ class NodeOutput:
         self._earlier_spans: list[OutputSpan] = []
         # These describe the current process.
         self._start_offsets = {STDERR: 0, STDOUT: 0}
-        self._excused_from: dict[str, int] | None = None
+        self._excused_from: dict[str, dict[str, int]] = {}  # fault id -> offsets, the earliest first
         self._served = False
 
-    def mark_start(self, *, excused: bool = False) -> None:
+    def mark_start(self, *, excused_by: Iterable[str] = ()) -> None:
         """Notes that a new process is about to start, so that older output is not taken for its own."""
         with self._lock:
             sizes = self._sizes()
             self._earlier_spans += self._current_spans(sizes)
             self._start_offsets, self._served = sizes, False
-            self._excused_from = sizes if excused else None
+            self._excused_from = dict.fromkeys(excused_by, sizes)
 
     def mark_serving(self) -> None:
         self._served = True
 
-    def excuse(self) -> None:
+    def excuse(self, fault_id: str) -> None:
         """Excuses all further errors of the current process: it may notice a fault long after the fault has ended."""
         with self._lock:
-            self._excused_from = self._excused_from or self._sizes()
+            self._excused_from.setdefault(fault_id, self._sizes())
+
+    def withdraw_excuse(self, fault_id: str) -> None:
+        """Undoes `excuse` for a fault that has not affected the current process after all."""
+        with self._lock:
+            self._excused_from.pop(fault_id, None)
 
     def unexcused_spans(self) -> list[OutputSpan]:
         """Returns the parts of the output so far that the log oracle must check."""
@@ -78,7 +83,7 @@ class NodeOutput:
             return self._earlier_spans + self._current_spans(self._sizes())
 
     def _current_spans(self, sizes: Mapping[str, int]) -> list[OutputSpan]:
-        ends = self._excused_from or sizes
+        ends = next(iter(self._excused_from.values()), sizes)
         return [
             OutputSpan(self._folder / name, start, ends[name], self._served)
             for name, start in self._start_offsets.items()

@@ -98,6 +98,7 @@ class ClusterNode:
         self.start_count = 0
         self.output = NodeOutput(folder)
         self._exit_allowed_by: set[str] = set()  # ids of faults
+        self._log_excused_by: set[str] = set()  # those of them that also excuse errors in the log
         self._ready = 0  # the process that listens
         self._paused = 0  # the process that is stopped
         self._closing = False
@@ -128,13 +129,16 @@ class ClusterNode:
         """Whether a fault is active under which a correct node may exit, for example on a failed fsync."""
         return bool(self._exit_allowed_by)
 
-    def allow_exit(self, fault_id: str) -> None:
+    def allow_exit(self, fault_id: str, *, excuse_log: bool = True) -> None:
         """Excuses exits until `forbid_exit` is called for the same fault. Faults that overlap do not affect each other."""
         self._exit_allowed_by.add(fault_id)
-        self.output.excuse()
+        if excuse_log:
+            self._log_excused_by.add(fault_id)
+            self.output.excuse(fault_id)
 
     def forbid_exit(self, fault_id: str) -> None:
         self._exit_allowed_by.discard(fault_id)
+        self._log_excused_by.discard(fault_id)
 
     def claim_unexpected_exit(self) -> bool:
         """Marks the node as down if its process has exited, and returns whether no fault explains the exit.
@@ -155,7 +159,7 @@ class ClusterNode:
             if self.down:
                 self._before()
                 self._ready = 0
-                self.output.mark_start(excused=self.may_exit)
+                self.output.mark_start(excused_by=tuple(self._log_excused_by))
                 self.machine.start()
                 self.start_count += 1
                 self.down = False

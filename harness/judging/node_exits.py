@@ -9,12 +9,14 @@ from __future__ import annotations
 import re
 
 from splitbrain.harness.cluster import NANOSECONDS, NodeEvent
+from splitbrain.harness.faults.crash_words import FIRST_START_ADVICE
+from splitbrain.harness.ground.crash_coverage import Phase
 from splitbrain.harness.ground.log_patterns import HOST_ERROR, NETWORK_ERROR
 from splitbrain.harness.ground.node_output import CRASH, quote_output
 from splitbrain.harness.judging.error_signature import error_signature
 from splitbrain.harness.judging.fault_history import describe_faults_before, describe_last_crash, is_excused
 from splitbrain.harness.judging.findings import Finding
-from splitbrain.harness.judging.run_log import NodeExit, RunLog
+from splitbrain.harness.judging.run_log import NodeExit, RunLog, last_crash_of
 from splitbrain.harness.systems.catalog import OWN
 
 ASSERTION_STATUS = 70  # the exit status of a built-in node whose assertion has failed
@@ -66,6 +68,9 @@ def _exit_finding(log: RunLog, node: str, node_exit: NodeExit, *, stayed_down: b
     ]
     if cause is None:
         lines += describe_faults_before(log, node, node_exit.at_ns)
+    crash = last_crash_of(log, node, node_exit.at_ns)
+    if stayed_down and crash is not None and crash.parameters.get("phase") == Phase.FIRST_START:
+        lines.append(FIRST_START_ADVICE)
     evidence = "\n".join(lines)
     return Finding("violation", "exit", part=_signature(node_exit), node=node, evidence=evidence, at_ns=node_exit.at_ns)
 

@@ -85,9 +85,10 @@ class Ovsdb(System):
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         (node.data / "schema").write_text(json.dumps(SCHEMA))
         mine, first = (f"tcp:{each.host}:{RAFT_PORT}" for each in (node, nodes[0]))
-        make = f"create-cluster db schema {mine}" if node == nodes[0] else f"join-cluster db Test {mine} {first}"
+        make = f"create-cluster new schema {mine}" if node == nodes[0] else f"join-cluster new Test {mine} {first}"
+        set_up = f"rm -f new && ovsdb-tool {make} && mv new db"  # a kill must not leave half a database
         serve = f'--remote=ptcp:{node.port}:{node.host} --unixctl="$PWD/ctl" -vsyslog:off'
-        return ["sh", "-c", f"[ -e db ] || ovsdb-tool {make}; exec ovsdb-server {serve} db"]
+        return ["sh", "-c", f"[ -e db ] || {{ {set_up}; }}; exec ovsdb-server {serve} db"]
 
     def version(self) -> Sequence[object]:
         return ["ovsdb-server", "--version"]

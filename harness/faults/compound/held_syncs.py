@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Sequence
+from contextlib import ExitStack
 from functools import partial
 
 from splitbrain.harness.faults.compound.controls import Injection
@@ -23,7 +24,7 @@ from splitbrain.harness.faults.compound.failovers import VISIBLE_UPDATES, handov
 from splitbrain.harness.faults.compound.move import Move
 from splitbrain.harness.faults.compound.real import RealControls, real_controls
 from splitbrain.harness.faults.compound.recoveries import followers_lose_power
-from splitbrain.harness.faults.compound.script import ELECTION_TIMEOUT_SECONDS, LEADER_POLL_SECONDS, Script
+from splitbrain.harness.faults.compound.script import ELECTION_TIMEOUT_SECONDS, LEADER_POLL_SECONDS, GaveUpError, Script
 from splitbrain.harness.ground.disks import Manner
 
 STALL_SHARE = 1 / 4  # of the failover time: several heartbeats, but less than an election timeout
@@ -60,7 +61,7 @@ async def double_vote(script: Script) -> None:
     script.end(outage)
     # With pre-vote, nodes campaign only once the voters are back.
     if not are_ready and not await wait_for_all(script, campaigns, ELECTION_TIMEOUT_SECONDS * script.controls.tempo):
-        return
+        raise GaveUpError
     await script.wait_until_serving(voters)
 
     *voter_holds, favorite_hold = [DiskHold(script, node, ANY_SYNC) for node in (*voters, favorite)]
@@ -102,10 +103,11 @@ async def figure_8(script: Script) -> None:
     script.end(*(hold.effect for hold in holds), isolation, *outages)
 
     # (c) The first leader returns. While its own log is stalled, it can send only the entries of its old term.
+    script.controls.expect_power_cut(voters)  # each cut has to be announced
     await script.wait_until_serving([first, *voters])
     first_hold, *voter_holds = [DiskHold(script, node, log_sync) for node in (first, *voters)]
     if await catch_new_leader(script, [first_hold, *voter_holds]) is not first_hold:
-        return
+        raise GaveUpError
     await script.sleep(STALL_SHARE * script.failover_seconds)
     script.end(first_hold.effect)
     await wait_for_all(script, voter_holds, script.failover_seconds)
@@ -164,23 +166,27 @@ async def all_disks_fail(script: Script) -> None:
 def fail_syncs(controls: RealControls, nodes: Sequence[str], error: int) -> Injection:
     """Fails all syncs of the nodes, which may then exit. Undoing the fault restarts them as after a power cut."""
     context, fault_id, manner = controls.context, controls.life.fault.id, Manner(error=error)
+    failing: list[str] = []
 
     def count_failed_syncs() -> int:
         return sum(context.disks.syncs(node).failed for node in nodes)
 
     def restart() -> None:
-        outage = controls.cut_power(nodes)
-        try:
+        with ExitStack() as steps:  # they run in reverse order, even if one of them fails
+            steps.callback(controls.cut_power(failing).undo)
+            for node in failing:
+                steps.callback(context.disks.end, node, manner)
             for node in nodes:
-                context.nodes[node].forbid_exit(fault_id)
-                context.disks.end(node, manner)
-        finally:
-            outage.undo()
+                steps.callback(context.nodes[node].forbid_exit, fault_id)
 
     failed_before = count_failed_syncs()
-    for node in nodes:
-        context.nodes[node].allow_exit(fault_id)
-        context.disks.begin(node, manner)
+    with ExitStack() as on_error:
+        on_error.callback(restart)
+        for node in nodes:
+            context.nodes[node].allow_exit(fault_id)
+            context.disks.begin(node, manner)
+            failing.append(node)
+        on_error.pop_all()
     return Injection("failed sync", restart, lambda: count_failed_syncs() > failed_before or None)
 
 

@@ -10,8 +10,8 @@ from splitbrain.harness.cluster import NANOSECONDS, Edge
 from splitbrain.harness.faults.clock import each_clock
 from splitbrain.harness.faults.compound.controls import Injection
 from splitbrain.harness.faults.compound.move import MIN_NODES, Move
-from splitbrain.harness.faults.compound.script import NoLeaderError, Script
-from splitbrain.harness.faults.kill import KILLED
+from splitbrain.harness.faults.compound.script import GaveUpError, Script
+from splitbrain.harness.faults.kill import await_killed, kill_nodes
 from splitbrain.harness.faults.life import FaultLife, await_serving
 from splitbrain.harness.faults.packets import harm
 from splitbrain.harness.faults.power import mark_durable
@@ -39,6 +39,7 @@ class RealControls:
         self.acknowledged_updates = context.acknowledged
         self.is_under_load = context.is_under_load
         self.leader_term = context.operator.leader_term
+        self.has_killed = False
 
     def is_serving(self, node: str) -> bool:
         return self.context.nodes[node].serving
@@ -123,14 +124,9 @@ class RealControls:
 
     def _kill(self, names: Sequence[str]) -> list[ClusterNode]:
         """Kills the nodes, and returns those that the move has to start again."""
-        nodes = [self.context.nodes[name] for name in names]
-        # A node that has exited by itself belongs to the supervisor, unless a fault allowed the exit.
-        killed = [node for node in nodes if node.kill_running() or node.may_exit]
-        self.life.report_step("killed", killed)
-        for node in killed:
-            node.go_down()
-            if node.await_exit() not in {KILLED, None} and not node.may_exit:  # it crashed just before the signal
-                self.context.died(node)
+        killed = kill_nodes(self.life, [self.context.nodes[name] for name in names])
+        self.has_killed |= bool(killed)
+        await_killed(self.context, killed)
         return killed
 
     def _start(self, start: Callable[[ClusterNode], None], nodes: Sequence[ClusterNode]) -> None:
@@ -175,13 +171,15 @@ def run_move(move: Move, life: FaultLife, context: FaultContext) -> None:
     script = Script(life.fault, controls, context.nodes)
     life.tell("installed", mechanism=move.summary)
     with life.undone_by(script.end_all):
-        _drive(move, script, life)
-    if not script.verified:
+        ran_to_end = _drive(move, script, life)
+    if not script.verified and not controls.has_killed:
         life.tell(
             "not-reached", reason="the cluster did not get into the state that the move needs", steps=script.steps
         )
         return
-    life.tell("bitten" if script.took_effect else "not-bitten", effective=script.verified)
+    # A move that has killed nodes has acted, even if the state that it aims at never came.
+    phase = "bitten" if all(script.verified.values()) else "not-bitten"
+    life.tell(phase, effective=script.verified, completed=ran_to_end and bool(script.verified))
     await_serving(life, list(context.nodes.values()), steps=script.steps)
 
 
@@ -205,10 +203,15 @@ def _why_impossible(move: Move, controls: RealControls) -> str | None:
     return None
 
 
-def _drive(move: Move, script: Script, life: FaultLife) -> None:
-    """Runs the move in real time. Stops it early if it takes too long, or if the load is over."""
-    with closing(move.play(script)) as coroutine, suppress(StopIteration, NoLeaderError):
+def _drive(move: Move, script: Script, life: FaultLife) -> bool:
+    """Runs the move in real time, unless it takes too long or the load is over. Returns whether it ran to its end."""
+    with closing(move.play(script)) as coroutine, suppress(GaveUpError):
         while script.elapsed_seconds < MAX_MOVE_SECONDS * life.tempo:
-            life.rest(round(coroutine.send(None) * NANOSECONDS))
+            try:
+                seconds = coroutine.send(None)
+            except StopIteration:
+                return True
+            life.rest(round(seconds * NANOSECONDS))
             if life.wait_for_end(0) and not script.controls.is_under_load():
-                return
+                break
+    return False

@@ -37,8 +37,12 @@ SLOW_LINK_SHARE = 0.04
 DELAY_STEP_SHARE = 0.12
 
 
-class NoLeaderError(Exception):
-    """No leader appeared in time, so the move cannot go on. That is no violation: the move just ends early."""
+class GaveUpError(Exception):
+    """The cluster is not in the state that the move needs. That is no violation: the move just ends early."""
+
+
+class NoLeaderError(GaveUpError):
+    """No leader appeared in time."""
 
 
 @dataclass(eq=False)

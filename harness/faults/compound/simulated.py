@@ -14,7 +14,7 @@ from splitbrain.harness.faults.clock import CLOCK
 from splitbrain.harness.faults.clog import CLOG
 from splitbrain.harness.faults.compound.controls import Injection
 from splitbrain.harness.faults.compound.move import Move
-from splitbrain.harness.faults.compound.script import NoLeaderError, Script
+from splitbrain.harness.faults.compound.script import GaveUpError, Script
 from splitbrain.harness.faults.delay import DELAY
 from splitbrain.harness.faults.family import Family
 from splitbrain.harness.faults.kill import KILL
@@ -117,7 +117,7 @@ def _advance(scene: SimulatedFaultContext, installed: Installed) -> None:
     coroutine: Coroutine[float, None, None] = installed.before["coroutine"]
     try:
         seconds = coroutine.send(None)
-    except (StopIteration, NoLeaderError):
+    except (StopIteration, GaveUpError):
         installed.before["script"].end_all()
     else:
         scene.world.at(scene.world.now + round(seconds * NANOSECONDS), _advance, scene, installed)

@@ -5,9 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
+from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.faults import crash_phases
-from splitbrain.harness.faults.crash import validate_parameters
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.progress import Quiet
 from splitbrain.harness.reports.report import render
@@ -133,6 +132,7 @@ def test_a_node_that_cannot_start_after_a_crash_in_its_first_start_is_accused(ru
     assert record.outcome == "violation", record.reasons
     assert "n1 was killed after creating `id` while it was starting for the first time" in record.reasons[0]
     assert "fatal: the file id is empty" in record.reasons[0]
+    assert "start the node through `sh -c`" in record.reasons[0]
 
 
 @pytest.mark.thorough
@@ -182,9 +182,3 @@ def test_no_crash_starts_while_a_node_is_down(stage, monkeypatch):
     stage.nodes["n2"].kill()
     stage.live("crash:kill", ["n1"], order=("n1", "n2"))
     assert stage.phases == ["not-reached"]
-
-
-@pytest.mark.parametrize("parameters", [{"phase": "sleep"}, {"method": "error in"}])
-def test_a_phase_or_a_method_that_does_not_exist_is_refused(parameters):
-    with pytest.raises(ClusterError, match="of crash-1 must be one of"):
-        validate_parameters(Fault("crash-1", "crash", "kill", ("one",), parameters, 0, 1))

@@ -99,9 +99,9 @@ def test_an_adapter_adds_and_ignores_patterns(run):
 
 def test_a_process_is_excused_from_a_failed_sync_until_it_ends(run):
     run.write("n1", 1, PANIC.replace("gap", "hole"))
-    run.outputs["n1"].excuse()
+    run.outputs["n1"].excuse("disk-1")
     run.write("n1", 2, PANIC)
-    run.outputs["n1"].mark_start(excused=True)
+    run.outputs["n1"].mark_start(excused_by=["disk-1"])
     run.write("n1", 3, NIL.replace("apply", "load"))
     run.outputs["n1"].mark_start()
     run.write("n1", 4, NIL)
