@@ -227,7 +227,10 @@ class LiveCluster:
         backend, offer = self.backend, self.adapter.offer
         self.companions = backend.companions = self._start_companions(workers)
         for name in self.node_ids:
-            program = self.program(name, AS_ASKED)
+            program = self._adapter_program(name, AS_ASKED)
+            if first_start is not None:
+                first_start.inspect(program)
+            program = backend.fitted(program)
             before, machine = partial(self._before_start, name), backend.machine(program)
             self.nodes[name] = ClusterNode(name, program.address, program.folder, machine, before)
         if first_start is not None:
@@ -292,6 +295,10 @@ class LiveCluster:
 
     def program(self, node: str, which: str) -> Program:
         """What a node is started from (`AS_ASKED`, ...). Raises `ClusterError`."""
+        return self.backend.fitted(self._adapter_program(node, which))
+
+    def _adapter_program(self, node: str, which: str) -> Program:
+        """Returns the program as the adapter names it, before the backend wraps it. Raises `ClusterError`."""
         adapter = self.adapter.other if which == AS_OTHER else self.adapter
         if adapter is None:
             raise ClusterError("this run has no other build: name one with --other-build")
@@ -310,7 +317,7 @@ class LiveCluster:
                 self.backend.disks.keep(node)
         address = self.backend.address(FIRST_NODE + self.node_ids.index(node))
         folder, output = self.backend.folder / "nodes" / node, EVENTS if adapter.offer.events else STDOUT
-        return self.backend.fitted(Program(node, address, tuple(words), environment, folder, output, adapter.image))
+        return Program(node, address, tuple(words), environment, folder, output, adapter.image)
 
     def _before_start(self, node: str) -> None:
         """Asks the adapter again if it wants to know of each start, and does not know of this one."""

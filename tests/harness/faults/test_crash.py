@@ -136,6 +136,17 @@ def test_a_node_that_cannot_start_after_a_crash_in_its_first_start_is_accused(ru
 
 
 @pytest.mark.thorough
+def test_a_search_does_not_even_watch_the_first_start_of_a_shell(adapter, tmp_path):
+    adapter.write_text(
+        adapter.read_text().replace("[sys.executable,", """["sh", "-c", 'exec "$@"', "sh", sys.executable,""")
+    )
+    plan = Plan(**{**single_node(adapter, "safe", tmp_path), "faults": ("crash:kill",), "seconds": 10.0})
+    phases = {point.phase for point in run(plan, Quiet(), draw_pass=False).crash_points}
+    assert phases
+    assert "first-start" not in phases
+
+
+@pytest.mark.thorough
 def test_a_search_watches_one_first_start_and_crashes_the_next(adapter, tmp_path):
     plan = Plan(**{**single_node(adapter, "safe", tmp_path), "faults": ("crash:kill",), "seconds": 10.0})
     records = [run(plan, Quiet(), draw_pass=False) for _ in range(2)]
