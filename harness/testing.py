@@ -225,8 +225,7 @@ class Leased:
             self._cluster.heal(fault.id)
             self._active_faults.discard(fault.id)
             self._await(fault.id, "heal-shown")
-        if FAMILIES[family].exclusive:  # such a fault may have replaced the traps
-            self.record_crash_points()
+        self.record_crash_points()  # the fault may have replaced the traps, or cut the power
 
     def record_crash_points(self) -> None:
         """Records the nodes' crash points and syncs from now on, if the cluster observes their disks."""

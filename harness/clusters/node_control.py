@@ -54,9 +54,9 @@ class ObservedNode:
         return self.process.up and not self.is_trapped and not self.process.may_exit
 
     def start_recording(self) -> None:
-        """Records crash points and syncs from now on, unless a hold does so already."""
+        """Records syncs from now on, and crash points unless a hold does so already."""
+        self.disks.expect_cut(self.name)
         if not self._has_hold:
-            self.disks.expect_cut(self.name)
             self._arm(RECORD_ONLY)
 
     def collect_points(self) -> list[str]:

@@ -12,6 +12,8 @@ from typing import Any
 
 from splitbrain.harness.cluster import Fault, Moment, Trigger
 from splitbrain.harness.faults.catalog import FAMILIES, family_of
+from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.crash_parameters import find_crash_problems
 from splitbrain.harness.faults.family import Range
 from splitbrain.harness.faults.triggers import OF_CLIENTS, OF_FAULTS, OWN_START
 from splitbrain.harness.loop import HEALED_KEY
@@ -204,6 +206,9 @@ def _of_fault(where: str, fault: Fault, nodes: Collection[str], faults: Collecti
         else:
             yield from _one_of(f"{where}.targets", target, (*nodes, *sorted(SYMBOLS)))
     yield from _of_parameters(f"{where}.parameters", fault, nodes)
+    if family is CRASH:
+        for name, value, expected in find_crash_problems(fault):
+            yield f"{where}.parameters.{name}", value, expected
     for needed in family.parameters if family else ():
         place, value = f"{where}.parameters.{needed.name}", fault.parameters.get(needed.name)
         if needed.kind not in {"", fault.kind}:

@@ -11,6 +11,7 @@ from documents import PAGES, steps
 from source_tree import ROOT
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.clusters.disks import KeptDisks
 from splitbrain.harness.ground.disks import fits_pattern
 from splitbrain.harness.systems import skeleton
 from splitbrain.harness.systems.catalog import missing
@@ -79,6 +80,14 @@ class TestHold:
             hold.release()
             write(store, "next", 2)  # the store handles one write at a time
             assert read(store, side) == 1
+
+    @pytest.mark.slow
+    def test_a_cut_is_expected_again_after_any_fault(self, store, monkeypatch):
+        """A fault that has cut the power leaves a disk that no longer follows each sync."""
+        expected = []
+        with store.fault("pause"):
+            monkeypatch.setattr(KeptDisks, "expect_cut", lambda _disks, node: expected.append(node))
+        assert expected == ["n1"]
 
     def test_a_failed_sync_reaches_the_store(self, store):
         with store.node("n1").hold(before=SYNC) as hold:

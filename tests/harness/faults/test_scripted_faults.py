@@ -14,6 +14,7 @@ import pytest
 
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.clusters.first_start import FirstStartCrash, runs_shell
+from splitbrain.harness.failures.replay import scheduled
 from splitbrain.harness.faults import crash, crash_series
 from splitbrain.harness.faults.compound import held_syncs, real
 from splitbrain.harness.faults.compound.move import Move
@@ -29,6 +30,7 @@ from splitbrain.harness.ground.node_output import STDERR, NodeOutput
 from splitbrain.harness.ground.nodes import Program
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.systems.ovsdb import Ovsdb
+from splitbrain.harness.usage import UsageError
 
 SYNC = "sync log"
 CUT = {"phase": "restart", "method": "power cut before", "point": SYNC}
@@ -211,6 +213,13 @@ def test_a_bad_parameter_is_named(kind, parameters, name):
     with pytest.raises(ClusterError) as error:
         validate_parameters(fault_with(parameters, kind))
     assert str(error.value).startswith(f"the parameter {name} of crash-1 must be ")
+
+
+def test_a_schedule_with_a_bad_crash_is_refused_before_the_run(tmp_path):
+    path = tmp_path / "schedule.json"
+    path.write_bytes(msgspec.json.encode([fault_with({"crashes": "3"})]))
+    with pytest.raises(UsageError, match=r"faults\[0\].parameters.crashes is '3'"):
+        scheduled(Plan(), str(path))
 
 
 def run_move(stage, monkeypatch, play):
