@@ -20,7 +20,8 @@ from splitbrain.harness.ground.log_times import NOTES_BEGIN, LogTimes
 from splitbrain.harness.ground.nodes import ClusterNode
 
 TAIL_SECONDS = 0.001  # between two looks at what nodes have written: triggers of faults act on it
-CHECK_SECONDS = 0.02  # between two checks for nodes that have exited and logs that have grown
+CHECK_SECONDS = 0.02  # between two checks for nodes that have exited
+LOG_CHECK_SECONDS = 0.05  # between two checks for logs that have grown
 READ_BYTES = 1 << 18
 UNTOLD = b'"kind":"appended"'  # there are as many of these as of all others together, and hardly anybody listens
 
@@ -60,15 +61,17 @@ class EventTail:
 
     def _run(self) -> None:
         pause = TAIL_SECONDS if self._files else CHECK_SECONDS
-        next_check = 0.0
+        next_check = next_log_check = 0.0
         try:
             while not self._closing.is_set():
                 time.sleep(pause)
                 dead: list[ClusterNode] = []
                 if (now := time.monotonic()) >= next_check:
                     next_check = now + CHECK_SECONDS
-                    self._logs.look()
                     dead = [node for node in self._nodes if not node.down and node.machine.ended() is not None]
+                if dead or now >= next_log_check:
+                    next_log_check = now + LOG_CHECK_SECONDS
+                    self._logs.look()
                 self._look()
                 for each in dead:
                     if each.claim_unexpected_exit():
