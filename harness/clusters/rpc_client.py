@@ -101,16 +101,20 @@ class RpcServerProcess:
         self._receiver = Receiver(self._socket)
         self.calls = RpcClient(name, self.send)
         with theirs:
-            self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", module],
-                stdin=theirs.fileno(),
-                stdout=errors,
-                stderr=errors,
-                start_new_session=True,  # Ctrl-C at a terminal is for the harness alone
-            )
-        self.pid = self._process.pid  # as this machine counts
+            self.pid, self._await_exit = self._spawn(module, theirs.fileno(), errors)  # as this machine counts
         self._reader = threading.Thread(target=self._read, name=module.rpartition(".")[2], daemon=True)
         self._reader.start()
+
+    def _spawn(self, module: str, control_fd: int, errors: IO[bytes]) -> tuple[int, Callable[[], int | None]]:
+        """Starts the process. Returns its id, and a function that waits for its exit status."""
+        process = subprocess.Popen(
+            [sys.executable, "-P", "-m", module],
+            stdin=control_fd,
+            stdout=errors,
+            stderr=errors,
+            start_new_session=True,  # Ctrl-C at a terminal is for the harness alone
+        )
+        return process.pid, process.wait
 
     def send(self, call: RpcCall, files: Sequence[int] = ()) -> None:
         """Sends a call, with file descriptors. Raises `OSError` if the process is gone."""
@@ -124,7 +128,7 @@ class RpcServerProcess:
                 self._broken(ClusterError(reply.refusal))
             begun = begun or not reply.refusal
             self.calls.answered(reply)
-        words = f"{self._name} has ended (exit status {self._process.wait()}); see {self._log}"
+        words = f"{self._name} has ended (exit status {self._await_exit()}); see {self._log}"
         if begun and not self._closed:
             self._broken(ClusterError(words))
         self.calls.end(words)
