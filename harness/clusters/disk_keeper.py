@@ -1,4 +1,7 @@
-"""The process that answers the syncs of one node: `python -m splitbrain.harness.clusters.disk_keeper`, started by `disks.py`.
+"""The process that answers the syncs of one node.
+
+`disks.py` starts `python -m splitbrain.harness.clusters.disk_keeper` once for a cluster. That process forks a keeper for
+each node, because starting Python again would cost as much as several seconds of a keeper's work.
 
 The node is started by `seccomp_launcher.py`, so the kernel asks here before each of its syncs. It waits until the answer is there, and
 so does a power cut: what the node was told to be safe is known to be.
@@ -12,18 +15,21 @@ import socket
 import struct
 import sys
 import time
+import traceback
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any
+from typing import Any, NoReturn
 
 import msgspec
 
+from splitbrain.harness.clusters.call_arguments import descriptor_link
 from splitbrain.harness.clusters.crash_trap import CrashTrap
+from splitbrain.harness.clusters.durable_names import inode_of
 from splitbrain.harness.clusters.event_loop import EventLoop, Timer
 from splitbrain.harness.clusters.file_limit import raise_file_limit
-from splitbrain.harness.clusters.reported_calls import Listener, SystemCall
-from splitbrain.harness.clusters.rpc import RpcCall, RpcReply, RpcServer
+from splitbrain.harness.clusters.reported_calls import WRITES, Listener, SystemCall
+from splitbrain.harness.clusters.rpc import Launcher, RpcCall, RpcReply, RpcServer
 from splitbrain.harness.clusters.sync_calls import OPENS, MadeSafe, made_safe
 from splitbrain.harness.clusters.synced import Lost, Synced
 from splitbrain.harness.ground.disks import Manner, Syncs, Trap, TrapState
@@ -31,6 +37,7 @@ from splitbrain.harness.ground.disks import Manner, Syncs, Trap, TrapState
 WORDS_BYTES = 4096
 OPEN_SECONDS = 0.05  # for the kernel to make a file that is being opened
 LOOK_SECONDS = 0.00005
+FILE_SYNCS = frozenset({"fsync", "fdatasync"})
 
 Waiting = tuple[Listener, SystemCall, list[MadeSafe]]
 
@@ -81,8 +88,26 @@ class NodeDisk:
         if call is not None:
             self._trap.handle(listener, call)
 
+    def _pass_over_sync(self, call: SystemCall) -> bool:
+        """Notes a plain sync of a busy file, which most calls are, at little cost. Returns False for other calls."""
+        if call.name not in FILE_SYNCS or self._manners:
+            return False
+        try:
+            status = os.stat(descriptor_link(call, call.arguments[0]))  # noqa: PTH116 - pathlib would double the time
+        except OSError:
+            return False
+        if not self._synced.pass_over_sync(inode_of(status)):
+            return False
+        self._counts = msgspec.structs.replace(self._counts, asked=self._counts.asked + 1)
+        return True
+
     def _handle(self, listener: Listener, call: SystemCall) -> None:
         """Answers a call that no trap holds; a sync may be delayed or fail."""
+        if self._pass_over_sync(call):
+            listener.go_on(call)
+            return
+        if call.name not in WRITES:
+            self._catch_up_names()
         safe = self._made_safe(listener, call)
         if call.name in OPENS or not safe:
             self._let(listener, call, safe)
@@ -96,6 +121,14 @@ class NodeDisk:
             self._hold(late, (listener, call, safe))
         else:
             self._let(listener, call, safe)
+
+    def _catch_up_names(self) -> None:
+        try:
+            self._synced.catch_up_names()
+        except FileNotFoundError:
+            pass  # the node has removed its folder
+        except OSError as error:
+            self._trouble = f"the synced names could not be listed: {error}"
 
     def _made_safe(self, listener: Listener, call: SystemCall) -> list[MadeSafe]:
         try:
@@ -167,6 +200,9 @@ class NodeDisk:
     def expect_cut(self) -> None:
         self._synced.expect_cut()
 
+    def cancel_cut(self) -> None:
+        self._synced.cancel_cut()
+
     def cut(self, seed: int, strict_names: bool) -> Lost:  # noqa: FBT001 - calls from the harness have no keywords
         """What is left is safe, and counts as synced from now on."""
         if self._trouble or not self._synced.settled:
@@ -228,11 +264,41 @@ class DiskKeeper(RpcServer):
         return getattr(self._disk, call.method)(*call.arguments)
 
 
+class KeeperForker(Launcher):
+    """Forks a keeper for each call. It has a single thread, and never holds a file of a node."""
+
+    def fork_keeper(self, call: RpcCall, files: list[int]) -> int:
+        """Returns the id of a new keeper, which serves the socket that came with the call.
+
+        The call's argument is the number of the reply that will carry the keeper's exit status.
+        """
+        pid = os.fork()
+        if not pid:
+            self._become_keeper(files[0])
+        self.running[pid] = call.arguments[0]
+        return pid
+
+    def _become_keeper(self, control_fd: int) -> NoReturn:
+        status = 1
+        try:
+            # The harness would not notice the end of the parent while a child has its socket open.
+            self._control.close()
+            os.dup2(control_fd, 0)
+            DiskKeeper(socket.socket(fileno=control_fd)).work()
+            status = 0
+        except BaseException:  # noqa: BLE001 - it must not return to the parent's event loop
+            traceback.print_exc()
+        finally:
+            os._exit(status)
+
+
 def main() -> int:
     """Serves until the harness is gone."""
     raise_file_limit()  # a copy keeps all files of a node open
-    DiskKeeper(socket.socket(fileno=os.dup(0))).work()
-    return 0
+    forker = KeeperForker(socket.socket(fileno=os.dup(0)))
+    forker.tell(RpcReply(0))
+    forker.serve(forker.fork_keeper)
+    os._exit(0)  # there is nothing to clean up
 
 
 if __name__ == "__main__":

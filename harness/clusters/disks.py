@@ -30,12 +30,35 @@ START_SECONDS = 20.0  # for its process, on a busy machine
 COPY_SECONDS = 60.0  # for all data of a node
 
 
+class ForkedKeeper(RpcServerProcess):
+    """The keeper of one disk; `forker` is the process that forks it."""
+
+    def __init__(
+        self, node: str, forker: RpcServerProcess, errors: IO[bytes], broken: Callable[[BaseException], None]
+    ) -> None:
+        self._forker = forker
+        super().__init__(f"the keeper of the disk of {node}", MODULE, errors, broken)
+
+    def _spawn(self, module: str, control_fd: int, errors: IO[bytes]) -> tuple[int, Callable[[], int | None]]:
+        calls = self._forker.calls
+        number, status = calls.expect()
+        pid = calls.ask("fork_keeper", number, seconds=START_SECONDS, files=[control_fd])
+
+        def await_exit() -> int | None:
+            with suppress(GroundError):  # the forker is gone, too
+                return int(calls.result_of(status))
+            return None
+
+        return pid, await_exit
+
+
 class KeptDisks:
     """See `Disks`. Each disk has a process of its own: no node waits while another one's data is copied."""
 
     def __init__(self, errors: IO[bytes], broken: Callable[[BaseException], None]) -> None:
         self._errors = open(errors.name, "ab", opener=lambda *_: os.dup(errors.fileno()))  # noqa: SIM115 - until `close`
         self._broken = broken
+        self._forker = RpcServerProcess("the parent of the disk keepers", MODULE, self._errors, broken)
         self._keepers: dict[str, RpcServerProcess] = {}
         self._folders: dict[Path, socket.socket] = {}  # what containers find, and where they knock
         self._reporting_writes: set[str] = set()
@@ -44,8 +67,7 @@ class KeptDisks:
     def _attach(self, node: str, data: Path, channel: socket.socket) -> None:
         """A node is about to start, which will tell there where its syncs are reported."""
         if node not in self._keepers:
-            name = f"the keeper of the disk of {node}"
-            self._keepers[node] = RpcServerProcess(name, MODULE, self._errors, self._broken)
+            self._keepers[node] = ForkedKeeper(node, self._forker, self._errors, self._broken)
         writes = WRITES if node in self._reporting_writes else {}
         with suppress(ConnectionError):  # its container was killed meanwhile
             channel.send(filter_message(SYNCS | FILE_CHANGES | writes))
@@ -87,6 +109,7 @@ class KeptDisks:
     def close(self) -> None:
         """May be called twice."""
         in_parallel(RpcServerProcess.close, list(self._keepers.values()))
+        self._forker.close()
         for folder, door in self._folders.items():
             door.shutdown(socket.SHUT_RDWR)
             door.close()
@@ -111,6 +134,9 @@ class KeptDisks:
 
     def expect_cut(self, node: str) -> None:
         self._ask(node, "expect_cut", seconds=COPY_SECONDS)
+
+    def cancel_cut(self, node: str) -> None:
+        self._ask(node, "cancel_cut")
 
     def cut(self, node: str, seed: int, *, strict_names: bool = False) -> dict[str, Any]:
         lost: dict[str, Any] = self._ask(node, "cut", seed, strict_names, seconds=COPY_SECONDS)

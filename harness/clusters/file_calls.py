@@ -15,6 +15,7 @@ from splitbrain.harness.clusters.call_arguments import AT_FDCWD, descriptor_link
 from splitbrain.harness.clusters.reported_calls import WRITES, Listener, SystemCall
 
 MIN_RANDOM_LENGTH = 8
+MAX_CACHED_POINTS = 1024
 
 
 class Signature(NamedTuple):
@@ -56,6 +57,7 @@ class CrashPointNamer:
     def __init__(self, data: Path) -> None:
         self._data = data
         self._data_as_seen: PurePosixPath | None = None  # a container sees the directory at another path
+        self._points: dict[tuple[str, str], str] = {}  # by the kind of call and the target of its file descriptor
 
     def name(self, listener: Listener, call: SystemCall) -> str | None:
         """Returns the crash point of a call, or None if the call changes nothing in the data directory."""
@@ -63,7 +65,9 @@ class CrashPointNamer:
         if signature is None:
             return None
         try:
-            relative = self._relative_to_data(call, _path_of(listener, call, signature))
+            if signature.path is None:
+                return self._name_by_descriptor(call, signature.kind)
+            relative = self._relative_to_data(call, _path_of(listener, call, signature.fd, signature.path))
             if relative is None:
                 return None
             exists = os.path.lexists(self._data / relative)
@@ -73,6 +77,20 @@ class CrashPointNamer:
         if kind is None or (kind == "create" and exists) or (kind == "unlink" and not exists):
             return None
         return f"{kind} {pattern_of(str(relative))}"
+
+    def _name_by_descriptor(self, call: SystemCall, kind: str) -> str | None:
+        """Names a call whose first argument is its file. These are by far the most frequent, so points are cached."""
+        target = os.readlink(descriptor_link(call, call.arguments[0]))  # noqa: PTH115 - pathlib is slow
+        if not target.startswith("/"):  # a socket or a pipe
+            return None
+        if (kind, target) not in self._points:
+            relative = self._relative_to_data(call, PurePosixPath(target.removesuffix(" (deleted)")))
+            if relative is None:
+                return None
+            if len(self._points) >= MAX_CACHED_POINTS:
+                self._points.clear()
+            self._points[kind, target] = f"{kind} {pattern_of(str(relative))}"
+        return self._points[kind, target]
 
     def _relative_to_data(self, call: SystemCall, path: PurePosixPath) -> PurePosixPath | None:
         if not path.is_absolute():  # a socket or a pipe
@@ -100,12 +118,10 @@ def pattern_of(path: str) -> str:
     return re.sub(r"[A-Za-z0-9]+", generalize, path.encode(errors="replace").decode())
 
 
-def _path_of(listener: Listener, call: SystemCall, signature: Signature) -> PurePosixPath:
+def _path_of(listener: Listener, call: SystemCall, fd_index: int | None, path_index: int) -> PurePosixPath:
     """Returns the absolute path of the call's file, as the calling process sees it."""
-    base = Path(descriptor_link(call, AT_FDCWD if signature.fd is None else call.arguments[signature.fd]))
-    if signature.path is None:
-        return PurePosixPath(str(base.readlink()).removesuffix(" (deleted)"))
-    name = read_path(listener, call, signature.path)
+    base = Path(descriptor_link(call, AT_FDCWD if fd_index is None else call.arguments[fd_index]))
+    name = read_path(listener, call, path_index)
     return PurePosixPath(os.path.normpath(name if name.startswith("/") else base.readlink() / name))
 
 

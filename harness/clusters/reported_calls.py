@@ -175,17 +175,17 @@ class Listener:
 
     def next(self) -> SystemCall | None:
         """The next call that waits; None if there is none now. Raises `EOFError` if there will never be one again."""
-        (_, events), *_ = self._poll.poll(0) or [(0, 0)]
-        if not events & select.POLLIN:
-            if events:
-                raise EOFError
+        ready = self._poll.poll(0)
+        if not ready:
             return None
+        if not ready[0][1] & select.POLLIN:
+            raise EOFError
         try:
             notice = fcntl.ioctl(self.file, RECEIVE, bytes(NOTICE.size))
         except FileNotFoundError:  # a signal has ended the call, or the program
             return None
-        number, thread, _, call, _, _, *arguments = NOTICE.unpack(notice)
-        return SystemCall(number, thread, self._names.get(call, ""), tuple(arguments))
+        fields = NOTICE.unpack(notice)  # id, pid, flags, nr, arch, instruction_pointer, args
+        return SystemCall(fields[0], fields[1], self._names.get(fields[3], ""), fields[6:])
 
     def waits(self, call: SystemCall) -> bool:
         """Whether a call still waits; if not, its thread's id may mean another process by now."""
@@ -215,8 +215,10 @@ class Listener:
         self._answer(call, -error, 0)
 
     def _answer(self, call: SystemCall, error: int, flags: int) -> None:
-        with contextlib.suppress(FileNotFoundError):  # as in `next`
+        try:
             fcntl.ioctl(self.file, ANSWER, REPLY.pack(call.number, 0, error, flags))
+        except FileNotFoundError:  # as in `next`
+            return
 
     def close(self) -> None:
         os.close(self.file)

@@ -35,6 +35,7 @@ BLOCK = 4096
 SHARE = 0.01  # of the time goes into copies of a file that is synced again and again, at most
 MIN_COPY_INTERVAL_SECONDS = 0.25  # on average, however small the file is
 COPY_BURST_SECONDS = 2.0  # a file may use the allowance of so much time at once, so rare syncs are always copied
+BUSY_SECONDS = 0.1  # once a sync was passed over, the next copy waits for such a pause: it would be outdated at once
 TICK = 20_000_000  # nanoseconds: two changes of a folder that are closer may bear the same time
 NAMES_SURVIVE_PROBABILITY = 0.5  # in a cut that loses only a part of what was not synced
 
@@ -64,8 +65,17 @@ class SyncedFile:
 
     def sync(self, *, at_once: bool) -> None:
         self.behind = True
-        if at_once or time.monotonic() >= self._next:
+        if at_once or not self.pass_over_sync():
             self.catch_up()
+
+    def pass_over_sync(self) -> bool:
+        """Notes a sync without copying the file. Returns False, and does nothing, if a copy is due."""
+        now = time.monotonic()
+        if now >= self._next:
+            return False
+        self.behind = True
+        self._next = max(self._next, now + BUSY_SECONDS)
+        return True
 
     def catch_up(self) -> None:
         """All that it has now is safe. If that fails, it stays behind. Raises `OSError`."""
@@ -124,6 +134,7 @@ class Synced:
         self._files: dict[Inode, SyncedFile] = {}  # also removed files that a cut with strict names would bring back
         self._unnamed: set[Inode] = set()  # synced without a name in the folder, where they may get one later
         self._at_once = False
+        self._names_behind = False  # a sync was passed over since the names were listed
         self._syncs = 0
         shutil.rmtree(self._beside, ignore_errors=True)
         self._beside.mkdir()
@@ -145,9 +156,28 @@ class Synced:
         if not self.settled:
             self.settle()
         self._at_once = True
+        self.catch_up_names()
         for file in self._files.values():
             if file.behind:
                 file.catch_up()
+
+    def cancel_cut(self) -> None:
+        """Undoes `expect_cut`."""
+        self._at_once = False
+
+    def pass_over_sync(self, inode: Inode) -> bool:
+        """Notes the sync of a busy file without any system call. Returns False if `sync` has to be called instead."""
+        file = self._files.get(inode)
+        if file is None or self._at_once or not file.pass_over_sync():
+            return False
+        self._names_behind = True
+        self._syncs += 1
+        return True
+
+    def catch_up_names(self) -> None:
+        """Lists the names that a passed-over sync has made safe. Any name that changes before this counts as safe."""
+        if self._names_behind:
+            self._list()
 
     def sync(self, path: str | Path) -> None:
         """A file, or a folder, is synced: its content is safe now, and all names are."""
@@ -208,6 +238,7 @@ class Synced:
         """Takes the names that there are now for safe."""
         with suppress(FileNotFoundError):
             if self._folders and all(folder.stat().st_mtime_ns == changed for folder, changed in self._folders.items()):
+                self._names_behind = False
                 return
         known = self._files.keys() & {inode_of(status) for status in self._names.values()}
         while True:
@@ -217,7 +248,7 @@ class Synced:
             if known <= there or names.keys() == self._names.keys():
                 break
             self._names = names  # a file that was renamed while we looked may have been missed: look again
-        self._names, self._links = names, {}
+        self._names, self._links, self._names_behind = names, {}, False
         self._folders = {
             self._folder / path: found.st_mtime_ns if found.st_mtime_ns < began - TICK else 0
             for path, found in names.items()
@@ -263,7 +294,7 @@ class Synced:
         """Returns the names as of the last sync, or the current ones: a journal never reorders the changes between."""
         # A write that is a sync of itself may have made all names safe.
         has_sync_writes = any(file.writes_through or file.blocks_through for file in self._files.values())
-        if has_sync_writes or (rng and rng.random() < NAMES_SURVIVE_PROBABILITY):
+        if self._names_behind or has_sync_writes or (rng and rng.random() < NAMES_SURVIVE_PROBABILITY):
             self._list()
         return self._tree()
 

@@ -66,6 +66,7 @@ def _live(life: FaultLife, context: FaultContext, hit: Hit) -> None:
 
     def restore() -> None:
         disks.disarm_trap(victim.node)
+        disks.cancel_cut(victim.node)
         disks.report_writes(victim.node, enabled=False)
         script.restore()
         victim.forbid_exit(life.fault.id)

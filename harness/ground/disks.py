@@ -99,6 +99,10 @@ class Disks(Protocol):
         """Its power is about to be cut: until then each sync is followed at once, however long that takes."""
         ...
 
+    def cancel_cut(self, node: str) -> None:
+        """Undoes `expect_cut`, if the power has not been cut since."""
+        ...
+
     def cut(self, node: str, seed: int, *, strict_names: bool = False) -> dict[str, Any]:
         """Takes from its disk what was not synced, and says how much that was; the node must have ended.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import signal
 import subprocess
 import sys
@@ -278,3 +279,18 @@ def test_a_copy_that_nobody_asks_for_any_more_is_removed(node: Node) -> None:
     assert beside.is_dir()
     node.disks.close()
     assert not beside.exists()
+
+
+def test_the_death_of_a_keeper_is_reported_with_its_exit_status(tmp_path: Path) -> None:
+    reported = []
+    with (tmp_path / "errors").open("ab") as errors:
+        disks = KeptDisks(errors, reported.append)
+    (tmp_path / "data").mkdir()
+    try:
+        with disks.reported("n1", tmp_path / "data"):
+            os.kill(disks._keepers["n1"].pid, signal.SIGKILL)
+        await_that(lambda: reported)
+    finally:
+        disks.close()
+    assert len(reported) == 1
+    assert "the keeper of the disk of n1 has ended (exit status -9)" in str(reported[0])

@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from splitbrain.harness.clusters.durable_names import inode_of
 from splitbrain.harness.clusters.synced import BLOCK, Synced, copy
 
 DRAWS = 200
@@ -350,11 +351,56 @@ def test_a_directory_that_replaces_another_needs_the_sync_of_its_parent(data: Pa
     assert contents(data) == ({"log": b"old", "next/state": b"state"} if syncs_parent else before)
 
 
-def test_a_small_file_that_is_synced_all_the_time_is_copied_only_now_and_then(data, clock, monkeypatch):
+def test_a_small_file_that_is_synced_all_the_time_is_copied_only_after_a_pause(data, clock, monkeypatch):
     synced, copies = begin(data), []
     monkeypatch.setattr("splitbrain.harness.clusters.synced.copy", lambda *_: copies.append(clock[0]))
     for _ in range(1000):
         clock[0] += 0.01
         synced.sync(data / "log")
     assert copies[:3] == [0.01, 0.02, 0.03]
-    assert 40 <= len(copies) <= 50
+    assert copies[-1] < 0.1
+    clock[0] = 11.0
+    synced.sync(data / "log")
+    assert copies[-1] == 11.0
+
+
+def make_busy(synced, path):
+    """Syncs a file until its syncs are passed over, and returns its inode."""
+    for _ in range(20):
+        synced.sync(path)
+    return inode_of(path.stat())
+
+
+@pytest.mark.parametrize("is_expected", [False, True])
+def test_a_sync_that_is_passed_over_saves_the_content_and_all_names(data, is_expected):
+    synced = begin(data)
+    inode = make_busy(synced, data / "log")
+    (data / "log").write_bytes(b"safe")
+    (data / "deep" / "table").rename(data / "moved")
+    assert synced.pass_over_sync(inode)
+    if is_expected:
+        synced.expect_cut()
+        (data / "log").write_bytes(b"lost")
+        (data / "moved").unlink()
+    synced.cut(None)
+    assert contents(data) == {"log": b"safe", "moved": b"1" * 3 * BLOCK}
+
+
+def test_no_sync_is_passed_over_while_a_cut_is_expected(data):
+    synced = begin(data)
+    inode = make_busy(synced, data / "log")
+    synced.expect_cut()
+    assert not synced.pass_over_sync(inode)
+    synced.cancel_cut()
+    assert synced.pass_over_sync(inode)
+
+
+def test_a_name_that_changes_after_a_passed_over_sync_can_be_lost(data):
+    synced = begin(data)
+    inode = make_busy(synced, data / "log")
+    (data / "log").rename(data / "safe")
+    assert synced.pass_over_sync(inode)
+    synced.catch_up_names()
+    (data / "safe").rename(data / "lost")
+    synced.cut(None)
+    assert contents(data).keys() == {"safe", "deep/table"}
