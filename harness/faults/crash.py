@@ -17,6 +17,8 @@ Simulated nodes make no system calls. There the node dies in the middle of a ste
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import ExitStack
+from functools import partial
 from random import Random
 
 from splitbrain.harness.cluster import Fault
@@ -64,17 +66,11 @@ def _live(life: FaultLife, context: FaultContext, hit: Hit) -> None:
         life.resolved["parameters"]["crashes"] = 0  # until there is one; otherwise a replay would choose a point
     has_side_effects = choice.phase in {*STARTS, Phase.MAINTENANCE} or _traps_writes(life.fault)
 
-    def restore() -> None:
-        disks.disarm_trap(victim.node)
-        disks.cancel_cut(victim.node)
-        disks.report_writes(victim.node, enabled=False)
-        script.restore()
-        victim.forbid_exit(life.fault.id)
-
-    with life.undone_by(restore):
+    with life.undone_by(partial(_restore, life, context, script)):
         _prepare(life, context, script)
         if series.crash_in_phase(choice):
             series.recover()
+            disks.cancel_cut(victim.node)
             _expose_damage(life, script, series)
         elif has_side_effects:
             _report_without_crash(life, script)
@@ -85,6 +81,16 @@ def _live(life: FaultLife, context: FaultContext, hit: Hit) -> None:
         await_serving(life, script.touched_nodes)
     else:
         life.tell("not-reached", reason=NO_POINT)
+
+
+def _restore(life: FaultLife, context: FaultContext, script: CrashScript) -> None:
+    victim, disks = script.victim, context.disks
+    with ExitStack() as steps:  # they run in reverse order, even if one of them fails
+        steps.callback(victim.forbid_exit, life.fault.id)
+        steps.callback(script.restore)
+        steps.callback(disks.report_writes, victim.node, enabled=False)
+        steps.callback(disks.cancel_cut, victim.node)
+        steps.callback(disks.disarm_trap, victim.node)
 
 
 def _report_without_crash(life: FaultLife, script: CrashScript) -> None:

@@ -81,6 +81,7 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
     in_parallel(stage.disks.expect_cut, hit.nodes)
     life.rest(EXPECTED)
     if not life.tries(lambda: stage.acknowledged() > before or None):
+        in_parallel(stage.disks.cancel_cut, hit.nodes)
         life.tell("not-reached", reason="no update was acknowledged in time, so there was nothing to lose")
         return
     end_for_a_while(life, stage, hit, MECHANISM, lose)

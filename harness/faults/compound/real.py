@@ -40,6 +40,7 @@ class RealControls:
         self.is_under_load = context.is_under_load
         self.leader_term = context.operator.leader_term
         self.has_killed = False
+        self._expecting_cut: set[str] = set()
 
     def is_serving(self, node: str) -> bool:
         return self.context.nodes[node].serving
@@ -88,7 +89,13 @@ class RealControls:
         return Injection("kill", partial(self._start, ClusterNode.start, killed), partial(self._are_gone, killed))
 
     def expect_power_cut(self, nodes: Sequence[str]) -> None:
+        self._expecting_cut.update(nodes)
         in_parallel(self.context.disks.expect_cut, nodes)
+
+    def cancel_power_cuts(self) -> None:
+        """Undoes `expect_power_cut`, which slows down every sync of a node until its power is cut."""
+        for node in sorted(self._expecting_cut):
+            self.context.disks.cancel_cut(node)
 
     def cut_power(self, nodes: Sequence[str]) -> Injection:
         killed = self._kill(nodes)
@@ -170,7 +177,14 @@ def run_move(move: Move, life: FaultLife, context: FaultContext) -> None:
         return
     script = Script(life.fault, controls, context.nodes)
     life.tell("installed", mechanism=move.summary)
-    with life.undone_by(script.end_all):
+
+    def undo() -> None:
+        try:
+            script.end_all()
+        finally:
+            controls.cancel_power_cuts()
+
+    with life.undone_by(undo):
         ran_to_end = _drive(move, script, life)
     if not script.verified and not controls.has_killed:
         life.tell(

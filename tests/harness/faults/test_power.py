@@ -118,6 +118,9 @@ class PlayedDisks:
     def expect_cut(self, node: str) -> None:
         self._note("expect", node)
 
+    def cancel_cut(self, node: str) -> None:
+        self._note("cancel", node)
+
     def cut(self, node: str, _seed: int, *, strict_names: bool = False) -> dict[str, Any]:
         self._note("strict cut" if strict_names else "cut", node)
         return {"blocks": 1}
@@ -165,7 +168,7 @@ def test_a_cut_before_which_nothing_was_acknowledged_is_no_evidence(stage: Stage
     assert stage.told == [
         ("not-reached", {"reason": "no update was acknowledged in time, so there was nothing to lose"})
     ]
-    assert [what for what, *_ in disks.asked] == ["expect"]
+    assert [what for what, *_ in disks.asked] == ["expect", "cancel"]
 
 
 @pytest.mark.usefixtures("disks")

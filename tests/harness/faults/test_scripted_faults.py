@@ -165,6 +165,18 @@ def test_a_crash_that_met_no_point_but_has_acted_shows_the_recovery(stage, param
     assert dict(stage.told)["bitten"]["completed"] is False
 
 
+def test_a_power_cut_that_met_no_point_is_withdrawn(stage, disks):
+    run_crash(stage, "power", phase="follower")
+    disks.cancel_cut.assert_called_with("n2")
+
+
+def test_killed_nodes_are_started_even_if_the_disk_keeper_fails(stage, disks):
+    disks.arm_trap.side_effect = disks.disarm_trap.side_effect = GroundError("the keeper is gone")
+    with pytest.raises(GroundError):
+        run_crash(stage, "kill", phase="restart")
+    assert not stage.nodes["n2"].down
+
+
 def test_a_replay_adds_no_crash_to_a_start_that_met_no_point(stage, disks):
     parameters = run_crash(stage, "kill", phase="restart", crashes=3)
     disks.reset_mock()
@@ -248,6 +260,15 @@ def test_a_move_reports_whether_it_ran_to_its_end(stage, monkeypatch, ending):
 @pytest.mark.usefixtures("disks")
 def test_all_disks_fail_shows_the_recovery_even_if_no_sync_failed(stage, monkeypatch):
     assert run_move(stage, monkeypatch, held_syncs.all_disks_fail)["completed"] is False
+
+
+def test_a_move_withdraws_the_cuts_that_it_has_announced(stage, disks, monkeypatch):
+    async def play(script):
+        script.controls.expect_power_cut(script.nodes)
+        script.cut_power("n2")
+
+    run_move(stage, monkeypatch, play)
+    disks.cancel_cut.assert_any_call("n1")
 
 
 def test_syncs_that_cannot_fail_on_one_node_are_repaired_on_the_others(stage, disks):
