@@ -142,7 +142,7 @@ def disks(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> PlayedDisks:
 
 def test_nodes_serve_until_their_power_is_cut(stage: Stage, disks: PlayedDisks) -> None:
     """They used to be stopped first, so a store that syncs once a second had lost nothing by then."""
-    assert power.refusal(stage.context) == ""
+    power.mark_durable(stage.context)
     stage.live("power", ["n1", "n2"])
     assert sorted(disks.asked[:2]) == [("keep", "n1", "serves"), ("keep", "n2", "serves")]
     assert sorted(disks.asked[2:4]) == [("expect", "n1", "serves"), ("expect", "n2", "serves")]
