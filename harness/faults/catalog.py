@@ -80,7 +80,7 @@ ON_REQUEST = tuple(
 FATAL = frozenset(name for name, family in FAMILIES.items() if family.fatal)
 """Those by which processes end."""
 
-DOWN = FATAL - {RESTART.name, VERSION.name}
+DOWN = FATAL - {RESTART.name, VERSION.name, CRASH.name}
 """Those whose nodes are all down at the same time, until the end of the fault."""
 
 WITHOUT_LEADER = {"isolate-leader": "isolate", "leaders-apart": "partial", "slow-leader": "slow-one"}

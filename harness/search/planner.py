@@ -69,7 +69,7 @@ class _Planner:
     """Adds episodes to a schedule, and counts each as if it had been tried already."""
 
     def __init__(self, plan: Plan, memory: SearchMemory, kinds: Mapping[str, Sequence[str]]) -> None:
-        self._plan, self._memory, self._kinds = plan, memory, kinds
+        self._plan, self._memory, self._kinds_by_family = plan, memory, kinds
         self._rng = Random(f"{plan.seed}/nemesis/search")  # noqa: S311 - a schedule, not a secret
         self._attempts = memory.attempts_by_kind()
         self._family_counts: Counter[str] = Counter()  # in this run
@@ -106,7 +106,7 @@ class _Planner:
         """Draws faults that start within a short time, so that they overlap."""
         candidates = [
             family
-            for family in self._kinds
+            for family in self._kinds_by_family
             if not FAMILIES[family].exclusive and not (family in ONCE_PER_RUN and self._family_counts[family])
         ]
         faults: list[Fault] = []
@@ -122,7 +122,7 @@ class _Planner:
 
     def _draw(self, family: str, start_ns: int) -> Fault:
         """Draws a fault of the family's least tried kind."""
-        weights = Counter(self._kinds[family])
+        weights = Counter(self._kinds_by_family[family])
         kind = self._least(weights, {kind: self._attempts[kind] / weight for kind, weight in weights.items()})
         return self._draw_kind(kind, start_ns)
 

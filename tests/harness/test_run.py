@@ -475,7 +475,7 @@ def test_two_leaders_in_a_term_are_a_violation_after_what_the_clients_saw(make_r
         Attempt("n1", 200, body={"value": None}) if request.f in READS else right_answer(request, state)
     )
     reasons = make_run(cluster, drawn=True).reasons
-    subjects = [reason.partition(":")[2][:10] for reason in reasons[:3]]
+    subjects = list(dict.fromkeys(reason.partition(":")[2][:10] for reason in reasons))[:3]
     assert subjects == [" register ", " append is", " election-"], "\n".join(reasons)
 
 

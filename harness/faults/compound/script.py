@@ -339,5 +339,5 @@ class Script:
         self.end(*isolations)
         return await self.wait_for_successor(*rivals) == node
 
-    def _isolated_nodes(self) -> set[str]:
-        return {node for effect in self._effects for node in effect.isolated_nodes}
+    def _isolated_nodes(self) -> list[str]:
+        return sorted({node for effect in self._effects for node in effect.isolated_nodes})

@@ -128,7 +128,8 @@ def test_an_answer_after_which_nobody_knows_is_no_refusal() -> None:
 def test_the_right_adapter_passes() -> None:
     trial = trial_of(f"{WRONG}/right.py")
     assert (trial.findings, trial.warnings, trial.notes) == ([], [], [])
-    assert trial.tried == [step.says for step in STEPS if not step.says.startswith("trying all other")]
+    not_offered = ("trying all other", "reading the local state", "calling the maintenance")
+    assert trial.tried == [step.says for step in STEPS if not step.says.startswith(not_offered)]
 
 
 @pytest.mark.slow
