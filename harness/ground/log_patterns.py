@@ -18,7 +18,7 @@ class LogPattern:
     marker: bytes  # a literal part of the report's first line, for a fast search
     # Matches the report from the start of that line. Its group `error`, or else the first line, is the message.
     report: re.Pattern[str]
-    frame: re.Pattern[str] | None  # finds the place of the error in the stack trace
+    frame: re.Pattern[str] | None  # finds the place of the error, from the start of the report or of its group `stack`
     # Programs also abort on purpose, for example if they cannot start or count on being restarted.
     may_be_deliberate: bool
 
@@ -43,10 +43,10 @@ RUST_BUGS = (
 
 SANITIZER_FRAME = r"(?m)^ +#\d+ (?:0x\w+ in )?(?!_|0x)([\w:~]+)"
 
-JAVA_STACK = r"\b.*\n\s+at "
 JAVA_FRAME = r"(?m)^\s+at (?!java\.|jdk\.|sun\.)(?:[\w.@-]*/)*(?:\w+\.)*([\w$]+\.[\w$<>]+)\("
 # No input and no fault justifies these, so they count even if the program catches and logs them.
 JAVA_BUGS = "NullPointerException|AssertionError|ClassCastException|ConcurrentModificationException"
+JAVA_LOGGED_BUG = rf"(?:Caused by: )?(?P<error>java\.(?:lang|util)\.(?:{JAVA_BUGS})\b.*)\n\s+at "
 # A parser may catch these on a torn file or message, so they count only if they end a thread.
 JAVA_UNCAUGHT_BUGS = r"\w*IndexOutOfBoundsException|ArithmeticException|NegativeArraySizeException|StackOverflowError"
 
@@ -54,7 +54,13 @@ PYTHON_BUGS = (
     "AssertionError|AttributeError|IndexError|KeyError|NameError|RecursionError|TypeError|UnboundLocalError"
     "|ZeroDivisionError"
 )
-PYTHON_TRACEBACK = rf"Traceback \(most recent call last\):\n(?: .*\n)+(?P<error>(?:{PYTHON_BUGS})\b.*)"
+PYTHON_STACK = r"Traceback \(most recent call last\):\n(?: .*\n)+"
+PYTHON_CHAIN = r"\n\n(?:During handling of the above exception|The above exception was the direct cause).*\n\n"
+# Of chained exceptions only the last one counts: the program has handled the others.
+PYTHON_TRACEBACK = (
+    rf"(?:{PYTHON_STACK}\S.*{PYTHON_CHAIN})*"
+    rf"(?P<stack>{PYTHON_STACK})(?P<error>(?:{PYTHON_BUGS})\b.*)(?!.*{PYTHON_CHAIN})"
+)
 PYTHON_FRAME = r"(?m)^  File .*, in (\S+)\n(?:    .*\n)*(?! )"  # the last one
 
 # If several patterns match the same report, the first one counts.
@@ -79,8 +85,8 @@ DEFAULT_PATTERNS = (
     _bug("free(): ", r"free\(\): (?:invalid|double free|corrupted)"),
     _abort("terminate called ", r"(?P<error>terminate called .*(?:\n +what\(\):.*)?)"),
     # Java
-    _bug("java.lang.", rf"java\.lang\.(?:{JAVA_BUGS}){JAVA_STACK}", JAVA_FRAME),
-    _bug("java.util.Concurrent", rf"java\.util\.(?:{JAVA_BUGS}){JAVA_STACK}", JAVA_FRAME),
+    _bug("java.lang.", JAVA_LOGGED_BUG, JAVA_FRAME),
+    _bug("java.util.Concurrent", JAVA_LOGGED_BUG, JAVA_FRAME),
     _bug(
         "Exception in thread ",
         rf"Exception in thread \".*\" (?P<error>java\.\w+\.(?:{JAVA_BUGS}|{JAVA_UNCAUGHT_BUGS})\b.*)\n\s+at ",

@@ -15,6 +15,7 @@ from splitbrain.harness.ground.log_patterns import DEFAULT_PATTERNS, HANDLED, HO
 MAX_LINE_BYTES = 4096  # longer lines are data; only their start is searched, and only for an adapter's patterns
 MAX_REPORT_BYTES = 8192
 MAX_QUOTE_LENGTH = 400
+JAVA_CAUSE = b"Caused by: "
 COLOUR_CODE = re.compile(r"\x1b\[[\d;]*m")
 
 
@@ -78,10 +79,23 @@ def _line_start(content: bytes | mmap.mmap, start: int, position: int) -> int | 
 
 def _is_handled(content: bytes | mmap.mmap, start: int, line_start: int) -> bool:
     """Returns whether a report is a logged Java exception after a line which shows that the program expects it."""
-    if line_start == start or content[line_start : line_start + 5] != b"java.":
+    first_bytes = content[line_start : line_start + len(JAVA_CAUSE)]
+    if not first_bytes.startswith((b"java.", JAVA_CAUSE)):
         return False
-    previous_start = _line_start(content, start, line_start - 1)
-    return previous_start is not None and HANDLED.search(_decode(content[previous_start:line_start])) is not None
+    earlier_lines = _lines_before(content, start, line_start)
+    if first_bytes == JAVA_CAUSE:
+        # Skips the stack traces of the exceptions that wrap this one, including the first line of the outermost.
+        for line in earlier_lines:
+            if not line.startswith((b"\t", b" ", JAVA_CAUSE)):
+                break
+    return HANDLED.search(_decode(next(earlier_lines, b""))) is not None
+
+
+def _lines_before(content: bytes | mmap.mmap, start: int, line_start: int) -> Iterator[bytes]:
+    """Yields the lines before the one at `line_start`, nearest first. Stops at a line that is too long."""
+    while line_start > start and (previous_start := _line_start(content, start, line_start - 1)) is not None:
+        yield content[previous_start:line_start]
+        line_start = previous_start
 
 
 def _parse_report(content: bytes | mmap.mmap, line_start: int, end: int, pattern: LogPattern) -> LogError | None:
@@ -92,7 +106,8 @@ def _parse_report(content: bytes | mmap.mmap, line_start: int, end: int, pattern
     message = match.groupdict().get("error") or text.partition("\n")[0]
     if HOST_ERROR.search(message) or (pattern.may_be_deliberate and NETWORK_ERROR.search(message)):
         return None
-    frame = pattern.frame.search(text) if pattern.frame else None
+    stack_start = match.start("stack") if "stack" in pattern.report.groupindex else 0
+    frame = pattern.frame.search(text, stack_start) if pattern.frame else None
     return LogError(line_start, _quotable(message), frame[1] if frame else None, pattern.may_be_deliberate)
 
 

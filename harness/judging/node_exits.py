@@ -46,7 +46,7 @@ def record_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
 
 
 def exit_findings(log: RunLog) -> list[Finding]:
-    """Returns a finding for each node that crashed while it served, or that exited and never served again."""
+    """Returns a finding for each node that crashed while it served, or that exited and did not serve again."""
     silent = {node for _, node in log.final_silent}
     exits = {node: failed for node, failed in log.failed_starts.items() if node in silent} | log.crashes
     in_order = sorted(exits.items(), key=lambda item: item[1].at_ns)
@@ -60,7 +60,7 @@ def _exit_finding(log: RunLog, node: str, node_exit: NodeExit, *, stayed_down: b
     elif cause is not None or node not in log.crashes:
         outcome = "could not start again"
     else:
-        outcome = "ended by itself, and never served again"
+        outcome = "ended by itself, and did not serve at the end of the run"
     lines = [
         f"{node} {outcome}" if cause is None else f"{cause}, and {outcome}",
         quote_output(node_exit.fields, separator="\n") or "it wrote nothing",

@@ -16,6 +16,9 @@ TRACEBACK = (
     'Traceback (most recent call last):\n  File "threading.py", line 9, in run\n    self._target()\n'
     '  File "kv.py", line 2, in apply\n    state[key]\n'
 )
+JAVA_WRAPPER = "java.io.IOException: failed\n\tat org.kv.Peer.run(Peer.java:3)\nCaused by: "
+HANDLED_TRACEBACK = 'Traceback (most recent call last):\n  File "kv.py", line 7, in load\n    cache[key]\n'
+CHAIN = "\nDuring handling of the above exception, another exception occurred:\n\n"
 
 BUGS = [
     (f"panic: runtime error: index out of range [5] with length 3\n{GO_STACK}", "raft.(*Log).apply"),
@@ -49,6 +52,8 @@ BUGS = [
     ("    exception error: {assertEqual,[{module,kv_log},\n", "kv_log"),
     (f"Exception in thread Thread-1 (apply):\n{TRACEBACK}KeyError: 'x'\n", "apply"),
     (f"Task exception was never retrieved\nfuture: <Task finished>\n{TRACEBACK}AssertionError\n", "apply"),
+    (f"Exception in thread T:\n{HANDLED_TRACEBACK}OSError: closed\n{CHAIN}{TRACEBACK}TypeError: None\n", "apply"),
+    (f"ERROR failed\n{JAVA_WRAPPER}java.lang.NullPointerException\n{JAVA_STACK}", "Learner.sync"),
     ("Fatal Python error: Segmentation fault\n", None),
 ]
 ABORTS = [
@@ -65,6 +70,8 @@ HARMLESS = [
     f"WARN torn record\njava.lang.IndexOutOfBoundsException: 3\n{JAVA_STACK}",
     f"WARN Ignoring exception during shutdown\njava.lang.NullPointerException\n{JAVA_STACK}",
     f"12:00 DEBUG probing\njava.lang.NullPointerException\n{JAVA_STACK}",
+    f"DEBUG probing\n{JAVA_WRAPPER}java.lang.NullPointerException\n{JAVA_STACK}",
+    f"Exception in thread T:\n{HANDLED_TRACEBACK}KeyError: 'x'\n{CHAIN}{TRACEBACK}BrokenPipeError: Broken pipe\n",
     f"ERROR:root:request failed\n{TRACEBACK}KeyError: 'x'\n",
     f"Exception in thread Thread-9:\n{TRACEBACK}BrokenPipeError: [Errno 32] Broken pipe\n",
     "thread 'peer' panicked at src/net.rs:4:5:\ncalled `Result::unwrap()` on an `Err` value: ConnectionReset\n",
