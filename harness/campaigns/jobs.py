@@ -20,7 +20,7 @@ from splitbrain.harness.failures.hunt import is_idle, outcome_of, try_seeds
 from splitbrain.harness.failures.replay import original_of
 from splitbrain.harness.judging import earlier
 from splitbrain.harness.judging.earlier import findings_in
-from splitbrain.harness.judging.findings import OUTCOMES, Finding
+from splitbrain.harness.judging.findings import Finding, format_tally
 from splitbrain.harness.judging.signature import signature, signatures_of
 from splitbrain.harness.phrases import counted
 from splitbrain.harness.plan import Plan, again
@@ -208,10 +208,9 @@ def _in_memory(errand: Job) -> JobResult:
     for row in rows:
         row.reasons = row.reasons[: max(MOST_REASONS, len(row.signatures))]
     whole = result_of(errand.plan, outcome_of([(row.outcome, row.idle) for row in rows]), [])
-    counts = Counter(row.outcome for row in rows)
-    told = ", ".join(f"{counts[name]} {name}" for name in OUTCOMES if counts[name])
+    tally = format_tally(row.outcome for row in rows)
     violation = next((each for each in records if each.outcome == "violation"), None)
-    whole.reasons = violation.reasons if violation else [f"{counted(len(rows), 'seed')} ({told})"]
+    whole.reasons = violation.reasons if violation else [f"{counted(len(rows), 'seed')} ({tally})"]
     whole.seed = violation.seed if violation else errand.plan.seed
     whole.operations = {
         name: sum(row.operations[place] for row in rows) for place, name in enumerate(("ok", "fail", "info"))

@@ -5,8 +5,6 @@ from __future__ import annotations
 import secrets
 import shlex
 import sys
-import time
-from collections import Counter
 from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Annotated, NoReturn
@@ -28,12 +26,13 @@ from splitbrain.harness.commands.answer import (
     tell_causes,
 )
 from splitbrain.harness.commands.budget import budget_seconds
+from splitbrain.harness.commands.run_series import group_violations, run_series
 from splitbrain.harness.failures.hunt import hunt, kept
 from splitbrain.harness.failures.replay import scheduled
 from splitbrain.harness.faults.catalog import full_name
 from splitbrain.harness.faults.chaos import STRATEGIES
 from splitbrain.harness.judging.earlier import findings_in, is_interrupted
-from splitbrain.harness.judging.findings import EXIT_STATUS, OUTCOMES, causes_first, worst
+from splitbrain.harness.judging.findings import EXIT_STATUS, causes_first, format_tally, worst
 from splitbrain.harness.other_node import hand_over, is_elsewhere
 from splitbrain.harness.phrases import KEPT, counted, joined
 from splitbrain.harness.plan import (
@@ -53,7 +52,7 @@ from splitbrain.harness.reports.coverage import coverage_lines
 from splitbrain.harness.reports.reading import read_run
 from splitbrain.harness.reports.report import STEPS
 from splitbrain.harness.reports.rules import rule_of
-from splitbrain.harness.reports.sentences import verdict_lines
+from splitbrain.harness.reports.sentences import named, verdict_lines
 from splitbrain.harness.results import RunResult
 from splitbrain.harness.run import run
 from splitbrain.harness.simulation.coverage import Coverage, table
@@ -74,6 +73,7 @@ Examples:
   splitbrain run
   splitbrain run --system my_store.py --nodes 3 --faults partition
   splitbrain run --system my_store.py --faults chaos --budget 10m
+  splitbrain run --system my_store.py --faults chaos --budget 6h --keep-going
   splitbrain run --build bug:read-without-quorum --seeds 1..10
   splitbrain run --cluster docker --faults partition,kill,pause --time 60
   splitbrain run --cluster sim --faults chaos --seeds 1..100000 --budget 60
@@ -81,7 +81,6 @@ Examples:
 """
 
 DEFAULTS = Plan()
-LAST_RUN_MARGIN = 1.2  # a run may take longer than those before it
 STORY = {"workload", "story", "json"}  # the options that a story takes
 
 USUAL_WORKLOADS, USUAL_FAULTS = ",".join(DEFAULTS.workloads), ",".join(DEFAULTS.faults)
@@ -181,6 +180,13 @@ Budget = Annotated[
         help="Make runs until the first violation, but start none after this time: 90 (seconds), 10m or 6h.",
     ),
 ]
+KeepGoing = Annotated[
+    bool,
+    typer.Option(
+        "--keep-going",
+        help="With --seeds or --budget on real nodes: go on after a violation, so that one bug cannot hide others.",
+    ),
+]
 Situations = Annotated[
     bool,
     typer.Option("--situations", help="With --cluster sim: list which situations of the protocol the runs reached."),
@@ -228,6 +234,7 @@ def command(
     other_build: OtherBuild = "",
     seeds: Seeds = None,
     budget: Budget = None,
+    keep_going: KeepGoing = False,
     situations: Situations = False,
     stop_at_violation: Stop = DEFAULTS.stop_at_violation,
     promises: Properties = False,
@@ -240,6 +247,8 @@ def command(
         _tell_story(_given(context, list(context.params)), workload, json=json)
     if seed is not None and seeds is not None:
         raise UsageError("--seed and --seeds cannot be combined: give one of the two")
+    if keep_going:
+        _check_keep_going(cluster, has_many_runs=seeds is not None or budget is not None)
     budget_s = budget_seconds(budget)
     first = secrets.randbelow(2**31) if seed is None else seed
     plan = with_workloads(
@@ -273,7 +282,16 @@ def command(
     if seeds is None and budget is None:
         _once(plan, json=json, with_promises=promises)
     chosen = range(first, MOST_SEEDS) if seeds is None else seeds_of(seeds)
-    _several(plan, chosen, budget_s, json=json, situations=situations)
+    if plan.cluster == "sim":
+        _hunt(plan, chosen, budget_s, json=json, situations=situations)
+    _several(plan, chosen, budget_s, json=json, keep_going=keep_going)
+
+
+def _check_keep_going(cluster: str, *, has_many_runs: bool) -> None:
+    if not has_many_runs:
+        raise UsageError("--keep-going needs more than one run: add --budget or --seeds")
+    if cluster == "sim":
+        raise UsageError(f"--keep-going is for real nodes; in the simulator, use `{PROGRAM} campaign`")
 
 
 def _once(plan: Plan, *, json: bool, with_promises: bool) -> NoReturn:
@@ -307,21 +325,19 @@ def _tell_story(given: Collection[str], workload: str, *, json: bool) -> NoRetur
     raise typer.Exit
 
 
-def _several(plan: Plan, chosen: range, budget: float | None, *, json: bool, situations: bool) -> NoReturn:
-    """Runs one seed after the other, and exits."""
-    if plan.cluster == "sim" and is_elsewhere(plan.build):
-        raise typer.Exit(hand_over(plan.build, sys.argv[1:]))
-    if plan.cluster == "sim":
-        _hunt(plan, chosen, budget, json=json, situations=situations)
-    records = _many(plan, chosen, budget)
+def _several(plan: Plan, chosen: range, budget: float | None, *, json: bool, keep_going: bool) -> NoReturn:
+    """Runs one seed after the other on real nodes, and exits."""
+    records = run_series(plan, chosen, budget, keep_going=keep_going)
     outcome = worst(record.outcome for record in records)
     if json:
         as_json({"outcome": outcome, "runs": records})
-    elif budget is not None and len(records) > 1:
-        _summarize_runs(records)
+    elif (budget is not None or keep_going) and len(records) > 1:
+        _print_series(records)
     else:
         for record in records:
             tell(record)
+    if outcome == "violation" and budget is not None and not (keep_going or json):
+        console().print("To look for further bugs after a violation, add --keep-going.")
     raise typer.Exit(exit_status(records))
 
 
@@ -348,46 +364,37 @@ def exit_status(records: list[RunResult]) -> int:
     return EXIT_STATUS["inconclusive" if interrupted and outcome != "violation" else outcome]
 
 
-def _many(plan: Plan, seeds: range, budget: float | None) -> list[RunResult]:
-    """Runs seed after seed until the first violation, Ctrl-C, or the end of the budget (seconds of wall clock)."""
-    begun = time.monotonic()
-    records: list[RunResult] = []
-    for seed in seeds:
-        elapsed = time.monotonic() - begun
-        if budget is not None and records and elapsed >= budget:
-            break
-        # Reports take time from the search. Of the passes only the last needs one, which shows the whole coverage.
-        expected = elapsed / len(records) if records else plan.seconds
-        may_be_last = budget is None or seed == seeds[-1] or elapsed + LAST_RUN_MARGIN * expected >= budget
-        progress = watcher()
-        record = run(msgspec.structs.replace(plan, seed=seed), progress, sys.argv[1:], draw_pass=may_be_last)
-        records.append(record)
-        if record.outcome == "violation" or is_interrupted(record):
-            break
-        if budget is None:
-            continue
-        if record.outcome == "infrastructure" and not any(sum(each.operations.values()) for each in records):
-            break  # the store does not even start, and further runs would fail in the same way
-        progress.say(f"run {len(records)}: {record.outcome}; {time.monotonic() - begun:.0f} of {budget:g} s are spent")
-    return records
+def _print_series(records: Sequence[RunResult]) -> None:
+    """Prints each run that did not pass, then the last one, which has the coverage, and then the outcome of all.
 
-
-def _summarize_runs(records: Sequence[RunResult]) -> None:
-    """Prints the outcome of all runs, then each run that did not pass and the last one, which has the coverage."""
-    outcome = worst(record.outcome for record in records)
-    counts = Counter(record.outcome for record in records)
-    tally = ", ".join(f"{counts[name]} {name}" for name in OUTCOMES if counts[name])
+    A run that only repeats the violations of earlier runs gets two lines.
+    """
     screen = console()
-    screen.print(f"[{COLOURS[outcome]}]{outcome}[/]  {counted(len(records), 'run')}: {tally}")
+    groups = group_violations(records)
+    first_examples = {numbers[0] for numbers in groups.values()}
+    repeats = {number for numbers in groups.values() for number in numbers} - first_examples
     for number, record in enumerate(records, 1):
         is_last = number == len(records)
-        if is_last or record.outcome != "pass":
-            screen.print(f"\nrun {number}, seed {record.seed}")
+        if record.outcome == "pass" and not is_last:
+            continue
+        screen.print(f"run {number}, seed {record.seed}")
+        if number in repeats and not is_last:
+            screen.print(f"[{COLOURS['violation']}]violation[/]  as in an earlier run; results in {escape(record.run)}")
+        else:
             tell(record if is_last else msgspec.structs.replace(record, coverage=None))
+        screen.print()
+    outcomes = [record.outcome for record in records]
+    outcome = worst(outcomes)
+    screen.print(f"[{COLOURS[outcome]}]{outcome}[/]  {counted(len(records), 'run')}: {format_tally(outcomes)}")
+    for signature, numbers in groups.items():
+        runs = "run" if len(numbers) == 1 else "runs"
+        screen.print(f"    {runs} {joined([str(number) for number in numbers])}: {escape(named(signature))}")
 
 
 def _hunt(plan: Plan, seeds: range, budget: float | None, *, json: bool, situations: bool) -> NoReturn:
     """Many seeds in the simulator; the one that fails is run again with everything kept."""
+    if is_elsewhere(plan.build):
+        raise typer.Exit(hand_over(plan.build, sys.argv[1:]))
     must_be_writable(Path(plan.out))
     found = hunt(plan, seeds, budget, watcher())
     bad = found.violation

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import time
 import traceback
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future, wait
 from concurrent.futures.process import BrokenProcessPool
@@ -22,7 +22,7 @@ import msgspec
 
 from splitbrain.harness.failures.worker_pool import create_worker_pool
 from splitbrain.harness.judging.earlier import findings_in
-from splitbrain.harness.judging.findings import INTERRUPTED, OUTCOMES, Finding, worst
+from splitbrain.harness.judging.findings import INTERRUPTED, Finding, format_tally, worst
 from splitbrain.harness.phrases import counted
 from splitbrain.harness.plan import Plan, command_of
 from splitbrain.harness.progress import Watcher
@@ -73,11 +73,10 @@ class Hunt(msgspec.Struct):
     @property
     def sentence(self) -> str:
         """The result in words."""
-        counts = Counter(record.outcome for record in self.runs)
-        told = ", ".join(f"{counts[name]} {name}" for name in OUTCOMES if counts[name])
+        tally = format_tally(record.outcome for record in self.runs)
         speed = self.simulated_seconds / self.wall_seconds if self.wall_seconds else 0.0
         return (
-            f"{counted(len(self.runs), 'seed')} in {self.wall_seconds:.1f} s ({told}):"
+            f"{counted(len(self.runs), 'seed')} in {self.wall_seconds:.1f} s ({tally}):"
             f" {counted(round(self.simulated_seconds), 'simulated second')}, {speed:.0f} per second"
             + (f"; {INTERRUPTED}" if self.interrupted else "")
             + (f"; {self.trouble}" if self.trouble else "")

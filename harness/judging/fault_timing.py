@@ -84,7 +84,10 @@ class FaultTiming:
         return any(FAMILIES[fault.family].exclusive for fault in due) or self.has_exclusive_fault(healing)
 
     def _adapts_schedule(self) -> bool:
-        """Returns whether faults follow the store's pace. Simulations, chaos and given schedules keep their times."""
+        """Returns whether faults follow the store's pace: on real nodes, if the run has measured a baseline.
+
+        The faults of a given schedule do not.
+        """
         log = self._log
         return not log.simulated and not log.plan.planned and log.calibration_end > 0
 

@@ -9,6 +9,7 @@ Outcomes are ordered: violation > infrastructure > inconclusive > pass, over fin
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 
 import msgspec
@@ -73,6 +74,12 @@ class Failure(msgspec.Struct, frozen=True):
 def worst(outcomes: Iterable[str]) -> str:
     """The worst of several outcomes: violation > infrastructure > inconclusive > pass. Of none: inconclusive."""
     return min(outcomes, key=OUTCOMES.index, default="inconclusive")
+
+
+def format_tally(outcomes: Iterable[str]) -> str:
+    """Returns text such as "1 violation, 8 pass", with the worst outcome first."""
+    counts = Counter(outcomes)
+    return ", ".join(f"{counts[outcome]} {outcome}" for outcome in OUTCOMES if counts[outcome])
 
 
 def failures_of(findings: Iterable[Finding]) -> list[Failure]:

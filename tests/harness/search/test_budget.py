@@ -5,9 +5,13 @@ from pathlib import Path
 
 import msgspec
 import pytest
+import typer
+from typer.testing import CliRunner
 
 from splitbrain.harness.commands import run as run_command
+from splitbrain.harness.commands import run_series
 from splitbrain.harness.commands.budget import budget_seconds
+from splitbrain.harness.judging.findings import Finding
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.progress import Quiet
 from splitbrain.harness.results import result_of
@@ -35,9 +39,9 @@ def search(monkeypatch, outcome, operations):
         draws.append(draw_pass)
         return msgspec.structs.replace(result_of(plan, outcome, []), operations={"ok": operations})
 
-    monkeypatch.setattr(run_command, "run", fake_run)
-    monkeypatch.setattr(run_command.time, "monotonic", lambda: 30.0 * len(draws))
-    run_command._many(Plan(), range(1000), 100)
+    monkeypatch.setattr(run_series, "run", fake_run)
+    monkeypatch.setattr(run_series.time, "monotonic", lambda: 30.0 * len(draws))
+    run_series.run_series(Plan(), range(1000), 100)
     return draws
 
 
@@ -48,6 +52,57 @@ def test_only_the_last_pass_of_a_budget_gets_a_report(monkeypatch):
 def test_a_store_that_does_not_start_ends_the_search(monkeypatch):
     assert len(search(monkeypatch, "infrastructure", 0)) == 1
     assert len(search(monkeypatch, "infrastructure", 500)) == 4
+
+
+def invoke_run(*arguments):
+    app = typer.Typer()
+    app.command()(run_command.command)
+    return CliRunner().invoke(app, arguments)
+
+
+@pytest.fixture
+def store_with_two_bugs(monkeypatch):
+    """Seeds 2 and 3 show one error, and seed 4 shows that one and another."""
+    errors_by_seed = {2: ["bad index"], 3: ["bad index"], 4: ["bad index", "lost key"]}
+
+    def fake_run(plan, *_, **__):
+        findings = [
+            Finding("violation", "exit", part=error, node="n1", evidence=f"seed {plan.seed}: {error}")
+            for error in errors_by_seed.get(plan.seed, [])
+        ] or [Finding("pass", "history", evidence="all is well")]
+        result = result_of(plan, findings[0].outcome, [finding.evidence for finding in findings])
+        return msgspec.structs.replace(result, findings=findings, run=f"folder-{plan.seed}")
+
+    monkeypatch.setattr(run_series, "run", fake_run)
+
+
+@pytest.mark.parametrize("options, seeds", [([], [1, 2]), (["--keep-going"], [1, 2, 3, 4, 5])])
+def test_only_keep_going_continues_after_a_violation(store_with_two_bugs, options, seeds):
+    done = invoke_run("--seeds", "1..5", "--json", *options)
+    printed = json.loads(done.stdout)
+    assert (done.exit_code, printed["outcome"]) == (1, "violation")
+    assert [result["seed"] for result in printed["runs"]] == seeds
+
+
+def test_keep_going_explains_each_violation_once_and_ends_with_all_of_them(store_with_two_bugs):
+    printed = invoke_run("--seeds", "1..5", "--keep-going").stdout
+    assert "seed 2: bad index" in printed
+    assert "seed 4: lost key" in printed
+    assert "seed 3: bad index" not in printed
+    assert "folder-3" in printed
+    outcome, first, second = printed.splitlines()[-3:]
+    assert outcome == "violation  5 runs: 3 violation, 2 pass"
+    assert first.startswith("    runs 2, 3 and 4: ")
+    assert second.startswith("    run 4: ")
+
+
+@pytest.mark.parametrize(
+    "options, advice", [([], "add --budget or --seeds"), (["--cluster", "sim", "--budget", "1"], "campaign")]
+)
+def test_keep_going_is_refused_where_it_would_do_nothing(options, advice):
+    error = invoke_run("--keep-going", *options).exception
+    assert isinstance(error, UsageError)
+    assert advice in str(error)
 
 
 @pytest.mark.slow
