@@ -29,6 +29,7 @@ from splitbrain.harness.faults.compound.catalog import expand_to_possible_moves,
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.disk import DISK
 from splitbrain.harness.faults.maintenance import MAINTENANCE, NO_ACTIONS
+from splitbrain.harness.faults.power import POWER
 from splitbrain.harness.faults.version import VERSION
 from splitbrain.harness.own_workloads import OwnWorkloadError, adopt, origin
 from splitbrain.harness.phrases import joined
@@ -337,6 +338,7 @@ def fit(plan: Plan, offer: Offer, say: Callable[[str], None] = lambda _: None) -
     if CHAOS in faults:
         beyond = [f"-{family}" for family in SCHEDULED if _is_beyond(family, plan.cluster, offer)]
         faults = (*faults, *[name for name in beyond if name not in faults])
+        faults = _without_power_cuts(faults, offer, say)
     named_faults, faults = faults, _fit_moves(plan, faults, offer)
     for name in () if CHAOS in faults else faults:
         if lacking := _needed(family_of(name), plan.cluster) - set(offer.methods):
@@ -361,6 +363,19 @@ def fit(plan: Plan, offer: Offer, say: Callable[[str], None] = lambda _: None) -
         led=offer.leads,
         varied_options=offer.varied_options,
     )
+
+
+def _without_power_cuts(faults: tuple[str, ...], offer: Offer, say: Callable[[str], None]) -> tuple[str, ...]:
+    """Keeps chaos from losing unsynced data if the store does not promise to survive that, unless the user asks for it."""
+    if offer.survives_power_cuts or POWER.name in map(family_of, faults):
+        return faults
+    # A node whose disk has failed restarts as after a power cut.
+    exclusions = [f"-{family.name}" for family in (POWER, DISK) if f"-{family.name}" not in faults]
+    if exclusions:
+        say(
+            "chaos leaves out power cuts and failing disks: with these settings, the store does not promise to survive them"
+        )
+    return (*faults, *exclusions)
 
 
 def _default_workloads(fitting: Sequence[str], promise: str) -> tuple[str, ...]:

@@ -90,6 +90,7 @@ class Offer(msgspec.Struct, frozen=True):
     log_ignore: tuple[str, ...] = ()
     local_state: bool = False  # whether it has the method `local_state(node)`
     notes: tuple[str, ...] = ()  # for the user, about declarations that are ignored
+    survives_power_cuts: bool = True
 
 
 class Ready(msgspec.Struct, frozen=True):

@@ -91,6 +91,7 @@ class Nats(System):
     packages = ("nats-server",)
     promises = STALE_READS
     tempo = 4.0  # a new leader takes up to nine seconds
+    survives_power_cuts = False  # by default; docs.nats.io, "Syncing data to disk"
     stream_name = "splitbrain"
     settings: Mapping[str, Any] = DEFAULTS
     varied: Mapping[str, Sequence[Any]] = {
@@ -101,6 +102,10 @@ class Nats(System):
     maintenance: Sequence[str] = ("step_down", "update_stream", "back_up")
 
     def prepare(self) -> Mapping[str, Any]:
+        if self.settings["sync_interval"] == "always":
+            self.survives_power_cuts = True
+        if self.settings.get("node_count") == 1:
+            self.tempo = 1.0  # a single node elects no leader
         return resolve_program(self.settings)
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:

@@ -130,6 +130,8 @@ class System:
     """For how many seconds clients wait for an answer, on average."""
     durable: bool = True
     """Whether a node that was killed still has what it had; if not, nodes are killed only where that is asked for."""
+    survives_power_cuts: bool = True
+    """Whether the store promises to keep acknowledged updates through a power cut. If not, chaos makes no power cuts."""
     fails_fast: bool = False
     """Whether a node may end by itself when it cannot go on safely, and counts on being started again. Else that is a violation."""
     events: bool = False
@@ -150,7 +152,7 @@ class System:
     """What `--set NAME=VALUE` can change: {"flush": 1, "level": ("weak", "strong")}. A tuple has all values that are allowed, the default first.
 
     An adapter that runs finds the chosen values here. It also finds what is known of the run, `cluster` (local or docker), `run` (a word
-    of its own) and `seed`, and what `prepare` returned."""
+    of its own), `seed` and `node_count` (not in `try` and in pytest), and what `prepare` returned."""
 
     # These declarations have no defaults here, which would hide an older adapter's attributes of the same names.
     varied: Mapping[str, Sequence[Any]]

@@ -11,6 +11,7 @@ import pytest
 
 from splitbrain.harness.faults.catalog import SCHEDULED
 from splitbrain.harness.plan import Plan, checked, command_of, fit
+from splitbrain.harness.search.kinds import allowed_kinds
 from splitbrain.harness.systems.loading import offer_of
 from splitbrain.harness.systems.promises import promise_named
 from splitbrain.harness.systems.system import System
@@ -159,3 +160,14 @@ def test_promises_have_the_names_that_the_checker_knows() -> None:
         UsageError, match=r"the promise .* is neither one of linearizable, .* did you mean snapshot-isolation"
     ):
         promise_named("snapshot isolaton")
+
+
+def test_chaos_makes_no_power_cuts_if_the_store_does_not_promise_to_survive_them() -> None:
+    offer = offer_of(type("Theirs", (System,), {"read": print, "write": print, "survives_power_cuts": False})())
+    notes: list[str] = []
+    kinds = allowed_kinds(fit(Plan(system="theirs.py", faults=("chaos",)), offer, notes.append))
+    assert {"kill", "power", "disk"} & kinds.keys() == {"kill"}
+    assert set(kinds["crash"]) == {"crash:kill", "crash:stall"}
+    assert any("leaves out power cuts" in note for note in notes)
+    for named in (("power",), ("chaos", "power:unsynced-names")):
+        assert "power" in allowed_kinds(fit(Plan(system="theirs.py", faults=named), offer))
