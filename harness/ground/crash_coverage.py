@@ -5,7 +5,8 @@ of a node's life.
 
 A search has time for only a few dozen crashes, so their order matters. Every pair of a point and a method has a cost,
 and the cheapest pairs come first. The cost is low for a crash between the updates of two files, because that is where
-a store must keep several files consistent, and it rises with every try.
+a store must keep several files consistent, and it rises with every try. It rises most after a violation: the rest of
+such a run is lost, so a search that kept returning to one bug would have no time for others.
 """
 
 from __future__ import annotations
@@ -54,6 +55,8 @@ INHERITED_COST = 2  # for a point that is typical of a simpler phase
 SCRATCH_COST = 3  # for a file that is removed as soon as it is created, such as a probe for write permission
 TRIED_COST = 5  # for a point at which the node has been killed with another method
 REPEAT_COST = 12  # for each try with the same method
+FAILURE_COST = 4 * REPEAT_COST  # for each violation that followed a crash at the point
+RELATED_FAILURE_COST = REPEAT_COST  # one bug usually shows at neighbouring points too, and in other phases
 MISS_COST = 6  # for each wait in vain since the point was last seen
 PROMISING_COST = 2
 # Exploring waits for the very cheapest calls, and otherwise lets all points pass to learn them. Maintenance is repeated
@@ -68,6 +71,7 @@ SLOW_PHASES = frozenset({Phase.CATCH_UP, Phase.QUORUM})
 SLOW_PHASE_WEIGHT = 4  # for stalls, errors and plain writes, which leave these phases to kills and power cuts at first
 KILLING_KINDS = frozenset({"kill", "power"})
 EXHAUSTED_WEIGHT = 2
+FAILED_WEIGHT = 8  # for a phase in which any crash is likely to repeat a violation
 TURNS_WITHOUT_CRASH = 3  # what a visit counts for if the node reached no point at all
 VISITS_PER_EMPTY_VISIT = 4
 TYPICAL_SHARE = 1 / 4  # of the visits of a phase
@@ -93,6 +97,7 @@ class Visit(msgspec.Struct, frozen=True, omit_defaults=True):
     missed: tuple[str, ...] = ()  # known points that were awaited in vain
     late: bool = False  # no wanted point came, so the node was crashed at the next point of any kind
     follow_up: bool = False  # the visit was part of the recovery from another crash
+    failed: bool = False  # the crash belongs to the last fault before a violation
 
 
 class PointRecord(msgspec.Struct, omit_defaults=True):
@@ -102,6 +107,7 @@ class PointRecord(msgspec.Struct, omit_defaults=True):
     misses: int = 0  # how often the point was awaited in vain since it was last seen
     passes: int = 0  # the number of visits that saw it
     follows: str | None = None  # the point before it
+    failures: int = 0  # violations after a crash here, since the store last changed
 
 
 class PhaseRecord(msgspec.Struct):
@@ -122,6 +128,11 @@ class PhaseRecord(msgspec.Struct):
     def scratch_points(self) -> set[str]:
         pairs = [(str(record.follows), name) for name, record in self.points.items() if call_of(name) == "unlink"]
         return {point for pair in pairs if pair[0] == pair[1].replace("unlink", "create", 1) for point in pair}
+
+    def neighbours_of(self, point: str) -> set[str]:
+        """Returns the points directly before and after this one."""
+        previous = self.points[point].follows
+        return {name for name, record in self.points.items() if name == previous or record.follows == point}
 
 
 class CoverageRecord(msgspec.Struct):
@@ -145,8 +156,28 @@ class CoverageRecord(msgspec.Struct):
             record.misses = 0
             record.follows = record.follows or previous
         if visit.fired_at is not None:
-            tries = phase.points.setdefault(visit.fired_at, PointRecord()).tries
-            tries[visit.method] = tries.get(visit.method, 0) + 1
+            record = phase.points.setdefault(visit.fired_at, PointRecord())
+            record.tries[visit.method] = record.tries.get(visit.method, 0) + 1
+            record.failures += visit.failed
+
+    def forget_failures(self) -> None:
+        for phase in self.phases.values():
+            for point in phase.points.values():
+                point.failures = 0
+
+    def failure_costs(self, phase: Phase) -> Counter[str]:
+        """Returns an extra cost for each point at which a crash in this phase would probably repeat a violation."""
+        costs: Counter[str] = Counter()
+        for failed_phase, record in self.phases.items():
+            failures = {name: point.failures for name, point in record.points.items() if point.failures}
+            for name, count in failures.items():
+                if failed_phase is not phase:
+                    costs[name] += RELATED_FAILURE_COST * count
+                    continue
+                costs[name] += FAILURE_COST * count
+                for neighbour in record.neighbours_of(name):
+                    costs[neighbour] += RELATED_FAILURE_COST * count
+        return costs
 
 
 class Choice(msgspec.Struct, frozen=True):
@@ -206,11 +237,11 @@ class CrashCoverage:
             known, inherited = self._phase(phase).points, self._inherited(phase)
             candidates = [point for point in (*known, *sorted(inherited)) if call_of(point) in calls]
             scratch = self._phase(phase).scratch_points
-            extra = {
-                point: INHERITED_COST * (point in inherited) + SCRATCH_COST * (point in scratch) for point in candidates
-            }
+            extra = self._record.failure_costs(phase)
+            for point in set(candidates):
+                extra[point] += INHERITED_COST * (point in inherited) + SCRATCH_COST * (point in scratch)
             best = {
-                point: _cheapest(point, known.get(point), methods, extra.get(point, 0))
+                point: _cheapest(point, known.get(point), methods, extra[point])
                 for point in (*candidates, *calls)  # a bare call stands for the points that are not known yet
             }
             expected = {
@@ -237,6 +268,9 @@ class CrashCoverage:
             weight *= SLOW_PHASE_WEIGHT
         if record.visits and not record.has_untried_points:
             weight *= EXHAUSTED_WEIGHT
+        failure_costs = self._record.failure_costs(phase)
+        if record.points and all(failure_costs[point] for point in record.points):
+            weight *= FAILED_WEIGHT
         return (record.turns.get(kind, 0) + 0.5) * weight
 
     def _should_explore(self, phase: Phase, cheapest_known: int) -> bool:

@@ -106,3 +106,32 @@ def test_the_summary_counts_the_tries_of_each_method():
         record.add(visit)
     (point,) = summarize(record, visits[-1:])
     assert (point.tries, point.total_tries, point.methods) == (1, 3, {"kill before": 2, "kill after": 1})
+
+
+def fail_at(coverage, phase, point, points):
+    coverage.add(Visit(phase, KILLS[0], None, points))
+    coverage.add(Visit(phase, KILLS[1], point, points, failed=True))
+
+
+def test_a_failed_point_and_its_neighbours_wait_for_the_others_but_are_tried_again():
+    points = ("create lock", "truncate meta", "truncate checksum", "create log", "sync log")
+    coverage = CrashCoverage()
+    fail_at(coverage, Phase.RESTART, "truncate meta", points)
+    tried = [point for _, point, _ in crashes_of(coverage, 60, {Phase.RESTART: points})]
+    assert set(tried[:4]) == {"create log", "sync log"}
+    assert tried.index("truncate meta") > 20
+
+
+def test_a_point_that_failed_in_another_phase_comes_late():
+    points = ("rename meta", "create log", "sync log")
+    coverage = CrashCoverage()
+    fail_at(coverage, Phase.MAINTENANCE, "rename meta", ("rename meta",))
+    coverage.add(Visit(Phase.RESTART, KILLS[0], None, points))
+    assert [point for _, point, _ in crashes_of(coverage, 2, {Phase.RESTART: points})] == ["create log", "sync log"]
+
+
+def test_a_phase_in_which_every_crash_would_repeat_a_violation_gets_few_turns():
+    store = {Phase.MAINTENANCE: ("truncate meta", "truncate checksum"), Phase.RESTART: ("create lock", "create log")}
+    coverage = CrashCoverage()
+    fail_at(coverage, Phase.MAINTENANCE, "truncate meta", store[Phase.MAINTENANCE])
+    assert {phase for phase, _, _ in crashes_of(coverage, 5, store)} == {Phase.RESTART}
