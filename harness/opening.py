@@ -14,9 +14,10 @@ from splitbrain.harness.cluster import Cluster, ClusterError
 from splitbrain.harness.clusters.docker import open_docker
 from splitbrain.harness.clusters.elsewhere import open_elsewhere
 from splitbrain.harness.clusters.file_need import require_files
-from splitbrain.harness.clusters.first_start import FirstStartCrash, plan_first_start
+from splitbrain.harness.clusters.first_start import FirstStart, plan_first_start
 from splitbrain.harness.clusters.live import LiveCluster
 from splitbrain.harness.clusters.local import open_local
+from splitbrain.harness.ground.crash_coverage import CoverageRecord
 from splitbrain.harness.interrupts import held_back
 from splitbrain.harness.judging.consistency import LINEARIZABLE, promised
 from splitbrain.harness.judging.node_logs import capture_logs
@@ -82,23 +83,22 @@ def drive_scenario(
     log: RunLog,
     progress: Watcher,
     memory: SearchMemory | None = None,
-) -> None:
+) -> CoverageRecord:
     """Runs the load and the faults, and records in `log` what was seen and what went wrong.
 
-    `memory` is given if the run is part of a search.
+    `memory` is given if the run is part of a search. Returns the crash points that are known after the run.
     """
     cluster: Cluster | None = None
     live_checks: StreamingChecks | None = None
-    first_start: FirstStartCrash | None = None
+    first_start = FirstStart()
+    crash_points = CoverageRecord() if memory is None else copy.deepcopy(memory.crash_points)
     try:
-        first_start = _first_start_crash(adapter, log, memory)
+        first_start = _choose_first_start(adapter, log, memory)
+        first_start.crash_coverage.resume_from(crash_points)
         cluster = _opened(scenario, adapter, folder, log, progress, first_start)
         if CHAOS in scenario.plan.faults:
             _fit_chaos(cluster, log, progress, memory)
-        if first_start is not None:
-            first_start.add_to_schedule(log)
-        if isinstance(cluster, LiveCluster) and memory is not None:
-            cluster.context.crash_coverage.resume_from(copy.deepcopy(memory.crash_points))
+        first_start.add_to_schedule(log)
         if CHAOS in scenario.plan.faults or _require_families(cluster, log):
             loop = new_loop(scenario.plan, cluster, FolderRecording(folder), log, progress, scenario.operations)
             loop.begins = partial(_before_load, scenario, cluster, folder, log)
@@ -133,14 +133,15 @@ def drive_scenario(
         if cluster is not None:
             _close(cluster, log)
         if isinstance(cluster, LiveCluster):
-            _record_coverage(cluster, log)
-        if first_start is not None:
-            first_start.record_failed_opening(log)
+            log.restarts = sum(max(0, node.start_count - 1) for node in cluster.nodes.values())
+        log.crash_visits = first_start.crash_coverage.visits
+        first_start.record_failed_opening(log)
         if isinstance(cluster, SimulatedCluster):
             try:
                 keep_contents(folder.path, logs_of(cluster))
             except OSError as error:
                 log.trouble(f"the contents of the logs could not be written: {error}")
+    return crash_points
 
 
 def _before_load(scenario: Scenario, cluster: Cluster, folder: RunFolder, log: RunLog) -> None:
@@ -154,14 +155,9 @@ def _before_load(scenario: Scenario, cluster: Cluster, folder: RunFolder, log: R
         meet(*others, MEETING_SECONDS * plan.tempo)
 
 
-def _record_coverage(cluster: LiveCluster, log: RunLog) -> None:
-    log.restarts = sum(max(0, node.start_count - 1) for node in cluster.context.nodes.values())
-    log.crash_visits = cluster.context.crash_coverage.visits
-
-
-def _first_start_crash(adapter: Adapter, log: RunLog, memory: SearchMemory | None) -> FirstStartCrash | None:
+def _choose_first_start(adapter: Adapter, log: RunLog, memory: SearchMemory | None) -> FirstStart:
     if log.plan.cluster not in OPENERS:
-        return None
+        return FirstStart()
     # If the adapter has another command for the first start, nobody knows which one is right after a crash.
     if memory is None or adapter.offer.first_start or "crash:kill" not in allowed_kinds(log.plan).get("crash", ()):
         return plan_first_start(log, None)
@@ -174,14 +170,12 @@ def _opened(
     folder: RunFolder,
     log: RunLog,
     progress: Watcher,
-    first_start: FirstStartCrash | None,
+    first_start: FirstStart,
 ) -> Cluster:
     plan = scenario.plan
     if plan.cluster == "sim":
         return open_simulated(scenario, folder.path, progress.say)
     opener: Callable[..., Cluster] = OPENERS.get(plan.cluster) or partial(open_elsewhere, plan.at)
-    if first_start is not None:
-        opener = partial(opener, first_start=first_start)
     return opener(
         node_ids=plan.node_ids,
         adapter=adapter,
@@ -189,6 +183,7 @@ def _opened(
         workers=plan.concurrency,
         say=progress.say,
         families=log.families,
+        first_start=first_start,
     )
 
 

@@ -18,7 +18,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.ground.crash_coverage import CoverageRecord, summarize
 from splitbrain.harness.judging.judge import judge
 from splitbrain.harness.judging.requirements import warnings
-from splitbrain.harness.judging.run_log import RunLog, new_log
+from splitbrain.harness.judging.run_log import new_log
 from splitbrain.harness.opening import check_adapter, drive_scenario
 from splitbrain.harness.other_node import answer, is_elsewhere, must_fit
 from splitbrain.harness.phrases import counted
@@ -27,14 +27,15 @@ from splitbrain.harness.progress import Watcher
 from splitbrain.harness.recording import read_back
 from splitbrain.harness.results import RunResult, write_results
 from splitbrain.harness.search import memory_file
-from splitbrain.harness.search.coverage import SearchCoverage, summarize_search
+from splitbrain.harness.search.coverage import summarize_search
 from splitbrain.harness.search.kinds import is_search
 from splitbrain.harness.search.memory import RunRecord, SearchMemory
 from splitbrain.harness.search.run_record import record_run
-from splitbrain.harness.simulation.scenario import Scenario, scenario_of
+from splitbrain.harness.simulation.scenario import Scenario, conditions_of, scenario_of
 from splitbrain.harness.store import RunFolder
 from splitbrain.harness.systems.catalog import OWN, Adapter, make_ready
 from splitbrain.harness.systems.splitbrain_builds import simulator_digest
+from splitbrain.raftnode.messages import Limits
 
 
 def run(
@@ -63,7 +64,7 @@ def run(
         return msgspec.structs.replace(msgspec.convert(told, RunResult), command=command or command_of(plan))
     adapter = None
     if plan.system != OWN:
-        adapter = _adapter(scenario_of(plan), progress, is_new_run=True)
+        adapter = _adapter(plan, conditions_of(plan).limits, progress, is_new_run=True)
         plan = fit(plan, adapter.offer, progress.say)
     memory = memory_file.load(plan) if remember and is_search(plan) else None
     scenario = scenario_of(plan, memory)
@@ -85,7 +86,7 @@ def run_scenario(
 ) -> RunResult:
     """Like `run`, for a scenario that is drawn already. With `memory`, the run continues that search."""
     plan = scenario.plan
-    adapter = (adapter or _adapter(scenario, progress)).told(workloads=list(plan.workloads))
+    adapter = (adapter or _adapter(plan, scenario.conditions.limits, progress)).told(workloads=list(plan.workloads))
     log = new_log(plan, scenario.faults, scenario.periods)
     facts = {**_facts(scenario, adapter, argv), "command": command or command_of(plan)}
     facts["trial"] = check_adapter(adapter, log, progress)
@@ -96,19 +97,19 @@ def run_scenario(
         progress.say(f"varied settings: {' '.join(plan.varied_options)}")
     folder.write("schedule.json", scenario.faults)
     folder.write("run.json", {**facts, "phase": "started"})
+    crash_points = CoverageRecord()
     if not log.findings:
-        drive_scenario(scenario, adapter, folder, log, progress, memory)
+        crash_points = drive_scenario(scenario, adapter, folder, log, progress, memory)
     folder.write("run.json", {**facts, "phase": "ran"})
     read_back(folder, log)
     judgement = judge(log, progress.say)
     coverage = None
     if memory is not None and log.progress:
-        coverage = _remember(log, record_run(log, judgement, _fingerprint(facts)), memory, folder, progress)
-    elif log.crash_visits:
-        record = CoverageRecord()
-        for visit in log.crash_visits:
-            record.add(visit)
-        log.crash_points = summarize(record, log.crash_visits)
+        record = record_run(log, judgement, _fingerprint(facts))
+        memory = _remember(plan, record, memory, folder, progress)
+        coverage = summarize_search(plan, memory, record, log.unavailable)
+        crash_points = memory.crash_points  # without this run's crashes, unless it reached the final checks
+    log.crash_points = summarize(crash_points, log.crash_visits)
     if judgement.outcome == "pass" and not draw_pass:
         draw = False
     return write_results(scenario, folder, facts, log, judgement, progress, draw=draw, coverage=coverage)
@@ -121,23 +122,21 @@ def _fingerprint(facts: dict[str, Any]) -> str:
 
 
 def _remember(
-    log: RunLog, record: RunRecord, memory: SearchMemory, folder: RunFolder, progress: Watcher
-) -> SearchCoverage:
-    """Adds the run to the memory of the search. If that fails, the outcome of the run is still valid."""
+    plan: Plan, record: RunRecord, memory: SearchMemory, folder: RunFolder, progress: Watcher
+) -> SearchMemory:
+    """Saves the run in the memory of the search, and returns that. If saving fails, the outcome is still valid."""
     try:
         folder.write(memory_file.RUN_RECORD_FILE, record)
-        memory = memory_file.add_run(log.plan, record)
+        return memory_file.add_run(plan, record)
     except (OSError, ClusterError) as error:
         progress.say(f"later runs will not know what this run has tried: {error}")
         memory.add(record)
-    log.crash_points = summarize(memory.crash_points, log.crash_visits)
-    return summarize_search(log.plan, memory, record, log.unavailable)
+        return memory
 
 
-def _adapter(scenario: Scenario, progress: Watcher, *, is_new_run: bool = False) -> Adapter:
+def _adapter(plan: Plan, limits: Limits, progress: Watcher, *, is_new_run: bool = False) -> Adapter:
     """Returns the plan's adapter with its builds prepared. A new run may choose the adapter's varied settings."""
-    plan, limits = scenario.plan, msgspec.to_builtins(scenario.conditions.limits)
-    settings = {"cluster": plan.cluster, "seed": plan.seed, "limits": limits}
+    settings = {"cluster": plan.cluster, "seed": plan.seed, "limits": msgspec.to_builtins(limits)}
     varied_options = None if is_new_run and plan.varies_settings else plan.varied_options
     adapter = make_ready(plan.system, plan.build, settings, progress.say, plan.options, varied_options)
     if not plan.other_build:

@@ -21,7 +21,7 @@ from splitbrain.harness.clusters import first_process, other_user
 from splitbrain.harness.clusters.cleanup import Step
 from splitbrain.harness.clusters.containers import Container, ContainerSpec
 from splitbrain.harness.clusters.disks import KeptDisks, reporting_inside
-from splitbrain.harness.clusters.first_start import FirstStartCrash
+from splitbrain.harness.clusters.first_start import FirstStart
 from splitbrain.harness.clusters.helped_network import HelpedNetwork
 from splitbrain.harness.clusters.host_network import HostNetwork
 from splitbrain.harness.clusters.live import Backend, LiveCluster
@@ -199,7 +199,7 @@ def open_docker(
     workers: int,
     say: Callable[[str], None],
     families: Collection[str] = (),
-    first_start: FirstStartCrash | None = None,
+    first_start: FirstStart | None = None,
 ) -> LiveCluster:
     """Brings up a cluster whose nodes all listen; `families`: the faults for which it has to be ready.
 

@@ -15,6 +15,7 @@ from typing import Any
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.cleanup import try_each
+from splitbrain.harness.clusters.first_start import FirstStart
 from splitbrain.harness.clusters.live import Backend, LiveCluster
 from splitbrain.harness.clusters.processes import Children
 from splitbrain.harness.clusters.reports import Reports
@@ -213,7 +214,8 @@ def open_elsewhere(
     workers: int,
     say: Callable[[str], None],
     families: Collection[str] = (),  # noqa: ARG001 - nothing can be made ready there
+    first_start: FirstStart | None = None,
 ) -> LiveCluster:
     """A cluster of nodes that run already. Raises `ClusterError` where one does not answer."""
     say(f"using the nodes that run at {', '.join(addresses)}")
-    return LiveCluster(node_ids, adapter, ElsewhereBackend(addresses, adapter, folder), Reports(), workers)
+    return LiveCluster(node_ids, adapter, ElsewhereBackend(addresses, adapter, folder), Reports(), workers, first_start)

@@ -45,16 +45,41 @@ SHELLS = frozenset({"sh", "ash", "bash", "busybox", "csh", "dash", "fish", "ksh"
 SHEBANG_BYTES = 256
 
 
-class FirstStartCrash:
-    """The cluster calls `inspect` and `arm` before it starts its nodes, and `strike` while they are starting."""
+class FirstStart:
+    """A first start without a crash.
+
+    The cluster calls `inspect` and `arm` before it starts its nodes, and `strike` while they are starting.
+    """
+
+    def __init__(self) -> None:
+        self.crash_coverage = CrashCoverage()  # the faults of the run continue it
+
+    def inspect(self, program: Program) -> None:
+        """Looks at the program of a node."""
+
+    def arm(self, disks: Disks | None) -> None:
+        """Sets the trap."""
+
+    def strike(self, context: FaultContext) -> None:
+        """Waits for the point, kills the node there, and starts it again."""
+
+    def add_to_schedule(self, log: RunLog) -> None:
+        """Adds the crash as a fault with its point."""
+
+    def record_failed_opening(self, log: RunLog) -> None:
+        """Records the crash if the run has ended before the loop could report it."""
+
+
+class FirstStartCrash(FirstStart):
+    """A first start in which one node is watched, and killed if it reaches a point of `choice`."""
 
     def __init__(self, fault: Fault, choice: Choice, plan: Plan, *, is_scheduled: bool = False) -> None:
+        super().__init__()
         self._fault, self._choice, self._tempo = fault, choice, max(1.0, plan.tempo)
         self._node = targets_of(fault, "", plan.node_ids)[0]
         self._is_scheduled = is_scheduled  # by the user or a replay, and not chosen by the search
         self._is_skipped = False
         self._is_armed = False
-        self._visit: Visit | None = None
         self._crash: Crash | None = None
         self._exit: dict[str, Any] | None = None  # of the last start, if none succeeded
 
@@ -69,7 +94,6 @@ class FirstStartCrash:
             self._is_armed = True
 
     def strike(self, context: FaultContext) -> None:
-        """Waits for the point, kills the node there, and starts it again."""
         if not self._is_armed:
             return
         node, disks = context.nodes[self._node], context.disks
@@ -81,17 +105,16 @@ class FirstStartCrash:
         method = self._choice.method_at(point) if point else None
         if point is not None and method is not None:
             self._crash = Crash(Phase.FIRST_START, method, point)
-            self._visit = Visit(Phase.FIRST_START, method, point, seen)
+            context.crash_coverage.add(Visit(Phase.FIRST_START, method, point, seen))
             if METHODS[KIND][method] is TrapMode.AFTER:
                 _wait_until(lambda: disks.trap_state(self._node).has_stopped, CALL_SECONDS)
             node.kill()
             node.await_exit()
             self._restart(node, context)
         elif node.serving:
-            self._visit = Visit(Phase.FIRST_START, next(iter(METHODS[KIND])), None, seen, self._choice.wanted)
+            visit = Visit(Phase.FIRST_START, next(iter(METHODS[KIND])), None, seen, self._choice.wanted)
+            context.crash_coverage.add(visit)
         disks.disarm_trap(self._node)
-        if self._visit is not None:
-            context.crash_coverage.add(self._visit)
 
     def add_to_schedule(self, log: RunLog) -> None:
         if self._crash is not None:
@@ -100,11 +123,9 @@ class FirstStartCrash:
             log.schedule = (pinned, *(other for other in log.schedule if other.id != pinned.id))
 
     def record_failed_opening(self, log: RunLog) -> None:
-        """Records the crash if the run has ended before the loop could report it."""
-        if self._crash is None or self._visit is None or log.progress:
+        if self._crash is None or log.progress:
             return
         self.add_to_schedule(log)
-        log.crash_visits = [self._visit]
         resolved = {"nodes": [self._node]}
         log.progress.append(FaultProgress(self._fault.id, "requested", 0, resolved))
         log.progress.append(FaultProgress(self._fault.id, "bitten", 0, resolved, {"point": self._crash.point}))
@@ -144,7 +165,7 @@ class FirstStartCrash:
         _wait_until(is_done, START_SECONDS * self._tempo)
 
 
-def plan_first_start(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstStartCrash | None:
+def plan_first_start(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstStart:
     """Returns the crash that the schedule asks for, or else the one that a search tries next, if any.
 
     `earlier_runs` is given if the run is part of a search that may kill nodes at crash points. Raises `ClusterError`.
@@ -159,7 +180,7 @@ def plan_first_start(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstS
                 choice = Choice(Phase.FIRST_START, {fault.parameters["point"]: methods[0]})
             return FirstStartCrash(fault, choice, log.plan, is_scheduled=True)
     if earlier_runs is None:
-        return None
+        return FirstStart()
     rng = Random(f"{log.plan.seed}/nemesis/first-start")  # noqa: S311 - a schedule, not a secret
     parameters = {"order": shuffled(rng, log.plan.node_ids)}
     fault = Fault(FAULT_ID, CRASH.name, KIND, ("one",), parameters, log.calibration_end, log.calibration_end + 1)
@@ -167,7 +188,7 @@ def plan_first_start(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstS
     if record is None:
         return FirstStartCrash(fault, Choice(Phase.FIRST_START, {}), log.plan)
     if not record.has_untried_points and rng.random() >= REPEAT_SHARE:
-        return None
+        return FirstStart()
     coverage.resume_from(earlier_runs)
     return FirstStartCrash(fault, coverage.choose([Phase.FIRST_START], methods), log.plan)
 

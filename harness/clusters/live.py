@@ -34,7 +34,7 @@ from splitbrain.harness.clusters import process_tree
 from splitbrain.harness.clusters.agent import Agent
 from splitbrain.harness.clusters.cleanup import Step, try_each
 from splitbrain.harness.clusters.event_tail import EventTail
-from splitbrain.harness.clusters.first_start import FirstStartCrash
+from splitbrain.harness.clusters.first_start import FirstStart
 from splitbrain.harness.clusters.meter import Meter
 from splitbrain.harness.clusters.reports import Reports
 from splitbrain.harness.clusters.supervisor import Supervisor
@@ -192,7 +192,7 @@ class LiveCluster:
         backend: Backend,
         reports: Reports,
         workers: int,
-        first_start: FirstStartCrash | None = None,
+        first_start: FirstStart | None = None,
     ) -> None:
         """Starts everything, and returns once all nodes serve. Raises `ClusterError`, with everything ended again."""
         self.node_ids, self.adapter, self.backend = node_ids, adapter, backend
@@ -213,7 +213,7 @@ class LiveCluster:
         self._parts: list[Step] = []  # how what has begun is ended, but for nodes; the last goes first
         try:
             backend.make(len(node_ids))
-            self._begin(workers, first_start)
+            self._begin(workers, first_start or FirstStart())
         except BaseException as error:
             with held_back():
                 self.close()
@@ -223,18 +223,16 @@ class LiveCluster:
                 raise ClusterError(f"the cluster could not be started: {words_of(error)}") from error
             raise
 
-    def _begin(self, workers: int, first_start: FirstStartCrash | None) -> None:
+    def _begin(self, workers: int, first_start: FirstStart) -> None:
         backend, offer = self.backend, self.adapter.offer
         self.companions = backend.companions = self._start_companions(workers)
         for name in self.node_ids:
             program = self._adapter_program(name, AS_ASKED)
-            if first_start is not None:
-                first_start.inspect(program)
+            first_start.inspect(program)
             program = backend.fitted(program)
             before, machine = partial(self._before_start, name), backend.machine(program)
             self.nodes[name] = ClusterNode(name, program.address, program.folder, machine, before)
-        if first_start is not None:
-            first_start.arm(backend.disks)
+        first_start.arm(backend.disks)
         in_parallel(self._start, list(self.nodes.values()))
         written = {name: node.folder / EVENTS for name, node in self.nodes.items()} if offer.events else {}
         self._tail = EventTail(self.nodes.values(), written, self._tracker.events, self._died, self._reports)
@@ -255,12 +253,12 @@ class LiveCluster:
             self.program,
             lambda: self._acknowledged,
             lambda: self.now() - self._last_request_ns < IDLE_NS * max(1.0, offer.patience),
+            first_start.crash_coverage,
         )
         threading.Thread(target=self._look, name="who-listens", daemon=True).start()
         self.agent = Agent(self.context, self._tell, self._reports.broken, offer.tempo)
         self._parts.append(("abandoning the faults", self.agent.abandon))
-        if first_start is not None:
-            first_start.strike(self.context)
+        first_start.strike(self.context)
         self.await_ready()
         if offer.leads and not offer.events:
             self.companions.watch()

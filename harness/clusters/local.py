@@ -15,7 +15,7 @@ import msgspec
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters import other_user
 from splitbrain.harness.clusters.disks import KeptDisks
-from splitbrain.harness.clusters.first_start import FirstStartCrash
+from splitbrain.harness.clusters.first_start import FirstStart
 from splitbrain.harness.clusters.live import Backend, LiveCluster
 from splitbrain.harness.clusters.local_networks import LocalNetwork, NamespaceNetwork, RedirectedNetwork
 from splitbrain.harness.clusters.processes import LocalMachine
@@ -119,7 +119,7 @@ def open_local(
     workers: int,
     say: Callable[[str], None],
     families: Collection[str] = (),
-    first_start: FirstStartCrash | None = None,
+    first_start: FirstStart | None = None,
 ) -> LiveCluster:
     """Brings up a cluster whose nodes all listen; `families`: the faults for which it has to be ready.
 

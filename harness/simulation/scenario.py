@@ -6,7 +6,6 @@ It is made from a plan: the plan's own schedule under the usual conditions, or, 
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from typing import Any
 
 import msgspec
@@ -64,9 +63,9 @@ def scenario_of(plan: Plan, memory: SearchMemory | None = None) -> Scenario:
         faults = plan.planned or draw_schedule(
             plan.seed, plan.faults, plan.node_ids, plan.calibration, plan.faults_end, plan.tempo
         )
-        return Scenario(plan, _conditions({family_of(name) for name in plan.faults}), faults)
+        return Scenario(plan, conditions_of(plan), faults)
     if plan.cluster != "sim":
-        return Scenario(plan, Conditions(), plan_chaos(plan, memory or SearchMemory()))
+        return Scenario(plan, conditions_of(plan), plan_chaos(plan, memory or SearchMemory()))
     wanted = {
         name: getattr(plan, name)
         for name in DRAWN
@@ -90,8 +89,9 @@ def scenario_of(plan: Plan, memory: SearchMemory | None = None) -> Scenario:
     return Scenario(plan, conditions, faults, strategy=chaos.strategy)
 
 
-def _conditions(families: Collection[str]) -> Conditions:
-    """The usual ones, but where a fault would show nothing under them."""
+def conditions_of(plan: Plan) -> Conditions:
+    """Returns the usual conditions, changed where a fault would show nothing. Simulated chaos draws its own."""
+    families = set() if CHAOS in plan.faults else {family_of(name) for name in plan.faults}
     limits = msgspec.convert(SHORT_LOGS, Limits) if SNAPSHOT.name in families else Limits()
     return Conditions(limits=limits, host=HostConditions(incarnations=REPLACE.name in families))
 
