@@ -136,7 +136,12 @@ def _remember(
 
 def _adapter(plan: Plan, limits: Limits, progress: Watcher, *, is_new_run: bool = False) -> Adapter:
     """Returns the plan's adapter with its builds prepared. A new run may choose the adapter's varied settings."""
-    settings = {"cluster": plan.cluster, "seed": plan.seed, "limits": msgspec.to_builtins(limits)}
+    settings = {
+        "cluster": plan.cluster,
+        "seed": plan.seed,
+        "node_count": plan.nodes,
+        "limits": msgspec.to_builtins(limits),
+    }
     varied_options = None if is_new_run and plan.varies_settings else plan.varied_options
     adapter = make_ready(plan.system, plan.build, settings, progress.say, plan.options, varied_options)
     if not plan.other_build:
