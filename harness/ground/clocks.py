@@ -31,6 +31,9 @@ CODE = bytes.fromhex(
 )
 BENDS = 256  # where they stand
 GETTIMEOFDAY, TIME = 0x82, 0xC5  # places of its functions; the first is clock_gettime
+AFTER_SYSCALL = (
+    CODE.index(b"\x0f\x05") + 2
+)  # a thread that stands here has the kernel's time, and has not read a bend yet
 REPLACED = {"__vdso_clock_gettime": 0, "__vdso_gettimeofday": GETTIMEOFDAY, "__vdso_time": TIME}
 BEND = struct.Struct("=qqQ")
 ONE = 1 << 32  # the true rate
@@ -54,6 +57,10 @@ class Bend(msgspec.Struct, frozen=True):
 
     def at(self, now: int) -> int:
         return self.shown + ((now - self.since) * self.rate >> 32)
+
+    @property
+    def is_never_ahead(self) -> bool:
+        return self.shown <= self.since and self.rate <= ONE
 
 
 class Clocks:
@@ -81,11 +88,13 @@ class Clocks:
             if RUNNING not in places:
                 break
             time.sleep(LOOK_SECONDS)
-        if any(place == RUNNING or self._begin <= place < self._end for place in places):
-            raise Busy(f"process {self._pid} is asking for the time, or has not stopped yet")
+        if RUNNING in places:
+            raise Busy(f"process {self._pid} has not stopped yet")
+        self._caller_places = {place for place in places if self._begin <= place < self._end}
         functions = _functions_in(image)
         at = image.find(CODE)
         if at < 0:
+            self._require_no_callers()
             at = len(image.rstrip(b"\0")) + 63 & ~63
             if at + BENDS + 2 * BEND.size > len(image):
                 raise OSError("this kernel leaves no room beside its own clock functions")
@@ -97,6 +106,12 @@ class Clocks:
                 far = at + place - functions[name] - 5
                 self._write(self._begin + functions[name], JUMP + struct.pack("<i", far))
         self._bends = self._begin + at + BENDS
+        self._after_syscall = self._begin + at + AFTER_SYSCALL
+
+    def _require_no_callers(self, except_at: int | None = None) -> None:
+        """Raises `Busy` if a thread is inside the clock functions, where it could combine old and new values."""
+        if self._caller_places - {except_at}:
+            raise Busy(f"process {self._pid} is asking for the time")
 
     def _write(self, place: int, content: bytes) -> None:
         if os.pwrite(self._memory, content, place) != len(content):
@@ -115,15 +130,19 @@ class Clocks:
         return self.bend_of(clock).at(now) - now
 
     def change(self, clock: int, rate_ppm: int = 0, jump: int = 0) -> None:
-        """From now on it runs so much faster than the true one, after a jump (ns)."""
+        """From now on it runs so much faster than the true one, after a jump (ns). Raises `Busy`."""
+        self._require_no_callers()
         now = time.clock_gettime_ns(clock)
         self._bend(clock, Bend(now, self.bend_of(clock).at(now) + jump, ONE + ONE * rate_ppm // 1_000_000))
 
     def mend(self) -> int:
         """Both are true again, but that a monotonic clock never goes back: one that is ahead stands still first.
 
-        Returns for how long (ns); then this has to be called again.
+        Returns for how long (ns); then this has to be called again. Raises `Busy`.
         """
+        # While a clock is behind, timed waits end at once. Threads then spin, so some are always in the system call.
+        # They may return the true time that they have got there, unless the clock has shown a later one.
+        self._require_no_callers(self._after_syscall if self.bend_of(MONOTONIC).is_never_ahead else None)
         self._bend(WALL, Bend(0, 0, ONE))
         ahead = max(0, self.ahead(MONOTONIC))
         if ahead:

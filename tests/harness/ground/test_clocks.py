@@ -8,7 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -57,21 +57,22 @@ class Teller:
                 )
                 return wall, monotonic, boot
 
-    def change(self, act: Callable[[Clocks], object]) -> None:
+    @contextmanager
+    def stopped(self) -> Iterator[int]:
         pid = self._process.pid
+        self._process.send_signal(signal.SIGSTOP)
+        while "T" not in Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]:
+            time.sleep(0.001)
+        try:
+            yield pid
+        finally:
+            self._process.send_signal(signal.SIGCONT)
+
+    def change(self, act: Callable[[Clocks], object]) -> None:
         while True:
-            self._process.send_signal(signal.SIGSTOP)
-            while "T" not in Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]:
-                time.sleep(0.001)
-            try:
-                with closing(Clocks(pid)) as found:
-                    act(found)
-            except Busy:
-                continue
-            else:
+            with suppress(Busy), self.stopped() as pid, closing(Clocks(pid)) as found:
+                act(found)
                 return
-            finally:
-                self._process.send_signal(signal.SIGCONT)
 
     def close(self) -> None:
         self._process.kill()
@@ -116,6 +117,24 @@ def test_a_clock_runs_at_another_rate(teller: Teller) -> None:
     ahead = teller.ahead()[1]
     assert 9 <= ahead <= 2 * (time.monotonic_ns() - since) / SECOND * 10 + 1
     assert least > since
+
+
+def test_a_stopped_clock_is_corrected_although_threads_always_ask_for_the_time(
+    teller: Teller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The threads of a JVM do that, because their timed waits end at once."""
+
+    def stop_clock_and_spin(found: Clocks) -> None:
+        found.change(MONOTONIC, rate_ppm=-1_000_000, jump=-SECOND)
+        monkeypatch.setattr(clocks, "_place", lambda _task: found._after_syscall)
+
+    teller.change(stop_clock_and_spin)
+    with teller.stopped() as pid, closing(Clocks(pid)) as found:
+        assert found.ahead(MONOTONIC) < 0
+        with pytest.raises(Busy):
+            found.change(MONOTONIC, rate_ppm=1_000_000)
+        assert found.mend() == 0
+    assert teller.ahead() == (0, 0, 0)
 
 
 def test_the_processes_of_a_node_are_found() -> None:
