@@ -9,6 +9,9 @@ Updates go through the leader, and any server answers reads from what it has.
 from __future__ import annotations
 
 import socket
+import threading
+import time
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -22,8 +25,18 @@ from splitbrain.harness.usage import UsageError
 
 LOGGER_JAR = "/usr/share/java/slf4j-simple.jar"
 JARS = f"/usr/share/java/zookeeper.jar:{LOGGER_JAR}"
-FLAGS = ("-Xmx128m", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.showDateTime=true")
+FLAGS = (
+    "-Xmx128m",
+    "-Dorg.slf4j.simpleLogger.showDateTime=true",
+    # Faults restart servers all the time, and these make a start cheaper.
+    "-XX:TieredStopAtLevel=1",
+    "-XX:+UseSerialGC",
+    "-XX:-UsePerfData",
+    "-Dzookeeper.jmx.log4j.disable=true",
+)
 SESSION_SECONDS = 4.0
+PROBE_INTERVAL_SECONDS = 0.1
+PROBE_LOCKS: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)  # by the server's address
 DELETIONS = "/deletions"  # has a child for each register, whose version counts the deletions of that register
 DEFAULTS: Mapping[str, Any] = {
     "home": "",  # the folder of an unpacked release or Debian package; "": the installed one
@@ -53,6 +66,31 @@ def class_path_of(home: Path) -> str:
             # The manifest of Debian's zookeeper.jar names the installed zookeeper-jute.jar, so this one goes first.
             return f"{folder}/zookeeper-jute.jar:{folder}/zookeeper.jar:{LOGGER_JAR}"
     raise UsageError(f"--set home: {home} has no lib/zookeeper-*.jar, usr/share/java/zookeeper.jar or zookeeper.jar")
+
+
+def read_status(node: Node) -> dict[str, str]:
+    """Returns the fields of `srvr`. A server that is not part of a quorum reports none."""
+    with socket.create_connection((node.host, node.port), node.seconds) as connection:
+        connection.sendall(b"srvr")
+        return dict(line.rstrip("\n").split(": ", 1) for line in connection.makefile() if ": " in line)
+
+
+def await_quorum(node: Node, deadline: float) -> None:
+    """Waits until the server accepts sessions. Raises `TimeoutError`.
+
+    Clients take turns to ask. If each of them tried to open a session, the refusals would slow down the server's start.
+    """
+    lock = PROBE_LOCKS[node.address]
+    if lock.acquire(timeout=node.seconds):
+        try:
+            while time.monotonic() < deadline:
+                with suppress(OSError):
+                    if "Mode" in read_status(node):
+                        return
+                time.sleep(PROBE_INTERVAL_SECONDS)
+        finally:
+            lock.release()
+    raise TimeoutError
 
 
 def commit(transaction: TransactionRequest) -> None:
@@ -132,15 +170,15 @@ class ZooKeeper(System):
         return ["java", "-cp", self.class_path, "org.apache.zookeeper.version.VersionInfoMain"]
 
     def leads(self, node: Node) -> int:
-        with socket.create_connection((node.host, node.port), node.seconds) as asked:
-            asked.sendall(b"srvr")
-            status = dict(line.split(": ", 1) for line in asked.makefile() if ": " in line)
-        leads = status.get("Mode", "").strip() == "leader"
+        status = read_status(node)
+        leads = status.get("Mode") == "leader"
         return int(status["Zxid"], 16) >> 32 if leads else 0  # the upper half of a number is the leader's epoch
 
     def connect(self, node: Node, nodes: Sequence[Node]) -> KazooClient:
+        deadline = time.monotonic() + node.seconds
+        await_quorum(node, deadline)
         client = ZooKeeperClient(node.address, timeout=SESSION_SECONDS, connection_retry={"max_tries": 0})
-        client.start(node.seconds)
+        client.start(max(deadline - time.monotonic(), PROBE_INTERVAL_SECONDS))
         return client
 
     def disconnect(self, client: KazooClient) -> None:
