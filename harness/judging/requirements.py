@@ -71,7 +71,9 @@ def warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
     time. The rarest kind, a successful compare-and-set, is about a tenth of its workload.
     """
     kills = [set(fault.targets) for fault in faults if fault.family == KILL.name]
-    if plan.led and kills and not any(targets & {"leader", "all"} for targets in kills):
+    kills_leader = any(targets & {"leader", "all"} for targets in kills)
+    # Chaos spreads the kinds of kills over many runs, and its coverage lists those that it has not tried.
+    if plan.led and kills and not kills_leader and CHAOS not in plan.faults:
         yield "no kill in this run aims at the leader: use a longer --time to have such kills"
     seconds = math.ceil(plan.seconds)
     if missing := _left_out(plan):

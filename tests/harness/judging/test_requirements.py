@@ -23,6 +23,7 @@ from splitbrain.harness.judging.requirements import (
 from splitbrain.harness.judging.run_log import RunLog, all_are_back, is_led
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.reports.sentences import reasons as in_words
+from splitbrain.harness.simulation.scenario import scenario_of
 from splitbrain.workloads.catalog import WORKLOADS
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
@@ -501,6 +502,14 @@ def test_a_plan_with_too_few_operations_for_a_pass_is_warned_about_with_what_to_
     assert told.endswith("use --rate 20 or more, or --time 50 or longer")
     assert not [*warnings(Plan(rate=10.0, seconds=10.0), ()), *warnings(Plan(rate=4.0, seconds=25.0), ())]
     assert not [*warnings(Plan(rate=0, seconds=10.0), ())], "a closed loop asks as much as it can"
+
+
+def test_kills_that_spare_the_leader_are_warned_about_except_in_chaos() -> None:
+    plan = Plan(faults=("kill",))
+    kills = [msgspec.structs.replace(fault, targets=("one",)) for fault in scenario_of(plan).faults]
+    (warning,) = warnings(plan, kills)
+    assert warning.startswith("no kill in this run aims at the leader")
+    assert not [*warnings(Plan(faults=("chaos",)), kills)]
 
 
 def test_a_plan_without_time_for_all_its_faults_is_warned_about_with_the_time_that_would_do() -> None:
