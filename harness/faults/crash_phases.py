@@ -26,6 +26,7 @@ UPDATES_AS_LEADER = 25  # for clients to see the state of a promoted node
 MANY_UPDATES = 150
 LAG_SECONDS = 4.0  # the longest wait for many updates
 HEALTH_SECONDS = 2.0  # for a node that the supervisor is restarting
+STABLE_SECONDS = 3.0  # since a node has last exited: one in a crash loop may listen for a moment at each start
 RECOVERY_SECONDS = 10.0  # the longest wait for a start or an election
 
 
@@ -64,9 +65,9 @@ class CrashScript:
         return list({self.victim.node: self.victim, **self._killed}.values())
 
     def await_health(self) -> bool:
-        """Returns whether all nodes listen, and the cluster still acknowledges updates if it ever has."""
+        """Returns whether all nodes are up, and the cluster still acknowledges updates if it ever has."""
         nodes = self._context.nodes.values()
-        if not self.wait_until(lambda: all(node.serving for node in nodes), HEALTH_SECONDS):
+        if not self.wait_until(lambda: all(map(self._is_stable, nodes)), HEALTH_SECONDS):
             return False
         return not self._context.acknowledged() or self.await_updates(1)
 
@@ -190,6 +191,9 @@ class CrashScript:
         call = threading.Thread(target=function, name=f"call-{self._life.fault.id}", daemon=True)
         call.start()
         self.wait_until(lambda: condition() or not call.is_alive(), RECOVERY_SECONDS)
+
+    def _is_stable(self, node: ClusterNode) -> bool:
+        return node.serving and time.monotonic() - node.unexpected_exit_at >= STABLE_SECONDS * self._life.tempo
 
     def _current_leader(self) -> str | None:
         leader = self._context.operator.leader()

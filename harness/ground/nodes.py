@@ -5,6 +5,7 @@ Not here: how a process or a container is started (`harness/clusters/`), and whe
 
 from __future__ import annotations
 
+import math
 import signal
 import threading
 import time
@@ -96,6 +97,7 @@ class ClusterNode:
         self.down = True  # on purpose, or known to have died: killed and not yet started again, or being closed
         self.runs = AS_ASKED  # the program of its last start
         self.start_count = 0
+        self.unexpected_exit_at = -math.inf  # the latest one, by `time.monotonic`
         self.output = NodeOutput(folder)
         self._exit_allowed_by: set[str] = set()  # ids of faults
         self._log_excused_by: set[str] = set()  # those of them that also excuse errors in the log
@@ -149,7 +151,10 @@ class ClusterNode:
             if self.down or self.machine.ended() is None:
                 return False
             self.down = True
-            return not self.may_exit
+            if self.may_exit:
+                return False
+            self.unexpected_exit_at = time.monotonic()
+            return True
 
     def start(self) -> None:
         """Starts it, for the first time or again; does nothing if it runs. Raises `ClusterError`."""

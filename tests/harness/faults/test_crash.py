@@ -1,6 +1,7 @@
 """Crash points find a bug that needs a crash between two particular calls, and do not accuse the fixed store."""
 
 import json
+import signal
 from pathlib import Path
 
 import pytest
@@ -191,5 +192,17 @@ def test_a_fault_can_ask_for_plain_writes_as_points(run_crashes):
 def test_no_crash_starts_while_a_node_is_down(stage, monkeypatch):
     monkeypatch.setattr(crash_phases, "HEALTH_SECONDS", 0.01)
     stage.nodes["n2"].kill()
+    stage.live("crash:kill", ["n1"], order=("n1", "n2"))
+    assert stage.phases == ["not-reached"]
+
+
+def test_no_crash_starts_while_a_node_in_a_crash_loop_happens_to_listen(stage, monkeypatch):
+    monkeypatch.setattr(crash_phases, "HEALTH_SECONDS", 0.01)
+    monkeypatch.setattr(crash_phases, "STABLE_SECONDS", 3600)
+    node = stage.nodes["n2"]
+    node.machine.send(signal.SIGKILL)
+    assert node.claim_unexpected_exit()
+    node.start()
+    node.listens(node.pid)
     stage.live("crash:kill", ["n1"], order=("n1", "n2"))
     assert stage.phases == ["not-reached"]
