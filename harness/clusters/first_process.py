@@ -8,13 +8,15 @@ A node ends with its program. If that ends with status 0 and leaves others behin
 SIGHUP says that none of them serves. This process is called LEFT from then on. SIGTERM is passed on.
 
 It may run in any container that has a Python, so only the standard library is imported. Every start of a node waits
-for these imports, so `contextlib` and `signal` are avoided: with `enum`, they would double the time.
+for these imports, so `contextlib` and `signal` are avoided: with `enum`, they would double the time. Local nodes
+usually skip the interpreter's start altogether (`forking.py`).
 """
 
 import _signal as signal  # type: ignore[import-not-found]
 import ctypes
 import os
 import sys
+from _collections_abc import Callable, Sequence  # `os` has loaded these
 
 PR_SET_PDEATHSIG, PR_SET_DUMPABLE, PR_SET_NAME, PR_SET_CHILD_SUBREAPER = 1, 4, 15, 36
 LEFT = "program-ended"
@@ -44,7 +46,17 @@ def adopt_orphans() -> None:
     _libc.prctl(PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
-def become(command: list[str], parent: int) -> None:
+def execute_with_initial_environment(command: Sequence[str]) -> None:
+    """Python may have added to its own environment, which the program must not see. Raises `OSError`."""
+    with open("/proc/self/environ", "rb") as file:
+        variables = [each.partition(b"=") for each in file.read().split(b"\0") if each]
+    os.execvpe(command[0], list(command), {name: value for name, _, value in variables})  # noqa: S606 - no shell is wanted
+
+
+Execute = Callable[[Sequence[str]], None]
+
+
+def become(command: Sequence[str], parent: int, execute: Execute = execute_with_initial_environment) -> None:
     """Turns this process into the program, which leads a session and dies with its parent."""
     os.setsid()
     _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
@@ -52,10 +64,8 @@ def become(command: list[str], parent: int) -> None:
         os._exit(NOT_STARTED)
     for ignored in (signal.SIGPIPE, signal.SIGXFSZ):  # by Python; that would last
         signal.signal(ignored, signal.SIG_DFL)
-    with open("/proc/self/environ", "rb") as file:  # Python may have added to its own
-        variables = [each.partition(b"=") for each in file.read().split(b"\0") if each]
     try:
-        os.execvpe(command[0], command, {name: value for name, _, value in variables})  # noqa: S606 - no shell is wanted
+        execute(command)
     except OSError as error:
         print(f"{command[0]} cannot be started: {error.strerror}", file=sys.stderr, flush=True)
     os._exit(NOT_STARTED)
@@ -121,22 +131,24 @@ def end_rest() -> None:
             os.wait()  # its own children are ours now
 
 
-def hide_words() -> None:
-    """Whoever looks for a store by its command line, perhaps to kill it, finds the store alone."""
+def set_command_line(text: str) -> None:
+    """Changes what ps(1) shows of this process. The text is cut to the length of the original command line."""
     with open("/proc/self/stat", "rb") as file:
         fields = file.read().rpartition(b") ")[2].split()
     begin, end = map(int, fields[COMMAND_LINE])
     ctypes.memset(begin, 0, end - begin)
+    encoded = text.encode()[: end - begin - 1]
+    ctypes.memmove(begin, encoded, len(encoded))
 
 
-def main(*command: str) -> None:
+def main(command: Sequence[str], execute: Execute = execute_with_initial_environment) -> None:
     adopt_orphans()
     signal.signal(signal.SIGTERM, stop)
     parent = os.getpid()
     program = os.fork()
     if not program:
-        become(list(command), parent)
-    hide_words()
+        become(command, parent, execute)
+    set_command_line("")  # a script that looks for the store by its command line must find the store alone
     status = await_end(program)
     end_rest()
     if status < 0:  # it ends by the same signal, but leaves no dump of its memory
@@ -148,4 +160,4 @@ def main(*command: str) -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(sys.argv[1:])

@@ -2,7 +2,8 @@
 
 `python -m splitbrain.harness.clusters.keeper`, started by `local_networks.py`, with a socket as its standard input. This process is the
 first of a namespace of processes: it ends when the harness does, and then the kernel ends all others there, daemons too.
-The start of a run waits for it, so only the standard library and what `host_network.py` needs may be imported here.
+The start of a run waits for it, so only the standard library and what `host_network.py` and `forking.py` need
+may be imported here.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.clusters.forking import find_main, start_forked
 from splitbrain.harness.clusters.host_network import HostNetwork
 from splitbrain.harness.clusters.interfaces import Interfaces
 from splitbrain.harness.clusters.isolation import isolate
@@ -57,20 +59,24 @@ class ProcessKeeper(Launcher):
         number, address, command, environment, folder = call.arguments
         source, output, errors = streams
 
-        def start() -> subprocess.Popen[bytes]:
-            return subprocess.Popen(
+        def execute() -> int:
+            process = subprocess.Popen(
                 command, env=environment, cwd=folder, stdin=source, stdout=output, stderr=errors, start_new_session=True
             )
+            process.returncode = 0  # else the library would look for its exit status, and take it away
+            return process.pid
 
         try:
-            process = within(self._place(address), start)
+            if program_main := find_main(command):
+                pid = start_forked(program_main, self._place(address), environment, folder, streams)
+            else:
+                pid = within(self._place(address), execute)
         except OSError as error:
             program, missing = os.fsdecode(command[0]), os.fsdecode(error.filename or command[0])
             where = "" if missing == program else f" ({missing})"
             raise GroundError(f"{program} cannot be started: {error.strerror}{where}") from error
-        process.returncode = 0  # else the library would look for its exit status, and take it away
-        self.running[process.pid] = number
-        return RpcReply(call.number, process=process.pid)
+        self.running[pid] = number
+        return RpcReply(call.number, process=pid)
 
     def _place(self, address: str) -> str:
         """The network namespace of an address, which is made when it is first needed."""

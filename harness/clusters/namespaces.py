@@ -26,6 +26,15 @@ def checked(code: int) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
+def enter_network(namespace: str) -> None:
+    """Moves this thread to a network namespace, given by its path. Raises `OSError`."""
+    handle = os.open(namespace, os.O_RDONLY)
+    try:
+        checked(_libc.setns(handle, NEW_NETWORK))
+    finally:
+        os.close(handle)
+
+
 def within(namespace: str, act: Callable[[], Result]) -> Result:
     """What `act` returns in a network namespace, given by its path. Raises what `act` raises, and `OSError` if there is no way in.
 
@@ -34,11 +43,7 @@ def within(namespace: str, act: Callable[[], Result]) -> Result:
     """
 
     def inside() -> Result:
-        handle = os.open(namespace, os.O_RDONLY)
-        try:
-            checked(_libc.setns(handle, NEW_NETWORK))
-        finally:
-            os.close(handle)
+        enter_network(namespace)
         return act()
 
     return _apart(inside) if namespace else act()

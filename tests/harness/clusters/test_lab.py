@@ -15,7 +15,8 @@ import msgspec
 import pytest
 
 import splitbrain
-from splitbrain.harness.clusters import process_tree
+from splitbrain.harness.clusters import first_process, process_tree
+from splitbrain.harness.clusters.forking import find_main
 from splitbrain.harness.clusters.local_networks import NamespaceNetwork, ProcessInNetwork
 from splitbrain.harness.ground.ground import FIRST_HOME, FIRST_NODE, GroundError
 
@@ -80,6 +81,33 @@ def test_a_program_runs_at_its_address_with_its_folder_environment_and_streams(s
     address, *_ = site.nodes
     assert site.says(address, "sh", "-c", "pwd; echo $HOME").split() == [str(site.folder), os.environ["HOME"]]
     assert f" {address}/24 " in site.says(address, "sh", "-c", "cat /proc/net/fib_trie; ip -4 address show dev eth0")
+
+
+def as_node(*command: str) -> tuple[str, ...]:
+    """Returns the command with which a node's program starts. The keeper forks for it, and does not execute it."""
+    return sys.executable, "-I", "-S", first_process.__file__, *command
+
+
+def test_a_forked_node_starts_in_the_same_state_as_an_executed_one(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SET_AFTER_THE_KEEPER_STARTED", "1")
+    monkeypatch.delenv("HOME")
+    script = (
+        "pwd; env | sort; readlink /proc/self/ns/net; ls /proc/$$/fd /proc/$PPID/fd | grep -v :;"
+        " grep -E '^(Sig(Blk|Ign)|Cap)' /proc/self/status; awk '{print $1 == $6}' /proc/$PPID/stat"
+    )
+    forked = as_node("sh", "-c", script)
+    assert find_main([os.fsencode(word) for word in forked]) is not None
+    assert site.says(site.nodes[0], *forked) == site.says(site.nodes[0], "env", *forked)
+
+
+def test_a_forked_node_reports_its_exit_status_and_why_it_cannot_start(site: Site) -> None:
+    assert site.start(site.nodes[0], *as_node("sh", "-c", "exit 7")).wait(PATIENCE) == 7
+    output = site.folder / "output"
+    assert site.start(site.nodes[0], *as_node("no-store"), output=output).wait(PATIENCE) == first_process.NOT_STARTED
+    assert output.read_text() == "no-store cannot be started: No such file or directory\n"
+    site.folder /= "missing"
+    with pytest.raises(GroundError, match=r"No such file or directory \(.*/missing\)"):
+        site.start(site.nodes[0], *as_node("true"))
 
 
 def test_exit_statuses_are_known(site: Site) -> None:
@@ -489,6 +517,9 @@ one, two = (lab.address(last) for last in (11, 12))
 lab.start(one, ["true"], {{}}, Path("/"), (null, 1, 2))
 process = lab.start(two, ["sh", "-c", "id -u; id -g; grep CapEff /proc/self/status"], {{}}, Path("/"), (null, 1, 2))
 assert process.wait(20) == 0
+from splitbrain.harness.clusters import first_process
+forked = [sys.executable, "-I", "-S", first_process.__file__, "sh", "-c", "grep CapEff /proc/$PPID/status"]
+assert lab.start(two, forked, {{}}, Path("/"), (null, 1, 2)).wait(20) == 0
 lab.network.cut([(one, two)])
 print(lab.network.passing([(one, two)])[one, two])
 lab.network.spoil([(two, one)], {{"delay": 0.1, "jitter": 0}})
@@ -529,7 +560,7 @@ def test_an_ordinary_user_may_have_a_lab_whose_programs_have_no_rights_of_root()
         pytest.skip(run.stderr.strip())
     assert (run.stderr, run.stdout.split()) == (
         "",
-        [str(NOBODY), str(NOBODY), "CapEff:", "0000000000000000", "False", "True"],
+        [str(NOBODY), str(NOBODY), *["CapEff:", "0000000000000000"] * 2, "False", "True"],
     )
 
 
