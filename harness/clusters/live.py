@@ -59,6 +59,8 @@ COMMAND_SECONDS = 10.0
 FIRST_RESPONSE_SECONDS = 10.0
 BEGIN_SECONDS = 60.0
 STOP_SECONDS = 1.0  # for nodes to stop in order, before they are killed
+STRAGGLER_SECONDS = 0.15  # the same once a majority has stopped
+STOP_POLL_SECONDS = 0.01
 LOOK_SECONDS = 0.02
 IDLE_LOOK_SECONDS = 0.25  # while no node is starting
 LOOKS_AT_REST = 50  # at what a program has left, before it counts as helpers alone
@@ -454,12 +456,21 @@ class LiveCluster:
         nodes = list(self.nodes.values())
         yield from ((f"stopping {each.node}", each.terminate) for each in nodes)
         yield from reversed(self._parts)
-        end = time.monotonic() + STOP_SECONDS
-        yield from ((f"awaiting {each.node}", partial(_await_until, each, end)) for each in nodes)
+        if self.backend.starts:
+            machines = [each.machine for each in nodes if each.start_count]
+            yield "waiting for the nodes to stop", partial(await_orderly_stop, machines)
         yield from ((f"killing {each.node}", each.kill) for each in nodes)
         yield from ((f"awaiting {each.node}", each.await_exit) for each in nodes)
         yield from self.backend.ends()
 
 
-def _await_until(node: ClusterNode, end: float) -> None:
-    node.await_exit(max(0.0, end - time.monotonic()))
+def await_orderly_stop(machines: Collection[Machine]) -> None:
+    """Gives nodes a moment to stop after SIGTERM.
+
+    A node that outlasts the majority gets less time: it is usually a leader that waits in vain for a successor.
+    """
+    deadline = time.monotonic() + STOP_SECONDS
+    while time.monotonic() < deadline and (running := sum(machine.ended() is None for machine in machines)):
+        if 2 * running < len(machines):
+            deadline = min(deadline, time.monotonic() + STRAGGLER_SECONDS)
+        time.sleep(STOP_POLL_SECONDS)
