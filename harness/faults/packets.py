@@ -40,6 +40,8 @@ VOLLEY_SECONDS = 0.6
 PROBE_BYTES = 250  # with its headers
 BUSY = 0.02  # the share of probes that may be lost to a busy machine
 TRIAL = {"loss": 1.0}
+TRIAL_PROBES = 10
+TRIAL_SECONDS = 0.05  # every run waits this long; a probe that is not lost arrives within a millisecond
 MESSAGE_BYTES = 300  # of a node, on the mean: in the simulator a link of little bandwidth takes so much longer for each
 
 
@@ -88,7 +90,7 @@ def no_packets(stage: FaultContext) -> str:
         return "no probe passes between any two nodes"
     network.spoil([pair], TRIAL)
     try:
-        came = network.volley([pair], VOLLEY, VOLLEY_SECONDS).get(pair)
+        came = network.volley([pair], TRIAL_PROBES, TRIAL_SECONDS).get(pair)
     finally:
         network.mend([pair], TRIAL)
     return f"{len(came)} packets came over a link that loses all of them" if came else ""
