@@ -106,7 +106,7 @@ class NodeDisk:
         if self._pass_over_sync(call):
             listener.go_on(call)
             return
-        if call.name not in WRITES:
+        if call.name not in WRITES and call.name not in FILE_SYNCS:  # these change no names
             self._catch_up_names()
         safe = self._made_safe(listener, call)
         if call.name in OPENS or not safe:

@@ -37,7 +37,7 @@ from splitbrain.harness.plan import Plan
 FAULT_ID = f"{CRASH.name}-0"
 KIND = "kill"  # what a node writes during its first start, perhaps through the adapter's scripts, need not be synced
 REPEAT_SHARE = 1 / 4  # of the runs, once every point was tried
-POLL_SECONDS = 0.02
+POLL_SECONDS = 0.05
 START_SECONDS = 20.0
 QUIET_SECONDS = 1.0  # a node that listens and has reached no new point for this long has started
 MAX_STARTS = 3  # a node may clean up after the crash and exit, and count on its supervisor

@@ -129,7 +129,7 @@ class Synced:
         self._folder, self._beside = folder, folder.with_name("synced")
         self._names: dict[Path, os.stat_result] = {}  # as of the last sync of anything
         self._links: dict[Path, Path] = {}
-        self._folders: dict[Path, int] = {}  # when the names in each last changed; 0: perhaps since they were listed
+        self._folders: dict[str, int] = {}  # when the names in each last changed; 0: perhaps since they were listed
         self._strict_names = DurableNames(folder)
         self._files: dict[Inode, SyncedFile] = {}  # also removed files that a cut with strict names would bring back
         self._unnamed: set[Inode] = set()  # synced without a name in the folder, where they may get one later
@@ -237,7 +237,9 @@ class Synced:
     def _list(self) -> None:
         """Takes the names that there are now for safe."""
         with suppress(FileNotFoundError):
-            if self._folders and all(folder.stat().st_mtime_ns == changed for folder, changed in self._folders.items()):
+            # pathlib would double the time, and this runs for every copy.
+            unchanged = (os.stat(folder).st_mtime_ns == changed for folder, changed in self._folders.items())  # noqa: PTH116
+            if self._folders and all(unchanged):
                 self._names_behind = False
                 return
         known = self._files.keys() & {inode_of(status) for status in self._names.values()}
@@ -250,7 +252,7 @@ class Synced:
             self._names = names  # a file that was renamed while we looked may have been missed: look again
         self._names, self._links, self._names_behind = names, {}, False
         self._folders = {
-            self._folder / path: found.st_mtime_ns if found.st_mtime_ns < began - TICK else 0
+            str(self._folder / path): found.st_mtime_ns if found.st_mtime_ns < began - TICK else 0
             for path, found in names.items()
             if _is_folder(found)
         }
