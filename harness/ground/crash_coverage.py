@@ -64,8 +64,9 @@ PROMISING_COST = 2
 EXPLORING_LIMITS = {Phase.MAINTENANCE: 1}
 
 # The higher its weight, the fewer turns a phase gets. Code that runs rarely has the most bugs. Most crashes are
-# followed by others during the restart, so that phase needs few turns of its own.
-TURN_WEIGHTS = {Phase.CATCH_UP: 0.7, Phase.QUORUM: 0.8, Phase.FOLLOWER: 3.0, Phase.RESTART: 3.0}
+# followed by others during the restart, so that phase needs few turns of its own. A turn in the phase `quorum` has
+# only one crash, while a turn in `catch-up` has several.
+TURN_WEIGHTS = {Phase.CATCH_UP: 0.7, Phase.QUORUM: 0.45, Phase.FOLLOWER: 3.0, Phase.RESTART: 3.0}
 DEFAULT_TURN_WEIGHT = 1.5
 SLOW_PHASES = frozenset({Phase.CATCH_UP, Phase.QUORUM})
 SLOW_PHASE_WEIGHT = 4  # for stalls, errors and plain writes, which leave these phases to kills and power cuts at first
