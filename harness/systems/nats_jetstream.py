@@ -6,17 +6,20 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import cached_property
 from typing import Any, NamedTuple
 
 import nats
 from nats.aio.client import Client
-from nats.errors import Error
+from nats.aio.msg import Msg
+from nats.errors import Error, NoRespondersError
 from nats.js import JetStreamContext
 from nats.js.api import RawStreamMsg, StreamConfig
-from nats.js.errors import KeyWrongLastSequenceError, NotFoundError
+from nats.js.errors import APIError, KeyWrongLastSequenceError, NotFoundError
 from nats.js.kv import KV_OP, KeyValue
 
 from splitbrain.harness.systems.store_program import resolve_program
@@ -43,6 +46,8 @@ DEFAULTS: Mapping[str, Any] = {
 }
 SMALL_STREAM_BYTES = 100_000
 
+Successors = dict[int, Mapping[str, Any] | None]
+
 
 async def find_message(connection: Client, stream: str, **query: Any) -> RawStreamMsg | None:
     """Returns the matching message, or None if the stream has none. A missing stream is an error, not an empty one."""
@@ -53,6 +58,38 @@ async def find_message(connection: Client, stream: str, **query: Any) -> RawStre
         if error.err_code == NO_MESSAGE_FOUND or query.get("direct"):
             return None
         raise
+
+
+async def request_all(connection: Client, subject: str, bodies: Sequence[object]) -> list[Any]:
+    """Sends all requests without waiting for their responses, and returns these in the order of the requests."""
+    inbox = connection.new_inbox()
+    responses: dict[int, Msg] = {}
+    is_complete = asyncio.Event()
+
+    async def receive(response: Msg) -> None:
+        responses[int(response.subject.rpartition(".")[2])] = response
+        if len(responses) == len(bodies):
+            is_complete.set()
+
+    subscription = await connection.subscribe(f"{inbox}.*", cb=receive)
+    for index, body in enumerate(bodies):
+        await connection.publish(subject, json.dumps(body).encode(), reply=f"{inbox}.{index}")
+    async with asyncio.timeout(API_SECONDS):
+        await is_complete.wait()
+    await subscription.unsubscribe()
+    if not all(response.data for response in responses.values()):
+        raise NoRespondersError
+    return [json.loads(responses[index].data) for index in range(len(bodies))]
+
+
+async def find_next_messages(connection: Client, stream: str, subject: str, starts: Sequence[int]) -> Successors:
+    """Returns the subject's first message from each of these sequence numbers on. A missing stream is an error."""
+    queries = [{"seq": start, "next_by_subj": subject} for start in starts]
+    responses = await request_all(connection, f"$JS.API.STREAM.MSG.GET.{stream}", queries)
+    for response in responses:
+        if "error" in response and response["error"].get("err_code") != NO_MESSAGE_FOUND:
+            raise APIError.from_error(response["error"])
+    return {start: response.get("message") for start, response in zip(starts, responses, strict=True)}
 
 
 async def call_api(connection: Client, subject: str, body: object = None) -> Any:
@@ -238,6 +275,11 @@ class NatsKv(Nats):
 class NatsStream(Nats):
     """Each key is a subject, and each element a message."""
 
+    @cached_property
+    def last_starts(self) -> dict[str, list[int]]:
+        """Maps each key to the sequence numbers from which its last read asked for a message."""
+        return {}
+
     async def create(self, stream: JetStreamContext, replicas: int) -> None:
         await stream.add_stream(
             StreamConfig(
@@ -252,9 +294,19 @@ class NatsStream(Nats):
         await client.jetstream().publish(f"splitbrain.{key}", element.encode())
 
     async def elements(self, client: Client, key: str) -> list[str]:
+        """Follows the subject from message to message. NATS returns only one for each request.
+
+        A round trip for each element would overload the clients. So the requests that the last read needed are sent
+        at once. Every element still comes from a response to this read.
+        """
+        subject = f"splitbrain.{key}"
+        successors = await find_next_messages(client, self.stream_name, subject, self.last_starts.get(key, [1]))
         elements: list[str] = []
-        sequence = 1
-        while message := await find_message(client, "splitbrain", seq=sequence, subject=f"splitbrain.{key}", next=True):
-            elements.append((message.data or b"").decode())
-            sequence = (message.seq or 0) + 1
+        starts = [1]
+        while message := successors[starts[-1]]:
+            elements.append(base64.b64decode(message["data"]).decode())
+            starts.append(message["seq"] + 1)
+            if starts[-1] not in successors:
+                self.last_starts[key] = list(starts)  # now, so that a read that times out still helps the next one
+                successors |= await find_next_messages(client, self.stream_name, subject, starts[-1:])
         return elements

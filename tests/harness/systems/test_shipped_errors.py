@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import importlib
 import json
 import os
@@ -179,10 +180,21 @@ def nats_connection(module: ModuleType, error: dict[str, object]) -> Any:
     return connection
 
 
+def nats_stream(respond: Callable[[int], dict[str, object]]) -> Any:
+    """Returns a connection whose stream responds to the request for a sequence number, and which counts round trips."""
+    subscribe = AsyncMock()
+
+    async def publish(_subject: str, body: bytes, reply: str) -> None:
+        data = json.dumps(respond(json.loads(body)["seq"])).encode()
+        await subscribe.call_args.kwargs["cb"](SimpleNamespace(subject=reply, data=data))
+
+    return SimpleNamespace(new_inbox=lambda: "inbox", subscribe=subscribe, publish=publish)
+
+
 def call_nats(module: ModuleType, method: str, error: dict[str, object]) -> object:
-    connection = nats_connection(module, error)
     if method == "elements":
-        return asyncio.run(configure(module.NatsStream).elements(connection, "key"))
+        return asyncio.run(configure(module.NatsStream).elements(nats_stream(lambda _: {"error": error}), "key"))
+    connection = nats_connection(module, error)
     bucket = module.KeyValue("splitbrain", "KV_splitbrain", "$KV.splitbrain.", connection.jetstream(), direct=False)
     arguments = ["1", "2"] if method == "cas" else []
     operation = getattr(configure(module.NatsKv), method)
@@ -197,6 +209,26 @@ def test_a_missing_nats_stream_is_not_an_empty_one(
     assert call_nats(module, method, NO_MESSAGE) == result_if_empty
     with pytest.raises(module.NotFoundError, match="stream not found"):
         call_nats(module, method, NO_STREAM)
+
+
+def test_a_nats_list_is_read_again_in_one_round_trip_and_shows_what_was_lost(import_adapter: Importer) -> None:
+    adapter = configure(import_adapter("nats_jetstream").NatsStream)
+    messages = {2: "a", 5: "b", 6: "c"}
+
+    def respond(start: int) -> dict[str, object]:
+        sequence = min((sequence for sequence in messages if sequence >= start), default=None)
+        if sequence is None:
+            return {"error": NO_MESSAGE}
+        return {"message": {"seq": sequence, "data": base64.b64encode(messages[sequence].encode()).decode()}}
+
+    def read() -> tuple[list[str], int]:
+        connection = nats_stream(respond)
+        return asyncio.run(adapter.elements(connection, "key")), connection.subscribe.call_count
+
+    assert read() == (["a", "b", "c"], 4)
+    assert read() == (["a", "b", "c"], 1)
+    messages = {2: "a", 3: "d", 6: "c"}
+    assert read() == (["a", "d", "c"], 2)
 
 
 def test_connecting_to_a_dead_nats_node_fails_instead_of_retrying(import_adapter: Importer, node: Node) -> None:
