@@ -26,7 +26,7 @@ def require_files(plan: Plan) -> None:
         return
     raise_file_limit()
     most, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    of_clients = SPARE_FILES + 8 * plan.nodes + plan.concurrency
+    of_clients = SPARE_FILES + 8 * plan.nodes + plan.concurrency + plan.concurrency // plan.nodes
     of_links = SPARE_FILES + 4 * plan.nodes * (plan.nodes - 1) + 2 * plan.concurrency
     of_nodes = SPARE_FILES_OF_NODES + plan.concurrency
     needed = max(of_links, of_nodes) if plan.cluster == "local" else of_clients

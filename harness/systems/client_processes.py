@@ -9,28 +9,28 @@ import itertools
 import os
 import queue
 import signal
+import socket
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, BinaryIO, Protocol
-
-import msgspec
+from functools import partial
+from io import FileIO
+from typing import Any, Protocol
 
 from splitbrain.harness.cluster import ClusterError, Completion, Request
 from splitbrain.harness.systems.client_server import (
-    LENGTH,
     AdapterCall,
     AdapterFault,
     AdapterReply,
     ClientStart,
-    DoOperation,
+    ControlMessage,
     NodeState,
     OperationDone,
     Place,
-    Told,
     WatchNode,
-    frame,
+    WorkerPipe,
 )
+from splitbrain.harness.systems.frames import READ_BYTES, FrameDecoder, frame, write_frame
 from splitbrain.harness.systems.loading import AdapterChoice, AdapterError, AdapterProgrammingError
 
 START_SECONDS = 20.0
@@ -56,48 +56,75 @@ class ClientProcess:
         self,
         start: ClientStart,
         begin: Begin,
-        told: Callable[[str, OperationDone | NodeState | AdapterFault], None],
+        workers: Sequence[int],
+        seen: Callable[[NodeState], None],
         broken: Callable[[BaseException], None],
     ) -> None:
         """`broken` hears if it ends before it was closed: what its clients were doing is never completed then."""
         self.home = start.home
         self.ended = threading.Event()
-        self._told, self._broken = told, broken
+        self._seen, self._broken = seen, broken
         self._closed = False
         self._numbers = itertools.count(1)
         self._waiting: dict[int, queue.SimpleQueue[AdapterReply]] = {0: queue.SimpleQueue()}
         self._writing = threading.Lock()
-        theirs_in, ours_out = os.pipe()
-        ours_in, theirs_out = os.pipe()
+        self._request_pipes: dict[int, FileIO] = {}  # by worker
+        self._output_decoder = FrameDecoder(OperationDone | AdapterFault)
+        self._control, their_control = socket.socketpair()
+        self.output, their_output = _open_pipe()
         try:
-            self.process = begin(start.home, ("-P", "-m", MODULE), (theirs_in, theirs_out))
-        finally:
-            os.close(theirs_in)
-            os.close(theirs_out)
-            self._output: BinaryIO = os.fdopen(ours_out, "wb")
-            self._input: BinaryIO = os.fdopen(ours_in, "rb")
+            with their_control, their_output:
+                self.process = begin(start.home, ("-P", "-m", MODULE), (their_control.fileno(), their_output.fileno()))
+            for worker in workers:
+                their_end, self._request_pipes[worker] = _open_pipe()
+                with their_end:
+                    self.send(WorkerPipe(worker), [their_end.fileno()])
+        except BaseException:
+            self.close()
+            self._control.close()
+            raise
         self.send(start)
-        threading.Thread(target=self._read, name=f"clients-{start.home}", daemon=True).start()
+        threading.Thread(target=self._read_control, name=f"clients-{start.home}", daemon=True).start()
 
-    def send(self, message: ClientStart | DoOperation | AdapterCall | WatchNode) -> None:
-        """Writes one frame. What a process does not hear that has ended, its reader tells."""
+    def send(self, message: ControlMessage, fds: Sequence[int] = ()) -> None:
+        """Sends a control message. If the process has ended, the thread that reads from it reports that."""
+        data = frame(message)
+        with self._writing, suppress(ConnectionError):
+            if self._control.fileno() < 0:
+                return
+            sent = socket.send_fds(self._control, [data], fds) if fds else 0
+            self._control.sendall(data[sent:])
+
+    def submit(self, request: Request) -> None:
+        """Starts an operation. Raises `ClusterError` if the process is known to be gone."""
+        if self.ended.is_set():
+            raise self.why_ended()
         try:
-            with self._writing:
-                self._output.write(frame(message))
-                self._output.flush()
-        except (BrokenPipeError, ValueError):
+            write_frame(self._request_pipes[request.worker], request)
+        except (BrokenPipeError, ValueError):  # ValueError: the pipe was closed here
             self.ended.set()
 
-    def _read(self) -> None:
-        decoder = msgspec.msgpack.Decoder(Told)
-        with self._input as stream:
-            while len(head := stream.read(LENGTH.size)) == LENGTH.size:
-                message = decoder.decode(stream.read(LENGTH.unpack(head)[0]))
-                if isinstance(message, AdapterReply):
-                    if waiting := self._waiting.get(message.number):
+    def read_output(self, deliver: Callable[[Completion], None]) -> bool:
+        """Delivers the completions that have arrived, or waits for some. Returns False at the end of the output."""
+        data = self.output.read(READ_BYTES)
+        for message in self._output_decoder.feed(data):
+            if isinstance(message, OperationDone):
+                deliver(message.completion)
+            else:
+                self._broken(ClusterError(f"the adapter is wrong: {message.says}"))
+        return bool(data)
+
+    def _read_control(self) -> None:
+        decoder = FrameDecoder(AdapterReply | NodeState)
+        with suppress(ConnectionResetError):  # the process has ended with unread messages
+            while data := self._control.recv(READ_BYTES):
+                for message in decoder.feed(data):
+                    if isinstance(message, NodeState):
+                        self._seen(message)
+                    elif waiting := self._waiting.get(message.number):
                         waiting.put(message)
-                else:
-                    self._told(self.home, message)
+        with self._writing:
+            self._control.close()
         self.ended.set()
         if not self._closed:
             self._broken(self.why_ended())
@@ -136,14 +163,32 @@ class ClientProcess:
     def close(self) -> None:
         """Ends it; what its clients are doing is not completed."""
         self._closed = True
-        with self._writing, suppress(BrokenPipeError):
-            self._output.close()
+        with self._writing, suppress(OSError):  # the socket is closed already if the process has ended
+            self._control.shutdown(socket.SHUT_WR)
+        for pipe in self._request_pipes.values():
+            pipe.close()
+        self.output.close()
+
+
+def _open_pipe() -> tuple[FileIO, FileIO]:
+    """Returns the reading and the writing end of a new pipe."""
+    read_fd, write_fd = os.pipe()
+    return FileIO(read_fd, "r"), FileIO(write_fd, "w")
 
 
 def how_it_ended(status: int | None) -> str:
     """An exit status in words: "SIGSEGV", "exit 1". A process that has waited for another one hands its signal 11 on as exit 245."""
     number = -(status or 0) % 256
     return signal.Signals(number).name if signal.SIGHUP < number <= signal.SIGSYS else f"exit {status}"
+
+
+def _read_in_thread(_fd: int, read: Callable[[], bool]) -> None:
+    def read_all() -> None:
+        with suppress(ValueError):  # the pipe was closed
+            while read():
+                pass
+
+    threading.Thread(target=read_all, daemon=True).start()
 
 
 class ClientProcesses:
@@ -161,24 +206,21 @@ class ClientProcesses:
         deliver: Callable[[Completion], None],
         seen: Callable[[str, NodeState], None],
         broken: Callable[[BaseException], None],
+        watch: Callable[[int, Callable[[], bool]], None] = _read_in_thread,
     ) -> None:
-        """Starts them; `broken` hears of one that ends before `close`, and of an adapter that does what none may."""
-        self._deliver, self._seen, self._broken = deliver, seen, broken
+        """Starts them; `broken` hears of one that ends before `close`, and of an adapter that does what none may.
+
+        `watch` is `Reports.watch`: completions are delivered in the thread that polls.
+        """
         self._all = {}
         for number, place in enumerate(places):
-            theirs = tuple(range(number, workers, len(places)))
-            start = ClientStart(chosen, tuple(places), place.name, theirs, other, prefix)
-            self._all[place.name] = ClientProcess(start, begin, self._told, broken)
+            start = ClientStart(chosen, tuple(places), place.name, other, prefix)
+            its_workers = range(number, workers, len(places))
+            process = self._all[place.name] = ClientProcess(
+                start, begin, its_workers, partial(seen, place.name), broken
+            )
+            watch(process.output.fileno(), partial(process.read_output, deliver))
         self._in_order = list(self._all.values())
-
-    def _told(self, home: str, message: OperationDone | NodeState | AdapterFault) -> None:
-        match message:
-            case OperationDone():
-                self._deliver(message.completion)
-            case NodeState():
-                self._seen(home, message)
-            case AdapterFault():
-                self._broken(ClusterError(f"the adapter is wrong: {message.says}"))
 
     def started(self) -> None:
         """Waits until the adapter is loaded everywhere. Raises `AdapterError`."""
@@ -187,10 +229,7 @@ class ClientProcesses:
 
     def submit(self, request: Request) -> None:
         """Starts an operation; its completion is delivered later. Raises `ClusterError` if the process is gone."""
-        process = self._in_order[request.worker % len(self._in_order)]
-        if process.ended.is_set():
-            raise process.why_ended()
-        process.send(DoOperation(request))
+        self._in_order[request.worker % len(self._in_order)].submit(request)
 
     def ask(self, node: str, method: str, *arguments: Any, seconds: float, **more: bool) -> Any:
         """Calls a method of the adapter beside a node, about that node; `more`: see `AdapterCall`. Raises `AdapterError`."""

@@ -1,32 +1,42 @@
 """The process beside a node that runs the adapter's code: the clients of that place, and whatever else is asked of the adapter.
 
-Frames come in over standard input and go out over what was standard output; what the adapter prints goes to standard error. The process
-ends when its input does. Standard library and msgspec alone, as `loading.py`.
+Waking a thread costs more CPU time than most operations, so operations bypass the threads that handle everything else:
+
+| channel | carries |
+|---|---|
+| standard input, a socket | the start, calls of the adapter and their replies, and changes of the node's role |
+| one pipe for each worker | requests, which the worker's own thread reads |
+| standard output | completions, which the run loop itself reads |
+
+What the adapter prints goes to standard error. The process ends when the harness closes the socket. Standard library and
+msgspec alone, as `loading.py`.
 """
 
 from __future__ import annotations
 
 import faulthandler
 import os
-import struct
+import socket
 import sys
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
+from io import FileIO
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any
 
 import msgspec
 
 from splitbrain.harness.cluster import Completion, Request
 from splitbrain.harness.systems.call_threads import Call, CallThreads
 from splitbrain.harness.systems.clients import GRACE_SECONDS, ClientGroup, copy_node, keep_time
+from splitbrain.harness.systems.frames import READ_BYTES, FrameDecoder, frame, read_frames, write_frame
 from splitbrain.harness.systems.loading import AdapterChoice, AdapterError, load, of_build, place_of, where, where_now
 from splitbrain.harness.systems.results import shown
 from splitbrain.harness.systems.system import Node, System, connects
 
-LENGTH = struct.Struct("!I")
 LOOK_SECONDS = 0.2  # between two questions who leads
 LOOK_PATIENCE = 0.5
 POLLED_METHODS = frozenset({"leads"})  # faults call these many times a second, and again if a call fails
@@ -42,21 +52,20 @@ class Place(msgspec.Struct, frozen=True):
     data: str
 
 
+class WorkerPipe(msgspec.Struct, tag="pipe"):
+    """Comes with the file descriptor from which a worker reads its requests."""
+
+    worker: int
+
+
 class ClientStart(msgspec.Struct, tag="start"):
-    """The first frame."""
+    """Follows the pipes of all workers of this process."""
 
     chosen: AdapterChoice
     nodes: tuple[Place, ...]
     home: str  # the node beside which this process stands
-    workers: tuple[int, ...]  # whose operations come here
     other: AdapterChoice | None = None  # the same adapter with another build, to which nodes may change
     prefix: str = ""  # for keys and client names, where earlier runs have used the same store
-
-
-class DoOperation(msgspec.Struct, tag="do"):
-    """An operation of a client."""
-
-    request: Request
 
 
 class AdapterCall(msgspec.Struct, tag="call"):
@@ -102,14 +111,7 @@ class AdapterFault(msgspec.Struct, tag="broken"):
     says: str
 
 
-Asked = ClientStart | DoOperation | AdapterCall | WatchNode
-Told = AdapterReply | OperationDone | NodeState | AdapterFault
-
-
-def frame(message: Any) -> bytes:
-    """A message as it crosses the pipe."""
-    payload = msgspec.msgpack.encode(message, enc_hook=str)
-    return LENGTH.pack(len(payload)) + payload
+ControlMessage = WorkerPipe | ClientStart | AdapterCall | WatchNode
 
 
 def _sorted_if_set(value: Any) -> Any:
@@ -120,34 +122,44 @@ def _sorted_if_set(value: Any) -> Any:
 class ClientServer:
     """One such process."""
 
-    def __init__(self, start: ClientStart, system: System, output: BinaryIO) -> None:
-        self._system, self._output, self._file = system, output, Path(start.chosen.file)
+    def __init__(
+        self,
+        start: ClientStart,
+        system: System,
+        control: socket.socket,
+        request_pipes: Mapping[int, FileIO],
+        output: FileIO,
+    ) -> None:
+        self._system, self._file = system, Path(start.chosen.file)
+        self._control, self._output = control, output
         self._other = of_build(system, start.other) if start.other else system
-        self._writing = threading.Lock()
+        self._control_lock, self._output_lock = threading.Lock(), threading.Lock()
         self._home = ClientGroup(
             system,
             [Node(at.name, number, at.host, at.port, Path(at.data)) for number, at in enumerate(start.nodes, start=1)],
             start.home,
-            done=lambda completion: self.tell(OperationDone(completion)),
-            broken=lambda says: self.tell(AdapterFault(says)),
+            done=lambda completion: self._report(OperationDone(completion)),
+            broken=lambda says: self._report(AdapterFault(says)),
             prefix=start.prefix,
         )
         self._beside = self._home.by_name[start.home]
-        self._clients = {worker: self._home.client() for worker in start.workers}
+        self._clients = {
+            worker: self._home.client(read_frames(pipe, Request)) for worker, pipe in request_pipes.items()
+        }
         self._calls = CallThreads()
         threading.Thread(target=keep_time, args=(self._clients, self._home, self._calls), daemon=True).start()
 
-    def tell(self, message: Told) -> None:
-        """Writes one frame."""
-        with self._writing:
-            self._output.write(frame(message))
-            self._output.flush()
+    def tell(self, message: AdapterReply | NodeState) -> None:
+        with self._control_lock:
+            self._control.sendall(frame(message))
 
-    def take(self, message: DoOperation | AdapterCall | WatchNode) -> None:
+    def _report(self, message: OperationDone | AdapterFault) -> None:
+        with self._output_lock, suppress(BrokenPipeError):  # the harness has ended the run
+            write_frame(self._output, message)
+
+    def take(self, message: AdapterCall | WatchNode) -> None:
         """Begins what is asked; never blocks."""
         match message:
-            case DoOperation():
-                self._clients[message.request.worker].ask(message.request)
             case AdapterCall():
                 self._start_call(message)
             case WatchNode():
@@ -214,22 +226,38 @@ def _words(command: Any, method: str, place: str) -> list[str]:
     return [os.fspath(word) if isinstance(word, os.PathLike) else str(word) for word in command]
 
 
+def _receive(control: socket.socket, fds: list[int]) -> Iterator[ControlMessage]:
+    """Yields the harness's messages, and appends the file descriptors that come with them to `fds`."""
+    decoder = FrameDecoder(ControlMessage)
+    with suppress(ConnectionResetError):  # the harness has died
+        while True:
+            data, received_fds, _, _ = socket.recv_fds(control, READ_BYTES, 1)
+            if not data:
+                return
+            for fd in received_fds:
+                os.set_inheritable(fd, False)
+            fds += received_fds
+            yield from decoder.feed(data)
+
+
 def main() -> int:
-    """Serves until its input ends."""
+    """Serves until the harness closes the socket."""
     sys.addaudithook(connects)
     faulthandler.enable()  # a library that crashes leaves at least the stacks, in adapter.log
-    source, output = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
+    control, output = socket.socket(fileno=os.dup(0)), FileIO(os.dup(1), "w")
     os.dup2(2, 1)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)  # else a program that the adapter starts reads what is meant for us
-    decoder = msgspec.msgpack.Decoder(Asked)
+    fds: list[int] = []
+    request_pipes: dict[int, FileIO] = {}
     server: ClientServer | None = None
-    while len(head := source.read(LENGTH.size)) == LENGTH.size:
-        message = decoder.decode(source.read(LENGTH.unpack(head)[0]))
-        if isinstance(message, ClientStart):
+    for message in _receive(control, fds):
+        if isinstance(message, WorkerPipe):
+            request_pipes[message.worker] = FileIO(fds.pop(0))
+        elif isinstance(message, ClientStart):
             try:
-                server = ClientServer(message, load(message.chosen), output)
+                server = ClientServer(message, load(message.chosen), control, request_pipes, output)
             except AdapterError as error:
-                output.write(frame(AdapterReply(0, failure=str(error))))
+                control.sendall(frame(AdapterReply(0, failure=str(error))))
                 return 1
             server.tell(AdapterReply(0))
         elif server is not None:

@@ -8,15 +8,16 @@ from __future__ import annotations
 import contextlib
 import importlib
 import inspect
-import queue
+import math
 import socket
 import threading
 import time
 import traceback
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import lru_cache
 from http.client import HTTPException
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
@@ -148,9 +149,9 @@ class ClientGroup:
         self._looked = now
         return where_now(thread, self.file)
 
-    def client(self) -> Client:
+    def client(self, requests: Iterator[Request]) -> Client:
         """A new client. The adapter of our own node brings a class for them, which needs no method for each operation."""
-        made: Client = getattr(self.system, "_client", Client)(self)
+        made: Client = getattr(self.system, "_client", Client)(self, requests)
         return made
 
     def _find_node(self, told: str) -> str:
@@ -190,59 +191,50 @@ class ClientGroup:
 class Client:
     """One worker: a thread that takes operations; one that does not come back in time is given up, and another takes its place."""
 
-    def __init__(self, home: ClientGroup) -> None:
+    def __init__(self, home: ClientGroup, requests: Iterator[Request]) -> None:
+        """`requests` blocks until there is a next one."""
         self._home = home
-        self._asked: queue.SimpleQueue[Request] = queue.SimpleQueue()
+        self.requests = requests
+        self.overdue_at = math.inf  # when the open operation must be given up, by time.monotonic()
         self._connections: dict[str, Any] = {}
         self._reached: dict[str, str] = {}  # the addresses to which these lead: libraries look for a leader, too
         self._open: Request | None = None
         self._made: list[Attempt] = []  # of the open operation
         self._node = ""  # that is being asked
         self._waited = 0  # ns between attempts
-        self._until = 0.0
         self._thread = 0
         self._lock = threading.Lock()
         threading.Thread(target=self._run, name="client", daemon=True).start()
-
-    def ask(self, request: Request) -> None:
-        """Begins an operation."""
-        with self._lock:
-            self._made, self._node, self._waited = [], request.prefer or self._home.home, 0
-            self._open, self._until = request, time.monotonic() + request.deadline / NANOSECONDS + GRACE_SECONDS
-        self._asked.put(request)
-
-    @property
-    def overdue_at(self) -> float | None:
-        """The time at which the open operation must be given up, or None if the client is idle."""
-        with self._lock:
-            return None if self._open is None else self._until
 
     def given_up(self, now: float) -> Completion | None:
         """The operation that has outlasted its time, if one has: nobody knows what came of it, and this client is of no use."""
         with self._lock:
             request = self._open
-            if request is None or now < self._until:
+            if request is None or now < self.overdue_at:
                 return None
-            self._open = None
+            self._open, self.overdue_at = None, math.inf
         place = {"method": request.f, "at": self._home.hangs(self._thread)}
         lost = Attempt(self._node, error="timeout: the client did not return in time", body=place)
         return Completion(request.worker, request.op, (*self._made, lost), self._waited)
 
     def _run(self) -> None:
         self._thread = threading.get_ident()
-        while True:
-            request = self._asked.get()
+        for request in self.requests:
+            with self._lock:
+                self._made, self._node, self._waited = [], request.prefer or self._home.home, 0
+                self._open = request
+                self.overdue_at = time.monotonic() + request.deadline / NANOSECONDS + GRACE_SECONDS
             attempts = self._operate_with_prefix(request)
             with self._lock:
                 if self._open is not request:
-                    break
-                self._open = None
+                    break  # given up: another client has taken this one's place
+                self._open, self.overdue_at = None, math.inf
             try:
                 self._home.done(Completion(request.worker, request.op, tuple(attempts), self._waited))
             except (ValueError, OverflowError):  # it cannot cross the pipe, such as an integer of 65 bits
                 unreadable = tuple(Attempt(each.node, error="unreadable") for each in attempts)
                 self._home.done(Completion(request.worker, request.op, unreadable, self._waited))
-        for name in tuple(self._connections):  # given up: another client has taken this one's place
+        for name in tuple(self._connections):
             self._drop(name)
 
     def _operate_with_prefix(self, request: Request) -> list[Attempt]:
@@ -474,27 +466,23 @@ def words_of(error: BaseException) -> str:
     return text[:LONGEST_WORDS].encode(errors="replace").decode()
 
 
-def replace_overdue(clients: dict[int, Client], home: ClientGroup, now: float) -> list[float]:
-    """Replaces each client whose operation is overdue. Returns the times at which the others become overdue."""
-    deadlines = []
-    for worker, client in list(clients.items()):
-        overdue_at = client.overdue_at
-        if overdue_at is None:
-            continue
-        if overdue_at > now:
-            deadlines.append(overdue_at)
-        elif lost := client.given_up(now):
-            clients[worker] = home.client()  # first: whoever hears of the end asks for the next operation at once
+def replace_overdue(clients: dict[int, Client], home: ClientGroup, now: float) -> None:
+    """Replaces each client whose operation is overdue."""
+    for worker, client in clients.items():
+        if lost := client.given_up(now):
+            clients[worker] = home.client(client.requests)
             home.done(lost)
-    return deadlines
 
 
 def keep_time(clients: dict[int, Client], home: ClientGroup, calls: CallThreads | None = None) -> None:
     """Gives up operations and calls as soon as they are overdue, for as long as this process lives."""
     while True:
         now = time.monotonic()
+        first_overdue_at = min(map(attrgetter("overdue_at"), clients.values()), default=math.inf)
+        if first_overdue_at <= now:
+            replace_overdue(clients, home, now)
         # Whatever begins from now on cannot be overdue before its grace period has passed.
-        deadlines = [now + GRACE_SECONDS, *replace_overdue(clients, home, now)]
+        deadlines = [now + GRACE_SECONDS, first_overdue_at]
         if calls is not None:
             deadlines += calls.report_overdue(now)
         time.sleep(max(0.0, min(deadlines) - time.monotonic()))

@@ -29,7 +29,7 @@ def programs_of(chosen: AdapterChoice, port: int) -> list[str]:
         places = tuple(Place(f"n{n}", f"127.0.0.{n}", port, f"{folder}/n{n}/data") for n in range(1, NODES + 1))
         for place in places:
             Path(place.data).mkdir(parents=True)
-        asked = ClientProcess(ClientStart(chosen, places, "n1", ()), begin, lambda *_: None, lambda _: None)
+        asked = ClientProcess(ClientStart(chosen, places, "n1"), begin, (), lambda _: None, lambda _: None)
         try:
             asked.started()
             command = asked.ask("command", (), COMMAND_SECONDS)

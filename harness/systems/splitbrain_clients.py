@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from dataclasses import replace
 
 from splitbrain.harness.cluster import NANOSECONDS, Attempt, Request
@@ -15,9 +16,9 @@ from splitbrain.raftnode.attempts import Got, KnownNodes, Try, carry_out
 class StoreClient(Client):
     """One worker, with a session of its own."""
 
-    def __init__(self, group: ClientGroup) -> None:
+    def __init__(self, group: ClientGroup, requests: Iterator[Request]) -> None:
         self._session = StoreSession(KnownNodes(group.by_name), group.home, time.monotonic_ns)
-        super().__init__(group)
+        super().__init__(group, requests)
 
     def _operate(self, request: Request) -> list[Attempt]:
         return list(carry_out(self._session.operate(request), self._send, self._pause))

@@ -42,7 +42,7 @@ class Mistaken(System):
 def first_attempt(f, key, value=None):
     results = queue.SimpleQueue()
     group = ClientGroup(Mistaken(), [Node("n1", 1, "127.0.0.1", 1, Path())], "n1", results.put)
-    group.client().ask(Request(0, "c0-1", f, key, value, "", NANOSECONDS // 5, NANOSECONDS))
+    group.client(iter([Request(0, "c0-1", f, key, value, "", NANOSECONDS // 5, NANOSECONDS)]))
     return results.get(timeout=60).attempts[0]
 
 

@@ -95,7 +95,7 @@ def test_runs_with_different_prefixes_share_neither_keys_nor_request_ids():
     steps = [["r", 7, None], ["w", 7, 1], ["r", 7, None]]
     for prefix in ("first", "second"):
         group = ClientGroup(store, [Node("n1", 1, "127.0.0.1", 1, Path())], "n1", results.put, prefix=prefix)
-        group.client().ask(Request(0, "c0-1", "transact", "", steps, "", 60 * NANOSECONDS, 60 * NANOSECONDS))
+        group.client(iter([Request(0, "c0-1", "transact", "", steps, "", 60 * NANOSECONDS, 60 * NANOSECONDS)]))
         completion = results.get(timeout=60)
         assert completion.op == "c0-1"
         assert completion.attempts[-1].body["value"] == [["r", 7, None], ["w", 7, 1], ["r", 7, 1]]

@@ -14,6 +14,7 @@ from scripted_node import Says, ScriptedNodes
 
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Completion, Request
 from splitbrain.harness.clusters.processes import Child, Children
+from splitbrain.harness.clusters.reports import Reports
 from splitbrain.harness.systems.catalog import OWN, find
 from splitbrain.harness.systems.client_processes import ClientProcesses, how_it_ended
 from splitbrain.harness.systems.client_server import Place
@@ -27,7 +28,7 @@ class Beside:
     """A companion beside each of some scripted nodes."""
 
     def __init__(self, nodes: ScriptedNodes, folder: Path) -> None:
-        self.ended: queue.Queue[Completion] = queue.Queue()
+        self.reports = Reports()
         self.broken: queue.Queue[BaseException] = queue.Queue()
         self.processes: dict[str, Child] = {}
         self._children, self._folder = Children(), folder
@@ -36,9 +37,10 @@ class Beside:
             [Place(name, "127.0.0.1", nodes.ports[name], str(folder)) for name in NODES],
             WORKERS,
             self._begin,
-            deliver=self.ended.put,
+            deliver=self.reports.add,
             seen=print,
             broken=self.broken.put,
+            watch=self.reports.watch,
         )
         self.companions.started()
 
@@ -51,7 +53,9 @@ class Beside:
     def read(self, worker: int) -> Completion:
         request = Request(worker, f"c{worker}-1", "read", "k", None, "", 2 * NANOSECONDS, NANOSECONDS)
         self.companions.submit(request)
-        return self.ended.get(timeout=PATIENCE)
+        (completion,) = self.reports.poll(self.reports.now() + round(PATIENCE * NANOSECONDS))
+        assert isinstance(completion, Completion)
+        return completion
 
     def close(self) -> None:
         self.companions.close()
@@ -81,6 +85,12 @@ def test_every_worker_stands_beside_its_home(nodes: ScriptedNodes, beside: Besid
     beside.close()
     assert {process.poll() for process in beside.processes.values()} == {0}
     assert beside.broken.empty(), "they were asked to end"
+
+
+def test_a_completion_that_is_larger_than_a_pipe_arrives(nodes: ScriptedNodes, beside: Beside) -> None:
+    value = list(range(100_000))
+    nodes.reacts["n1"] = lambda _: Says(200, {"key": "k", "value": value, "index": 1})
+    assert beside.read(0).attempts[0].body == {"value": value}
 
 
 def test_the_death_of_clients_is_told_and_nothing_more_is_asked_of_them(beside: Beside, tmp_path: Path) -> None:

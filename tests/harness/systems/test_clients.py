@@ -19,8 +19,9 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS, Completion, Request
-from splitbrain.harness.systems.client_server import OperationDone, frame
+from splitbrain.harness.systems.client_server import OperationDone
 from splitbrain.harness.systems.clients import FIRST_PAUSE, Client, ClientGroup, keep_time
+from splitbrain.harness.systems.frames import frame
 from splitbrain.harness.systems.system import Differs, Doubt, Node, NotDone, RolledBack, System, ask, connects
 from splitbrain.harness.worker import Worker, completion_of, request_for
 from splitbrain.workloads.generator import Op
@@ -38,12 +39,13 @@ def request(number: int, key: str, seconds: float = 0.1, f: str = "read", value:
     return Request(0, f"c0-{number}", f, key, value, "", time, time)
 
 
-def client_of(system: System, done: Callable[[Completion], None]) -> dict[int, Client]:
-    """One client beside n1, whose time is kept."""
+def client_of(system: System, done: Callable[[Completion], None]) -> Callable[[Request], None]:
+    """Starts one client beside n1, whose time is kept. Returns the function that gives it a request."""
     home = ClientGroup(system, NODES, "n1", done)
-    clients = {0: Client(home)}
+    requests: queue.SimpleQueue[Request] = queue.SimpleQueue()
+    clients = {0: Client(home, iter(requests.get, None))}
     threading.Thread(target=keep_time, args=(clients, home), daemon=True).start()
-    return clients
+    return requests.put
 
 
 def test_a_worker_goes_on_after_an_operation_that_never_returned() -> None:
@@ -60,11 +62,11 @@ def test_a_worker_goes_on_after_an_operation_that_never_returned() -> None:
 
     def done(completion: Completion) -> None:
         if completion.op == "c0-1":
-            clients[0].ask(request(2, "answers"))
+            submit(request(2, "answers"))
         ended.put(completion)
 
-    clients = client_of(Hangs(), done)
-    clients[0].ask(request(1, "hangs"))
+    submit = client_of(Hangs(), done)
+    submit(request(1, "hangs"))
     first, second = ended.get(timeout=WAIT_SECONDS), ended.get(timeout=WAIT_SECONDS)
     forever.set()
     assert [attempt.error for attempt in first.attempts] == ["timeout: the client did not return in time"]
@@ -86,7 +88,7 @@ def test_the_connection_of_a_client_that_was_given_up_is_ended_once_it_returns()
             returns.wait()
 
     ended: queue.SimpleQueue[Completion] = queue.SimpleQueue()
-    client_of(Connected(), ended.put)[0].ask(request(1, "k"))
+    client_of(Connected(), ended.put)(request(1, "k"))
     ended.get(timeout=WAIT_SECONDS)
     assert disconnected.empty()
     returns.set()
@@ -102,7 +104,7 @@ def test_a_client_whose_session_belongs_to_its_node_asks_no_other() -> None:
         ended: queue.SimpleQueue[Completion] = queue.SimpleQueue()
         system = Refuses()
         system.moves = moves
-        client_of(system, ended.put)[0].ask(request(1, "k", seconds=2.0))
+        client_of(system, ended.put)(request(1, "k", seconds=2.0))
         return {attempt.node for attempt in ended.get(timeout=WAIT_SECONDS).attempts}
 
     assert asked(moves=False) == {"n1"}
@@ -112,10 +114,10 @@ def test_a_client_whose_session_belongs_to_its_node_asks_no_other() -> None:
 def asked_one_by_one(system: System, requests: Sequence[Request]) -> list[Completion]:
     """What comes of operations of one client."""
     ended: queue.SimpleQueue[Completion] = queue.SimpleQueue()
-    clients = client_of(system, ended.put)
+    submit = client_of(system, ended.put)
     found = []
     for each in requests:
-        clients[0].ask(each)
+        submit(each)
         found.append(ended.get(timeout=WAIT_SECONDS))
     return found
 
@@ -144,11 +146,11 @@ def test_updates_do_not_stay_with_a_leader_that_answers_no_more() -> None:
     system = Led()
     writes = [request(number, "k", seconds=5, f="write", value=number) for number in (1, 2, 3, 4)]
     ended: queue.SimpleQueue[Completion] = queue.SimpleQueue()
-    clients = client_of(system, ended.put)
+    submit = client_of(system, ended.put)
     nodes = []
     for number, each in enumerate(writes):
         system.paused = number == 2
-        clients[0].ask(each)
+        submit(each)
         nodes.append([attempt.node for attempt in ended.get(timeout=WAIT_SECONDS).attempts])
     assert nodes == [["n1", "n2"], ["n2"], ["n2"], ["n1", "n2"]]
 
@@ -230,9 +232,9 @@ def test_an_answer_that_cannot_be_handed_on_costs_no_client(found: Any) -> None:
                 raise found
             return found
 
-    clients = client_of(Odd(), done)
+    submit = client_of(Odd(), done)
     for number in (1, 2):
-        clients[0].ask(request(number, "k", f="write", value=5, seconds=5))
+        submit(request(number, "k", f="write", value=5, seconds=5))
         assert ended.get(timeout=WAIT_SECONDS).op == f"c0-{number}"
 
 
@@ -458,7 +460,7 @@ def test_a_replica_that_lets_no_clients_in_is_there_and_one_that_is_gone_is_not(
 
         ended: queue.SimpleQueue[Completion] = queue.SimpleQueue()
         nodes = [Node(f"n{place}", place, "127.0.0.1", port, Path()) for place, port in enumerate(ports, start=1)]
-        Client(ClientGroup(Refuses(), nodes, "n1", ended.put)).ask(request(1, "k", seconds=0.5))
+        Client(ClientGroup(Refuses(), nodes, "n1", ended.put), iter([request(1, "k", seconds=0.5)]))
         attempts = ended.get(timeout=WAIT_SECONDS).attempts
     assert {(each.node, each.definite) for each in attempts} == {("n1", True), ("n2", False)}
 

@@ -42,7 +42,7 @@ def group_of(store):
 
     def nodes_asked(f="read", prefer="", seconds=TIMEOUT_SECONDS):
         deadline_ns, value = seconds * NANOSECONDS, 1 if f == "write" else None
-        group.client().ask(Request(0, "c0-1", f, "k", value, prefer, deadline_ns, deadline_ns))
+        group.client(iter([Request(0, "c0-1", f, "k", value, prefer, deadline_ns, deadline_ns)]))
         return [attempt.node for attempt in completions.get(timeout=2 * TIMEOUT_SECONDS).attempts]
 
     return group, nodes_asked

@@ -31,7 +31,8 @@ class Asking:
 
     def __init__(self, nodes: ScriptedNodes) -> None:
         self.ended: queue.Queue[Completion] = queue.Queue()
-        self.client = ClientGroup(Splitbrain(), known(nodes), "n1", self.ended.put).client()
+        self.requests: queue.Queue[Request] = queue.Queue()
+        ClientGroup(Splitbrain(), known(nodes), "n1", self.ended.put).client(iter(self.requests.get, None))
         self.count = 0
 
     def ask(self, f: str, value: Any = None, **more: Any) -> tuple[Attempt, ...]:
@@ -40,7 +41,7 @@ class Asking:
         fields = {"worker": 0, "key": "k", "prefer": "", "deadline": 2000, "attempt_timeout": 300, **more}
         fields["deadline"] *= MILLISECOND
         fields["attempt_timeout"] *= MILLISECOND
-        self.client.ask(Request(op=f"c-{self.count}", f=f, value=value, **fields))
+        self.requests.put(Request(op=f"c-{self.count}", f=f, value=value, **fields))
         completion = self.ended.get(timeout=PATIENCE)
         assert completion.op == f"c-{self.count}"
         return completion.attempts
