@@ -10,15 +10,17 @@ from __future__ import annotations
 
 import io
 import re
+import select
 import socket
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from email.message import Message
-from functools import lru_cache
+from functools import lru_cache, partial
 from http.client import HTTPConnection, HTTPResponse, IncompleteRead, parse_headers
 from typing import Any, NamedTuple, cast
 
 RECEIVE_BYTES = 16_384
 CACHED_HEADS = 1024
+FRAMING_HEADERS = frozenset({"content-length", "transfer-encoding"})  # with these, `http.client` adds no length
 IPV4_ADDRESS = re.compile(r"\d+\.\d+\.\d+\.\d+")
 
 # The head of a response that has a body of known length and leaves the connection open.
@@ -53,6 +55,10 @@ class HttpConnection:
         self._host, self._port = host, port
         self._socket = _connect(host, port, timeout_seconds)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        # With a timeout, Python makes two more system calls for each request: one sets it, one waits before the write.
+        self._socket.setblocking(False)
+        self._poller = select.poll()
+        self._poller.register(self._socket, select.POLLIN)
 
     def exchange(
         self, method: str, path: str, body: bytes | None, headers: Mapping[str, str], timeout_seconds: float
@@ -61,27 +67,47 @@ class HttpConnection:
 
         Raises `OSError` or `HTTPException`; the connection must be closed then.
         """
-        body_length = None if body is None else len(body)
-        head = _render_head(self._host, self._port, method, path, body_length, tuple(headers.items()))
-        self._socket.settimeout(timeout_seconds)
-        self._socket.sendall(head + (body or b""))
-        received = self._socket.recv(RECEIVE_BYTES)
+        head = _render_head(self._host, self._port, method, path, tuple(headers.items()), has_body=body is not None)
+        body = body or b""
+        self._send((b"%d" % len(body)).join(head) + body, timeout_seconds)
+        received = self._receive(timeout_seconds)
         plain = PLAIN_HEAD.match(received)
         if plain is None or method == "HEAD":
-            return self._read_any_response(method, received)
+            return self._read_any_response(method, received, timeout_seconds)
         content, length = received[plain.end() :], int(plain["length"])
         if len(content) != length:
-            content = self._read_content(content, length)
+            content = self._read_content(content, length, timeout_seconds)
         return HttpResponse(int(plain["status"]), plain["headers"], content, will_close=False)
 
-    def _read_content(self, received: bytes, length: int) -> bytes:
-        content = _ResponseStream(self._socket, received).makefile("rb").read(length)
+    def _send(self, data: bytes, timeout_seconds: float) -> None:
+        try:
+            sent = self._socket.send(data)
+        except BlockingIOError:
+            sent = 0
+        if sent < len(data):
+            self._socket.settimeout(timeout_seconds)
+            self._socket.sendall(data[sent:])
+            self._socket.setblocking(False)
+
+    def _receive(self, timeout_seconds: float) -> bytes:
+        if not self._poller.poll(max(0.0, timeout_seconds) * 1000):
+            raise TimeoutError("timed out")
+        return self._socket.recv(RECEIVE_BYTES)
+
+    def _receive_more(self, timeout_seconds: float) -> bytes:
+        # Linux would acknowledge the first part of a response 40 ms late, and many servers send the rest only then.
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+        return self._receive(timeout_seconds)
+
+    def _read_content(self, received: bytes, length: int, timeout_seconds: float) -> bytes:
+        stream = _ResponseStream(received, partial(self._receive_more, timeout_seconds))
+        content = stream.makefile("rb").read(length)
         if len(content) < length:
             raise IncompleteRead(content, length - len(content))
         return content
 
-    def _read_any_response(self, method: str, received: bytes) -> HttpResponse:
-        stream = _ResponseStream(self._socket, received)
+    def _read_any_response(self, method: str, received: bytes, timeout_seconds: float) -> HttpResponse:
+        stream = _ResponseStream(received, partial(self._receive_more, timeout_seconds))
         with HTTPResponse(cast("socket.socket", stream), method=method) as response:
             response.begin()
             return HttpResponse(response.status, response.headers, response.read(), response.will_close)
@@ -107,8 +133,8 @@ def _connect(host: str, port: int, timeout_seconds: float) -> socket.socket:
 class _ResponseStream(io.RawIOBase):
     """Yields the bytes of a response that have been received already, and then those from the socket."""
 
-    def __init__(self, connection: socket.socket, received: bytes) -> None:
-        self._socket = connection
+    def __init__(self, received: bytes, receive_more: Callable[[], bytes]) -> None:
+        self._receive_more = receive_more
         self._received = io.BytesIO(received)
 
     def makefile(self, _mode: str) -> io.BufferedReader:
@@ -121,9 +147,8 @@ class _ResponseStream(io.RawIOBase):
     def readinto(self, buffer: Any) -> int:
         if count := self._received.readinto(buffer):
             return count
-        # Linux would acknowledge the first part of a response 40 ms late, and many servers send the rest only then.
-        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
-        return self._socket.recv_into(buffer)
+        self._received = io.BytesIO(self._receive_more())
+        return self._received.readinto(buffer)
 
 
 class _RequestRecorder(HTTPConnection):
@@ -139,9 +164,13 @@ class _RequestRecorder(HTTPConnection):
 
 @lru_cache(CACHED_HEADS)
 def _render_head(
-    host: str, port: int, method: str, path: str, body_length: int | None, headers: tuple[tuple[str, str], ...]
-) -> bytes:
+    host: str, port: int, method: str, path: str, headers: tuple[tuple[str, str], ...], *, has_body: bool
+) -> tuple[bytes, ...]:
+    """Returns the parts of a request's head before and after the body's length, or one part if it names no length."""
     recorder = _RequestRecorder(host, port)
-    body = None if body_length is None else bytes(body_length)
-    recorder.request(method, path, body, dict(headers))
-    return recorder.writes[0]
+    recorder.request(method, path, b"" if has_body else None, dict(headers))
+    head = recorder.writes[0]
+    if not has_body or any(name.lower() in FRAMING_HEADERS for name, _ in headers):
+        return (head,)
+    before, _, after = head.partition(b"\r\nContent-Length: 0")
+    return before + b"\r\nContent-Length: ", after

@@ -105,6 +105,9 @@ def test_the_response_to_head_has_no_body():
     "request_parts",
     [
         ("POST", "/do", b"{}", {"Content-Type": "application/json"}),
+        ("POST", "/do", b"[1, 2, 3, 4]", {"Content-Type": "application/json"}),
+        ("PUT", "/do", b"ab", {"Content-Length": "2"}),
+        ("PUT", "/do", b"0\r\n\r\n", {"Transfer-Encoding": "chunked"}),
         ("POST", "", None, {}),
         ("DELETE", "/key?x=1", b"", {"host": "other", "content-length": "0"}),
         ("GET", "/a b", None, {}),
@@ -113,6 +116,10 @@ def test_the_response_to_head_has_no_body():
 )
 def test_a_request_is_sent_or_refused_as_by_http_client(request_parts):
     assert_alike(PLAIN["plain"], *request_parts)
+
+
+def test_a_body_that_is_larger_than_the_socket_buffers_is_sent_whole():
+    assert_alike(PLAIN["plain"], "POST", "/", bytes(8_000_000), {})
 
 
 def test_a_silent_server_causes_a_timeout():
