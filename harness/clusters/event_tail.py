@@ -6,6 +6,7 @@ Nodes write to files, not to pipes: no node ever waits for the harness.
 from __future__ import annotations
 
 import os
+import queue
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -20,14 +21,14 @@ from splitbrain.harness.ground.log_times import NOTES_BEGIN, LogTimes
 from splitbrain.harness.ground.nodes import ClusterNode
 
 TAIL_SECONDS = 0.001  # between two looks at what nodes have written: triggers of faults act on it
-CHECK_SECONDS = 0.02  # between two checks for nodes that have exited
-LOG_CHECK_SECONDS = 0.05  # between two checks for logs that have grown
+CHECK_SECONDS = 0.05  # between two checks for logs that have grown, and for nodes that were started
+EXIT_WAIT_SECONDS = 10.0  # between two checks whether a running node is still watched
 READ_BYTES = 1 << 18
 UNTOLD = b'"kind":"appended"'  # there are as many of these as of all others together, and hardly anybody listens
 
 
 class EventTail:
-    """A thread that looks up to a thousand times a second."""
+    """A thread that looks up to a thousand times a second. For each node, another thread wakes it at an exit."""
 
     def __init__(
         self,
@@ -52,8 +53,11 @@ class EventTail:
         self._files = {node: os.open(path, os.O_RDONLY | os.O_CREAT, 0o644) for node, path in written.items()}
         self._untold = UNTOLD
         self._closing = threading.Event()
+        self._exits: queue.SimpleQueue[ClusterNode | None] = queue.SimpleQueue()  # None only wakes the thread
         self._thread = threading.Thread(target=self._run, name="node-events", daemon=True)
         self._thread.start()
+        for node in self._nodes:
+            threading.Thread(target=self._await_exits, args=(node,), name=f"exits-{node.node}", daemon=True).start()
 
     def tell_all(self) -> None:
         """From now on the events that nobody listens to otherwise are told as well."""
@@ -61,22 +65,29 @@ class EventTail:
 
     def _run(self) -> None:
         pause = TAIL_SECONDS if self._files else CHECK_SECONDS
-        next_check = next_log_check = 0.0
+        next_check = 0.0
         try:
             while not self._closing.is_set():
-                time.sleep(pause)
-                dead: list[ClusterNode] = []
-                if (now := time.monotonic()) >= next_check:
-                    next_check = now + CHECK_SECONDS
-                    dead = [node for node in self._nodes if not node.down and node.machine.ended() is not None]
-                if dead or now >= next_log_check:
-                    next_log_check = now + LOG_CHECK_SECONDS
+                try:
+                    exited = self._exits.get(timeout=pause)
+                except queue.Empty:
+                    exited = None
+                if exited is not None or time.monotonic() >= next_check:
+                    next_check = time.monotonic() + CHECK_SECONDS
                     self._logs.look()
                 self._look()
-                for each in dead:
-                    if each.claim_unexpected_exit():
-                        self._died(each)
+                if exited is not None and exited.claim_unexpected_exit():
+                    self._died(exited)
         except BaseException as error:  # noqa: BLE001 - handed on to the run loop, which raises it
+            self._broken(error)
+
+    def _await_exits(self, node: ClusterNode) -> None:
+        try:
+            while not self._closing.is_set():
+                if not node.down and node.machine.await_exit(EXIT_WAIT_SECONDS) is not None and not node.down:
+                    self._exits.put(node)
+                time.sleep(CHECK_SECONDS)
+        except BaseException as error:  # noqa: BLE001 - as above
             self._broken(error)
 
     def _look(self) -> None:
@@ -102,6 +113,7 @@ class EventTail:
     def close(self) -> None:
         """Stops reading. May be called twice."""
         self._closing.set()
+        self._exits.put(None)
         self._thread.join()
         self._logs.look()
         for file in self._files.values():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import queue
+import threading
 import time
 from pathlib import Path
 
@@ -40,3 +42,35 @@ def test_lines_are_stamped_by_the_clock_of_the_cluster(tmp_path: Path) -> None:
     (begin,) = reports.poll(0)
     assert isinstance(begin, NodeEvent)
     assert (begin.kind, begin.fields) == (NOTES_BEGIN, {"clock": begin.at})
+
+
+class Exiting:
+    """A machine whose program runs until the test ends it."""
+
+    pid = 1
+
+    def __init__(self) -> None:
+        self.has_exited = threading.Event()
+
+    def start(self) -> None:
+        self.has_exited.clear()
+
+    def ended(self) -> int | None:
+        return 1 if self.has_exited.is_set() else None
+
+    def await_exit(self, seconds: float) -> int | None:
+        self.has_exited.wait(seconds)
+        return self.ended()
+
+
+def test_each_exit_of_a_restarted_node_is_reported_once(tmp_path: Path) -> None:
+    machine = Exiting()
+    node = ClusterNode("n1", "", tmp_path, machine)  # type: ignore[arg-type]
+    died: queue.SimpleQueue[ClusterNode] = queue.SimpleQueue()
+    tail = EventTail([node], {}, lambda _: None, died.put, Reports())
+    for _ in range(3):
+        node.start()
+        machine.has_exited.set()
+        assert died.get(timeout=60) is node
+    tail.close()
+    assert died.empty()
