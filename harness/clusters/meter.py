@@ -61,11 +61,14 @@ def _read(path: str) -> bytes:
         return file.read()
 
 
-def size_of(folder: Path) -> int:
+def size_of(folder: Path | str) -> int:
     """The bytes of all files below a folder; they may come and go meanwhile."""
     total = 0
-    for place, _, names in os.walk(folder):
-        for name in names:
+    with contextlib.suppress(OSError), os.scandir(folder) as entries:
+        for entry in entries:
+            if entry.is_dir(follow_symlinks=False):
+                total += size_of(entry.path)
+                continue
             with contextlib.suppress(FileNotFoundError):
-                total += os.lstat(f"{place}/{name}").st_size
+                total += entry.stat(follow_symlinks=False).st_size
     return total

@@ -47,7 +47,7 @@ def _send_each(pids: Iterable[int], number: int) -> None:
 
 def below(root: int) -> set[int]:
     """The processes that one has started, and those that they have started."""
-    if Path("/proc/self").readlink().name != str(os.getpid()):
+    if os.readlink("/proc/self") != str(os.getpid()):  # noqa: PTH115 - pathlib would take longer than all the rest
         return set()  # nobody could mount /proc here: it has the ids of outside
     return set(map(int, descendants(str(root))))
 

@@ -65,7 +65,8 @@ class FaultLife:
 
     def wait_for_end(self, seconds: float | None = None) -> bool:
         """Whether the fault was asked to heal; waits for it, at most so long. Raises `Abandoned`."""
-        ended = self._ended.wait(seconds)
+        # Scripts check hundreds of times a second, and `wait(0)` costs as much as a real wait.
+        ended = self._ended.is_set() if seconds == 0 else self._ended.wait(seconds)
         if self._abandoned:
             raise Abandoned
         return ended

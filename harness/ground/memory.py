@@ -7,7 +7,6 @@ import resource
 import signal
 from collections.abc import Sequence
 from contextlib import suppress
-from pathlib import Path
 
 from splitbrain.harness.ground.ground import GroundError
 
@@ -28,7 +27,8 @@ def resident(pid: int) -> int:
 
 def _bytes(pid: int, place: int) -> int:
     try:
-        return int(Path(f"/proc/{pid}/statm").read_bytes().split()[place]) * resource.getpagesize()
+        with open(f"/proc/{pid}/statm", "rb", buffering=0) as file:
+            return int(file.read().split()[place]) * resource.getpagesize()
     except (FileNotFoundError, ProcessLookupError):
         return 0
 
