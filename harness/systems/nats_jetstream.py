@@ -42,9 +42,9 @@ DEFAULTS: Mapping[str, Any] = {
     "sync_interval": "2m",  # or "always"
     "cipher": ("none", "chachapoly", "aes"),  # encrypts the files of JetStream
     "compression": ("none", "s2"),  # of a stream's files; NATS 2.9 ignores it
-    "small_files": False,  # whether a stream starts with files of 32 kB instead of several MB
 }
-SMALL_STREAM_BYTES = 100_000
+FILLER = bytes(1_000_000)  # just below the largest message
+FILLER_COUNT = 9  # a stream's files hold up to 8 MB
 
 Successors = dict[int, Mapping[str, Any] | None]
 
@@ -130,19 +130,22 @@ class Nats(System):
     tempo = 4.0  # a new leader takes up to nine seconds
     survives_power_cuts = False  # by default; docs.nats.io, "Syncing data to disk"
     stream_name = "splitbrain"
+    filler_subject = "splitbrain.filler"
     settings: Mapping[str, Any] = DEFAULTS
     varied: Mapping[str, Sequence[Any]] = {
         "cipher": ("none", "chachapoly", "aes"),
         "compression": ("none", "s2"),
-        "small_files": (True, True, False),
     }
-    maintenance: Sequence[str] = ("step_down", "update_stream", "back_up")
+    maintenance: Sequence[str] = ("step_down", "update_stream", "back_up", "purge")
 
     def prepare(self) -> Mapping[str, Any]:
         if self.settings["sync_interval"] == "always":
             self.survives_power_cuts = True
         if self.settings.get("node_count") == 1:
             self.tempo = 1.0  # a single node elects no leader
+            # There is no other node to ask, and all clients share one process. On a busy machine, their reconnects
+            # after short timeouts would leave no time for anything else.
+            self.patience = 3.0
         return resolve_program(self.settings)
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
@@ -168,21 +171,11 @@ class Nats(System):
         until = time.monotonic() + START_SECONDS
         async with await self.dial(node) as connection:
             await retry_until(until, lambda: self.create(connection.jetstream(), replicas))
-            changes: dict[str, object] = {}
-            if self.settings.get("compression", "none") != "none":
-                changes["compression"] = self.settings["compression"]
-            if changes or self.initial_max_bytes:
-                await retry_until(until, lambda: self.configure_stream(connection, changes))
-
-    @property
-    def initial_max_bytes(self) -> int | None:
-        """NATS derives a stream's file size from the limit that it is opened with. `begin` lifts the limit at once."""
-        return SMALL_STREAM_BYTES if self.settings.get("small_files") else None
+            if (compression := self.settings.get("compression", "none")) != "none":
+                await retry_until(until, lambda: self.configure_stream(connection, {"compression": compression}))
 
     async def configure_stream(self, connection: Client, changes: Mapping[str, object]) -> None:
         config = (await call_api(connection, f"STREAM.INFO.{self.stream_name}"))["config"]
-        if self.initial_max_bytes:  # also if the node has responded with a stale configuration
-            config["max_bytes"] = -1
         await call_api(connection, f"STREAM.UPDATE.{self.stream_name}", {**config, **changes})
 
     async def create(self, stream: JetStreamContext, replicas: int) -> None:
@@ -219,6 +212,13 @@ class Nats(System):
                 if chunk.reply:
                     await chunk.respond(b"")
 
+    async def purge(self, node: Node) -> None:
+        """Fills a file of the stream with messages that no client reads, and purges them. NATS then compacts the file."""
+        async with await self.dial(node) as connection:
+            for _ in range(FILLER_COUNT):
+                await connection.jetstream().publish(self.filler_subject, FILLER)
+            await call_api(connection, f"STREAM.PURGE.{self.stream_name}", {"filter": self.filler_subject})
+
     async def dial(self, node: Node) -> Client:
         # Despite `allow_reconnect=False`, nats-py retries the first connect for two minutes. It takes 0 attempts to
         # mean "unlimited", so 1 is the lowest limit.
@@ -232,12 +232,11 @@ class NatsKv(Nats):
 
     settings: Mapping[str, Any] = {**Nats.settings, "reads": ("leader", "any")}
     stream_name = "KV_splitbrain"
+    filler_subject = "$KV.splitbrain.filler"
 
     async def create(self, stream: JetStreamContext, replicas: int) -> None:
         direct = self.settings["reads"] == "any"
-        await stream.create_key_value(
-            bucket="splitbrain", replicas=replicas, direct=direct, max_bytes=self.initial_max_bytes
-        )
+        await stream.create_key_value(bucket="splitbrain", replicas=replicas, direct=direct)
 
     async def connect(self, node: Node, nodes: Sequence[Node]) -> Connected:
         connection = await self.dial(node)
@@ -281,11 +280,7 @@ class NatsStream(Nats):
         return {}
 
     async def create(self, stream: JetStreamContext, replicas: int) -> None:
-        await stream.add_stream(
-            StreamConfig(
-                "splitbrain", subjects=["splitbrain.*"], num_replicas=replicas, max_bytes=self.initial_max_bytes
-            )
-        )
+        await stream.add_stream(StreamConfig("splitbrain", subjects=["splitbrain.*"], num_replicas=replicas))
 
     async def connect(self, node: Node, nodes: Sequence[Node]) -> Client:
         return await self.dial(node)

@@ -145,13 +145,11 @@ def test_an_error_of_ovsdb_is_told_in_its_own_words(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.thorough
-def test_nats_keeps_its_small_files_but_not_the_limit_that_caused_them(tmp_path):
-    adapter_of("nats-stream")
-    adapter = make_ready("nats-stream", "", {"cluster": "local", "seed": 1}, print, ("small_files=true",))
-    elements = [letter * 10_000 for letter in "abcdefghijklmno"]
-    with contextlib.closing(open_in(tmp_path, adapter)) as cluster:
+def test_a_purge_of_nats_removes_nothing_but_its_filler(tmp_path):
+    with contextlib.closing(open_in(tmp_path, adapter_of("nats-stream"))) as cluster:
         clients = Clients(Watched(cluster))
-        for element in elements:
-            assert clients.ask("n1", "append", "a", element).status == 200
-        assert clients.ask("n1", "elements", "a").body["value"] == elements
-        assert len(list(tmp_path.glob("nodes/n1/data/jetstream/*/streams/splitbrain/msgs/*.blk"))) > 3
+        assert clients.ask("n1", "append", "a", "before").status == 200
+        assert cluster.context.operator.maintain("n1", "purge", SECONDS)
+        assert clients.ask("n1", "append", "a", "after").status == 200
+        assert clients.ask("n1", "elements", "a").body["value"] == ["before", "after"]
+        assert clients.ask("n1", "elements", "filler").body["value"] == []
