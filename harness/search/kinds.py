@@ -10,6 +10,7 @@ from splitbrain.harness.faults.catalog import FAMILIES, ON_REQUEST, SCHEDULED, c
 from splitbrain.harness.faults.cluster_size import fits_cluster
 from splitbrain.harness.faults.compound import catalog as compound
 from splitbrain.harness.faults.version import VERSION
+from splitbrain.harness.ground.crash_coverage import Phase
 from splitbrain.harness.plan import CHAOS, Plan
 
 CARD = "card"  # the parameter with which the search notes the kind that it chose
@@ -56,6 +57,8 @@ def added_kinds(plan: Plan, unavailable: Collection[str] = ()) -> list[str]:
 
 def kind_of(fault: Fault) -> str:
     """Returns a name such as "kill:leader", or only the family if the fault does not show which kind was drawn."""
+    if fault.parameters.get("phase") == Phase.FIRST_START:
+        return fault.family  # such a crash comes in addition to those that are drawn, and must not use up their turns
     for card in (fault.parameters.get(CARD), fault.kind, *fault.targets[:1]):
         if card in nameable_cards_of(fault.family):
             return f"{fault.family}:{card}"

@@ -96,6 +96,7 @@ class SearchMemory(msgspec.Struct):
         """The search continues with a changed store, but the failures of the old one may be fixed."""
         self.fingerprint, self.since_change = fingerprint, Totals()
         self.failed_points = []
+        self.crash_points.forget_failures()
         for record in self.kinds.values():
             record.failures = 0
 

@@ -1,7 +1,7 @@
 """Plans a run of chaos on real nodes: a sequence of episodes, each with the faults that were tried least.
 
 An episode is either one fault of an exclusive family, which is a script that needs the cluster for itself, or a
-mixture of ordinary faults that overlap. Each type of episode gets a fixed share of the time over all runs.
+mixture of ordinary faults that overlap. Each type of episode gets a share of the time over all runs.
 
 The schedule depends on the plan, its seed and the memory alone.
 """
@@ -20,12 +20,17 @@ from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.family import shuffled, without
 from splitbrain.harness.faults.pause import PAUSE
 from splitbrain.harness.faults.schedule import postponed
+from splitbrain.harness.ground.crash_coverage import Phase
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.search.kinds import CARD, added_kinds, allowed_kinds, excluded_families
 from splitbrain.harness.search.memory import SearchMemory
 
 MIXTURE = "mixture"
 TIME_SHARES = {"compound": 0.40, "crash": 0.35, MIXTURE: 0.20, "maintenance": 0.05}
+# A store has a dozen moves but about a hundred crash points. After a while the moves repeat themselves, so the points
+# get most of the time until each has been tried.
+BREADTH_SECONDS = 120.0
+SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "maintenance": 0.03}
 # A type falls behind while the user rules it out. Once it is allowed again, it gets this much of each run in addition.
 MAX_CATCH_UP_SHARE = 0.3
 
@@ -33,6 +38,8 @@ MAX_CATCH_UP_SHARE = 0.3
 FAILOVER_FAMILIES = ("partition", "kill", "power", "pause")
 ONCE_PER_RUN = frozenset({"rot"})  # a second damaged node could leave the cluster without a majority
 FAMILIES_PER_MIXTURE = 3
+# A fault waits for seconds if it cannot take effect, such as a stall of a store that never syncs.
+NO_EFFECT_WEIGHT = 10
 ADDED_KINDS_AFTER_SHARE = 0.2  # of a run
 
 WARM_UP_SECONDS = 0.5  # for the nodes to have some data
@@ -54,15 +61,24 @@ def _episode_type(family: str) -> str:
     return family if FAMILIES[family].exclusive else MIXTURE
 
 
+def _time_shares(memory: SearchMemory) -> Mapping[str, float]:
+    # Points of a first start need no share: each run tries one before its load begins.
+    phases = [record for phase, record in memory.crash_points.phases.items() if phase is not Phase.FIRST_START]
+    if memory.totals.seconds >= BREADTH_SECONDS and any(record.has_untried_points for record in phases):
+        return SHARES_WITH_UNTRIED_POINTS
+    return TIME_SHARES
+
+
 def _usage_so_far(memory: SearchMemory, families: Iterable[str], max_lag_seconds: float) -> dict[str, float]:
     """Maps each type of episode to its time divided by its share. The type with the lowest value is next."""
+    shares = _time_shares(memory)
     usage: dict[str, float] = defaultdict(float)
     for family in families:
         episode_type = _episode_type(family)
         overlap = FAMILIES_PER_MIXTURE if episode_type == MIXTURE else 1
-        usage[episode_type] += memory.family_record(family).seconds / overlap / TIME_SHARES[episode_type]
+        usage[episode_type] += memory.family_record(family).seconds / overlap / shares[episode_type]
     highest = max(usage.values(), default=0.0)
-    return {name: max(value, highest - max_lag_seconds / TIME_SHARES[name]) for name, value in usage.items()}
+    return {name: max(value, highest - max_lag_seconds / shares[name]) for name, value in usage.items()}
 
 
 class _Planner:
@@ -97,7 +113,7 @@ class _Planner:
             seconds = (end_ns - start_ns) / NANOSECONDS
             if episode_type != MIXTURE:
                 seconds = max(seconds, self._expected_seconds(episode_type))
-            self._usage[episode_type] += seconds / TIME_SHARES[episode_type]
+            self._usage[episode_type] += seconds / _time_shares(self._memory)[episode_type]
             expected_seconds += seconds
             start_ns = end_ns + 1
         return faults
@@ -123,8 +139,9 @@ class _Planner:
     def _draw(self, family: str, start_ns: int) -> Fault:
         """Draws a fault of the family's least tried kind."""
         weights = Counter(self._kinds_by_family[family])
-        kind = self._least(weights, {kind: self._attempts[kind] / weight for kind, weight in weights.items()})
-        return self._draw_kind(kind, start_ns)
+        # With the half, the weights hold from the first fault on. Otherwise the rare kinds would all come at the start.
+        rounds = {kind: (self._attempts[kind] + 0.5) / weight for kind, weight in weights.items()}
+        return self._draw_kind(self._least(weights, rounds), start_ns)
 
     def _draw_kind(self, kind: str, start_ns: int) -> Fault:
         family, _, card = kind.partition(":")
@@ -140,6 +157,10 @@ class _Planner:
         attempts: Counter[str] = Counter()
         for kind, count in self._attempts.items():
             attempts[family_of(kind)] += count
+        for family in attempts:
+            record = self._memory.family_record(family)
+            if record.attempts and not record.tries:
+                attempts[family] *= NO_EFFECT_WEIGHT
         return attempts
 
     def _least(self, names: Iterable[str], counts: Mapping[str, float]) -> str:

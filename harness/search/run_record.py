@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+
+import msgspec
 
 from splitbrain.harness.cluster import FINAL_PHASES, NANOSECONDS, Fault
-from splitbrain.harness.ground.crash_coverage import Phase
+from splitbrain.harness.faults.crash_words import crashes_in
+from splitbrain.harness.ground.crash_coverage import Phase, Visit
 from splitbrain.harness.judging.judge import Judgement
 from splitbrain.harness.judging.run_log import RunLog, last_crash_of
 from splitbrain.harness.search.kinds import kind_of
@@ -30,10 +33,23 @@ def record_run(log: RunLog, judgement: Judgement, fingerprint: str) -> RunRecord
     failed_point = None
     if culprit is not None and {"phase", "point"} <= culprit.parameters.keys():
         failed_point = FailedPoint(Phase(culprit.parameters["phase"]), culprit.parameters["point"])
-    return RunRecord(totals, attempts, log.crash_visits if is_checked else [], failed_point, fingerprint)
+    visits = log.crash_visits if is_checked else []
+    # An error in a log does not end the run, and often has nothing to do with the latest crash.
+    if any(finding.outcome == "violation" and finding.check != "log" for finding in judgement.findings):
+        visits = _mark_failed_visits(visits, culprit)
+    return RunRecord(totals, attempts, visits, failed_point, fingerprint)
+
+
+def _mark_failed_visits(visits: Sequence[Visit], culprit: Fault | None) -> list[Visit]:
+    """Marks the latest visit to each of the culprit's crash points. Any of them may have done the damage."""
+    crashes = crashes_in(culprit.parameters) if culprit else []
+    indexes = {(visit.phase, visit.fired_at): index for index, visit in enumerate(visits)}
+    failed = {indexes.get((crash.phase, crash.point)) for crash in crashes}
+    return [msgspec.structs.replace(visit, failed=index in failed) for index, visit in enumerate(visits)]
 
 
 def _attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool) -> Iterator[FaultAttempt]:
+    culprit_start_ns = next((step.at for step in log.progress if culprit and step.fault == culprit.id), math.inf)
     for fault in log.schedule:
         times = {step.phase: step.at for step in log.progress if step.fault == fault.id}
         if "requested" not in times:
@@ -41,6 +57,8 @@ def _attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool) -> Iterat
         end_ns = max(times.values()) if times.keys() & FINAL_PHASES else max(step.at for step in log.progress)
         duration_ns = end_ns - times["requested"]
         if isinstance(fault.at, int) and isinstance(fault.until, int):
+            if times["requested"] >= culprit_start_ns:
+                duration_ns = 0  # waiting for a broken store must not cost a family its share of the next runs
             duration_ns = max(duration_ns, fault.until - fault.at)  # the next fault does not come any earlier
         # A move that gave up early has not tested what it is for.
         gave_up = any(step.fault == fault.id and step.evidence.get("completed") is False for step in log.progress)

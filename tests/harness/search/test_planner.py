@@ -5,9 +5,10 @@ from collections import Counter
 
 import pytest
 
-from splitbrain.harness.cluster import NANOSECONDS
+from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.faults.catalog import FAMILIES, FATAL
 from splitbrain.harness.faults.compound.catalog import MOVES
+from splitbrain.harness.ground.crash_coverage import Phase, Visit
 from splitbrain.harness.plan import Plan, checked
 from splitbrain.harness.search.kinds import allowed_kinds, kind_of
 from splitbrain.harness.search.memory import FaultAttempt, RunRecord, SearchMemory, Totals
@@ -36,6 +37,14 @@ def search(runs, **fields):
 
 def overlap(one, other):
     return one.at <= other.until and other.at <= one.until
+
+
+def test_a_family_that_has_never_taken_effect_is_tried_less_often():
+    memory = SearchMemory()
+    memory.add(RunRecord(Totals(runs=1), [FaultAttempt("stall", 12.0, took_effect=False)]))
+    faults = plan_chaos(chaos(nodes=1, without=("crash",), seconds=20.0), memory)
+    counts = Counter(fault.family for fault in faults)
+    assert (counts["stall"], counts["slow"] > 1) == (0, True)
 
 
 def test_the_schedule_depends_on_the_seed_and_the_memory_alone():
@@ -119,3 +128,26 @@ def test_scripts_that_end_at_once_do_not_fill_the_schedule():
             record.attempts *= 300  # so each has taken 10 ms
     families = Counter(fault.family for fault in plan_chaos(chaos(2, seconds=120), memory))
     assert 0 < families["maintenance"] < families["crash"] + families["compound"]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_first_crashes_are_of_the_frequent_kinds(seed):
+    faults = plan_chaos(chaos(seed, seconds=120), SearchMemory())
+    assert [fault.kind for fault in faults if fault.family == "crash"][:4] == ["kill", "power", "kill", "kill"]
+
+
+def test_a_crash_in_a_first_start_does_not_use_up_the_turn_of_a_kill():
+    memory = SearchMemory()
+    remember(memory, [Fault("crash-0", "crash", "kill", ("one",), {"phase": "first-start"}, 0, 1)])
+    assert not memory.attempts_by_kind()["crash:kill"]
+
+
+def test_untried_crash_points_get_more_time_once_the_search_is_under_way():
+    def count_crashes(seconds_so_far, fired_at):
+        memory = SearchMemory()
+        memory.add(
+            RunRecord(Totals(1, seconds_so_far), [], [Visit(Phase.RESTART, "kill after", fired_at, ("sync a",))])
+        )
+        return sum(fault.family == "crash" for fault in plan_chaos(chaos(seconds=120), memory))
+
+    assert count_crashes(60, None) == count_crashes(600, "sync a") < count_crashes(600, None)

@@ -1,6 +1,7 @@
 """What the search remembers of a run."""
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress
+from splitbrain.harness.ground.crash_coverage import Phase, Visit
 from splitbrain.harness.judging.findings import Finding
 from splitbrain.harness.judging.judge import Judgement
 from splitbrain.harness.judging.run_log import new_log
@@ -8,20 +9,21 @@ from splitbrain.harness.plan import Plan
 from splitbrain.harness.search.run_record import record_run
 
 
-def record(outcome, findings=(), *, ended=True):
+def record(outcome, findings=(), *, ended=True, fault_ns=NANOSECONDS // 100):
     """Records a run with a pause at 1 s and a crash at 20 s, each planned for a second and over after 10 ms."""
-    point = {"order": ("n1",), "phase": "restart", "point": "sync log"}
+    point = {"order": ("n1",), "phase": "restart", "method": "kill before", "point": "sync log"}
     faults = (
         Fault("pause-1", "pause", "pause", ("leader",), {"order": ("n1",)}, NANOSECONDS, 2 * NANOSECONDS),
         Fault("crash-1", "crash", "kill", ("one",), point, 20 * NANOSECONDS, 21 * NANOSECONDS),
     )
     log = new_log(Plan(faults=("chaos",)), faults)
     log.ended = ended
+    log.crash_visits = [Visit(Phase.RESTART, "kill before", name, ()) for name in ("sync log", "sync log", None)]
     for fault in faults:
         log.progress += [
             FaultProgress(fault.id, "requested", fault.at),
             FaultProgress(fault.id, "bitten", fault.at, {"nodes": ["n1"]}, {"point": "sync log"}),
-            FaultProgress(fault.id, "heal-shown", fault.at + NANOSECONDS // 100),
+            FaultProgress(fault.id, "heal-shown", fault.at + fault_ns),
         ]
     return record_run(log, Judgement(outcome, list(findings), {}, [], None), "")
 
@@ -36,8 +38,21 @@ def test_a_fault_after_the_violation_is_not_blamed():
     assert late.failed_point.point == "sync log"
 
 
+def test_only_a_violation_that_spoils_the_run_puts_off_a_crash_point():
+    for check, expected in ("exit", [False, True, False]), ("log", [False, False, False]):
+        run = record("violation", [Finding("violation", check, node="n1", at_ns=25 * NANOSECONDS)])
+        assert [visit.failed for visit in run.crash_visits] == expected
+
+
 def test_a_quick_fault_is_charged_its_place_in_the_schedule():
     assert [attempt.seconds for attempt in record("pass").attempts] == [1, 1]
+
+
+def test_the_wait_for_a_broken_store_is_not_charged():
+    run = record(
+        "violation", [Finding("violation", "exit", node="n1", at_ns=25 * NANOSECONDS)], fault_ns=9 * NANOSECONDS
+    )
+    assert [attempt.seconds for attempt in run.attempts] == [9, 1]
 
 
 def test_an_interrupted_run_covers_nothing():
