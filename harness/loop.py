@@ -73,6 +73,7 @@ FINAL_ATTEMPT_MS = 1000
 STUCK = 2 * NANOSECONDS  # without an answer after a further fault
 AGAIN = NANOSECONDS // 10  # before final reads are asked once more, or nodes looked into
 AGREED = NANOSECONDS  # so long nodes answer alike, without a change, before they count as agreed
+CRASH_LOOP_NS = 10 * NANOSECONDS  # crashes of a node that are further apart do not end the load
 REPLICA_INTERVAL_NS = NANOSECONDS // 2
 OPERATIONS_UNTOLD = 1_000  # at most, between two looks of the watcher
 SENT_ELSEWHERE, REFUSED, UNAVAILABLE = 307, 409, 503  # HTTP statuses
@@ -182,7 +183,10 @@ def now(loop: Loop) -> int:
 
 def over(loop: Loop) -> bool:
     """Whether there is no point in more load."""
-    return loop.log.stopped or loop.log.died
+    log = loop.log
+    if log.crash_times and log.crash_looping_nodes(now(loop) - round(CRASH_LOOP_NS * log.tempo)):
+        return True
+    return log.stopped or log.died
 
 
 def drive(loop: Loop) -> None:
@@ -530,13 +534,14 @@ def _final_reads(loop: Loop) -> None:
     wanted = [(op, node) for node in _serving(loop) for op in reads]
     loop.log.final_asked = len(reads)
     loop.progress.say(f"the faults are over; reading {counted(len(reads), 'key')} from every node")
+    start_ns = now(loop)
     deadline = loop.cluster.now() + loop.recovery
     while loop.cluster.now() < deadline and not loop.log.died:
         while _read_next(loop, wanted, 4):
             pass
         if not wanted and len(loop.free) == len(loop.workers):
             wanted = _still_wanted(loop, reads)
-            if not wanted:
+            if {node for _, node in wanted} <= loop.log.crash_looping_nodes(start_ns):
                 break
             # Nothing is under way whose end could be waited for, and what else is told hastens nothing.
             _pause(loop, deadline)

@@ -38,6 +38,7 @@ def record_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
         log.findings.append(_final_exit(log, event))
     elif _has_crashed(event) and not is_excused(log, event.node, now_ns):
         log.crashes.setdefault(event.node, NodeExit(now_ns, event.fields))
+        log.crash_times.setdefault(event.node, []).append(now_ns)
     else:
         # The first of the starts that fail in the same way is nearest to the cause.
         earlier, latest = log.failed_starts.get(event.node), NodeExit(now_ns, event.fields)

@@ -24,6 +24,7 @@ from splitbrain.harness.plan import CHAOS, Plan
 from splitbrain.workloads.catalog import WORKLOADS
 
 CHANGES_OF_MEMBERS = frozenset({"members", "replace"})
+CRASH_LOOP_EXITS = 3
 RECENT = 10_000  # completions among which the last answer is looked for
 
 
@@ -64,6 +65,7 @@ class RunLog(msgspec.Struct):
     refused: list[str] = []  # nodes that rightly refuse to start on a damaged disk
     findings: list[Finding] = []  # what was found wrong while it ran
     crashes: dict[str, NodeExit] = {}  # node -> how it ended by itself while it served, and was started again
+    crash_times: dict[str, list[int]] = {}  # node -> when it did so, each time
     failed_starts: dict[str, NodeExit] = {}  # the same of nodes that had not served anybody since their last start
     final_asked: int = 0
     final_missing: list[str] = []  # keys that no final read answered for
@@ -115,6 +117,12 @@ class RunLog(msgspec.Struct):
     def died(self) -> bool:
         """Whether a node ended by itself, or broke a rule; there is no point in going on."""
         return any(each.check in IN_THE_NODES for each in self.findings)
+
+    def crash_looping_nodes(self, since_ns: int) -> set[str]:
+        """Returns the nodes that have crashed again and again since then. Each of them is a violation already."""
+        return {
+            node for node, times in self.crash_times.items() if sum(at >= since_ns for at in times) >= CRASH_LOOP_EXITS
+        }
 
     def found(self, *checks: str) -> list[Finding]:
         """What was found by these checks."""

@@ -38,6 +38,7 @@ class FakeCluster:
         self.misses_until = 0  # kills before that hit another node than the leader
         self.refuses: dict[str, str] = {}
         self.dies_at: int | None = None
+        self.dies_again_after: int | None = None
         self.ends_under = ""  # the family of faults under which it does
         self.last_words: dict[str, Any] = {}  # more of what is told of that
         self.interrupt_at: int | None = None
@@ -87,7 +88,7 @@ class FakeCluster:
                     "n2", "process-exited", self._clock, {"code": 3, "last_lines": ["out of paper"], **self.last_words}
                 ),
             )
-            self.dies_at = None
+            self.dies_at = None if self.dies_again_after is None else self._clock + self.dies_again_after
         self._clock = max(self._clock, min(until, self._events[0][0] if self._events else until))
         due = []
         while self._events and self._events[0][0] <= self._clock:

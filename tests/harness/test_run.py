@@ -517,6 +517,20 @@ def test_a_node_that_ends_by_itself_is_a_finding_and_the_run_goes_on(
         assert "; its last lines: out of paper; exit status 3 at 3.0 s" in record.reasons[0]
 
 
+@pytest.mark.parametrize("crashed", [True, False])
+def test_only_a_crash_loop_that_is_a_violation_already_ends_the_run_early(make_run: Runner, *, crashed: bool) -> None:
+    """A node that has never accepted connections may yet come up, so it gets all the time for recovery."""
+    cluster = FakeCluster()
+    cluster.dies_at, cluster.dies_again_after = 3 * NANOSECONDS, NANOSECONDS
+    cluster.last_words = {"starts_again": True, "crashed": crashed}
+    cluster.answers = lambda request, state: (
+        Attempt("n2", error="connect-failed", sent=False) if request.prefer == "n2" else right_answer(request, state)
+    )
+    record = make_run(cluster)
+    assert record.reasons[0].startswith("safety: exit: n2")
+    assert (cluster.now() < 12 * NANOSECONDS) if crashed else (cluster.now() > 30 * NANOSECONDS)
+
+
 @pytest.mark.parametrize("words", [{"code": 137}, {"last_lines": ["write failed: No space left on device"]}])
 def test_what_this_machine_has_ended_is_no_crash_of_the_store(make_run: Runner, words: dict[str, Any]) -> None:
     """Memory or disk were short; a shell that started the store hands the signal on as a status."""
