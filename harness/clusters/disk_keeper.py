@@ -1,7 +1,4 @@
-"""The process that answers the syncs of one node.
-
-`disks.py` starts `python -m splitbrain.harness.clusters.disk_keeper` once for a cluster. That process forks a keeper for
-each node, because starting Python again would cost as much as several seconds of a keeper's work.
+"""The process that answers the syncs of one node; `disks.py` has it forked.
 
 The node is started by `seccomp_launcher.py`, so the kernel asks here before each of its syncs. It waits until the answer is there, and
 so does a power cut: what the node was told to be safe is known to be.
@@ -13,13 +10,11 @@ import errno
 import os
 import socket
 import struct
-import sys
 import time
-import traceback
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any, NoReturn
+from typing import Any
 
 import msgspec
 
@@ -29,7 +24,7 @@ from splitbrain.harness.clusters.durable_names import inode_of
 from splitbrain.harness.clusters.event_loop import EventLoop, Timer
 from splitbrain.harness.clusters.file_limit import raise_file_limit
 from splitbrain.harness.clusters.reported_calls import WRITES, Listener, SystemCall
-from splitbrain.harness.clusters.rpc import Launcher, RpcCall, RpcReply, RpcServer
+from splitbrain.harness.clusters.rpc import RpcCall, RpcReply, RpcServer
 from splitbrain.harness.clusters.sync_calls import OPENS, MadeSafe, made_safe
 from splitbrain.harness.clusters.synced import Lost, Synced
 from splitbrain.harness.ground.disks import Manner, Syncs, Trap, TrapState
@@ -264,42 +259,7 @@ class DiskKeeper(RpcServer):
         return getattr(self._disk, call.method)(*call.arguments)
 
 
-class KeeperForker(Launcher):
-    """Forks a keeper for each call. It has a single thread, and never holds a file of a node."""
-
-    def fork_keeper(self, call: RpcCall, files: list[int]) -> int:
-        """Returns the id of a new keeper, which serves the socket that came with the call.
-
-        The call's argument is the number of the reply that will carry the keeper's exit status.
-        """
-        pid = os.fork()
-        if not pid:
-            self._become_keeper(files[0])
-        self.running[pid] = call.arguments[0]
-        return pid
-
-    def _become_keeper(self, control_fd: int) -> NoReturn:
-        status = 1
-        try:
-            # The harness would not notice the end of the parent while a child has its socket open.
-            self._control.close()
-            os.dup2(control_fd, 0)
-            DiskKeeper(socket.socket(fileno=control_fd)).work()
-            status = 0
-        except BaseException:  # noqa: BLE001 - it must not return to the parent's event loop
-            traceback.print_exc()
-        finally:
-            os._exit(status)
-
-
-def main() -> int:
+def main() -> None:
     """Serves until the harness is gone."""
     raise_file_limit()  # a copy keeps all files of a node open
-    forker = KeeperForker(socket.socket(fileno=os.dup(0)))
-    forker.tell(RpcReply(0))
-    forker.serve(forker.fork_keeper)
-    os._exit(0)  # there is nothing to clean up
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    DiskKeeper(socket.socket(fileno=os.dup(0))).work()

@@ -30,35 +30,12 @@ START_SECONDS = 20.0  # for its process, on a busy machine
 COPY_SECONDS = 60.0  # for all data of a node
 
 
-class ForkedKeeper(RpcServerProcess):
-    """The keeper of one disk; `forker` is the process that forks it."""
-
-    def __init__(
-        self, node: str, forker: RpcServerProcess, errors: IO[bytes], broken: Callable[[BaseException], None]
-    ) -> None:
-        self._forker = forker
-        super().__init__(f"the keeper of the disk of {node}", MODULE, errors, broken)
-
-    def _spawn(self, module: str, control_fd: int, errors: IO[bytes]) -> tuple[int, Callable[[], int | None]]:
-        calls = self._forker.calls
-        number, status = calls.expect()
-        pid = calls.ask("fork_keeper", number, seconds=START_SECONDS, files=[control_fd])
-
-        def await_exit() -> int | None:
-            with suppress(GroundError):  # the forker is gone, too
-                return int(calls.result_of(status))
-            return None
-
-        return pid, await_exit
-
-
 class KeptDisks:
     """See `Disks`. Each disk has a process of its own: no node waits while another one's data is copied."""
 
     def __init__(self, errors: IO[bytes], broken: Callable[[BaseException], None]) -> None:
         self._errors = open(errors.name, "ab", opener=lambda *_: os.dup(errors.fileno()))  # noqa: SIM115 - until `close`
         self._broken = broken
-        self._forker = RpcServerProcess("the parent of the disk keepers", MODULE, self._errors, broken)
         self._keepers: dict[str, RpcServerProcess] = {}
         self._folders: dict[Path, socket.socket] = {}  # what containers find, and where they knock
         self._reporting_writes: set[str] = set()
@@ -67,7 +44,9 @@ class KeptDisks:
     def _attach(self, node: str, data: Path, channel: socket.socket) -> None:
         """A node is about to start, which will tell there where its syncs are reported."""
         if node not in self._keepers:
-            self._keepers[node] = ForkedKeeper(node, self._forker, self._errors, self._broken)
+            self._keepers[node] = RpcServerProcess(
+                f"the keeper of the disk of {node}", MODULE, self._errors, self._broken
+            )
         writes = WRITES if node in self._reporting_writes else {}
         with suppress(ConnectionError):  # its container was killed meanwhile
             channel.send(filter_message(SYNCS | FILE_CHANGES | writes))
@@ -109,7 +88,6 @@ class KeptDisks:
     def close(self) -> None:
         """May be called twice."""
         in_parallel(RpcServerProcess.close, list(self._keepers.values()))
-        self._forker.close()
         for folder, door in self._folders.items():
             door.shutdown(socket.SHUT_RDWR)
             door.close()

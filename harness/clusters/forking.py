@@ -1,14 +1,13 @@
 """Runs Splitbrain's own Python programs in a fork of this process, which has imported them already.
 
-A new interpreter costs 20 ms of CPU time for each of a node's two launchers, and 100 ms for a client process. A fork
-costs a few. The child has to undo by hand what execve(2) would have undone: open files, signal handlers and
-capabilities.
+A new interpreter costs 20 ms of CPU time for each of a node's two launchers, and 100 ms for a keeper or a client
+process. A fork costs a few. The child has to undo by hand what execve(2) would have undone: open files, signal handlers
+and capabilities.
 """
 
 from __future__ import annotations
 
 import ctypes
-import errno
 import gc
 import os
 import signal
@@ -18,10 +17,13 @@ import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from types import ModuleType
 from typing import NoReturn
 
 from splitbrain.harness.clusters import first_process, seccomp_launcher
 from splitbrain.harness.clusters.namespaces import checked, enter_network
+from splitbrain.harness.clusters.rpc import words_of
+from splitbrain.harness.ground.ground import GroundError
 from splitbrain.harness.systems import client_server
 
 LINUX_CAPABILITY_VERSION_3 = 0x20080522
@@ -37,15 +39,17 @@ def find_main(command: Sequence[bytes]) -> Main | None:
     """Returns a function that does the same as the command, or None if the command has to be executed."""
     match [os.fsdecode(word) for word in command]:
         case [sys.executable, "-P", "-m", client_server.__name__]:
-            return _serve_clients
+            return partial(run_module, client_server)
         case [sys.executable, "-I", "-S", first_process.__file__, *program]:
             return partial(first_process.main, program, _execute)
     return None
 
 
-def _serve_clients() -> int:
-    first_process.set_command_line(client_server.__name__)
-    return client_server.main()
+def run_module(module: ModuleType) -> int | None:
+    """Calls the module's `main`, and makes ps(1) show the module's name."""
+    first_process.set_command_line(module.__name__)
+    status: int | None = module.main()
+    return status
 
 
 def _execute(command: Sequence[str]) -> None:
@@ -56,10 +60,20 @@ def _execute(command: Sequence[str]) -> None:
             os.execvp(command[0], list(command))  # noqa: S606 - no shell is wanted
 
 
-def start_forked(
-    main: Main, namespace: str, environment: Mapping[bytes, bytes], folder: bytes, streams: Sequence[int]
-) -> int:
-    """Starts a process in a new session and a network namespace, and returns its id. Raises `OSError`.
+def enter(namespace: str, environment: Mapping[bytes, bytes], folder: bytes) -> None:
+    """Moves a child to a network namespace and a folder, and drops its capabilities. Raises `OSError`."""
+    enter_network(namespace)
+    if os.geteuid():  # root keeps its capabilities in execve(2), too
+        header = ctypes.create_string_buffer(struct.pack("=Ii", LINUX_CAPABILITY_VERSION_3, 0))
+        checked(_libc.capset(header, NO_CAPABILITIES))
+    os.chdir(folder)
+    for name in os.environb.keys() - environment.keys():
+        del os.environb[name]
+    os.environb.update(environment.items() - os.environb.items())
+
+
+def start_forked(main: Main, streams: Sequence[int], prepare: Callable[[], None] = lambda: None) -> int:
+    """Starts a process in a new session, and returns its id. Raises `GroundError` if `prepare` fails there.
 
     Only the main thread may call this. Its stack survives in the child, so no socket there is collected as garbage,
     which would close a file descriptor that has another meaning by then.
@@ -70,29 +84,23 @@ def start_forked(
             pid = os.fork()
             if not pid:
                 try:
-                    _prepare_child(namespace, environment, folder, streams)
+                    prepare()
+                    _detach(streams)
                 except (OSError, ValueError) as error:  # the latter for a variable that no environment can hold
-                    report.write(bytes([getattr(error, "errno", errno.EINVAL)]))
+                    report.write(words_of(error).encode(errors="replace"))
                     os._exit(first_process.NOT_STARTED)
                 _run_and_exit(main)
         if failure := failures.read():  # waits until the child has closed its files
-            raise OSError(failure[0], os.strerror(failure[0]), None if os.path.isdir(folder) else folder)  # noqa: PTH112
+            raise GroundError(f"{sys.executable} cannot be started: {failure.decode()}")
     return pid
 
 
-def _prepare_child(namespace: str, environment: Mapping[bytes, bytes], folder: bytes, streams: Sequence[int]) -> None:
+def _detach(streams: Sequence[int]) -> None:
+    """Leaves the parent's session and event loop, and closes all files but the new standard streams."""
     gc.freeze()
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     os.setsid()
-    enter_network(namespace)
-    if os.geteuid():  # root keeps its capabilities in execve(2), too
-        header = ctypes.create_string_buffer(struct.pack("=Ii", LINUX_CAPABILITY_VERSION_3, 0))
-        checked(_libc.capset(header, NO_CAPABILITIES))
-    os.chdir(folder)
-    for name in os.environb.keys() - environment.keys():
-        del os.environb[name]
-    os.environb.update(environment.items() - os.environb.items())
     for number, stream in enumerate(streams):
         os.dup2(stream, number)
     os.closerange(len(streams), max(map(int, os.listdir("/proc/self/fd"))) + 1)  # noqa: PTH208

@@ -1,9 +1,8 @@
 """Keeps the places of local nodes: a network namespace for each address, on one bridge, and all that runs there.
 
-`python -m splitbrain.harness.clusters.keeper`, started by `local_networks.py`, with a socket as its standard input. This process is the
-first of a namespace of processes: it ends when the harness does, and then the kernel ends all others there, daemons too.
-The start of a run waits for it, so only the standard library and what `host_network.py` and `forking.py` need
-may be imported here.
+`local_networks.py` has it forked, with a socket as its standard input. This process is the first of a namespace of
+processes: it ends when the harness does, and then the kernel ends all others there, daemons too. The start of a run
+waits for it, so only the standard library and what `host_network.py` and `forking.py` need may be imported here.
 """
 
 from __future__ import annotations
@@ -12,14 +11,13 @@ import contextlib
 import os
 import socket
 import subprocess
-import sys
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from splitbrain.harness.clusters.forking import find_main, start_forked
+from splitbrain.harness.clusters.forking import enter, find_main, start_forked
 from splitbrain.harness.clusters.host_network import HostNetwork
 from splitbrain.harness.clusters.interfaces import Interfaces
 from splitbrain.harness.clusters.isolation import isolate
@@ -68,7 +66,7 @@ class ProcessKeeper(Launcher):
 
         try:
             if program_main := find_main(command):
-                pid = start_forked(program_main, self._place(address), environment, folder, streams)
+                pid = start_forked(program_main, streams, partial(enter, self._place(address), environment, folder))
             else:
                 pid = within(self._place(address), execute)
         except OSError as error:
@@ -116,7 +114,3 @@ def main() -> int:
         return 1
     keeper.serve(keeper.act)
     os._exit(0)  # at once, whatever its threads wait for
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,8 +1,8 @@
 """The process behind a network without namespaces: it starts programs, changes the ports of their connect(), and runs the relays.
 
-`python -m splitbrain.harness.clusters.redirector` with a socket as its standard input, whose other end is `local_networks.py`. The end
-of the socket is the end of this process, and of everything that it has started. Not here: how connections are reported
-(`connect_reports.py`), and what relays do (`relays.py`).
+`local_networks.py` has it forked, with a socket as its standard input. The end of the socket is the end of this
+process, and of everything that it has started. Not here: how connections are reported (`connect_reports.py`), and what
+relays do (`relays.py`).
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import errno
 import os
 import resource
 import socket
-import sys
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any
@@ -186,7 +185,3 @@ def main() -> int:
     raise_file_limit()
     Redirector(control, network, files).work()
     os._exit(0)  # at once; the kernel closes everything
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -9,8 +9,6 @@ import itertools
 import os
 import signal
 import socket
-import subprocess
-import sys
 import threading
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
@@ -19,6 +17,7 @@ from typing import IO, Any
 import msgspec
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.clusters.fork_client import FORK_SERVER
 from splitbrain.harness.clusters.rpc import CALL_BYTES, CREDENTIALS, Receiver, RpcCall, RpcReply
 from splitbrain.harness.ground.ground import Arrival, GroundError, Pair
 
@@ -101,20 +100,9 @@ class RpcServerProcess:
         self._receiver = Receiver(self._socket)
         self.calls = RpcClient(name, self.send)
         with theirs:
-            self.pid, self._await_exit = self._spawn(module, theirs.fileno(), errors)  # as this machine counts
+            self.pid, self._await_exit = FORK_SERVER.fork(module, theirs.fileno(), errors)  # as this machine counts
         self._reader = threading.Thread(target=self._read, name=module.rpartition(".")[2], daemon=True)
         self._reader.start()
-
-    def _spawn(self, module: str, control_fd: int, errors: IO[bytes]) -> tuple[int, Callable[[], int | None]]:
-        """Starts the process. Returns its id, and a function that waits for its exit status."""
-        process = subprocess.Popen(
-            [sys.executable, "-P", "-m", module],
-            stdin=control_fd,
-            stdout=errors,
-            stderr=errors,
-            start_new_session=True,  # Ctrl-C at a terminal is for the harness alone
-        )
-        return process.pid, process.wait
 
     def send(self, call: RpcCall, files: Sequence[int] = ()) -> None:
         """Sends a call, with file descriptors. Raises `OSError` if the process is gone."""
