@@ -76,8 +76,8 @@ def children(process: str = "self") -> list[str]:
     found: list[str] = []
     with Suppress(FileNotFoundError, ProcessLookupError):
         for thread in os.listdir(f"/proc/{process}/task"):  # noqa: PTH208 - each start would wait for the import
-            with open(f"/proc/{process}/task/{thread}/children", encoding="ascii") as file:
-                found += file.read().split()
+            with open(f"/proc/{process}/task/{thread}/children", "rb", buffering=0) as file:
+                found += file.read().decode().split()
     return found
 
 

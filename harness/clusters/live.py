@@ -287,6 +287,7 @@ class LiveCluster:
                 deliver=self._completed,
                 seen=self._tracker.seen,
                 broken=self._reports.broken,
+                watch=self._reports.watch,
             )
             self._parts.append(("ending the clients", companions.close))
             companions.started()
