@@ -35,7 +35,7 @@ from splitbrain.harness.simulation.scenario import Scenario, conditions_of, scen
 from splitbrain.harness.store import RunFolder
 from splitbrain.harness.systems.catalog import OWN, Adapter, make_ready
 from splitbrain.harness.systems.splitbrain_builds import simulator_digest
-from splitbrain.raftnode.messages import Limits
+from splitbrain.harness.world.conditions import Conditions
 
 
 def run(
@@ -64,7 +64,7 @@ def run(
         return msgspec.structs.replace(msgspec.convert(told, RunResult), command=command or command_of(plan))
     adapter = None
     if plan.system != OWN:
-        adapter = _adapter(plan, conditions_of(plan).limits, progress, is_new_run=True)
+        adapter = _adapter(plan, conditions_of(plan), progress, is_new_run=True)
         plan = fit(plan, adapter.offer, progress.say)
     memory = memory_file.load(plan) if remember and is_search(plan) else None
     scenario = scenario_of(plan, memory)
@@ -86,7 +86,7 @@ def run_scenario(
 ) -> RunResult:
     """Like `run`, for a scenario that is drawn already. With `memory`, the run continues that search."""
     plan = scenario.plan
-    adapter = (adapter or _adapter(plan, scenario.conditions.limits, progress)).told(workloads=list(plan.workloads))
+    adapter = (adapter or _adapter(plan, scenario.conditions, progress)).told(workloads=list(plan.workloads))
     log = new_log(plan, scenario.faults, scenario.periods)
     facts = {**_facts(scenario, adapter, argv), "command": command or command_of(plan)}
     facts["trial"] = check_adapter(adapter, log, progress)
@@ -134,13 +134,13 @@ def _remember(
         return memory
 
 
-def _adapter(plan: Plan, limits: Limits, progress: Watcher, *, is_new_run: bool = False) -> Adapter:
+def _adapter(plan: Plan, conditions: Conditions, progress: Watcher, *, is_new_run: bool = False) -> Adapter:
     """Returns the plan's adapter with its builds prepared. A new run may choose the adapter's varied settings."""
     settings = {
         "cluster": plan.cluster,
         "seed": plan.seed,
         "node_count": plan.nodes,
-        "limits": msgspec.to_builtins(limits),
+        "limits": msgspec.to_builtins(conditions.limits),
     }
     varied_options = None if is_new_run and plan.varies_settings else plan.varied_options
     adapter = make_ready(plan.system, plan.build, settings, progress.say, plan.options, varied_options)
