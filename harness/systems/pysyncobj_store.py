@@ -30,6 +30,7 @@ class PySyncObj(System):
 
     port = CLIENT_PORT
     tempo = 2.0  # elections take more than a second
+    survives_power_cuts = False  # the library syncs neither its journal nor its snapshots
     environment: Mapping[str, str] = {"PYTHONPATH": os.pathsep.join(sys.path)}  # nodes need the libraries, too
     settings: Mapping[str, Any] = {"snapshot_entries": SNAPSHOT_ENTRIES}  # logCompactionMinEntries
     varied: Mapping[str, Sequence[Any]] = {"snapshot_entries": (10, 50, 200, SNAPSHOT_ENTRIES)}
