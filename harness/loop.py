@@ -34,7 +34,7 @@ from splitbrain.harness.cluster import (
     Insight,
     NodeEvent,
 )
-from splitbrain.harness.faults.catalog import FATAL, deck_of
+from splitbrain.harness.faults.catalog import FAMILIES, FATAL, deck_of
 from splitbrain.harness.faults.schedule import draw_further, postponed, with_parameters
 from splitbrain.harness.faults.triggers import Act, End, Missed, Start, Triggers, too_fine
 from splitbrain.harness.judging.consistency import LINEARIZABLE, OF_SESSIONS, promised
@@ -614,7 +614,7 @@ def _invoke(loop: Loop, ask: Ask, prefer: str = "") -> None:
     if loop.final and (prefer not in loop.unhealed if prefer else not loop.unhealed):
         more["final"] = True
     # The invoke is stamped and flushed before the request leaves: wide intervals are safe, narrow ones are not.
-    _record(loop, worker, op, more)
+    _record(loop, worker, op, now(loop), more)
     loop.cluster.submit(request_for(worker, prefer, ask.deadline_ms * MILLISECOND, ask.attempt_ms * MILLISECOND))
     loop.triggers.happened("op-invoked", prefer or home(loop, worker), now(loop))
 
@@ -624,10 +624,10 @@ def home(loop: Loop, worker: Worker) -> str:
     return loop.cluster.node_ids[worker.number % len(loop.cluster.node_ids)]
 
 
-def _record(loop: Loop, worker: Worker, op: Op, more: dict[str, Any]) -> None:
+def _record(loop: Loop, worker: Worker, op: Op, at: int, more: dict[str, Any]) -> None:
     loop.recording.event(
         {
-            "t": now(loop),
+            "t": at,
             "type": op.type,
             "process": op.process,
             "worker": worker.number,
@@ -656,7 +656,7 @@ def _poll(loop: Loop, until: int) -> None:
 
 
 def _completed(loop: Loop, completion: Completion) -> None:
-    worker = loop.workers[completion.worker]
+    at, worker = now(loop), loop.workers[completion.worker]
     asked = worker.asked
     if asked is None or completion.op != worker.op_id:
         raise AssertionError(f"worker {worker.number} has {worker.op_id} open, the cluster completed {completion.op}")
@@ -674,39 +674,52 @@ def _completed(loop: Loop, completion: Completion) -> None:
     forgotten = by_session and any(not (each.status or each.definite) for each in completion.attempts)
     if forgotten and op.type == "ok" and is_read(asked.f, asked.value):  # another session has seen this
         more["error"] = ["session-lost", "the client had to reconnect before it was answered"]
-        _record(loop, worker, msgspec.structs.replace(asked, type="fail"), more)
+        _record(loop, worker, msgspec.structs.replace(asked, type="fail"), at, more)
     else:
-        _record(loop, worker, op, more)
+        _record(loop, worker, op, at, more)
     loop.load.observe(op)
-    loop.log.completions.append((now(loop), op.workload, op.f, op.type))
+    loop.log.completions.append((at, op.workload, op.f, op.type))
+    if op.type == "ok":
+        _track_success(loop, asked, op, more["node"], at)
+    if loop.final:
+        _track_final_operation(loop, asked, op, completion)
+    worker.end(op, forgotten=forgotten)
+    loop.free.append(worker.number)
+    loop.errors.record(asked, completion, at)
+
+
+def _track_success(loop: Loop, asked: Op, op: Op, node: str, at: int) -> None:
+    """Notes what an operation that ended ok shows about the cluster. `op` is the invocation `asked` with its result."""
     workload = WORKLOADS[op.workload]
-    if op.type == "ok" and not is_read(asked.f, asked.value):
-        loop.timing.record_update(now(loop))
-    if op.type == "ok" and workload.final == DRAIN:
-        _track_queue(loop, op)
-    if op.type == "ok" and loop.states_read is not None and is_read(asked.f, asked.value):
+    if not is_read(asked.f, asked.value):
+        loop.timing.record_update(at)
+    elif loop.states_read is not None:
         # A set may come in any order.
         state = sorted(op.value, key=repr) if isinstance(op.value, list) else op.value
         if isinstance(state, dict):
             state = sorted(state.items())
         loop.states_read.setdefault(_what(asked), set()).add(repr(state))
-    if op.type == "ok" and op.f == workload.final and now(loop) < loop.log.calibration_end:
-        loop.answering.add(more["node"])
-    if loop.final and op.f == workload.final:
+    if workload.final == DRAIN:
+        _track_queue(loop, op)
+    if at < loop.log.calibration_end and op.f == workload.final:
+        loop.answering.add(node)
+    loop.triggers.happened("op-ok", node, at)
+
+
+def _track_final_operation(loop: Loop, asked: Op, op: Op, completion: Completion) -> None:
+    """Notes whether the healed cluster has committed an update, and which nodes have served a final read."""
+    workload = WORKLOADS[op.workload]
+    if op.f == workload.final:
         loop.errors.record_final_read(_what(asked), completion)
-    if loop.final and (op.type == "ok" or (workload.refuses and _refused(completion))):
-        if (op.f, op.key) == (workload.update, workload.key or HEALED_KEY):
-            loop.committed += 1
-        elif op.f == workload.final:
-            # A node that sends its clients to another one serves them, too; where all answered before, "unavailable" sends nobody.
-            some = len(loop.answering) < len(loop.plan.node_ids)
-            referring = [each.node for each in completion.attempts if _refers(each, unavailable=some)]
-            loop.final_reads |= {(_what(asked), node) for node in (last.node, *referring)}
-    worker.end(op, forgotten=forgotten)
-    loop.free.append(worker.number)
-    if op.type == "ok":
-        loop.triggers.happened("op-ok", more["node"], now(loop))
-    loop.errors.record(asked, completion, now(loop))
+    if op.type != "ok" and not (workload.refuses and _refused(completion)):
+        return
+    if (op.f, op.key) == (workload.update, workload.key or HEALED_KEY):
+        loop.committed += 1
+    elif op.f == workload.final:
+        # A node that sends its clients to another one serves them, too; where all answered before, "unavailable" sends nobody.
+        some = len(loop.answering) < len(loop.plan.node_ids)
+        referring = [each.node for each in completion.attempts if _refers(each, unavailable=some)]
+        loop.final_reads |= {(_what(asked), node) for node in (completion.attempts[-1].node, *referring)}
 
 
 def _track_queue(loop: Loop, op: Op) -> None:
@@ -809,6 +822,16 @@ def _sample(loop: Loop, event: NodeEvent, at: int) -> None:
         loop.next_sample = at + SAMPLE
 
 
+def _active_faults(loop: Loop) -> list[Fault]:
+    """On real nodes, an exclusive fault is active until its script ends, which may be long after its planned end."""
+    active = dict(loop.triggers.under_way)
+    if not loop.log.simulated:
+        for fault in loop.log.schedule:
+            if fault.id in loop.healing and FAMILIES[fault.family].exclusive:
+                active.setdefault(fault.id, fault)
+    return list(active.values())
+
+
 def _tell(loop: Loop, at: int) -> None:
     """Tells the watcher about four times a second, and after so many operations: a busy simulated second may be a long one."""
     done = len(loop.log.completions)
@@ -817,7 +840,7 @@ def _tell(loop: Loop, at: int) -> None:
         return
     loop.told = moment
     leader = loop.leaders.get(max(loop.leaders, default=0), "?")
-    under_way = ", ".join(describe_in(loop.log, each) for each in loop.triggers.under_way.values()) or "no fault"
+    under_way = ", ".join(describe_in(loop.log, fault) for fault in _active_faults(loop)) or "no fault"
     led = f"leader {leader}, " if loop.plan.led else ""
     state = f"{counted(done, 'operation')}, {led}{under_way}"
     loop.progress.clock(at / NANOSECONDS, loop.end / NANOSECONDS, state)

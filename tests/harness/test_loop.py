@@ -180,6 +180,24 @@ def test_a_second_with_very_many_operations_is_told_of_more_than_four_times() ->
     assert told[-1].startswith("10,000 operations, ")
 
 
+def test_the_progress_line_names_a_script_that_outlasts_its_planned_end() -> None:
+    states: dict[int, str] = {}
+
+    class Watching(Quiet):
+        def clock(self, seconds: float, _whole: float, state: str) -> None:
+            states[int(seconds)] = state
+
+    class SlowScript(FakeCluster):
+        def heal(self, fault: str) -> None:
+            self._later(3 * NANOSECONDS, FaultProgress(fault, "heal-shown", self.now() + 3 * NANOSECONDS))
+
+    plan = Plan(nodes=3, seconds=8, faults=("crash",))
+    crash = Fault("crash-1", "crash", "kill", ("one",), {"order": ["n1", "n2", "n3"]}, NANOSECONDS, 2 * NANOSECONDS)
+    drive(new_loop(plan, SlowScript(), Memory(), observed(plan, [crash]), Watching()))
+    assert not states[3].endswith("no fault")
+    assert states[0].endswith("no fault")
+
+
 def lagging(cluster: FakeCluster, seconds: float) -> None:
     """n1 has what is added to a set at once, the others so much later."""
     added: list[tuple[int, int]] = []
