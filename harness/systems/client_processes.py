@@ -182,15 +182,6 @@ def how_it_ended(status: int | None) -> str:
     return signal.Signals(number).name if signal.SIGHUP < number <= signal.SIGSYS else f"exit {status}"
 
 
-def _read_in_thread(_fd: int, read: Callable[[], bool]) -> None:
-    def read_all() -> None:
-        with suppress(ValueError):  # the pipe was closed
-            while read():
-                pass
-
-    threading.Thread(target=read_all, daemon=True).start()
-
-
 class ClientProcesses:
     """Those of one run, by the node beside which they stand."""
 
@@ -206,7 +197,7 @@ class ClientProcesses:
         deliver: Callable[[Completion], None],
         seen: Callable[[str, NodeState], None],
         broken: Callable[[BaseException], None],
-        watch: Callable[[int, Callable[[], bool]], None] = _read_in_thread,
+        watch: Callable[[int, Callable[[], bool]], None],
     ) -> None:
         """Starts them; `broken` hears of one that ends before `close`, and of an adapter that does what none may.
 
