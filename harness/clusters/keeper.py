@@ -50,6 +50,8 @@ class ProcessKeeper(Launcher):
         """See `RpcServer.serve`."""
         if call.method == "start":
             return self._start(call, streams)
+        if call.method == "add_address":
+            return self._place(*call.arguments)
         act = partial(getattr(self._network, call.method), *call.arguments)
         return answer_apart(call.number, act, self.tell)
 

@@ -108,6 +108,8 @@ class LocalBackend(Backend):
         return msgspec.structs.replace(program, environment=environment, command=command)
 
     def machine(self, program: Program) -> Machine:
+        # Otherwise a node that starts before its peers would wait for its connections to them to time out.
+        self._local.add_address(program.address)
         return LocalMachine(program, self._local, self._ledger, self.disks)
 
 

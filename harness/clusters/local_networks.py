@@ -64,6 +64,9 @@ class LocalNetwork(RpcServerProcess):
         """The address with this last byte (`FIRST_NODE`, ... of `ground.py`); not all of them need to have a place."""
         return f"{self._addresses}.{last}"
 
+    def add_address(self, address: str) -> None:
+        """Makes an address refuse connections until a program listens there. Loopback addresses always do."""
+
     def start(
         self,
         address: str,
@@ -88,6 +91,9 @@ class NamespaceNetwork(LocalNetwork):
     """Each address in a network namespace of its own."""
 
     name, module = "the keeper of the local nodes", "splitbrain.harness.clusters.keeper"
+
+    def add_address(self, address: str) -> None:
+        self.calls.ask("add_address", address)
 
 
 class RedirectedNetwork(LocalNetwork):

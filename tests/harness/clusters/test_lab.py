@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import subprocess
@@ -216,6 +217,14 @@ def test_probes_tell_nothing_of_an_address_without_a_place(site: Site) -> None:
     assert site.lab.network.connects(home, one, 80) is None
     site.start(home, "true")
     until(lambda: site.lab.network.passing([(one, home), (home, one)]) == {(one, home): True, (home, one): True})
+
+
+def test_an_address_that_was_added_refuses_connections_before_anything_starts_there(site: Site) -> None:
+    """Connections to an unknown address time out, which delayed the first start of etcd by two seconds."""
+    first, second, _ = site.nodes
+    site.lab.add_address(second)
+    program = "import socket, sys; print(socket.socket().connect_ex((sys.argv[1], 80)))"
+    assert int(site.says(first, *python(program, second))) == errno.ECONNREFUSED
 
 
 def test_times_are_taken_one_way(site: Site) -> None:
