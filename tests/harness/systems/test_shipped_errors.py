@@ -366,3 +366,16 @@ def test_pysyncobj_restores_its_values_from_a_snapshot(import_adapter: Importer,
         wait_until(write_until_snapshot)
     with run_single_node(adapter, node):
         assert adapter.read(node, "key") == "1"
+
+
+def test_zookeeper_opens_no_session_before_its_server_is_part_of_a_quorum(
+    import_adapter: Importer, node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    zookeeper = import_adapter("zookeeper")
+    read_status, client_class = MagicMock(side_effect=[ConnectionRefusedError, {}, {"Mode": "follower"}]), MagicMock()
+    monkeypatch.setattr(zookeeper, "read_status", read_status)
+    monkeypatch.setattr(zookeeper, "ZooKeeperClient", client_class)
+    with pytest.raises(TimeoutError):
+        zookeeper.await_quorum(node, deadline=0.0)
+    zookeeper.ZooKeeper().connect(node, [node])
+    assert (read_status.call_count, client_class.call_count) == (3, 1)
