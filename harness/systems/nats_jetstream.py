@@ -215,8 +215,8 @@ class Nats(System):
     async def purge(self, node: Node) -> None:
         """Fills a file of the stream with messages that no client reads, and purges them. NATS then compacts the file."""
         async with await self.dial(node) as connection:
-            for _ in range(FILLER_COUNT):
-                await connection.jetstream().publish(self.filler_subject, FILLER)
+            stream = connection.jetstream()
+            await asyncio.gather(*(stream.publish(self.filler_subject, FILLER) for _ in range(FILLER_COUNT)))
             await call_api(connection, f"STREAM.PURGE.{self.stream_name}", {"filter": self.filler_subject})
 
     async def dial(self, node: Node) -> Client:
