@@ -69,11 +69,8 @@ ZOOKEEPER_4394 = Signature(
     evidence=r'syncWithLeader|"pif" is null', log=r"NullPointerException.*\n\s+at \S*Learner\.syncWithLeader"
 )
 # Without its key, NATS reads the encrypted metadata as JSON. Metadata that a power cut has emptied or zeroed is another
-# failure.
-NATS_4195 = Signature(
-    log=r"Error unmarshalling stream metafile .*: invalid character '(?!\\x00)"
-    r"|Error decrypting our stream metafile|Bad stream encryption key"
-)
+# failure. So is an empty or a wrong key: the fixed release still overwrites its key in place when a stream is updated.
+NATS_4195 = Signature(log=r"Error unmarshalling stream metafile .*: invalid character '(?!\\x00)")
 
 
 def planted_cases() -> list[Case]:

@@ -148,3 +148,10 @@ def test_only_metadata_that_is_still_encrypted_shows_the_bug_of_nats(tmp_path, e
     (tmp_path / "nodes/n1").mkdir(parents=True)
     (tmp_path / "nodes/n1/stderr.log").write_text(f'[WRN] Error unmarshalling stream metafile "meta.inf": {error}')
     assert case.is_bug(Finding("violation", "liveness"), tmp_path) is is_bug
+
+
+def test_a_key_that_was_being_overwritten_is_another_bug_of_nats(tmp_path):
+    (case,) = select_cases(["nats-4195"])
+    (tmp_path / "nodes/n1").mkdir(parents=True)
+    (tmp_path / "nodes/n1/stderr.log").write_text("[WRN] Bad stream encryption key length of 0")
+    assert not case.is_bug(Finding("violation", "liveness"), tmp_path)
