@@ -46,12 +46,14 @@ class Reports:
         self._mistakes.append(error)
         os.eventfd_write(self._wakeup_fd, 1)
 
-    def watch(self, fd: int, read: Callable[[], object]) -> None:
+    def watch(self, fd: int, read: Callable[[], object]) -> Callable[[], object]:
         """Lets `poll` call `read` whenever a file is readable, until `read` returns False.
 
-        This saves a thread, and a wake-up for each report. Nobody may poll once the file is closed.
+        This saves a thread, and a wake-up for each report. Returns the function that ends the watch, which
+        has to be called before the file is closed, and not during a `poll`.
         """
         self._readers[fd] = read
+        return partial(self._readers.pop, fd, None)
 
     def poll(self, until: int) -> list[Report]:
         """Waits for a report, or until the clock shows `until`; all reports so far."""

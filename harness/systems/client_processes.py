@@ -197,20 +197,21 @@ class ClientProcesses:
         deliver: Callable[[Completion], None],
         seen: Callable[[str, NodeState], None],
         broken: Callable[[BaseException], None],
-        watch: Callable[[int, Callable[[], bool]], None],
+        watch: Callable[[int, Callable[[], bool]], Callable[[], object]],
     ) -> None:
         """Starts them; `broken` hears of one that ends before `close`, and of an adapter that does what none may.
 
         `watch` is `Reports.watch`: completions are delivered in the thread that polls.
         """
         self._all = {}
+        self._unwatchers = []
         for number, place in enumerate(places):
             start = ClientStart(chosen, tuple(places), place.name, other, prefix)
             its_workers = range(number, workers, len(places))
             process = self._all[place.name] = ClientProcess(
                 start, begin, its_workers, partial(seen, place.name), broken
             )
-            watch(process.output.fileno(), partial(process.read_output, deliver))
+            self._unwatchers.append(watch(process.output.fileno(), partial(process.read_output, deliver)))
         self._in_order = list(self._all.values())
 
     def started(self) -> None:
@@ -233,6 +234,8 @@ class ClientProcesses:
 
     def close(self) -> None:
         """Ends them all."""
+        for unwatch in self._unwatchers:
+            unwatch()
         for each in self._all.values():
             each.close()
         for each in self._all.values():

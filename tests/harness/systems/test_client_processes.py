@@ -93,6 +93,11 @@ def test_a_completion_that_is_larger_than_a_pipe_arrives(nodes: ScriptedNodes, b
     assert beside.read(0).attempts[0].body == {"value": value}
 
 
+def test_reports_can_be_polled_after_the_clients_have_ended(beside: Beside) -> None:
+    beside.close()
+    assert beside.reports.poll(0) == []
+
+
 def test_the_death_of_clients_is_told_and_nothing_more_is_asked_of_them(beside: Beside, tmp_path: Path) -> None:
     """Whatever they were doing would never be completed, and the run would wait for it."""
     os.killpg(beside.processes["n2"].pid, signal.SIGSEGV)  # as of a library in C
