@@ -365,6 +365,7 @@ class LiveCluster:
     def _completed(self, done: Completion) -> None:
         if self._updating[done.worker] and any(each.status == ANSWERED for each in done.attempts):
             self._acknowledged += 1
+            self.context.waiters.notify()
         self._reports.add(done)
 
     def inject(self, fault: Fault) -> None:

@@ -13,6 +13,7 @@ from splitbrain.harness.ground.cuts import Cuts
 from splitbrain.harness.ground.disks import Disks
 from splitbrain.harness.ground.ground import accepts
 from splitbrain.harness.ground.nodes import ClusterNode, Program
+from splitbrain.harness.ground.waiters import Waiters
 from splitbrain.harness.systems.administration import Operator
 
 CONNECT_SECONDS = 0.2
@@ -34,6 +35,7 @@ class FaultContext(msgspec.Struct, frozen=True):
     is_under_load: Callable[[], bool] = lambda: True  # False once the clients have stopped sending updates
     crash_coverage: CrashCoverage = msgspec.field(default_factory=CrashCoverage)
     failover_seconds: list[float] = msgspec.field(default_factory=list)  # as compound faults have measured them
+    waiters: Waiters = msgspec.field(default_factory=Waiters)  # notified of acknowledged updates and serving nodes
 
     @property
     def network(self) -> Cuts:
@@ -65,6 +67,7 @@ class FaultContext(msgspec.Struct, frozen=True):
                 pid = node.pid
                 if self.listens(name):
                     node.listens(pid)
+                    self.waiters.notify()
 
 
 class Hit(msgspec.Struct, frozen=True):

@@ -16,6 +16,7 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
 from pathlib import Path
 from types import ModuleType
 from typing import Any, cast
@@ -284,7 +285,7 @@ def where(error: BaseException, path: Path) -> str:
 def raised_at(error: BaseException, path: Path) -> str:
     """Where in an adapter's file an exception comes from: "etcd.py:31, in read"."""
     calls = traceback.walk_tb(error.__traceback__)
-    return _place_among([(frame.f_code.co_filename, line, frame.f_code.co_name) for frame, line in calls], path)
+    return _place_among(tuple((frame.f_code.co_filename, line, frame.f_code.co_name) for frame, line in calls), path)
 
 
 def where_now(thread: int, path: Path) -> str:
@@ -298,10 +299,11 @@ def where_now(thread: int, path: Path) -> str:
         file.seek(0)
         stacks = file.read().decode("unicode_escape", errors="replace")
     stack = stacks.partition(f"0x{thread:016x} ")[2].partition("\n\n")[0]
-    return _place_among([(file, int(line), name) for file, line, name in reversed(CALL.findall(stack))], path)
+    return _place_among(tuple((file, int(line), name) for file, line, name in reversed(CALL.findall(stack))), path)
 
 
-def _place_among(calls: Iterable[tuple[str, int, str]], path: Path) -> str:
+@lru_cache  # while a node is down, each poll of it fails in the same place
+def _place_among(calls: tuple[tuple[str, int, str], ...], path: Path) -> str:
     """The innermost call in the adapter's file; where none is there, in a file beside it, or the innermost of all."""
     places = [(Path(file), line, name) for file, line, name in calls]
     own = [place for place in places if place[0] == path] or [

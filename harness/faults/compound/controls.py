@@ -38,6 +38,13 @@ class Controls(Protocol):
 
     def is_serving(self, node: str) -> bool: ...
 
+    def await_progress(self, condition: Callable[[], bool], timeout_seconds: float, /) -> bool:
+        """Returns whether a condition on acknowledged updates or serving nodes holds.
+
+        On real nodes, this blocks until the condition holds or the time is up, which is cheaper and quicker than a poll.
+        """
+        ...
+
     def cut(self, edges: Sequence[Edge]) -> Injection: ...
 
     def hold(self, edges: Sequence[Edge], window_seconds: float | None) -> Injection:

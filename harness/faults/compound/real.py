@@ -38,6 +38,7 @@ class RealControls:
         self.failover_seconds = context.failover_seconds
         self.acknowledged_updates = context.acknowledged
         self.is_under_load = context.is_under_load
+        self.await_progress = context.waiters.wait_for
         self.leader_term = context.operator.leader_term
         self.has_killed = False
         self._expecting_cut: set[str] = set()

@@ -22,6 +22,7 @@ from splitbrain.harness.faults.targets import touching
 from splitbrain.harness.phrases import joined
 
 POLL_SECONDS = 0.002
+LONGEST_BLOCK_SECONDS = 0.1  # the driver has to notice when the run ends
 LEADER_POLL_SECONDS = 0.02  # each poll is a request to the store
 FEW_UPDATES = 5
 STABILITY_CHECKS = 3
@@ -134,20 +135,30 @@ class Script:
             await self.sleep(poll_seconds)
         return True
 
+    async def _wait_for_progress(self, condition: Callable[[], bool], timeout_seconds: float) -> bool:
+        """Like `wait_until`, for a condition on acknowledged updates or serving nodes."""
+        controls = self.controls
+        deadline = controls.now_seconds() + timeout_seconds
+
+        def has_progressed() -> bool:
+            return controls.await_progress(condition, min(LONGEST_BLOCK_SECONDS, deadline - controls.now_seconds()))
+
+        return await self.wait_until(has_progressed, timeout_seconds)
+
     async def wait_for_updates(self, count: int = FEW_UPDATES, timeout_seconds: float | None = None) -> bool:
         """Waits until clients have had so many more updates acknowledged, and returns whether they have."""
         controls = self.controls
         if timeout_seconds is None:
             timeout_seconds = max(UPDATE_TIMEOUT_SECONDS * controls.tempo, 2 * self.failover_seconds)
         wanted = controls.acknowledged_updates() + count
-        await self.wait_until(
+        await self._wait_for_progress(
             lambda: controls.acknowledged_updates() >= wanted or not controls.is_under_load(), timeout_seconds
         )
         return controls.acknowledged_updates() >= wanted
 
     async def wait_until_serving(self, nodes: Sequence[str]) -> bool:
         timeout_seconds = START_TIMEOUT_SECONDS * self.controls.tempo
-        return await self.wait_until(lambda: all(map(self.controls.is_serving, nodes)), timeout_seconds)
+        return await self._wait_for_progress(lambda: all(map(self.controls.is_serving, nodes)), timeout_seconds)
 
     def current_leader(self, among: Sequence[str] | None = None) -> str | None:
         """Asks the nodes once, and returns the one that claims to lead in the highest term."""

@@ -5,7 +5,7 @@ A simulated fault always ends at its planned time, so a move that takes longer i
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from functools import cache
 from typing import Any
 
@@ -58,6 +58,9 @@ class SimulatedControls:
 
     def is_serving(self, node: str) -> bool:
         return self._scene.hosts[node].up
+
+    def await_progress(self, condition: Callable[[], bool], _timeout_seconds: float) -> bool:
+        return condition()
 
     def cut(self, edges: Sequence[Edge]) -> Injection:
         return self._inject(PARTITION, edges=edges)

@@ -65,6 +65,9 @@ class FakeCluster:
     def is_serving(self, _node):
         return True
 
+    def await_progress(self, condition, _timeout_seconds):
+        return condition()
+
     def is_under_load(self):
         return True
 
