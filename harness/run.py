@@ -10,7 +10,7 @@ from __future__ import annotations
 import platform
 import shlex
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -37,6 +37,9 @@ from splitbrain.harness.systems.catalog import OWN, Adapter, make_ready
 from splitbrain.harness.systems.splitbrain_builds import simulator_digest
 from splitbrain.harness.world.conditions import Conditions
 
+Draw = bool | Literal["unless-pass"]
+"""Whether a run gets a report, which takes seconds to draw."""
+
 
 def run(
     plan: Plan,
@@ -44,13 +47,12 @@ def run(
     argv: list[str] | None = None,
     command: str = "",
     *,
-    draw_pass: bool = True,
+    draw: Draw = True,
     remember: bool = True,
 ) -> RunResult:
     """Makes one run and judges it; everything is kept in its folder. `command` makes it again, if the plan's own would not do.
 
-    Without `draw_pass`, a run that passes gets no report, which takes seconds to draw. Without `remember`, chaos on
-    real nodes depends on the seed alone, and later runs do not know what it has tried.
+    Without `remember`, chaos on real nodes depends on the seed alone, and later runs do not know what it has tried.
 
     Raises:
         UsageError: the plan makes no sense, or its build does not exist.
@@ -70,7 +72,7 @@ def run(
     scenario = scenario_of(plan, memory)
     for sentence in warnings(plan, scenario.faults):
         progress.say(sentence)
-    return run_scenario(scenario, progress, argv, command, adapter, draw_pass=draw_pass, memory=memory)
+    return run_scenario(scenario, progress, argv, command, adapter, draw=draw, memory=memory)
 
 
 def run_scenario(
@@ -80,8 +82,7 @@ def run_scenario(
     command: str = "",
     adapter: Adapter | None = None,
     *,
-    draw: bool = True,
-    draw_pass: bool = True,
+    draw: Draw = True,
     memory: SearchMemory | None = None,
 ) -> RunResult:
     """Like `run`, for a scenario that is drawn already. With `memory`, the run continues that search."""
@@ -110,8 +111,8 @@ def run_scenario(
         coverage = summarize_search(plan, memory, record, log.unavailable)
         crash_points = memory.crash_points  # without this run's crashes, unless it reached the final checks
     log.crash_points = summarize(crash_points, log.crash_visits)
-    if judgement.outcome == "pass" and not draw_pass:
-        draw = False
+    if draw == "unless-pass":
+        draw = judgement.outcome != "pass"
     return write_results(scenario, folder, facts, log, judgement, progress, draw=draw, coverage=coverage)
 
 

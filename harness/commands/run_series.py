@@ -8,16 +8,18 @@ from collections.abc import Sequence
 
 import msgspec
 
+from splitbrain.harness.clusters.fork_client import FORK_SERVER
 from splitbrain.harness.judging.earlier import is_interrupted
 from splitbrain.harness.judging.signature import signatures_of
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.progress import watcher
 from splitbrain.harness.results import RunResult
-from splitbrain.harness.run import run
+from splitbrain.harness.run import Draw, run
 
 LAST_RUN_MARGIN = 1.2  # a run may take longer than those before it
 
 
+@FORK_SERVER.keep_alive()
 def run_series(plan: Plan, seeds: range, budget_s: float | None, *, keep_going: bool = False) -> list[RunResult]:
     """Runs each seed until the budget is spent, the user interrupts, or, unless `keep_going`, a run has a violation."""
     started = time.monotonic()
@@ -29,8 +31,9 @@ def run_series(plan: Plan, seeds: range, budget_s: float | None, *, keep_going: 
         # Reports take time from the search. Of the passes only the last needs one, which shows the whole coverage.
         expected_s = elapsed_s / len(results) if results else plan.seconds
         may_be_last = budget_s is None or seed == seeds[-1] or elapsed_s + LAST_RUN_MARGIN * expected_s >= budget_s
+        draw: Draw = True if may_be_last else "unless-pass"
         progress = watcher()
-        result = run(msgspec.structs.replace(plan, seed=seed), progress, sys.argv[1:], draw_pass=may_be_last)
+        result = run(msgspec.structs.replace(plan, seed=seed), progress, sys.argv[1:], draw=draw)
         results.append(result)
         if is_interrupted(result) or (result.outcome == "violation" and not keep_going):
             break

@@ -112,7 +112,7 @@ def small_plan(adapter_file, faults):
 @pytest.mark.slow
 @pytest.mark.thorough
 def test_a_single_node_passes_under_maintenance_and_kills(adapter_file):
-    result = run(small_plan(adapter_file, ("maintenance", "kill")), Quiet(), draw_pass=False)
+    result = run(small_plan(adapter_file, ("maintenance", "kill")), Quiet(), draw="unless-pass")
     assert result.outcome == "pass", result.reasons
     steps = map(json.loads, Path(result.run, "faults.jsonl").read_text().splitlines())
     completed = [step["evidence"]["completed"] for step in steps if "completed" in step.get("evidence", {})]
@@ -124,7 +124,7 @@ def test_a_single_node_passes_under_maintenance_and_kills(adapter_file):
 @pytest.mark.slow
 @pytest.mark.thorough
 def test_a_replay_repeats_the_settings_that_chaos_chose(adapter_file):
-    result = run(small_plan(adapter_file, ("chaos",)), Quiet(), draw_pass=False)
+    result = run(small_plan(adapter_file, ("chaos",)), Quiet(), draw="unless-pass")
     threshold = Path(result.run, "nodes/n1/threshold").read_text()
     scenario = original_of(adapter_file.parent, result.run).scenario
     assert scenario.plan.varied_options == (f"threshold={threshold}",)

@@ -142,7 +142,7 @@ def test_a_search_does_not_even_watch_the_first_start_of_a_shell(adapter, tmp_pa
         adapter.read_text().replace("[sys.executable,", """["sh", "-c", 'exec "$@"', "sh", sys.executable,""")
     )
     plan = Plan(**{**single_node(adapter, "safe", tmp_path), "faults": ("crash:kill",), "seconds": 10.0})
-    phases = {point.phase for point in run(plan, Quiet(), draw_pass=False).crash_points}
+    phases = {point.phase for point in run(plan, Quiet(), draw="unless-pass").crash_points}
     assert phases
     assert "first-start" not in phases
 
@@ -150,7 +150,7 @@ def test_a_search_does_not_even_watch_the_first_start_of_a_shell(adapter, tmp_pa
 @pytest.mark.thorough
 def test_a_search_watches_one_first_start_and_crashes_the_next(adapter, tmp_path):
     plan = Plan(**{**single_node(adapter, "safe", tmp_path), "faults": ("crash:kill",), "seconds": 10.0})
-    records = [run(plan, Quiet(), draw_pass=False) for _ in range(2)]
+    records = [run(plan, Quiet(), draw="unless-pass") for _ in range(2)]
     assert "violation" not in {record.outcome for record in records}
     assert [saved_parameters(record).get("phase") == "first-start" for record in records] == [False, True]
     assert any(point.tries for point in records[1].crash_points if point.phase == "first-start")

@@ -35,8 +35,8 @@ def search(monkeypatch, outcome, operations):
     """Spends a budget of 100 s on runs of 30 s by a clock that the test sets. Returns which runs may draw a pass."""
     draws = []
 
-    def fake_run(plan, *_, draw_pass):
-        draws.append(draw_pass)
+    def fake_run(plan, *_, draw):
+        draws.append(draw)
         return msgspec.structs.replace(result_of(plan, outcome, []), operations={"ok": operations})
 
     monkeypatch.setattr(run_series, "run", fake_run)
@@ -46,7 +46,7 @@ def search(monkeypatch, outcome, operations):
 
 
 def test_only_the_last_pass_of_a_budget_gets_a_report(monkeypatch):
-    assert search(monkeypatch, "pass", 500) == [False, False, False, True]
+    assert search(monkeypatch, "pass", 500) == ["unless-pass", "unless-pass", "unless-pass", True]
 
 
 def test_a_store_that_does_not_start_ends_the_search(monkeypatch):
@@ -109,11 +109,11 @@ def test_keep_going_is_refused_where_it_would_do_nothing(options, advice):
 @pytest.mark.thorough
 def test_a_second_run_continues_the_first_unless_it_is_part_of_a_comparison(tmp_path):
     plan = Plan(nodes=3, faults=("chaos",), seconds=10, rate=50, concurrency=6, out=str(tmp_path))
-    first, second = (run(plan, Quiet(), draw_pass=False) for _ in range(2))
+    first, second = (run(plan, Quiet(), draw="unless-pass") for _ in range(2))
     assert second.coverage.so_far == first.coverage.this_run + second.coverage.this_run
     schedules = [json.loads(Path(record.run, "schedule.json").read_text()) for record in (first, second)]
     assert schedules[0] != schedules[1]
     for record in (first, second):
         assert Path(record.run, "report.html").exists() == (record.outcome != "pass")
-    assert run(plan, Quiet(), draw_pass=False, remember=False).coverage is None
+    assert run(plan, Quiet(), draw="unless-pass", remember=False).coverage is None
     assert memory_file.load(plan).totals.runs == 2
