@@ -10,6 +10,7 @@ import msgspec
 from splitbrain.harness.cluster import FINAL_PHASES, NANOSECONDS, Fault
 from splitbrain.harness.faults.crash_words import crashes_in
 from splitbrain.harness.ground.crash_coverage import Phase, Visit
+from splitbrain.harness.judging.findings import Finding
 from splitbrain.harness.judging.judge import Judgement
 from splitbrain.harness.judging.run_log import RunLog, last_crash_of
 from splitbrain.harness.search.kinds import kind_of
@@ -20,7 +21,8 @@ def record_run(log: RunLog, judgement: Judgement, fingerprint: str) -> RunRecord
     """Returns what the run has tried. `fingerprint` changes whenever the store is known to have changed."""
     # Without the final reads and checks, a run has not shown that the store survived its faults.
     is_checked = log.ended or judgement.outcome == "violation"
-    culprit = _last_fault_before_violation(log, judgement)
+    violations = [finding for finding in judgement.findings if finding.outcome == "violation"]
+    culprit = _last_fault_before(violations, log, judgement)
     attempts = list(_attempts(log, culprit, is_checked=is_checked))
     last_response_ns = log.completions[-1][0] if log.completions else 0
     totals = Totals(
@@ -33,10 +35,9 @@ def record_run(log: RunLog, judgement: Judgement, fingerprint: str) -> RunRecord
     failed_point = None
     if culprit is not None and {"phase", "point"} <= culprit.parameters.keys():
         failed_point = FailedPoint(Phase(culprit.parameters["phase"]), culprit.parameters["point"])
-    visits = log.crash_visits if is_checked else []
-    # An error in a log does not end the run, and often has nothing to do with the latest crash.
-    if any(finding.outcome == "violation" and finding.check != "log" for finding in judgement.findings):
-        visits = _mark_failed_visits(visits, culprit)
+    # An error that was only logged costs the search nothing, and often has no connection with the last crash.
+    costly = [finding for finding in violations if finding.check != "log"]
+    visits = _mark_failed_visits(log.crash_visits, _last_fault_before(costly, log, judgement)) if is_checked else []
     return RunRecord(totals, attempts, visits, failed_point, fingerprint)
 
 
@@ -66,9 +67,8 @@ def _attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool) -> Iterat
         yield FaultAttempt(kind_of(fault), round(duration_ns / NANOSECONDS, 3), took_effect, failed=fault is culprit)
 
 
-def _last_fault_before_violation(log: RunLog, judgement: Judgement) -> Fault | None:
+def _last_fault_before(violations: Sequence[Finding], log: RunLog, judgement: Judgement) -> Fault | None:
     """Returns the best guess at a violation's cause. Only `shrink` can show that an earlier fault was not needed."""
-    violations = [finding for finding in judgement.findings if finding.outcome == "violation"]
     if not violations:
         return None
     times = [finding.at_ns for finding in violations if finding.at_ns is not None]

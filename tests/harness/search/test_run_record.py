@@ -58,3 +58,9 @@ def test_the_wait_for_a_broken_store_is_not_charged():
 def test_an_interrupted_run_covers_nothing():
     assert record("pass").totals.faults == 2
     assert record("inconclusive", ended=False).totals.faults == 0
+
+
+def test_an_earlier_error_in_a_log_does_not_hide_the_crash_point_that_broke_a_node():
+    logged = Finding("violation", "log", node="n1", at_ns=2 * NANOSECONDS)
+    exited = Finding("violation", "exit", node="n1", at_ns=25 * NANOSECONDS)
+    assert [visit.failed for visit in record("violation", [logged, exited]).crash_visits] == [False, True, False]
