@@ -62,6 +62,9 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
                 if name and term not in terms:
                     terms.add(term)
                     restart(stage.nodes[name])
+            if not terms:
+                life.tell("not-reached", reason="other faults kept the cluster without a leader")
+                return
         case _:
             for each in nodes:
                 restart(each)

@@ -22,6 +22,7 @@ from splitbrain.harness.faults.compound.script import GaveUpError, NoLeaderError
 from splitbrain.harness.faults.crash_parameters import validate_parameters
 from splitbrain.harness.faults.crash_phases import CrashScript
 from splitbrain.harness.faults.life import FaultLife
+from splitbrain.harness.faults.restarts import RESTART
 from splitbrain.harness.ground.crash_coverage import Choice, Phase
 from splitbrain.harness.ground.disks import Disks, Syncs, TrapState
 from splitbrain.harness.ground.fault_context import Hit
@@ -59,6 +60,14 @@ def fault_with(parameters, kind="kill"):
 
 def life_on(stage, fault):
     return FaultLife(fault, lambda _id, phase, _resolved, evidence: stage.told.append((phase, evidence)), leader="n1")
+
+
+def test_a_succession_that_meets_no_leader_is_not_reached(stage, disks, monkeypatch):
+    stage.context.operator.leader.return_value = None
+    life = life_on(stage, Fault("restart-1", "restart", "succession", ("all",), {"order": ("n1", "n2")}, 0, 1))
+    monkeypatch.setattr(life, "wait_for_end", Mock(side_effect=[False, True]))
+    RESTART.on_nodes.live(life, stage.context, Hit(("n1", "n2"), ()))
+    assert [phase for phase, _ in stage.told] == ["installed", "not-reached"]
 
 
 def run_crash(stage, kind, **parameters):
