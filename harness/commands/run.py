@@ -245,10 +245,7 @@ def command(
 ) -> None:
     if story:
         _tell_story(_given(context, list(context.params)), workload, json=json)
-    if seed is not None and seeds is not None:
-        raise UsageError("--seed and --seeds cannot be combined: give one of the two")
-    if keep_going:
-        _check_keep_going(cluster, has_many_runs=seeds is not None or budget is not None)
+    _check_combination(_given(context, list(context.params)), cluster, schedule)
     budget_s = budget_seconds(budget)
     first = secrets.randbelow(2**31) if seed is None else seed
     plan = with_workloads(
@@ -276,8 +273,6 @@ def command(
         split(workload),
     )
     plan = mark_as_given(plan, named_fields(context))
-    if schedule and "faults" in _given(context, ("faults",)):
-        raise UsageError("--faults and --schedule cannot be combined: give one of the two")
     plan = checked(scheduled(plan, schedule) if schedule else plan)
     if seeds is None and budget is None:
         _once(plan, json=json, with_promises=promises)
@@ -287,10 +282,15 @@ def command(
     _several(plan, chosen, budget_s, json=json, keep_going=keep_going)
 
 
-def _check_keep_going(cluster: str, *, has_many_runs: bool) -> None:
-    if not has_many_runs:
+def _check_combination(given: Collection[str], cluster: str, schedule: str) -> None:
+    """Raises `UsageError` if the given options contradict each other."""
+    if "seed" in given and "seeds" in given:
+        raise UsageError("--seed and --seeds cannot be combined: give one of the two")
+    if schedule and "faults" in given:
+        raise UsageError("--faults and --schedule cannot be combined: give one of the two")
+    if "keep_going" in given and "seeds" not in given and "budget" not in given:
         raise UsageError("--keep-going needs more than one run: add --budget or --seeds")
-    if cluster == "sim":
+    if "keep_going" in given and cluster == "sim":
         raise UsageError(f"--keep-going is for real nodes; in the simulator, use `{PROGRAM} campaign`")
 
 
