@@ -81,7 +81,7 @@ class Clocks:
             raise GroundError(f"the clocks of process {pid} cannot be replaced: {error.strerror or error}") from error
 
     def _replace(self) -> None:
-        image = os.pread(self._memory, self._end - self._begin, self._begin)
+        image = self._read(self._begin, self._end - self._begin)
         places = [RUNNING]
         for _ in range(LOOKS):  # a signal to stop takes a moment to reach all threads
             places = [_place(task) for task in Path(f"/proc/{self._pid}/task").iterdir()]
@@ -113,8 +113,17 @@ class Clocks:
         if self._caller_places - {except_at}:
             raise Busy(f"process {self._pid} is asking for the time")
 
+    def _read(self, place: int, size: int) -> bytes:
+        content = os.pread(self._memory, size, place)
+        if not content:  # even a stopped process can be killed
+            raise Busy(f"process {self._pid} has ended")
+        return content
+
     def _write(self, place: int, content: bytes) -> None:
-        if os.pwrite(self._memory, content, place) != len(content):
+        written = os.pwrite(self._memory, content, place)
+        if not written:
+            raise Busy(f"process {self._pid} has ended")
+        if written != len(content):
             raise OSError("its memory cannot be written")
 
     def _bend(self, clock: int, bend: Bend) -> None:
@@ -122,7 +131,7 @@ class Clocks:
 
     def bend_of(self, clock: int) -> Bend:
         """How a clock is bent now."""
-        return Bend(*BEND.unpack(os.pread(self._memory, BEND.size, self._bends + BEND.size * clock)))
+        return Bend(*BEND.unpack(self._read(self._bends + BEND.size * clock, BEND.size)))
 
     def ahead(self, clock: int) -> int:
         """By how many nanoseconds it shows more than the true one."""

@@ -160,3 +160,11 @@ def test_a_process_that_has_just_ended_is_looked_for_again() -> None:
     """A store may end because its clock is wrong, while that is being set right."""
     with pytest.raises(Busy, match="has ended"):
         Clocks(2**22 + 1)  # more than any process has
+
+
+def test_a_process_that_is_killed_during_a_change_is_looked_for_again() -> None:
+    teller = Teller()
+    with teller.stopped() as pid, closing(Clocks(pid)) as found:
+        teller.close()
+        with pytest.raises(Busy, match="has ended"):
+            found.change(WALL, jump=HOUR)
