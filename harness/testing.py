@@ -365,7 +365,7 @@ def leased(wanted: dict[str, Any], folder: Path, record: Recorder) -> Iterator[L
     validate_node_count(asked.nodes, "nodes")
     workload = _load_workload(asked.workload)
     options = tuple(_format_setting(name, value) for name, value in asked.settings.items())
-    facts = {"cluster": asked.cluster, "seed": 1, "limits": {}}
+    facts = {"cluster": asked.cluster, "seed": 1, "node_count": asked.nodes, "limits": {}}
     said: list[str] = []
     try:
         adapter = make_ready(asked.system, asked.build, facts, said.append, options)

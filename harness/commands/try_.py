@@ -52,7 +52,7 @@ def command(
     validate_node_count(nodes)
     say, opened = watcher().say, OPENERS[known("cluster", cluster, OPENERS)]
     # The workload is for programs of Maelstrom, which know one at a time; other adapters do not ask for it.
-    adapter = make_ready(system, build, {"cluster": cluster, "seed": 1}, say, tuple(options))
+    adapter = make_ready(system, build, {"cluster": cluster, "seed": 1, "node_count": nodes}, say, tuple(options))
     try:
         trial = check_and_cache(adapter.told(workloads=["register"]), opened, say, nodes)
     except ClusterError:
