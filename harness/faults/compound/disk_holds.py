@@ -15,6 +15,8 @@ from splitbrain.harness.faults.compound.real import real_controls
 from splitbrain.harness.faults.compound.script import (
     ELECTION_TIMEOUT_SECONDS,
     LEADER_POLL_SECONDS,
+    START_TIMEOUT_SECONDS,
+    Effect,
     NoLeaderError,
     Script,
 )
@@ -27,7 +29,10 @@ NO_CALL = Trap(None)  # it only records the points that a node passes
 SAMPLES = 3
 UPDATES_PER_SAMPLE = 2
 POLL_SECONDS = 0.005  # each poll is a request to the process that answers the node's system calls
-IDLE_SHARE = 1 / 5  # of the failover time: longer than the gaps within a start, and shorter than an election timeout
+
+# Durations are shares of the store's failover time.
+IDLE_SHARE = 1 / 5  # longer than the gaps within a start, and shorter than an election timeout
+STALL_SHARE = 1 / 4  # several heartbeats, but less than an election timeout
 
 
 class DiskHold:
@@ -81,6 +86,17 @@ class CampaignHold(DiskHold):
         return self._is_campaigning
 
 
+async def wait_for_starts(script: Script, nodes: Sequence[str], campaigns: Sequence[CampaignHold]) -> None:
+    """Waits until the nodes serve, and meanwhile polls the holds, which would otherwise block a start."""
+
+    def are_serving() -> bool:
+        for campaign in campaigns:
+            campaign.is_waiting()
+        return all(map(script.controls.is_serving, nodes))
+
+    await script.wait_until(are_serving, START_TIMEOUT_SECONDS * script.controls.tempo, POLL_SECONDS)
+
+
 async def find_log_sync(script: Script) -> Trap:
     """Watches a few updates, and returns a trap for the sync that most of them come with, or else for any sync."""
     disks = real_controls(script).context.disks
@@ -112,6 +128,26 @@ async def wait_for_all(script: Script, holds: Sequence[DiskHold], timeout_second
     for hold in holds:
         script.record(f"{hold.node} waits before `{hold.point}`")
     return True
+
+
+async def cut_power_in_sync(script: Script, nodes: Sequence[str]) -> Effect:
+    """Cuts the power of the nodes while they wait in a sync of several updates, which they may have acknowledged.
+
+    A node that works in a single loop takes no updates while it waits. So one sync is held for a batch to build up, and
+    the power is cut in the next one.
+    """
+    stall_seconds = STALL_SHARE * script.failover_seconds
+    holds = [DiskHold(script, node, ANY_SYNC) for node in nodes]
+    await script.sleep(stall_seconds)
+    for hold in holds:
+        hold.advance()
+    await script.sleep(stall_seconds)
+    for hold in holds:
+        if hold.is_waiting():
+            script.record(f"{hold.node} waits before `{hold.point}`")
+    outage = script.cut_power(*nodes)
+    script.end(*(hold.effect for hold in holds))
+    return outage
 
 
 async def catch_new_leader(script: Script, holds: Sequence[DiskHold]) -> DiskHold:

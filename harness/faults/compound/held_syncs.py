@@ -9,25 +9,28 @@ from __future__ import annotations
 import errno
 from collections.abc import Sequence
 from contextlib import ExitStack
-from functools import partial
 
 from splitbrain.harness.faults.compound.controls import Injection
 from splitbrain.harness.faults.compound.disk_holds import (
     ANY_SYNC,
+    STALL_SHARE,
     CampaignHold,
     DiskHold,
     catch_new_leader,
+    cut_power_in_sync,
     find_log_sync,
     wait_for_all,
+    wait_for_starts,
 )
 from splitbrain.harness.faults.compound.failovers import VISIBLE_UPDATES, handover
 from splitbrain.harness.faults.compound.move import Move
 from splitbrain.harness.faults.compound.real import RealControls, real_controls
 from splitbrain.harness.faults.compound.recoveries import followers_lose_power
-from splitbrain.harness.faults.compound.script import ELECTION_TIMEOUT_SECONDS, LEADER_POLL_SECONDS, GaveUpError, Script
+from splitbrain.harness.faults.compound.script import GaveUpError, Script
 from splitbrain.harness.ground.disks import Manner
 
-STALL_SHARE = 1 / 4  # of the failover time: several heartbeats, but less than an election timeout
+TAIL_SHARE = 0.4  # of the failover time: most of an election timeout
+
 FAMILIES = frozenset({"partition", "kill", "pause", "power", "stall"})
 
 
@@ -47,40 +50,44 @@ async def double_vote(script: Script) -> None:
     favorite = script.others(rival)[0]
     voters, bystanders = _split_voters(script, rival, favorite)
     script.controls.expect_power_cut(voters)
+    log_sync = await find_log_sync(script)
 
     # The voters fall behind, so that they can vote for either candidate. Both candidates get ready for the same term.
+    # Without pre-vote, they are held when they begin to campaign. With pre-vote, they wait until they reach the voters.
     outage = script.kill(*voters)
     await script.wait_for_updates(2, script.failover_seconds)
-    script.separate(rival, favorite)
     rival_outage = script.kill(rival)
+    campaigns = [CampaignHold(script, rival), CampaignHold(script, favorite)]
     for node in bystanders:
         script.kill(node)
-    campaigns = [CampaignHold(script, rival), CampaignHold(script, favorite)]
+    rival_isolation = script.isolate(rival)
     script.end(rival_outage)
-    are_ready = await wait_for_all(script, campaigns, 2 * script.failover_seconds)
+    await wait_for_starts(script, [rival], campaigns)
+    await wait_for_all(script, campaigns, script.failover_seconds)
     script.end(outage)
-    # With pre-vote, nodes campaign only once the voters are back.
-    if not are_ready and not await wait_for_all(script, campaigns, ELECTION_TIMEOUT_SECONDS * script.controls.tempo):
-        raise GaveUpError
-    await script.wait_until_serving(voters)
+    await wait_for_starts(script, voters, campaigns)
 
-    *voter_holds, favorite_hold = [DiskHold(script, node, ANY_SYNC) for node in (*voters, favorite)]
-    await catch_new_leader(script, [favorite_hold, *voter_holds])
+    # Each held sync slows the election down, which has to end before it times out. So the favorite holds only its log.
+    voter_holds = [DiskHold(script, node, ANY_SYNC) for node in voters]
+    favorite_hold = DiskHold(script, favorite, log_sync)
+    if await catch_new_leader(script, [favorite_hold, *voter_holds]) is not favorite_hold:
+        raise GaveUpError
+    term = script.controls.leader_term(favorite)
     outage = script.cut_power(*voters)
-    silence = script.hold([(favorite, voter) for voter in voters])  # voters that hear a leader ignore candidates
-    script.end(*(hold.effect for hold in voter_holds), outage)
+    favorite_isolation = script.isolate(favorite)  # voters that hear a leader ignore candidates
+    script.end(*(hold.effect for hold in voter_holds), rival_isolation, outage)
     await script.wait_until_serving(voters)
     script.end(campaigns[0].effect)
-    has_won = await script.wait_until(
-        partial(script.current_leader, [rival]), script.failover_seconds / 2, LEADER_POLL_SECONDS
-    )
-    script.record(f"{rival} {'leads' if has_won else 'was not elected'}")
-    script.end(silence)
-    if has_won:
-        await script.wait_for_updates()
-        await script.sleep(STALL_SHARE * script.failover_seconds)  # for the first winner to reach the voters again
-    script.end(favorite_hold.effect)
+    leader = await script.wait_for_leader([rival, *voters])
+    if script.controls.leader_term(leader) != term:
+        return
+
+    await script.wait_for_updates()
+    script.end(favorite_isolation)
+    await script.sleep(STALL_SHARE * script.failover_seconds)  # for the first winner to reach the voters again
+    script.end_all()
     await script.wait_for_updates(VISIBLE_UPDATES)
+    await _show_state(script, favorite)
 
 
 async def figure_8(script: Script) -> None:
@@ -121,33 +128,55 @@ async def figure_8(script: Script) -> None:
     outage = script.cut_power(*voters)
     script.end(*(hold.effect for hold in voter_holds), outage, second_outage)
     await script.wait_until_serving([second, *voters])
-    await script.wait_for_leader(script.others(first))
+    if await script.wait_for_leader(script.others(first)) != second:
+        return  # the voters got an entry of the new term together with the old ones, so these are rightly committed
     await script.wait_for_updates()
     script.end(pause, *bystander_outages)
+    await script.wait_for_updates()
     await _show_state(script, first)
 
 
 async def stale_tail(script: Script) -> None:
     """Lets a node with uncommitted entries hear what is committed before it gets the entries that replace its own."""
     old_leader = await script.wait_for_stable_leader()
-    isolation = script.isolate(old_leader)
-    leader = await script.wait_for_successor(old_leader)
-    outage = script.kill(old_leader)  # otherwise it would campaign, and depose its successor when it returns
-    script.end(isolation)
-    await script.wait_for_updates(VISIBLE_UPDATES)
+    silence = script.mute(old_leader)  # updates that followers forward still reach it, and add to its tail
+    await script.sleep(TAIL_SHARE * script.failover_seconds)
+    outage = script.kill(old_leader)  # so it neither hears its successor's first request nor campaigns
+    leader = await script.wait_for_leader(script.others(old_leader))
+    await script.wait_for_updates(1)  # as few as possible, so that the commit index stays within the tail
     hold = DiskHold(script, leader, ANY_SYNC)
+    script.end(silence)
     await hold.wait(script.failover_seconds)
+    # From now on no other node can be elected, and updates need the old leader. If it commits its tail and refuses the
+    # repair, the commit index stays where it is, so the node can serve reads before a snapshot replaces its state.
+    script.isolate(*script.largest_minority(leader, old_leader))
     script.end(outage)
     await script.wait_until_serving([old_leader])
     await script.sleep(STALL_SHARE * script.failover_seconds)
     script.end(hold.effect)
+    await script.wait_for_updates()
     await _show_state(script, old_leader)
 
 
 async def _show_state(script: Script, node: str) -> None:
-    """Lets the node catch up, and then serve clients as the leader."""
-    await script.wait_for_updates()
+    """Lets the node serve clients as the leader."""
     await script.promote(node)
+    await script.wait_for_updates(VISIBLE_UPDATES)
+
+
+async def leader_loses_power(script: Script) -> None:
+    """Exposes leaders that count their own copy of an entry before it is durable."""
+    leader = await script.wait_for_stable_leader()
+    script.controls.expect_power_cut([leader])
+    # The nodes are killed, because they would get the entries later if their links were only held back.
+    lagging_nodes = script.largest_minority(leader)
+    absence = script.kill(*lagging_nodes)
+    outage = await cut_power_in_sync(script, [leader])
+    witnesses = script.largest_minority(leader, *lagging_nodes)
+    script.isolate(*witnesses)
+    script.end(outage, absence)
+    await script.wait_until_serving([leader, *lagging_nodes])
+    await script.wait_for_leader(script.others(*witnesses))
     await script.wait_for_updates(VISIBLE_UPDATES)
 
 
@@ -195,7 +224,7 @@ MOVES = (
         name="double-vote",
         summary="the voters of a new leader lose power, and another node asks for their votes in the same term",
         play=double_vote,
-        families=FAMILIES - {"pause"} | {"clog"},
+        families=FAMILIES - {"pause"},
         simulated_play=followers_lose_power,
     ),
     Move(
@@ -211,6 +240,13 @@ MOVES = (
         play=stale_tail,
         families=FAMILIES - {"pause", "power"},
         simulated_play=handover,
+    ),
+    Move(
+        name="leader-loses-power",
+        summary="the leader loses power in a sync, and restarts among nodes that have missed its last updates",
+        play=leader_loses_power,
+        families=FAMILIES - {"pause"},
+        simulated_play=followers_lose_power,
     ),
     Move(
         name="all-disks-fail",

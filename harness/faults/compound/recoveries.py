@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from functools import partial
+
+from splitbrain.harness.faults.compound.disk_holds import cut_power_in_sync
 from splitbrain.harness.faults.compound.failovers import VISIBLE_UPDATES
 from splitbrain.harness.faults.compound.move import Move
 from splitbrain.harness.faults.compound.script import Script
@@ -10,13 +13,16 @@ MISSED_UPDATES = 150  # with a small snapshot threshold, a node that has missed 
 MAX_ABSENCE_FAILOVERS = 4
 
 
-async def followers_lose_power(script: Script) -> None:
+async def followers_lose_power(script: Script, *, in_sync: bool = False) -> None:
     """Exposes acknowledgements before the sync, reads before a new leader has caught up, and forgotten terms."""
     script.controls.expect_power_cut(script.nodes)
     old_leader = await script.wait_for_stable_leader()
     followers = script.others(old_leader)
-    await script.wait_for_updates(1)
-    outage = script.cut_power(*followers)
+    if in_sync:
+        outage = await cut_power_in_sync(script, followers)
+    else:
+        await script.wait_for_updates(1)
+        outage = script.cut_power(*followers)
     isolation = script.isolate(old_leader)
     # On slow links the next leader takes a while to learn what is committed.
     slow_links = script.slow_down_links()
@@ -55,9 +61,10 @@ MOVES = (
     Move(
         name="followers-lose-power",
         summary="all followers lose power, and restart while the leader is cut off",
-        play=followers_lose_power,
-        families=frozenset({"partition", "delay", "kill", "power"}),
+        play=partial(followers_lose_power, in_sync=True),
+        families=frozenset({"partition", "delay", "kill", "power", "stall"}),
         needs_leader=False,
+        simulated_play=followers_lose_power,
     ),
     Move(
         name="relapse",

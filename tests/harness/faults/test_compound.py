@@ -18,7 +18,7 @@ from splitbrain.harness.run import run_scenario
 from splitbrain.harness.simulation.scenario import scenario_of
 from splitbrain.harness.simulation.simulate import simulate
 
-SIMULATED_MOVES = [name for name, move in MOVES.items() if move.simulated_play is None]
+SIMULATED_MOVES = ["followers-lose-power", *(name for name, move in MOVES.items() if move.simulated_play is None)]
 
 
 def plan_with(moves, nodes=3, seconds_per_move=3.0, **options):

@@ -15,7 +15,9 @@ from splitbrain.harness.faults.compound.disk_holds import (
     CampaignHold,
     DiskHold,
     catch_new_leader,
+    cut_power_in_sync,
     find_log_sync,
+    wait_for_starts,
 )
 from splitbrain.harness.faults.compound.held_syncs import fail_syncs
 from splitbrain.harness.faults.compound.script import NoLeaderError, Script
@@ -78,6 +80,10 @@ class FakeCluster:
         count, leader = self._leader_after or (0, None)
         return int(node == leader and len(self.completed) >= count)
 
+    def cut_power(self, nodes):
+        self.pending_at_power_cut = [call for call in self.pending if call[1] in nodes]
+        return Injection("power cut", lambda: None, lambda: True)
+
     def arm_trap(self, node, trap):
         self.disarm_trap(node)
         self._traps[node] = trap
@@ -122,6 +128,21 @@ def test_a_node_gets_through_its_start_and_is_held_at_its_campaign():
     cluster.script.end_all()
     assert not cluster.pending
     assert cluster.script.took_effect
+
+
+def test_the_wait_for_a_start_does_not_block_that_start():
+    start = [(0.05, "n1", "sync state"), (0.06, "n1", "sync log")]
+    cluster = FakeCluster(start)
+    cluster.is_serving = lambda _node: not cluster.pending
+    cluster.play(wait_for_starts(cluster.script, ["n1"], [CampaignHold(cluster.script, "n1")]))
+    assert not cluster.pending
+
+
+def test_the_power_is_cut_in_the_sync_after_the_one_during_which_a_batch_has_built_up():
+    syncs = [(0.01, "n1", "sync log"), (0.02, "n1", "sync log")]
+    cluster = FakeCluster(syncs)
+    cluster.play(cut_power_in_sync(cluster.script, ["n1"]))
+    assert cluster.pending_at_power_cut == syncs[1:]
 
 
 @pytest.mark.parametrize("vote_file", ["vote", "log"])
