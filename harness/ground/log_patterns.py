@@ -56,11 +56,10 @@ PYTHON_BUGS = (
 )
 PYTHON_STACK = r"Traceback \(most recent call last\):\n(?: .*\n)+"
 PYTHON_CHAIN = r"\n\n(?:During handling of the above exception|The above exception was the direct cause).*\n\n"
-# Of chained exceptions only the last one counts: the program has handled the others.
-PYTHON_TRACEBACK = (
-    rf"(?:{PYTHON_STACK}\S.*{PYTHON_CHAIN})*"
-    rf"(?P<stack>{PYTHON_STACK})(?P<error>(?:{PYTHON_BUGS})\b.*)(?!.*{PYTHON_CHAIN})"
-)
+# A program may expect a KeyError, say, and fail for another reason while it handles that. So of chained exceptions only
+# the last one counts, or a failed assertion.
+PYTHON_ERROR = rf"AssertionError\b.*|(?:{PYTHON_BUGS})\b.*(?!.*{PYTHON_CHAIN})"
+PYTHON_TRACEBACK = rf"(?:{PYTHON_STACK}\S.*{PYTHON_CHAIN})*?(?P<stack>{PYTHON_STACK})(?P<error>{PYTHON_ERROR})"
 PYTHON_FRAME = r"(?m)^  File .*, in (\S+)\n(?:    .*\n)*(?! )"  # the last one
 
 # If several patterns match the same report, the first one counts.
@@ -119,3 +118,5 @@ NETWORK_ERROR = re.compile(
 
 HANDLED = re.compile(r"\b(TRACE|DEBUG|INFO|FINE(R|ST)?)\b|(\[|level=)(trace|debug|info)\b|(?i:\bignor(e|ed|ing)\b)")
 """In the line before a logged Java exception, this shows that the program expects the exception."""
+
+WARNING_LEVEL = re.compile(r"\b(WARN|WARNING|ERROR|SEVERE|FATAL)\b")

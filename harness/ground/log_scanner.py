@@ -6,16 +6,25 @@ import heapq
 import mmap
 import re
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.ground.log_patterns import DEFAULT_PATTERNS, HANDLED, HOST_ERROR, NETWORK_ERROR, LogPattern
+from splitbrain.harness.ground.log_patterns import (
+    DEFAULT_PATTERNS,
+    HANDLED,
+    HOST_ERROR,
+    NETWORK_ERROR,
+    WARNING_LEVEL,
+    LogPattern,
+)
 
 MAX_LINE_BYTES = 4096  # longer lines are data; only their start is searched, and only for an adapter's patterns
 MAX_REPORT_BYTES = 8192
 MAX_QUOTE_LENGTH = 400
 JAVA_CAUSE = b"Caused by: "
+MAX_HEADING_LINES = 5  # of a log message and an exception's message, before the stack trace
 COLOUR_CODE = re.compile(r"\x1b\[[\d;]*m")
 
 
@@ -83,12 +92,18 @@ def _is_handled(content: bytes | mmap.mmap, start: int, line_start: int) -> bool
     if not first_bytes.startswith((b"java.", JAVA_CAUSE)):
         return False
     earlier_lines = _lines_before(content, start, line_start)
-    if first_bytes == JAVA_CAUSE:
-        # Skips the stack traces of the exceptions that wrap this one, including the first line of the outermost.
-        for line in earlier_lines:
-            if not line.startswith((b"\t", b" ", JAVA_CAUSE)):
-                break
-    return HANDLED.search(_decode(next(earlier_lines, b""))) is not None
+    if first_bytes != JAVA_CAUSE:
+        return HANDLED.search(_decode(next(earlier_lines, b""))) is not None
+    # Above a cause are the exceptions that wrap it. The outermost one is part of a log message, or follows one.
+    headings = (_decode(line) for line in earlier_lines if not line.startswith((b"\t", b" ", JAVA_CAUSE)))
+    for heading in islice(headings, MAX_HEADING_LINES):
+        if heading.startswith("Exception in thread "):
+            return False
+        if HANDLED.search(heading):
+            return True
+        if WARNING_LEVEL.search(heading):
+            return False
+    return False
 
 
 def _lines_before(content: bytes | mmap.mmap, start: int, line_start: int) -> Iterator[bytes]:

@@ -54,6 +54,9 @@ BUGS = [
     (f"Task exception was never retrieved\nfuture: <Task finished>\n{TRACEBACK}AssertionError\n", "apply"),
     (f"Exception in thread T:\n{HANDLED_TRACEBACK}OSError: closed\n{CHAIN}{TRACEBACK}TypeError: None\n", "apply"),
     (f"ERROR failed\n{JAVA_WRAPPER}java.lang.NullPointerException\n{JAVA_STACK}", "Learner.sync"),
+    (f'INFO up\nException in thread "t" {JAVA_WRAPPER}java.lang.NullPointerException\n{JAVA_STACK}', "Learner.sync"),
+    (f"INFO up\nWARN failed: {JAVA_WRAPPER}java.lang.NullPointerException\n{JAVA_STACK}", "Learner.sync"),
+    (f"Exception in thread T:\n{TRACEBACK}AssertionError\n{CHAIN}{HANDLED_TRACEBACK}OSError: closed\n", "apply"),
     ("Fatal Python error: Segmentation fault\n", None),
 ]
 ABORTS = [
@@ -72,6 +75,8 @@ HARMLESS = [
     f"12:00 DEBUG probing\njava.lang.NullPointerException\n{JAVA_STACK}",
     f"DEBUG probing\n{JAVA_WRAPPER}java.lang.NullPointerException\n{JAVA_STACK}",
     f"Exception in thread T:\n{HANDLED_TRACEBACK}KeyError: 'x'\n{CHAIN}{TRACEBACK}BrokenPipeError: Broken pipe\n",
+    f"DEBUG probing: {JAVA_WRAPPER}java.lang.NullPointerException\n{JAVA_STACK}",
+    f"DEBUG probing\nof n2\n{JAVA_WRAPPER}java.lang.NullPointerException\n{JAVA_STACK}",
     f"ERROR:root:request failed\n{TRACEBACK}KeyError: 'x'\n",
     f"Exception in thread Thread-9:\n{TRACEBACK}BrokenPipeError: [Errno 32] Broken pipe\n",
     "thread 'peer' panicked at src/net.rs:4:5:\ncalled `Result::unwrap()` on an `Err` value: ConnectionReset\n",
