@@ -367,15 +367,16 @@ def fit(plan: Plan, offer: Offer, say: Callable[[str], None] = lambda _: None) -
 
 def _without_power_cuts(faults: tuple[str, ...], offer: Offer, say: Callable[[str], None]) -> tuple[str, ...]:
     """Keeps chaos from losing unsynced data if the store does not promise to survive that, unless the user asks for it."""
-    if offer.survives_power_cuts or POWER.name in map(family_of, faults):
+    if offer.survives_power_cuts:
         return faults
     # A node whose disk has failed restarts as after a power cut.
-    exclusions = [f"-{family.name}" for family in (POWER, DISK) if f"-{family.name}" not in faults]
-    if exclusions:
-        say(
-            "chaos leaves out power cuts and failing disks: with these settings, the store does not promise to survive them"
-        )
-    return (*faults, *exclusions)
+    descriptions = {POWER.name: "power cuts", DISK.name: "failing disks"}
+    named = {family_of(name.removeprefix("-")) for name in faults}
+    excluded = [family for family in descriptions if family not in named]
+    if excluded:
+        left_out = " and ".join(descriptions[family] for family in excluded)
+        say(f"chaos leaves out {left_out}: with these settings, the store does not promise to survive them")
+    return (*faults, *(f"-{family}" for family in excluded))
 
 
 def _default_workloads(fitting: Sequence[str], promise: str) -> tuple[str, ...]:

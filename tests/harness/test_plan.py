@@ -170,4 +170,4 @@ def test_chaos_makes_no_power_cuts_if_the_store_does_not_promise_to_survive_them
     assert set(kinds["crash"]) == {"crash:kill", "crash:stall"}
     assert any("leaves out power cuts" in note for note in notes)
     for named in (("power",), ("chaos", "power:unsynced-names")):
-        assert "power" in allowed_kinds(fit(Plan(system="theirs.py", faults=named), offer))
+        assert {"power", "disk"} & allowed_kinds(fit(Plan(system="theirs.py", faults=named), offer)).keys() == {"power"}
