@@ -219,6 +219,12 @@ class Client:
 
     def _run(self) -> None:
         self._thread = threading.get_ident()
+        try:
+            self._serve_requests()
+        except msgspec.ValidationError as error:
+            self._home.broken(f"a client got a malformed operation from the workload: {error}")
+
+    def _serve_requests(self) -> None:
         for request in self.requests:
             with self._lock:
                 self._made, self._node, self._waited = [], request.prefer or self._home.home, 0

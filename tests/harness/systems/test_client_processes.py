@@ -93,6 +93,14 @@ def test_a_completion_that_is_larger_than_a_pipe_arrives(nodes: ScriptedNodes, b
     assert beside.read(0).attempts[0].body == {"value": value}
 
 
+def test_a_malformed_request_is_reported_instead_of_losing_its_worker(beside: Beside) -> None:
+    beside.companions.submit(Request(0, "c0-1", "read", 7, None, "", NANOSECONDS, NANOSECONDS))
+    deadline = beside.reports.now() + round(PATIENCE * NANOSECONDS)
+    while beside.broken.empty() and beside.reports.now() < deadline:
+        beside.reports.poll(beside.reports.now() + NANOSECONDS // 10)
+    assert "malformed operation" in str(beside.broken.get_nowait())
+
+
 def test_reports_can_be_polled_after_the_clients_have_ended(beside: Beside) -> None:
     beside.close()
     assert beside.reports.poll(0) == []
