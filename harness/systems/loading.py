@@ -321,6 +321,9 @@ def ready(chosen: AdapterChoice) -> Ready:
 def _prepared(system: System, chosen: AdapterChoice) -> Ready:
     """An adapter whose sources are not made yet only says where they are."""
     varied_options = _varied_options(system, chosen)
+    # Release 0.2.0 had no fact of this name, so an adapter may have declared it as a setting.
+    if "node_count" in (declared := _declared(type(system))):
+        system.settings = {**system.settings, "node_count": _values(declared["node_count"])[0]}
     system.settings = {**system.settings, **set_by((*varied_options, *chosen.options), system)}
     if system.repository and not chosen.source:
         return Ready(offer_of(system), dict(chosen.settings), [], _sources(Path(chosen.file)))

@@ -70,6 +70,14 @@ def test_a_setting_that_the_adapter_does_not_know_is_refused(tmp_path: Path, opt
         make_ready(str(file), "", {"cluster": "local"}, print, (option,))
 
 
+@pytest.mark.parametrize("options, expected", [((), 7), (("node_count=9",), 9)])
+def test_a_declared_setting_is_not_replaced_by_the_number_of_nodes(tmp_path: Path, options, expected) -> None:
+    file = tmp_path / "my_store.py"
+    file.write_text(SETTINGS.replace('"pause"', '"node_count": 7, "pause"'))
+    adapter = make_ready(str(file), "", {"cluster": "local", "seed": 3, "node_count": 3}, print, options)
+    assert adapter.chosen.settings["node_count"] == expected
+
+
 def test_where_a_thread_hangs_is_told_by_file_line_and_function(tmp_path: Path) -> None:
     file, inside, go = tmp_path / "größe \N{SNOWMAN}.py", threading.Event(), threading.Event()
     file.write_text("def hangs(inside, go):\n    return inside.set(), go.wait()\n")
