@@ -86,7 +86,7 @@ class EventTail:
             while not self._closing.is_set():
                 if not node.down and node.machine.await_exit(EXIT_WAIT_SECONDS) is not None and not node.down:
                     self._exits.put(node)
-                time.sleep(CHECK_SECONDS)
+                self._closing.wait(CHECK_SECONDS)
         except BaseException as error:  # noqa: BLE001 - as above
             self._broken(error)
 

@@ -41,7 +41,7 @@ class ForkServer:
             )
 
     def ask(self, method: str, argument: str | int, files: Sequence[int] = ()) -> int:
-        """Raises `GroundError`."""
+        """Calls a method of the server, passing it these file descriptors. Raises `GroundError`."""
         with self._lock:
             try:
                 socket.send_fds(self._socket, [msgspec.msgpack.encode(RpcCall(1, method, [argument]))], files)

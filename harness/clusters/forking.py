@@ -1,8 +1,8 @@
 """Runs Splitbrain's own Python programs in a fork of this process, which has imported them already.
 
-A new interpreter costs 20 ms of CPU time for each of a node's two launchers, and 100 ms for a keeper or a client
-process. A fork costs a few. The child has to undo by hand what execve(2) would have undone: open files, signal handlers
-and capabilities.
+A new interpreter costs 20 ms of CPU time for each of a node's two launchers, and 100 ms for a client process or a
+keeper (see `fork_server.py`). A fork costs a few. The child has to undo by hand what execve(2) would have undone: open
+files, signal handlers and capabilities.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def _execute(command: Sequence[str]) -> None:
             os.execvp(command[0], list(command))  # noqa: S606 - no shell is wanted
 
 
-def enter(namespace: str, environment: Mapping[bytes, bytes], folder: bytes) -> None:
+def enter_namespace_and_folder(namespace: str, environment: Mapping[bytes, bytes], folder: bytes) -> None:
     """Moves a child to a network namespace and a folder, and drops its capabilities. Raises `OSError`."""
     enter_network(namespace)
     if os.geteuid():  # root keeps its capabilities in execve(2), too
@@ -86,7 +86,7 @@ def start_forked(main: Main, streams: Sequence[int], prepare: Callable[[], None]
                 try:
                     prepare()
                     _detach(streams)
-                except (OSError, ValueError) as error:  # the latter for a variable that no environment can hold
+                except BaseException as error:  # noqa: BLE001 - the child must never return to the parent's code
                     report.write(words_of(error).encode(errors="replace"))
                     os._exit(first_process.NOT_STARTED)
                 _run_and_exit(main)

@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.clusters.forking import enter, find_main, start_forked
+from splitbrain.harness.clusters.forking import enter_namespace_and_folder, find_main, start_forked
 from splitbrain.harness.clusters.host_network import HostNetwork
 from splitbrain.harness.clusters.interfaces import Interfaces
 from splitbrain.harness.clusters.isolation import isolate
@@ -68,7 +68,11 @@ class ProcessKeeper(Launcher):
 
         try:
             if program_main := find_main(command):
-                pid = start_forked(program_main, streams, partial(enter, self._place(address), environment, folder))
+                pid = start_forked(
+                    program_main,
+                    streams,
+                    partial(enter_namespace_and_folder, self._place(address), environment, folder),
+                )
             else:
                 pid = within(self._place(address), execute)
         except OSError as error:

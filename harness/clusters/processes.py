@@ -73,6 +73,7 @@ class LocalMachine:
                 )
         except (OSError, GroundError) as error:
             raise ClusterError(f"{program.name} could not be started: {error}") from error
+        self._killed = set()  # the kernel may reuse these ids
         self._ledger.add(self.pid, program.name)
 
     def _input(self, data: Path) -> AbstractContextManager[IO[bytes] | socket.socket]:

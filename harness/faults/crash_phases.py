@@ -67,7 +67,7 @@ class CrashScript:
     def await_health(self) -> bool:
         """Returns whether all nodes are up, and the cluster still acknowledges updates if it ever has."""
         nodes = self._context.nodes.values()
-        if not self.wait_until(lambda: all(map(self._is_stable, nodes)), HEALTH_SECONDS):
+        if not self.wait_until(lambda: all(map(self._is_stable, nodes)), HEALTH_SECONDS + STABLE_SECONDS):
             return False
         return not self._context.acknowledged() or self.await_updates(1)
 

@@ -63,7 +63,7 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
                     terms.add(term)
                     restart(stage.nodes[name])
             if not terms:
-                life.tell("not-reached", reason="other faults kept the cluster without a leader")
+                life.tell("not-reached", reason="no leader was seen")
                 return
         case _:
             for each in nodes:

@@ -205,7 +205,7 @@ def _unanswered_final_reads(log: RunLog, exited: set[str]) -> list[Finding]:
         return [Finding("infrastructure", "trouble", evidence=evidence)]
     silent = {node for _, node in log.final_silent}
     if silent and silent <= exited:
-        return []  # the findings of these exits say that the nodes never served again
+        return []  # the findings of these exits say that the nodes did not serve at the end
     is_proved = _had_its_chance(log) and _adapter_has_worked(log)
     if (culprit := error_of_silent_node(log)) is None:
         # Without a proof, the final reads are missing from the coverage requirements.

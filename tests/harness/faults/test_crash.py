@@ -8,6 +8,8 @@ import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.faults import crash_phases
+from splitbrain.harness.faults.life import FaultLife
+from splitbrain.harness.ground.crash_coverage import Phase
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.progress import Quiet
 from splitbrain.harness.reports.report import render
@@ -190,15 +192,26 @@ def test_a_fault_can_ask_for_plain_writes_as_points(run_crashes):
 
 
 def test_no_crash_starts_while_a_node_is_down(stage, monkeypatch):
+    monkeypatch.setattr(crash_phases, "STABLE_SECONDS", 0)
     monkeypatch.setattr(crash_phases, "HEALTH_SECONDS", 0.01)
     stage.nodes["n2"].kill()
     stage.live("crash:kill", ["n1"], order=("n1", "n2"))
     assert stage.phases == ["not-reached"]
 
 
+def test_a_crash_waits_for_a_node_that_has_exited_once(stage, monkeypatch):
+    monkeypatch.setattr(crash_phases, "HEALTH_SECONDS", 0.01)
+    monkeypatch.setattr(crash_phases, "STABLE_SECONDS", 0.3)
+    fault = Fault("crash-1", "crash", "kill", ("one",), {"order": ("n1", "n2")}, 0, 1)
+    life = FaultLife(fault, lambda *_: None, leader="n1")
+    stage.nodes["n2"].unexpected_exit_at = life.now_seconds()
+    assert crash_phases.CrashScript(life, stage.context, Phase.RESTART, preferred="n2").await_health()
+
+
 def test_no_crash_starts_while_a_node_in_a_crash_loop_happens_to_listen(stage, monkeypatch):
     monkeypatch.setattr(crash_phases, "HEALTH_SECONDS", 0.01)
     monkeypatch.setattr(crash_phases, "STABLE_SECONDS", 3600)
+    monkeypatch.setattr(crash_phases.CrashScript, "wait_until", lambda _self, condition, _seconds: condition())
     node = stage.nodes["n2"]
     node.machine.send(signal.SIGKILL)
     assert node.claim_unexpected_exit()
