@@ -28,6 +28,7 @@ from splitbrain.harness.cluster import NANOSECONDS, Fault, Trigger
 from splitbrain.harness.faults.catalog import FATAL, family_of
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.kill import KILL
+from splitbrain.harness.faults.life import NOBODY_UP
 from splitbrain.harness.faults.schedule import draw_schedule
 from splitbrain.harness.judging.run_log import RunLog, describe_in, phases_of, reached
 from splitbrain.harness.judging.succession import SILENCING, absence, silences_leader
@@ -108,7 +109,10 @@ def requirements(log: RunLog) -> list[Requirement]:
     for fault in reached(log):
         name = f"{fault.id} ({describe_in(log, fault)})"
         bite, heal = _fault_requirements(name, phases.get(fault.id, set()), reasons.get(fault.id, ""))
-        found += [bite, heal] if log.calibration_end else [heal]
+        if log.calibration_end:
+            found += [bite, heal]
+        elif reasons.get(fault.id) != NOBODY_UP:  # in chaos, an overlapping fault may keep this one's nodes down
+            found.append(heal)
     if log.calibration_end:
         found += _election_requirements(log)
         found += _succession_requirements(log)

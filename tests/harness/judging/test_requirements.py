@@ -10,6 +10,7 @@ import pytest
 
 from splitbrain.checker import Verdict
 from splitbrain.harness.cluster import NANOSECONDS, Attempt, Fault, FaultProgress, Trigger
+from splitbrain.harness.faults.life import NOBODY_UP
 from splitbrain.harness.faults.schedule import draw_schedule
 from splitbrain.harness.judging import judge
 from splitbrain.harness.judging.client_errors import FailedOperation
@@ -502,6 +503,20 @@ def test_a_plan_with_too_few_operations_for_a_pass_is_warned_about_with_what_to_
     assert told.endswith("use --rate 20 or more, or --time 50 or longer")
     assert not [*warnings(Plan(rate=10.0, seconds=10.0), ()), *warnings(Plan(rate=4.0, seconds=25.0), ())]
     assert not [*warnings(Plan(rate=0, seconds=10.0), ())], "a closed loop asks as much as it can"
+
+
+@pytest.mark.parametrize(
+    "is_chaos, reason, expected",
+    [(True, NOBODY_UP, "pass"), (True, "permission denied", "inconclusive"), (False, NOBODY_UP, "inconclusive")],
+)
+def test_only_chaos_passes_over_a_fault_whose_nodes_were_down(is_chaos, reason, expected) -> None:
+    log = observed()
+    if is_chaos:
+        log.calibration_end = 0
+    fault = log.schedule[0]
+    log.progress = [step for step in log.progress if step.fault != fault.id or step.phase == "requested"]
+    log.progress.append(FaultProgress(fault.id, "failed", fault.until, evidence={"reason": reason}))
+    assert outcome(log)[0] == expected
 
 
 def test_kills_that_spare_the_leader_are_warned_about_except_in_chaos() -> None:
