@@ -67,7 +67,7 @@ HELP = """Test a store under load and faults, and decide whether it stayed linea
 Without options it tests the built-in Raft store for 30 seconds: five nodes as local processes, 40 clients, partitions and kills. Then it prints the
 outcome, the path of the report, and the command that repeats the run. To test your own store, begin with `splitbrain new`.
 
-Exit status: 0 pass, 1 violation, 2 wrong usage, 3 inconclusive, 4 infrastructure (nodes did not start, or one died by itself).
+Exit status: 0 pass, 1 violation, 2 wrong usage, 3 inconclusive, 4 infrastructure (nodes did not start, or the machine ended one).
 
 Examples:
   splitbrain run
@@ -381,7 +381,7 @@ def _print_series(records: Sequence[RunResult]) -> None:
         if number in repeats and not is_last:
             screen.print(f"[{COLOURS['violation']}]violation[/]  as in an earlier run; results in {escape(record.run)}")
         else:
-            tell(record if is_last else msgspec.structs.replace(record, coverage=None))
+            tell(record, with_coverage=is_last)
         screen.print()
     outcomes = [record.outcome for record in records]
     outcome = worst(outcomes)
@@ -389,6 +389,7 @@ def _print_series(records: Sequence[RunResult]) -> None:
     for signature, numbers in groups.items():
         runs = "run" if len(numbers) == 1 else "runs"
         screen.print(f"    {runs} {joined([str(number) for number in numbers])}: {escape(named(signature))}")
+        screen.print(f"        {escape(from_here(Path(records[numbers[0] - 1].run)))}")
 
 
 def _hunt(plan: Plan, seeds: range, budget: float | None, *, json: bool, situations: bool) -> NoReturn:
@@ -449,7 +450,7 @@ def _show(coverage: Coverage, *, each: bool) -> None:
     screen.print(f"{counted(states, 'abstract state')}, {counted(transitions, 'transition')} between them")
 
 
-def tell(record: RunResult, *, with_promises: bool = False) -> None:
+def tell(record: RunResult, *, with_promises: bool = False, with_coverage: bool = True) -> None:
     """A run's outcome for a person."""
     screen = console()
     colour = COLOURS[record.outcome]
@@ -472,7 +473,7 @@ def tell(record: RunResult, *, with_promises: bool = False) -> None:
     counts = ", ".join(f"{count} {type_}" for type_, count in record.operations.items())
     screen.print(f"operations  {counts}")
     print_client_errors(record.client_errors, record.outcome)
-    if record.coverage:
+    if record.coverage and with_coverage:
         print_coverage(coverage_lines(record.coverage, record.crash_points))
     for promise in record.promises if with_promises else ():
         screen.print(f"{KEPT[promise.holds]:<9}   {promise.name}: {escape(promise.seen)}")

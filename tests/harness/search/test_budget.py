@@ -1,6 +1,7 @@
 """`run --budget` makes runs that continue each other, and spends no time on reports of passes."""
 
 import json
+import re
 from pathlib import Path
 
 import msgspec
@@ -17,6 +18,8 @@ from splitbrain.harness.progress import Quiet
 from splitbrain.harness.results import result_of
 from splitbrain.harness.run import run
 from splitbrain.harness.search import memory_file
+from splitbrain.harness.search.coverage import SearchCoverage
+from splitbrain.harness.search.memory import Totals
 from splitbrain.harness.usage import UsageError
 
 
@@ -64,6 +67,7 @@ def invoke_run(*arguments):
 def store_with_two_bugs(monkeypatch):
     """Seeds 2 and 3 show one error, and seed 4 shows that one and another."""
     errors_by_seed = {2: ["bad index"], 3: ["bad index"], 4: ["bad index", "lost key"]}
+    coverage = SearchCoverage(Totals(runs=1), Totals(runs=1), [])
 
     def fake_run(plan, *_, **__):
         findings = [
@@ -71,7 +75,7 @@ def store_with_two_bugs(monkeypatch):
             for error in errors_by_seed.get(plan.seed, [])
         ] or [Finding("pass", "history", evidence="all is well")]
         result = result_of(plan, findings[0].outcome, [finding.evidence for finding in findings])
-        return msgspec.structs.replace(result, findings=findings, run=f"folder-{plan.seed}")
+        return msgspec.structs.replace(result, findings=findings, run=f"folder-{plan.seed}", coverage=coverage)
 
     monkeypatch.setattr(run_series, "run", fake_run)
 
@@ -90,7 +94,9 @@ def test_keep_going_explains_each_violation_once_and_ends_with_all_of_them(store
     assert "seed 4: lost key" in printed
     assert "seed 3: bad index" not in printed
     assert "folder-3" in printed
-    outcome, first, second = printed.splitlines()[-3:]
+    assert re.search(r"replay .*folder-2$", printed, re.MULTILINE)
+    outcome, first, first_folder, second, second_folder = printed.splitlines()[-5:]
+    assert (Path(first_folder.strip()).name, Path(second_folder.strip()).name) == ("folder-2", "folder-4")
     assert outcome == "violation  5 runs: 3 violation, 2 pass"
     assert first.startswith("    runs 2, 3 and 4: ")
     assert second.startswith("    run 4: ")
