@@ -467,7 +467,8 @@ def _faults(plan: Plan) -> None:
         raise UsageError(f"--faults {CHAOS} needs nodes that Splitbrain starts; name faults that your adapter can do")
     drawn, timed = (IN_CHAOS, TIMED) if plan.cluster == "sim" else (SCHEDULED, SCHEDULED)
     if plan.cluster != "sim" and (plan.strategy or plan.block != 1):
-        raise UsageError("--strategy and `block` work in simulated time only: add --cluster sim, or leave them out")
+        option = "--strategy" if plan.strategy else "`block`"
+        raise UsageError(f"{option} works in simulated time only: add --cluster sim, or leave it out")
     for name in plan.faults:
         if name in ON_REQUEST and f"-{family_of(name)}" in plan.faults:
             raise UsageError(f"{name} faults were asked for, but {family_of(name)} faults are left out")

@@ -70,6 +70,8 @@ def registers(bench: Bench, findings: AdapterFindings) -> None:
         elif found != value:
             says = f"returns {shown(found)} after '{value}' was written"
             advice = "Let write() store the text that it gets, and return the same text"
+            if found is None and len(bench.nodes) > 1:
+                advice += ". If the store does not replicate, test it with --nodes 1"
             findings.add("read", says, advice, _strange(found, value))
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 import shlex
 import shutil
@@ -14,6 +13,7 @@ import typer
 from rich.markup import escape
 
 from splitbrain.harness.commands.answer import Json, as_json, console
+from splitbrain.harness.commands.budget import budget_seconds
 from splitbrain.harness.failures.bug_report import beside, write_bug_report
 from splitbrain.harness.failures.real import failed_run, shrink_real
 from splitbrain.harness.failures.reductions import replaced
@@ -61,20 +61,21 @@ def command(
         ),
     ] = "",
     budget: Annotated[
-        float | None,
+        str | None,
         typer.Option(
-            help="Stop after this many seconds, with the smallest scenario so far. Default: 600, or 120 for a simulated run.",
+            metavar="DURATION",
+            help="Stop after this time, such as 90 (seconds) or 5m, with the smallest scenario so far."
+            " Default: 10m, or 2m for a simulated run.",
             show_default=False,
         ),
     ] = None,
     results: Annotated[str, typer.Option(help="The folder with all results.")] = "results",
     json: Json = False,
 ) -> None:
-    if budget is not None and not 0 < budget < math.inf:
-        raise UsageError(f"--budget must be a number of seconds above 0, not {budget:g}")
+    budget_s = budget_seconds(budget)
     original = original_of(Path(results), run)
     if original.scenario.plan.cluster != "sim":
-        pack(original, budget or REAL_SECONDS, Path(results), out, json=json)
+        pack(original, budget_s or REAL_SECONDS, Path(results), out, json=json)
     if original.scenario.failure is None:
         raise UsageError(f"{run} did not fail: name a run that ended as a violation")
     require_ours(original.scenario, run)
@@ -86,7 +87,7 @@ def command(
     )
     if not target.absolute().parent.is_dir():
         raise UsageError(f"--out {target}: there is no folder {target.absolute().parent}")
-    found = shrink(original.scenario, budget or SIMULATED_SECONDS, watcher())
+    found = shrink(original.scenario, budget_s or SIMULATED_SECONDS, watcher())
     target.write_bytes(as_text(found.scenario))
     as_json(_facts(found, target)) if json else _tell(found, target)
     raise typer.Exit(INTERRUPTED if found.ended_by == "interrupt" else 0)

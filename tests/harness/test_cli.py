@@ -94,6 +94,7 @@ def test_list_answers_and_its_json_has_names(name: str, splitbrain: Splitbrain) 
         (("run", "--nodes", "many"), "--nodes"),
         (("run", "--seeds", "5..1"), "--seeds must be A..B"),
         (("run", "--seeds", ""), "--seeds must be A..B"),
+        (("shrink", "latest", "--budget", "0m"), "--budget must be"),
         (("run", "--budget", "nan"), "--budget must be a number of seconds above 0"),
         (("run", "--name", "../elsewhere"), "--name must be the name of a folder below --out"),
         (("run", "--name", "\udcff"), "--name must be the name of a folder below --out"),

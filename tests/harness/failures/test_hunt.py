@@ -181,7 +181,7 @@ def test_chaos_reaches_every_family_and_leaves_out_what_it_is_told_to() -> None:
 @pytest.mark.parametrize(
     "options, sentence",
     [
-        ({"cluster": "local", "strategy": "storm"}, "work in simulated time only"),
+        ({"cluster": "local", "strategy": "storm"}, "--strategy works in simulated time only"),
         ({"cluster": "elsewhere", "strategy": ""}, "needs nodes that Splitbrain starts"),
         ({"faults": ("chaos", "kill")}, "leaves out"),
         ({"faults": ("chaos", "-flood")}, "leaves out"),
