@@ -30,6 +30,7 @@ from random import Random
 import msgspec
 
 from splitbrain.harness.clusters.durable_names import DurableNames, Entry, Inode, Tree, inode_of
+from splitbrain.harness.files import as_text
 
 BLOCK = 4096
 SHARE = 0.01  # of the time goes into copies of a file that is synced again and again, at most
@@ -38,6 +39,7 @@ COPY_BURST_SECONDS = 2.0  # a file may use the allowance of so much time at once
 BUSY_SECONDS = 0.1  # once a sync was passed over, the next copy waits for such a pause: it would be outdated at once
 TICK = 20_000_000  # nanoseconds: two changes of a folder that are closer may bear the same time
 NAMES_SURVIVE_PROBABILITY = 0.5  # in a cut that loses only a part of what was not synced
+MAX_LOST_PATHS = 10
 
 
 class Lost(msgspec.Struct, frozen=True):
@@ -47,6 +49,7 @@ class Lost(msgspec.Struct, frozen=True):
     blocks: int
     synced: int  # syncs of files since all of them were safe
     names: int  # creations, renames and removals that were undone, counted by the paths that they had changed
+    paths: list[str]  # of the first `MAX_LOST_PATHS` of the `files`; those that still exist come first
 
 
 class SyncedFile:
@@ -281,16 +284,25 @@ class Synced:
         """
         tree = self._choose_strict_names(rng) if strict_names else self._choose_journaled_names(rng)
         surviving = {entry.inode for entry in tree.values()}
-        lost_blocks = [file.lose(rng) for inode, file in self._files.items() if inode in surviving]
+        lost_by_inode = {inode: file.lose(rng) for inode, file in self._files.items() if inode in surviving}
+        lost_blocks = list(lost_by_inode.values())
+        lost_paths = sorted(path for path, entry in tree.items() if lost_by_inode.get(entry.inode))
         current = dict(_below(self._folder))
-        for status in current.values():
-            if stat.S_ISREG(status.st_mode) and inode_of(status) not in surviving:
+        for path, status in current.items():
+            if stat.S_ISREG(status.st_mode) and status.st_size and inode_of(status) not in surviving:
                 lost_blocks.append(-(-status.st_size // BLOCK))
+                lost_paths.append(path)
         before = {(path, inode_of(status)) for path, status in current.items()}
         after = {(path, entry.inode) for path, entry in tree.items()}
         changed_paths = {path for path, _ in before ^ after}
         self._replace(tree)
-        return Lost(sum(blocks > 0 for blocks in lost_blocks), sum(lost_blocks), self._syncs, len(changed_paths))
+        return Lost(
+            files=sum(blocks > 0 for blocks in lost_blocks),
+            blocks=sum(lost_blocks),
+            synced=self._syncs,
+            names=len(changed_paths),
+            paths=[as_text(str(path)) for path in dict.fromkeys(lost_paths)][:MAX_LOST_PATHS],
+        )
 
     def _choose_journaled_names(self, rng: Random | None) -> Tree:
         """Returns the names as of the last sync, or the current ones: a journal never reorders the changes between."""

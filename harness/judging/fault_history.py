@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import math
+from typing import Any
 
 from splitbrain.harness.cluster import FINAL_PHASES, NANOSECONDS, Fault, FaultProgress
 from splitbrain.harness.faults.clock import CLOCK
 from splitbrain.harness.faults.compound.catalog import COMPOUND, MOVES
 from splitbrain.harness.faults.crash_words import describe_crashes
-from splitbrain.harness.judging.run_log import CHANGES_OF_MEMBERS, RunLog, describe_in, last_crash_of
+from splitbrain.harness.judging.run_log import CHANGES_OF_MEMBERS, RunLog, describe_in, ends_process, last_crash_of
+from splitbrain.harness.phrases import counted, joined
 
 EXCUSING_FAMILIES = CHANGES_OF_MEMBERS | {CLOCK.name}
 """A correct node may exit under these faults: it was removed from the cluster, or it cannot trust its clock."""
 EXCUSE_GRACE_NS = 2 * NANOSECONDS  # after such a fault has healed, because correcting a clock also makes it jump
 MAX_NAMED_FAULTS = 3
+MAX_NAMED_FILES = 5
 
 
 def is_excused(log: RunLog, node: str, at_ns: int) -> bool:
@@ -59,6 +62,31 @@ def describe_faults_before(log: RunLog, node: str, at_ns: int) -> list[str]:
         _, end_ns, fault = max(ended, key=lambda entry: entry[:2])
         lines.append(f"{(at_ns - end_ns) / NANOSECONDS:.1f} s after the end of {fault.id} ({describe_in(log, fault)})")
     return lines or ["before any fault"]
+
+
+def describe_lost_data(log: RunLog, node: str, at_ns: int) -> list[str]:
+    """Returns a line that names the files which lost data, if the last fault that ended the node was a power cut."""
+    fatal = {fault.id for fault in log.schedule if ends_process(fault)}
+    hits = [
+        step
+        for step in log.progress
+        if step.fault in fatal and step.phase == "bitten" and step.at <= at_ns and _hits(step, node)
+    ]
+    # One fault may cut the power again during the recovery.
+    losses = [_loss_of(step, node) for step in hits if step.fault == hits[-1].fault]
+    paths = sorted({path for loss in losses for path in loss.get("paths", ())})
+    if not paths:
+        return []
+    names = paths[:MAX_NAMED_FILES]
+    if unnamed := max(len(paths), *(loss.get("files", 0) for loss in losses)) - len(names):
+        names.append(counted(unnamed, "other file"))
+    return [f"the power cut lost unsynced data in {joined(names)}"]
+
+
+def _loss_of(step: FaultProgress, node: str) -> dict[str, Any]:
+    """A crash has a single victim, whereas the family `power` lists the losses by node."""
+    lost: dict[str, Any] = step.evidence.get("lost") or {}
+    return lost if "point" in step.evidence else lost.get(node, {})
 
 
 def _steps_until(log: RunLog, fault: Fault, at_ns: int) -> list[FaultProgress]:

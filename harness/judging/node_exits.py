@@ -14,7 +14,12 @@ from splitbrain.harness.ground.crash_coverage import Phase
 from splitbrain.harness.ground.log_patterns import HOST_ERROR, NETWORK_ERROR
 from splitbrain.harness.ground.node_output import CRASH, quote_output
 from splitbrain.harness.judging.error_signature import error_signature
-from splitbrain.harness.judging.fault_history import describe_faults_before, describe_last_crash, is_excused
+from splitbrain.harness.judging.fault_history import (
+    describe_faults_before,
+    describe_last_crash,
+    describe_lost_data,
+    is_excused,
+)
 from splitbrain.harness.judging.findings import Finding
 from splitbrain.harness.judging.run_log import NodeExit, RunLog, last_crash_of
 from splitbrain.harness.systems.catalog import OWN
@@ -22,6 +27,7 @@ from splitbrain.harness.systems.catalog import OWN
 ASSERTION_STATUS = 70  # the exit status of a built-in node whose assertion has failed
 SIGKILL_STATUSES = frozenset({-9, 128 + 9})  # as Python and as shells report it
 SHELL_SIGNAL_STATUSES = range(128 + 1, 128 + 32)
+CANNOT_START = "could not start again"
 ADDRESS_IN_USE = "address already in use"
 ASSERTION_MARKERS = ("assertion failed", "what this node has promised is lost")
 ASSERTION_PREFIX = "assertion failed: "
@@ -59,7 +65,7 @@ def _exit_finding(log: RunLog, node: str, node_exit: NodeExit, *, stayed_down: b
     if not stayed_down:
         outcome = "ended by itself" if cause is None else "later ended by itself"
     elif cause is not None or node not in log.crashes:
-        outcome = "could not start again"
+        outcome = CANNOT_START
     else:
         outcome = "ended by itself, and did not serve at the end of the run"
     lines = [
@@ -67,6 +73,8 @@ def _exit_finding(log: RunLog, node: str, node_exit: NodeExit, *, stayed_down: b
         quote_output(node_exit.fields, separator="\n") or "it wrote nothing",
         f"exit status {node_exit.fields.get('code')} at {node_exit.at_ns / NANOSECONDS:.1f} s",
     ]
+    if outcome == CANNOT_START:
+        lines += describe_lost_data(log, node, node_exit.at_ns)
     if cause is None:
         lines += describe_faults_before(log, node, node_exit.at_ns)
     crash = last_crash_of(log, node, node_exit.at_ns)

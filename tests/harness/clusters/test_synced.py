@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from splitbrain.harness.clusters.durable_names import inode_of
-from splitbrain.harness.clusters.synced import BLOCK, Synced, copy
+from splitbrain.harness.clusters.synced import BLOCK, MAX_LOST_PATHS, Synced, copy
 
 DRAWS = 200
 
@@ -59,6 +59,17 @@ def test_synced_data_is_kept_and_the_rest_is_lost(data: Path) -> None:
     lost = synced.cut(None)
     assert contents(data) == {"log": b"old and safe", "deep/table": b"1" * 3 * BLOCK}
     assert (lost.files, lost.blocks, lost.synced) == (2, 4, 1)
+    assert lost.paths == ["deep/table", "log"]
+
+
+def test_a_cut_names_a_bounded_number_of_files_and_first_those_that_still_exist(data: Path) -> None:
+    synced = begin(data)
+    (data / "log").write_bytes(b"changed")
+    for number in range(MAX_LOST_PATHS):
+        (data / f"added-{number}").write_bytes(b"new")
+    lost = synced.cut(None)
+    assert (lost.files, len(lost.paths)) == (MAX_LOST_PATHS + 1, MAX_LOST_PATHS)
+    assert lost.paths[:2] == ["log", "added-0"]
 
 
 def test_names_are_safe_with_the_next_sync_of_anything(data: Path) -> None:

@@ -144,6 +144,33 @@ def test_a_failed_start_names_its_crash_point(run):
     ]
 
 
+LOSS = {"files": 2, "paths": ["wal.log", "snap.json"]}
+
+
+@pytest.mark.parametrize(
+    "family, evidence, is_killed_later, expected",
+    [
+        ("crash", {"point": "sync wal.log", "lost": LOSS}, False, ["snap.json and wal.log"]),
+        ("power", {"lost": {"n2": {**LOSS, "files": 12}}}, False, ["snap.json, wal.log and 10 other files"]),
+        ("power", {"lost": {"n1": LOSS, "n2": {"files": 0, "paths": []}}}, False, []),
+        ("power", {"lost": {"n2": LOSS}}, True, []),
+    ],
+)
+def test_a_failed_start_after_a_power_cut_names_the_damaged_files(run, family, evidence, is_killed_later, expected):
+    parameters = {"order": ["n2"], "phase": "serving", "method": "power cut before", "point": "sync wal.log"}
+    run.log.schedule = (Fault("cut-1", family, "power", ("one",), parameters, 0, 1),)
+    run.log.progress.append(FaultProgress("cut-1", "bitten", 0, {"nodes": ["n2"]}, evidence))
+    if is_killed_later:
+        run.fault("kill", "n2", 1, 2)
+        run.log.progress.append(FaultProgress("kill-1", "bitten", NANOSECONDS, {"nodes": ["n2"]}))
+    run.log.final_silent = [("register", "n2")]
+    run.outputs["n2"].mark_start()
+    run.exit("n2", 3, PANIC, crashed=False)
+    (finding,) = run.findings()
+    lines = [line for line in finding.lines if "unsynced" in line]
+    assert lines == [f"the power cut lost unsynced data in {names}" for names in expected]
+
+
 @pytest.mark.parametrize("text, counts", [(PANIC, False), (NIL, True)])
 def test_a_store_that_fails_fast_may_abort_but_not_dereference_nil(run, text, counts):
     run.exit("n1", 1, text, crashed=False)
