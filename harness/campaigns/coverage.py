@@ -32,12 +32,15 @@ def combine_runs(runs: Sequence[RunResult]) -> CoverageMap:
     kinds = _combine_kinds(coverages)
     allowed_families = {kind.family for kind in kinds}
     ruled_out = dict.fromkeys(family for coverage in coverages for family in coverage.ruled_out)
+    allowed_names = {kind.kind for kind in kinds}
+    on_request = dict.fromkeys(kind for coverage in coverages for kind in coverage.on_request)
     combined = SearchCoverage(
         this_run=sum((coverage.this_run for coverage in coverages), Totals()),
         so_far=_combine_totals(coverages),
         kinds=kinds,
         ruled_out=[family for family in ruled_out if family not in allowed_families],
         failed_points=[point for coverage in coverages for point in coverage.failed_points],
+        on_request=[kind for kind in on_request if kind not in allowed_names],
     )
     return map_coverage(combined, _combine_points(runs))
 

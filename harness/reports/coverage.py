@@ -45,6 +45,7 @@ def describe_map(coverage: CoverageMap) -> list[str]:
         ("last fault before a violation", failed_names(coverage)),
         ("never tried", _untried_names(coverage)),
         ("ruled out", coverage.ruled_out),
+        ("only if added to --faults", coverage.on_request),
     ):
         if names:
             lines.append(f"{label}: {_abbreviate(names)}")

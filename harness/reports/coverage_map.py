@@ -60,6 +60,7 @@ class CoverageMap(msgspec.Struct, frozen=True):
     families: list[TileRow]
     ruled_out: list[str]
     since_change: Totals | None = None
+    on_request: list[str] = []
 
     @property
     def points(self) -> list[Tile]:
@@ -111,6 +112,7 @@ def map_coverage(coverage: SearchCoverage, crash_points: Sequence[PointSummary])
         families=[TileRow(name, tiles) for name, tiles in families.items()],
         ruled_out=coverage.ruled_out,
         since_change=coverage.since_change,
+        on_request=coverage.on_request,
     )
 
 

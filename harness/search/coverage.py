@@ -9,7 +9,7 @@ import msgspec
 
 from splitbrain.harness.faults.catalog import SCHEDULED, family_of
 from splitbrain.harness.plan import CHAOS, Plan
-from splitbrain.harness.search.kinds import allowed_kinds
+from splitbrain.harness.search.kinds import allowed_kinds, equivalent_kinds, unrequested_kinds
 from splitbrain.harness.search.memory import FailedPoint, KindRecord, RunRecord, SearchMemory, Totals
 
 
@@ -35,6 +35,7 @@ class SearchCoverage(msgspec.Struct, frozen=True):
     ruled_out: list[str] = []  # families that chaos left out because of the user, the adapter or the machine
     failed_points: list[FailedPoint] = []
     since_change: Totals | None = None  # the part of `so_far` after the store or its adapter last changed, if one did
+    on_request: list[str] = []  # kinds that suit the store, but run only if the user names them
 
 
 def summarize_search(plan: Plan, memory: SearchMemory, run: RunRecord, unavailable: Collection[str]) -> SearchCoverage:
@@ -43,8 +44,16 @@ def summarize_search(plan: Plan, memory: SearchMemory, run: RunRecord, unavailab
     tries = Counter(attempt.kind for attempt in run.attempts if attempt.took_effect)
     kinds = []
     for kind in dict.fromkeys(kind for names in allowed.values() for kind in names):
-        record = memory.kinds.get(kind, KindRecord())
-        kinds.append(KindSummary(kind, tries[kind], record.tries, record.failures))
+        names = equivalent_kinds(kind, plan.nodes)
+        records = [memory.kinds.get(name, KindRecord()) for name in names]
+        summary = KindSummary(
+            kind,
+            tries=sum(tries[name] for name in names),
+            total_tries=sum(record.tries for record in records),
+            failures=sum(record.failures for record in records),
+        )
+        kinds.append(summary)
     ruled_out = [family for family in SCHEDULED if family not in allowed and CHAOS in plan.faults]
     since_change = memory.since_change if memory.since_change != memory.totals else None
-    return SearchCoverage(run.totals, memory.totals, kinds, ruled_out, memory.failed_points, since_change)
+    on_request = unrequested_kinds(plan, unavailable)
+    return SearchCoverage(run.totals, memory.totals, kinds, ruled_out, memory.failed_points, since_change, on_request)

@@ -14,6 +14,8 @@ from splitbrain.harness.ground.crash_coverage import Phase
 from splitbrain.harness.plan import CHAOS, Plan
 
 CARD = "card"  # the parameter with which the search notes the kind that it chose
+# These targets are all the same in a cluster of one node. A search keeps the first that a family has.
+SINGLE_NODE_TARGETS = ("one", "all", "leader", "majority", "minority")
 
 
 def is_search(plan: Plan) -> bool:
@@ -37,11 +39,7 @@ def allowed_kinds(plan: Plan, unavailable: Collection[str] = ()) -> dict[str, li
     if CHAOS not in plan.faults:
         return _requested_kinds(plan)
     excluded = excluded_families(plan, unavailable)
-    kinds = {
-        family: [kind for kind in _all_kinds(family) if fits_cluster(kind, plan.nodes)]
-        for family in SCHEDULED
-        if family not in excluded
-    }
+    kinds = {family: _distinct_kinds(family, plan.nodes) for family in SCHEDULED if family not in excluded}
     kinds[crash.CRASH.name] = crash.kinds_without(excluded)
     kinds[compound.COMPOUND.name] = compound.kinds_without(excluded, node_count=plan.nodes, has_leader=plan.led)
     for kind in added_kinds(plan, unavailable):
@@ -53,6 +51,33 @@ def added_kinds(plan: Plan, unavailable: Collection[str] = ()) -> list[str]:
     """Returns the kinds that the user has added to chaos by name."""
     excluded = excluded_families(plan, unavailable)
     return [name for name in plan.faults if name in ON_REQUEST and family_of(name) not in excluded]
+
+
+def unrequested_kinds(plan: Plan, unavailable: Collection[str] = ()) -> list[str]:
+    """Returns the kinds that the user could add to chaos by name to test more, and has not."""
+    if CHAOS not in plan.faults:
+        return []
+    excluded = excluded_families(plan, unavailable)
+    kinds = []
+    for kind in ON_REQUEST:
+        family, _, card = kind.partition(":")
+        if kind in plan.faults or family in excluded:
+            continue
+        if (family, card) == (crash.CRASH.name, crash.MINORITY):  # it is milder than the crashes of chaos
+            continue
+        move = compound.MOVES[card] if family == compound.COMPOUND.name else None
+        if move is None or move.is_possible(excluded, node_count=plan.nodes, has_leader=plan.led):
+            kinds.append(kind)
+    return kinds
+
+
+def equivalent_kinds(kind: str, node_count: int) -> list[str]:
+    """Returns all names of this fault in a cluster of this size. The first is the one that a search uses."""
+    target = next((target for target in SINGLE_NODE_TARGETS if kind.endswith((f":{target}", f"-{target}"))), None)
+    if node_count > 1 or target is None:
+        return [kind]
+    names = [kind.removesuffix(target) + other for other in SINGLE_NODE_TARGETS]
+    return [name for name in names if name == kind or name in _all_kinds(family_of(kind))]
 
 
 def kind_of(fault: Fault) -> str:
@@ -69,9 +94,14 @@ def _all_kinds(family: str) -> list[str]:
     return [f"{family}:{card}" for card in cards_of(family)]
 
 
+def _distinct_kinds(family: str, node_count: int) -> list[str]:
+    possible = [kind for kind in _all_kinds(family) if fits_cluster(kind, node_count)]
+    return [kind for kind in possible if kind == equivalent_kinds(kind, node_count)[0]]
+
+
 def _requested_kinds(plan: Plan) -> dict[str, list[str]]:
     kinds: dict[str, list[str]] = {}
     for name in plan.faults:
         family = family_of(name)
-        kinds.setdefault(family, []).extend(_all_kinds(family) if name == family else [name])
+        kinds.setdefault(family, []).extend(_distinct_kinds(family, plan.nodes) if name == family else [name])
     return kinds

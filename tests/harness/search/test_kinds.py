@@ -1,0 +1,41 @@
+"""The coverage of a search counts each distinct fault once, and names those that must be asked for."""
+
+import pytest
+
+from splitbrain.harness.plan import Plan
+from splitbrain.harness.search.coverage import KindSummary, summarize_search
+from splitbrain.harness.search.kinds import allowed_kinds
+from splitbrain.harness.search.memory import KindRecord, RunRecord, SearchMemory, Totals
+
+NAMES, CLOCK = "power:unsynced-names", "compound:stopped-clock"
+
+
+def summarize(plan, memory=None):
+    return summarize_search(plan, memory or SearchMemory(), RunRecord(totals=Totals(), attempts=[]), ())
+
+
+@pytest.mark.parametrize(
+    "nodes, faults, expected",
+    [
+        (3, ("chaos",), [NAMES, CLOCK]),
+        (1, ("chaos",), [NAMES]),
+        (3, ("chaos", NAMES), [CLOCK]),
+        (3, ("chaos", "-power", "-clock"), []),
+        (3, ("crash",), []),
+    ],
+)
+def test_kinds_on_request_are_named_if_they_apply_and_were_not_asked_for(nodes, faults, expected):
+    assert summarize(Plan(nodes=nodes, faults=faults)).on_request == expected
+
+
+def test_a_single_node_has_one_kind_for_all_targets():
+    kinds = allowed_kinds(Plan(nodes=1, faults=("chaos",)))
+    assert (kinds["kill"], kinds["snapshot"]) == (["kill:one"], ["snapshot:all"])
+    assert kinds["clock"] == [f"clock:{kind}-one" for kind in ("rate", "jump", "freeze", "strobe")]
+    assert len(allowed_kinds(Plan(nodes=3, faults=("chaos",)))["kill"]) == 6
+
+
+def test_tries_on_a_single_node_count_under_any_of_their_names():
+    memory = SearchMemory(kinds={"kill:all": KindRecord(tries=2), "kill:leader": KindRecord(tries=1, failures=1)})
+    coverage = summarize(Plan(nodes=1, faults=("crash", "kill")), memory)
+    assert [kind for kind in coverage.kinds if kind.family == "kill"] == [KindSummary("kill:one", 0, 3, 1)]
