@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import functools
 import os
+import shlex
 from collections.abc import Collection
 from pathlib import Path
 from typing import Any
@@ -22,6 +23,7 @@ from splitbrain.harness.files import as_text, write_whole
 from splitbrain.harness.judging.client_errors import worth_showing
 from splitbrain.harness.judging.consensus import ELECTION_SECONDS
 from splitbrain.harness.phrases import KEPT, counted
+from splitbrain.harness.program import PROGRAM
 from splitbrain.harness.reports.causes import by_whom, causes
 from splitbrain.harness.reports.chapters import played
 from splitbrain.harness.reports.charts import charts, vega_bundle
@@ -81,6 +83,7 @@ def render(folder: Path) -> str:
         causes=play.causes if play else [],
         rule=rule_of(run.findings) if failed else None,
         steps=STEPS if (folder / STEPS).is_file() else "",
+        command=_repeat_command(run),
         run=run,
         build=_build(run),
         length=_length(run),
@@ -137,7 +140,15 @@ def write_counterexample(folder: Path) -> Path | None:
     (place / "porcupine.json").write_bytes(msgspec.json.encode(porcupine(run)))
     write_whole(
         place / "explain.md",
-        document_of("explain.markdown", run=run, verdict=verdict, causes=led, rows=rows(run), facts=surroundings(run)),
+        document_of(
+            "explain.markdown",
+            run=run,
+            command=_repeat_command(run),
+            verdict=verdict,
+            causes=led,
+            rows=rows(run),
+            facts=surroundings(run),
+        ),
     )
     write_whole(place / "window.html", _window(run))
     return place
@@ -146,6 +157,13 @@ def write_counterexample(folder: Path) -> Path | None:
 @functools.cache
 def _packed_vega() -> Markup:
     return packed(vega_bundle().encode())
+
+
+def _repeat_command(run: RunFiles) -> str:
+    """Returns the command that repeats a run. In a search, the run's own command would go on with other faults."""
+    if run.coverage is not None and outcome_of(run) == "violation":
+        return shlex.join([PROGRAM, "replay", as_text(os.path.relpath(run.folder))])
+    return str(run.run.get("command") or "")
 
 
 def _build(run: RunFiles) -> str:
@@ -322,5 +340,5 @@ def _window(run: RunFiles) -> str:
         facts=surroundings(run),
         rows=rows(run),
         timeline_data=as_data(timeline(run, core_only=True)),
-        command=run.run.get("command"),
+        command=_repeat_command(run),
     )

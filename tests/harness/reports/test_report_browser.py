@@ -217,3 +217,18 @@ def test_the_list_of_runs_filters(browser: Browser, results: Path) -> None:
     opened.page.click(".runs tbody tr:not([hidden]) a")
     assert opened.page.inner_text("h1").strip() == "Pass"
     assert opened.complaints == []
+
+
+def test_a_long_fault_name_leaves_all_columns_in_view(browser: Browser, results: Path) -> None:
+    page = Opened(browser, run_in(results, "bug") / "report.html", width=1300).page
+    name = "kill after `truncate wal.log` (serving), then kill before `truncate wal.log` (restart)"
+    page.locator(".faults td.name b").first.evaluate("(cell, name) => { cell.textContent = name; }", name)
+    assert page.locator("#faults .scroll").first.evaluate("box => box.scrollWidth - box.clientWidth") == 0
+
+
+def test_a_placeholder_stands_for_the_rows_of_the_nodes_until_they_are_drawn(browser: Browser, results: Path) -> None:
+    path = run_in(results, "bug") / "report.html"
+    assert "The rows are being drawn." in path.read_text()
+    page = Opened(browser, path).page
+    assert page.locator("#nodes .step").count() > 0
+    assert "being drawn" not in page.inner_text("#nodes")

@@ -21,7 +21,7 @@ from splitbrain.harness.plan import Plan
 from splitbrain.harness.progress import Quiet
 from splitbrain.harness.reports.coverage import coverage_lines
 from splitbrain.harness.reports.reading import read_run
-from splitbrain.harness.reports.report import render, write_report
+from splitbrain.harness.reports.report import render, write_counterexample, write_report
 from splitbrain.harness.results import result_of
 from splitbrain.harness.search.coverage import KindSummary, SearchCoverage
 from splitbrain.harness.search.memory import Totals
@@ -36,6 +36,16 @@ def test_a_first_run_says_that_the_search_has_only_begun_and_names_the_gaps():
         "never tried: 3 crash points, pause, clock, crash:power, kill:all",
         "ruled out: members",
     ]
+
+
+def test_kinds_that_run_only_on_request_are_named(tmp_path):
+    coverage, points = after_first_run()
+    coverage = replace(coverage, on_request=["power:unsynced-names"])
+    assert coverage_lines(coverage, points)[-1] == "only if added to --faults: power:unsynced-names"
+    assert "survives them: power:unsynced-names." in render(write_searched_run(tmp_path / "run", coverage, points))
+    runs = [replace(run_with(1, 1), coverage=coverage), run_with(1, 1, kind="power:unsynced-names")]
+    assert combine_runs(runs[:1]).on_request == ["power:unsynced-names"]
+    assert combine_runs(runs).on_request == []
 
 
 def test_a_night_reads_differently():
@@ -85,6 +95,17 @@ def test_a_run_without_a_search_has_no_such_section_and_damaged_coverage_is_refu
     (folder / "run.json").write_text(json.dumps({**facts, "coverage": {"kinds": 3}}))
     with pytest.raises(msgspec.DecodeError, match="coverage"):
         read_run(folder)
+
+
+def test_the_pages_of_a_violation_in_a_search_offer_its_replay(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    folder = write_run(tmp_path / "run", violation=True)
+    assert " replay run" not in render(folder)
+    facts = json.loads((folder / "run.json").read_bytes())
+    (folder / "run.json").write_bytes(msgspec.json.encode({**facts, "coverage": after_first_run()[0]}))
+    place = write_counterexample(folder)
+    for text in (render(folder), (place / "window.html").read_text(), (place / "explain.md").read_text()):
+        assert " replay run" in text
 
 
 def run_with(own, total, *, kind="kill:all", ruled_out=()):
