@@ -73,7 +73,7 @@ def answer_apart(number: int, act: Callable[[], Any], tell: Callable[[RpcReply],
     return LATER
 
 
-def words_of(error: Exception) -> str:
+def words_of(error: BaseException) -> str:
     """The kernel's words, and the file that they are about."""
     if not isinstance(error, OSError) or not error.strerror:
         return str(error)
