@@ -56,6 +56,7 @@ def test_the_right_node_passes_under_much_chaos(workload: str) -> None:
 
 
 @pytest.mark.parametrize("workload", OURS)
+@pytest.mark.thorough("workloads", "checker", "raftnode", "harness/simulation", "harness/world")
 def test_answers_alone_convict_a_wrong_node(workload: str) -> None:
     wrong = f"bug:{WRONG.get(workload, 'quorum-half')}"
     runs = (simulate(chaos(workload, seed, wrong), Watching()) for seed in range(1, 30))

@@ -187,6 +187,7 @@ def test_a_store_that_keeps_nothing_and_says_so_is_right() -> None:
 @pytest.mark.parametrize(
     "name", ["sets.py", "counters.py", "queues.py:Confirmed", "transactions.py:Atomic", "transactions.py:Registers"]
 )
+@pytest.mark.thorough("harness/adapter_check", "harness/systems")
 def test_stores_without_values_and_lists_are_tried_as_well(name: str) -> None:
     trial = trial_of(f"{WRONG}/{name}")
     assert (trial.findings, trial.warnings, trial.notes) == ([], [], [])

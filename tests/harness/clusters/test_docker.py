@@ -343,6 +343,7 @@ def test_an_adapter_that_starts_its_own_file_needs_no_image(engine: Any, cache: 
 
 
 @pytest.mark.skipif(shutil.which("apt-get") is None, reason="this machine has no apt-get, which brings etcd")
+@pytest.mark.thorough("harness/clusters", "harness/engine", "harness/systems")
 def test_a_store_runs_from_its_packages_and_keeps_what_it_had(engine: Any, cache: Path, tmp_path: Path) -> None:
     cluster = open_in(tmp_path, make_ready("etcd", "current", {"cluster": "docker", "seed": 1}, print))
     watched = Watched(cluster)

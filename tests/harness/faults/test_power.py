@@ -269,6 +269,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
+@pytest.mark.thorough("harness/clusters", "harness/faults", "harness/judging")
 def test_a_violation_after_a_cut_with_strict_names_says_so(tmp_path):
     (tmp_path / "store.py").write_text(STORE)
     (tmp_path / "forgetful.py").write_text(FORGETS_DIRECTORY)

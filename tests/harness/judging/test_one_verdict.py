@@ -107,6 +107,7 @@ def wrong(workload: str) -> Events:
 
 @pytest.mark.parametrize("make", [right, wrong])
 @pytest.mark.parametrize("workload", WORKLOADS)
+@pytest.mark.thorough("checker", "workloads", "harness/judging", "harness/checked.py", "harness/commands/check.py")
 def test_everybody_judges_alike(
     workload: str, make: Any, splitbrain: Splitbrain, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -50,6 +50,7 @@ def clean(opened: Opened) -> bool:
 
 
 @pytest.mark.parametrize("page, width", [("played", 1280), ("played", 390), ("lessons", 1280)])
+@pytest.mark.thorough("harness/reports", "harness/simulation")
 def test_stepping_back_shows_what_was_there_before(
     browser: Browser, page: str, width: int, request: pytest.FixtureRequest
 ) -> None:
