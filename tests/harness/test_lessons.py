@@ -26,7 +26,7 @@ SHOWS = {
 
 
 @pytest.mark.parametrize("lesson", LESSONS, ids=lambda each: each.title)
-@pytest.mark.thorough("raftnode", "harness/simulation", "harness/world", "harness/faults")
+@pytest.mark.thorough("raftnode", "harness/simulation", "harness/world", "harness/faults", "harness/commands")
 def test_a_lesson_shows_what_it_is_about(lesson: Lesson) -> None:
     chapter = taught(lesson)
     told = " ".join(scene.says for scene in chapter.scenes)
