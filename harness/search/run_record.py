@@ -37,8 +37,19 @@ def record_run(log: RunLog, judgement: Judgement, fingerprint: str) -> RunRecord
         failed_point = FailedPoint(Phase(culprit.parameters["phase"]), culprit.parameters["point"])
     # An error that was only logged costs the search nothing, and often has no connection with the last crash.
     costly = [finding for finding in violations if finding.check != "log"]
-    visits = _mark_failed_visits(log.crash_visits, _last_fault_before(costly, log, judgement)) if is_checked else []
+    if is_checked:
+        visits = _mark_failed_visits(log.crash_visits, _last_fault_before(costly, log, judgement))
+    else:
+        visits = _last_crash_of_aborted_run(log)
     return RunRecord(totals, attempts, visits, failed_point, fingerprint)
+
+
+def _last_crash_of_aborted_run(log: RunLog) -> list[Visit]:
+    """Returns the last crash as a failed visit. If it has ended the run, it would otherwise end every later run too."""
+    if log.interrupted:
+        return []
+    crashes = [visit for visit in log.crash_visits if visit.fired_at is not None]
+    return [msgspec.structs.replace(visit, failed=True) for visit in crashes[-1:]]
 
 
 def _mark_failed_visits(visits: Sequence[Visit], culprit: Fault | None) -> list[Visit]:

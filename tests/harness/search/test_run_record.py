@@ -1,11 +1,12 @@
 """What the search remembers of a run."""
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress
-from splitbrain.harness.ground.crash_coverage import Phase, Visit
+from splitbrain.harness.ground.crash_coverage import CrashCoverage, Phase, Visit
 from splitbrain.harness.judging.findings import Finding
 from splitbrain.harness.judging.judge import Judgement
 from splitbrain.harness.judging.run_log import new_log
 from splitbrain.harness.plan import Plan
+from splitbrain.harness.search.memory import SearchMemory
 from splitbrain.harness.search.run_record import record_run
 
 
@@ -64,3 +65,24 @@ def test_an_earlier_error_in_a_log_does_not_hide_the_crash_point_that_broke_a_no
     logged = Finding("violation", "log", node="n1", at_ns=2 * NANOSECONDS)
     exited = Finding("violation", "exit", node="n1", at_ns=25 * NANOSECONDS)
     assert [visit.failed for visit in record("violation", [logged, exited]).crash_visits] == [False, True, False]
+
+
+def test_a_crash_point_after_which_the_cluster_never_formed_is_not_chosen_again():
+    points = ("rename wal", "sync wal")
+    memory = SearchMemory()
+    memory.crash_points.add(Visit(Phase.FIRST_START, "kill after", None, points))
+
+    def next_point():
+        coverage = CrashCoverage()
+        coverage.resume_from(memory.crash_points)
+        choice = coverage.choose([Phase.FIRST_START], ["kill after"])
+        return next(point for point in points if choice.method_at(point))
+
+    fatal_point = next_point()
+    log = new_log(Plan(faults=("chaos",)), ())
+    log.crash_visits = [Visit(Phase.FIRST_START, "kill after", fatal_point, points)]
+    judgement = Judgement("infrastructure", [], {}, [], None)
+    memory.add(record_run(log, judgement, ""))
+    assert next_point() != fatal_point
+    log.interrupted = True
+    assert record_run(log, judgement, "").crash_visits == []
