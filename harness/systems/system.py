@@ -152,7 +152,7 @@ class System:
     """What `--set NAME=VALUE` can change: {"flush": 1, "level": ("weak", "strong")}. A tuple has all values that are allowed, the default first.
 
     An adapter that runs finds the chosen values here. It also finds what is known of the run, `cluster` (local or docker), `run` (a word
-    of its own), `seed` and `node_count` (not in `try` and in pytest), and what `prepare` returned."""
+    of its own), `seed` and `node_count` (not while a campaign only inspects the adapter), and what `prepare` returned."""
 
     # These declarations have no defaults here, which would hide an older adapter's attributes of the same names.
     varied: Mapping[str, Sequence[Any]]
