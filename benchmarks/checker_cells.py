@@ -17,10 +17,11 @@ import msgspec
 from benchmarks import histories
 from benchmarks.checker import Result, Work
 from benchmarks.figures import ROOT
-from splitbrain.checker import Budget, History, Model, Op, algorithms, check, make_model, parts
+from splitbrain.checker import Budget, History, Model, Op, algorithms, check, make_model
 from splitbrain.checker.budget import Meter
+from splitbrain.checker.by_key import by_object
 from splitbrain.checker.formats import files
-from splitbrain.checker.selections import by_object
+from splitbrain.checker.scheduling import key_check
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome
 from tests.checker import published
 
@@ -70,9 +71,9 @@ def unexplained(history: History, model: Model) -> tuple[str, str]:
     """The verdict as `check` comes to it, without its reasons."""
     meter = Meter(BUDGET)
     operations = only_object(history, model)
-    found = parts.attempt(model, operations, meter, hard=False)
+    found = key_check.attempt(model, operations, meter, hard=False)
     if isinstance(found.outcome, GaveUp):
-        found = parts.attempt(model, operations, meter, hard=True)
+        found = key_check.attempt(model, operations, meter, hard=True)
     return word(found.outcome), found.way
 
 

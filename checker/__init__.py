@@ -47,13 +47,13 @@ A model of one's own says what one machine would answer; what its states are is 
 
 from .budget import Budget
 from .check import Interrupted, check
-from .foreman import Progress
+from .explain import rules
 from .history import History, HistoryError, Op
 from .ignored import Ignored
 from .models.base import Model, ModelError
 from .models.catalog import MODELS, make_model
-from .reasons import rules
 from .recorder import HistoryWriter
+from .scheduling.scheduler import Progress
 from .streaming import Checker
 from .verdict import Verdict
 

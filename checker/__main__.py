@@ -12,12 +12,12 @@ import msgspec
 from .budget import Budget
 from .check import Interrupted
 from .command import ORDERS, bytes_of, check_file, initial_value, model_of, of_whole_file
-from .following import Following, follow
 from .formats.files import FORMATS
 from .history import HistoryError
 from .models.base import ModelError
 from .models.catalog import MODELS
 from .printable import printable, printable_json, printable_name, say, show_codes
+from .tail import Following, follow
 from .verdict import INVALID, VALID, Verdict
 
 _STATUS = {VALID: 0, INVALID: 1}

@@ -24,12 +24,12 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from .budget import Meter, OutOfBudgetError
-from .fast import counters, identifiers, owners, prefixes, queues, stacks
+from .fast import append_only, counters, identifiers, locks, queues, stacks
 from .history import Op
 from .models.base import Model
 from .models.sets import ElementSet
+from .search.dispatch import Search
 from .search.problem import Problem
-from .search.searches import Search
 from .search.sweep import Sweep
 from .verdict import GaveUp, Invalid, Outcome
 
@@ -88,12 +88,12 @@ def quick(problem: Problem, meter: Meter, *, witness: bool = True) -> Ways:
 
 def _of_families(problem: Problem, meter: Meter) -> Ways:
     """The algorithms for single families of models; each gives up at once if the model is of another one."""
-    yield "prefixes", lambda: prefixes.decide(problem)
+    yield "prefixes", lambda: append_only.decide(problem)
     yield "counter", lambda: counters.decide(problem, meter)
     yield "queue", lambda: queues.decide(problem)
     yield "unordered queue", lambda: queues.decide_unordered(problem)
     yield "stack", lambda: stacks.decide(problem)
-    yield "sessions", lambda: owners.decide(problem)
+    yield "sessions", lambda: locks.decide(problem)
     yield "identifiers", lambda: identifiers.decide(problem)
 
 

@@ -10,8 +10,8 @@ import msgspec
 
 from .budget import Meter
 from .check import check
-from .formats.cells import says_failure, text_of
 from .formats.http_fields import is_status_name
+from .formats.tabular.cells import says_failure, text_of
 from .history import FAIL, INFO, OK, History, HistoryError, Op, freeze
 from .ignored import IgnoredKind
 from .models.base import Model, ModelError

@@ -14,23 +14,24 @@ import msgspec
 
 from . import algorithms
 from .budget import Budget, Meter, OutOfBudgetError, require_budget
-from .foreman import Foreman, Progress
+from .by_key import by_object, over_all_keys
+from .explain import explanation
 from .history import History, Op, require_history
-from .models import remarks, results
+from .models import results
+from .models import warnings as remarks
+from .models.aliases import as_read
 from .models.base import Model, ModelError, require_known, show
-from .models.guard import is_ours, require_model
 from .models.interpretation import Choice, Interpretation
 from .models.keyed import keys_apart, require_keys, require_names
-from .models.reading import as_read
 from .models.result_checking import ResultChecking
 from .models.unused_results import unused_results
+from .models.user_model_guard import is_ours, require_model
 from .models.versioned import Versioned
-from .parts import Finding, Part
-from .reasons import explain
-from .replay import replay
-from .selections import by_object, over_all_keys
+from .scheduling.key_check import Finding, Part
+from .scheduling.scheduler import Foreman, Progress
 from .unused_fields import unused_fields
 from .verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Valid, Verdict, worst
+from .verify_witness import replay
 
 _EXPLAIN_SECONDS = 2.0
 """How long a check that was interrupted may still explain what it proved."""
@@ -342,13 +343,13 @@ def _tell_of_interrupt(todo: Sequence[Part]) -> None:
 
 def _explain(verdict: Verdict, model: Model, todo: Sequence[Part], meter: Meter) -> None:
     broken = {
-        part.key: explain.Broken(part.operations, part.finding.outcome.evidence)
+        part.key: explanation.Broken(part.operations, part.finding.outcome.evidence)
         for part in todo
         if isinstance(part.finding.outcome, Invalid)
     }
     if broken:
         spent = Meter(Budget())
-        explain.explain(verdict, model, broken, meter)
+        explanation.explain(verdict, model, broken, meter)
         verdict.explanation_seconds = round(spent.elapsed(), 6)
 
 

@@ -13,20 +13,20 @@ from typing import Any
 
 import msgspec
 
-from . import clocks
+from . import timestamp_order
 from .ambiguities import require_clear_echoes, require_clear_fields, require_clear_model
 from .budget import Budget, Meter, OutOfBudgetError
 from .check import Interrupted, check, witness
-from .foreman import Progress
 from .formats import files
 from .formats.http_fields import has_http_outcomes
 from .history import History, HistoryError, Op
+from .models.aliases import named, respell
 from .models.base import Model, ModelError, Start
 from .models.catalog import fitting_model, make_model
 from .models.keyed import keys_apart
-from .models.reading import named, respell
 from .models.results import has_informative_result
-from .own_models import is_own, load_model
+from .scheduling.scheduler import Progress
+from .user_models import is_own, load_model
 from .verdict import INVALID, UNKNOWN, VALID, Verdict
 
 INTERRUPTED = "interrupted before anything was decided"
@@ -76,7 +76,7 @@ def check_file(
         history = _of_workload(read, workload)
         budget = _remaining_budget(reading)
         if order == TIME:
-            history = clocks.by_time(history)
+            history = timestamp_order.by_time(history)
         history, judge = _with_model(history, model, init, options)
         meter = Meter(budget)
         verdict = check(history, judge, budget, workers=workers, progress=progress)
@@ -84,7 +84,7 @@ def check_file(
         require_clear_echoes(history, verdict, meter, init, options)
         if model is None:
             require_clear_model(history, verdict, meter, init, options)
-        back = clocks.warnings_of(history.columns)
+        back = timestamp_order.warnings_of(history.columns)
         if back and order is None and verdict.verdict != UNKNOWN:
             _require_same_by_time(history, judge, meter, verdict)
         verdict.warnings = [*history.warnings, *back, *verdict.warnings]
@@ -166,11 +166,11 @@ def model_of(name: str, init: Any = None, options: Mapping[str, Any] | None = No
 
 def _require_same_by_time(history: History, model: Model, meter: Meter, verdict: Verdict) -> None:
     """Raises `HistoryError` where the verdict is another one if times order the events, and nobody knows which order is right."""
-    if not clocks.may_be_ordered_by_time(history.columns):
+    if not timestamp_order.may_be_ordered_by_time(history.columns):
         return
-    other = check(clocks.by_time(history), model, meter.within().budget).verdict
+    other = check(timestamp_order.by_time(history), model, meter.within().budget).verdict
     if other not in {UNKNOWN, verdict.verdict}:
-        (sentence,) = clocks.warnings_of(history.columns)
+        (sentence,) = timestamp_order.warnings_of(history.columns)
         raise HistoryError(
             f"{sentence.partition(': ')[0]}, and the verdict depends on it: the history is {verdict.verdict} in the order of its "
             f"events and {other} in the order of their times. Use --order time if all times come from one clock, otherwise --order events"

@@ -16,18 +16,18 @@ from typing import Any
 import msgspec
 
 from .budget import Budget, Meter, OutOfBudgetError, require_budget
+from .by_key import leaves_objects_open
 from .check import check
-from .clocks import Clock
-from .fast.growing import GrowingList, SteppedAside
+from .fast.append_only_online import GrowingList, SteppedAside
 from .history import History, Op, Pairing, extra_fields, freeze, process_of
 from .ignored import NEMESIS_EVENTS, IgnoredKind, Tally
+from .models.aliases import named
 from .models.base import Model, ModelError, looks_at_whole_histories, require_known, show
-from .models.guard import mistake, object_of, require_model
 from .models.lists import AppendList
-from .models.reading import named
 from .models.results import has_informative_result
+from .models.user_model_guard import mistake, object_of, require_model
 from .search.online import OnlineSweep, Outgrown
-from .selections import leaves_objects_open
+from .timestamp_order import Clock
 from .unused_fields import count_unused_fields
 from .verdict import INVALID, UNKNOWN, VALID, Verdict, worst
 

@@ -10,7 +10,7 @@ from .columns import OK_CODE
 from .history import OK, History, Op, Operations
 from .ignored import Ignored, IgnoredKind, Tally
 from .models.base import Model
-from .models.guard import declared_fields
+from .models.user_model_guard import declared_fields
 
 
 def unused_fields(history: History, model: Model) -> list[Ignored]:

@@ -11,9 +11,9 @@ from typing import Any
 
 import msgspec
 
+from .explain import graphs
 from .history import Op
 from .ignored import Ignored, describe_ignored
-from .reasons import graphs
 
 VALID, INVALID, UNKNOWN = "valid", "invalid", "unknown"
 _WORST_FIRST = (INVALID, UNKNOWN, VALID)

@@ -257,7 +257,7 @@ def _compile(folder: Path) -> None:
             halves.map(_call, ([*python, "-c", f"import {names}"] for names in IMPORTED))
     else:
         with _step("compiling the checker's search"):
-            done = _call([*python, "-m", "splitbrain.checker.search.build"])
+            done = _call([*python, "-m", "splitbrain.checker.search.precompile"])
         if done.returncode != 0:
             _say(f"  that failed ({last_words(done.stdout)}): the first tests compile it\n")
 

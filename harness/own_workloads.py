@@ -14,7 +14,7 @@ from types import ModuleType
 
 import msgspec
 
-from splitbrain.checker.own_models import ENDED, is_own, module_of
+from splitbrain.checker.user_models import ENDED, is_own, module_of
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.xdist_group("source tree")  # which one worker parses f
 DOORS: dict[str, dict[str, set[str]]] = {
     "raftnode": {},
     "checker": {},
-    "workloads": {"checker": {"", "history", "models.base", "own_models"}},
+    "workloads": {"checker": {"", "history", "models.base", "user_models"}},
     "harness": {
         # The simulated host is the second driver of the core beside `raftnode/server.py`: it needs what that one needs.
         "raftnode": {
@@ -50,12 +50,12 @@ DOORS: dict[str, dict[str, set[str]]] = {
         "checker": {
             "",
             "command",
-            "following",
+            "tail",
             "formats.convert",
             "formats.files",
             "formats.folders",
             "formats.porcupine",
-            "own_models",
+            "user_models",
             "printable",
         },
         "workloads": {"arrivals", "catalog", "generator", "mix", "scripted", "turns", "workload"},

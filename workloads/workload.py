@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import Model, make_model
-from splitbrain.checker.own_models import is_own, load_model
+from splitbrain.checker.user_models import is_own, load_model
 from splitbrain.workloads.generator import Generator, Op
 
 

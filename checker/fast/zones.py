@@ -27,8 +27,8 @@ import numpy as np
 
 from ..search.arrays import NONE, Arrays, Int64, Ordered, Refuted
 from ..search.problem import NEVER
+from ..transactions.jit import run
 from ..transactions.kernels import Column
-from ..transactions.loops import run
 from ..verdict import GaveUp
 
 _INITIAL = -2

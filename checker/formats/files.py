@@ -20,13 +20,14 @@ from ..budget import Meter
 from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, Op, process_of
 from ..ignored import NEMESIS_EVENTS, IgnoredKind, Tally
 from ..values import TOO_DEEP, freeze
-from . import etcd, folders, jepsen, jsonl, limo, porcupine, rows, sheets, tables, times, workbooks
-from .cells import event_type_of
+from . import etcd, folders, jepsen, jsonl, limo, porcupine, tables
+from .fast_reader import DoubtfulError, asks_for_keys
 from .http_fields import apply_http_statuses
 from .limits import reading_budget, within_budget
-from .quick import DoubtfulError, asks_for_keys
 from .reading import OTHER_LOG_LINE, Numbered, TornError, is_transaction, paired, plain, with_own_keys
 from .source import Source
+from .tabular import rows, sheets, timestamps, workbooks
+from .tabular.cells import event_type_of
 
 _HALF = re.compile(r"\\u[dD][89a-fA-F]")
 _ETCD = re.compile(r'\s*\{\s*"ClientId"\s*:')
@@ -129,7 +130,7 @@ def _read_events(source: Source, chosen: Format, *, allow_torn_tail: bool) -> Hi
             return _settled(chosen.quick(source), source)
     try:
         return read_generally(source, chosen, allow_torn_tail=allow_torn_tail)
-    except times.LateFractionError:
+    except timestamps.LateFractionError:
         return read_generally(source, chosen, allow_torn_tail=allow_torn_tail, ahead=None)
 
 
@@ -223,12 +224,12 @@ def detect(text: str) -> str:
 
 
 def read_generally(
-    source: Source, chosen: Format, *, allow_torn_tail: bool = False, ahead: int | None = times.AHEAD
+    source: Source, chosen: Format, *, allow_torn_tail: bool = False, ahead: int | None = timestamps.AHEAD
 ) -> History:
     """What the general reader makes of a source; events are read anew where their values turn out to hold keys."""
     text = source.text(allow_torn_tail=allow_torn_tail)
     assert chosen.events is not None
-    clock = times.EventTimes(_plain_events(chosen.events(text), Tally()), ahead)
+    clock = timestamps.EventTimes(_plain_events(chosen.events(text), Tally()), ahead)
 
     def read_with(timed: Callable[[Numbered], Numbered], build: Callable[[Numbered], History]) -> History:
         warnings: list[str] = []
@@ -253,7 +254,7 @@ def read_generally(
 
 def _settled(history: History, source: Source) -> History:
     """The history with its times in nanoseconds, as those are that we write ourselves, under the name "t"."""
-    return history if b'"t":' in source.head() else times.settled(history)
+    return history if b'"t":' in source.head() else timestamps.settled(history)
 
 
 def _events(
@@ -313,7 +314,7 @@ def _normalize_event(event: Mapping[Any, Any]) -> dict[str, Any]:
     if named.get("type") == INVOKE:
         if "f" not in named and is_transaction(named.get("value")):
             named["f"] = "txn"  # Elle's histories leave it out: transactions are all they hold
-    elif "type" in named and times.means_never(named.get("t", named.get("time"))):
+    elif "type" in named and timestamps.means_never(named.get("t", named.get("time"))):
         named |= {"t": None, "type": INFO if named["type"] == OK else named["type"]}
     return named
 

@@ -11,8 +11,8 @@ import numpy as np
 
 from ..history import FAIL, INFO, OK, History, Op, Operations, split_result
 from ..models.http_statuses import NOT_FOUND, REFUSALS, outcome_of_status, status_code
-from .cells import says_failure, text_of
 from .limits import within_budget
+from .tabular.cells import says_failure, text_of
 
 _NAMES = (
     *("httpstatus", "httpstatuscode", "httpcode", "statuscode", "responsecode", "responsestatus", "status"),

@@ -14,8 +14,8 @@ from ..models.base import is_whole
 from ..models.registers import Register
 from ..values import short
 from .edn import EdnError, quoted, read_first, read_forms, written
+from .fast_reader import DoubtfulError, Event, QuickPairing
 from .jsonl import decoded, event_of
-from .quick import DoubtfulError, Event, QuickPairing
 from .reading import OTHER_LOG_LINE, Numbered, TornError, is_transaction, numbered_lines, plain
 from .source import Source
 from .writing import events_of, keys_as_pairs, losses, with_numbers, with_step_names, without_failures

@@ -12,10 +12,10 @@ from typing import Any, BinaryIO
 import msgspec
 
 from ..history import EVENT_FIELDS, History, HistoryError, extra_fields
-from .quick import DoubtfulError, Event, QuickPairing, RunEvent
+from .fast_reader import DoubtfulError, Event, QuickPairing, RunEvent
 from .reading import Numbered, TornError, numbered_lines
-from .rows import is_result, is_time, rename
 from .source import Source
+from .tabular.rows import is_result, is_time, rename
 from .writing import events_of, require_json, with_step_names
 
 

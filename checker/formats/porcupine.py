@@ -12,9 +12,9 @@ import msgspec
 from ..history import FAIL, INFO, OK, History, HistoryError, Op
 from ..ignored import Ignored, IgnoredKind
 from ..values import clipped, freeze, thaw
-from .cells import says_failure
 from .limits import within_budget
 from .source import Source
+from .tabular.cells import says_failure
 from .writing import require_json
 
 NEVER = 2**63 - 1

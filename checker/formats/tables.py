@@ -18,13 +18,13 @@ from ..columns import EXTRA_FIELDS, NAMED, NEVER, OPTIONAL, UNKNOWN, Columns
 from ..history import EVENT_FIELDS, INFO, OK, TYPES, History, HistoryError, Op, split_result
 from ..ignored import Ignored, IgnoredKind
 from ..values import Values, freeze, thaw
-from .cells import text_of
 from .edn import read_forms, written
 from .http_fields import apply_http_statuses
 from .limits import require_memory, within_budget
-from .rows import TableRow, history_of, is_heading
 from .source import Source
-from .times import means_never
+from .tabular.cells import text_of
+from .tabular.rows import TableRow, history_of, is_heading
+from .tabular.timestamps import means_never
 
 MAGIC = b"PAR1"
 _VALUES = ("key", "value", "result", "error")

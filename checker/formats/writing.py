@@ -12,7 +12,7 @@ import numpy.typing as npt
 from ..columns import INFO_CODE, NEVER, UNKNOWN, Columns
 from ..history import FAIL, INFO, INVOKE, OK, History, HistoryError, Op, as_event_fields
 from ..values import NOTHING_CODE, Integers, thaw
-from .quick import asks_for_keys
+from .fast_reader import asks_for_keys
 from .reading import is_transaction
 
 ECHOED = frozenset({"write", "put", "cas", "append", "add", "insert", "enqueue", "push"})

@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 
 from ..budget import Meter
+from ..explain import phrases
 from ..history import FAIL, OK, History, Op
-from ..reasons import phrases
 from ..verdict import INVALID, VALID, Verdict
 from .base import Model, ModelError, State
 

@@ -8,26 +8,26 @@ from itertools import islice
 from typing import Any
 
 from ..history import History, HistoryError
+from .aliases import as_read
 from .bank import Bank
 from .base import Model, ModelError, Start, looks_at_whole_histories, require_known
 from .cockroach import Comments, Monotonic, Sequential
 from .counters import Counter, EventualCounter
 from .etcd import Etcd
-from .forks import LongFork
 from .identifiers import Echo, UniqueIds
 from .kafka import Kafka
 from .keyed import keys_apart
 from .keys import KeyValue
 from .lists import AppendList
 from .locks import FencingLock, Mutex, OwnerLock, ReentrantLock, Semaphore
+from .long_fork import LongFork
 from .queues import Queue, Stack, TotalQueue, UnorderedQueue
-from .reading import as_read
 from .registers import Register
 from .results import meaning_names
 from .sets import ElementSet, FullSet, GrowOnlySet
 from .strings import KeyValueStrings
 from .transactions import ListAppend, RegisterTransactions, Transactions
-from .unknown import AnyStart
+from .unknown_initial import AnyStart
 from .versioned import MEANING_NAMES, Versioned, versions_may_be_metadata
 from .work_queues import UnorderedWorkQueue, WorkQueue
 

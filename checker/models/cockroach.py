@@ -10,11 +10,11 @@ from typing import Any, ClassVar
 import msgspec
 
 from ..budget import Meter
+from ..explain import phrases
 from ..history import FAIL, OK, History, Op, freeze
-from ..reasons import phrases
 from ..verdict import Verdict
 from .base import is_whole
-from .rulings import Ruled, Ruling, reads_of, refuted
+from .history_checks import Ruled, Ruling, reads_of, refuted
 from .sets import GrowOnlySet, members
 from .transactions import RegisterTransactions
 

@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
 from ..budget import Meter
+from ..explain import phrases
 from ..history import FAIL, INFO, OK, Op
-from ..reasons import phrases
 from .base import BuiltIn, State, is_whole
-from .rulings import Ruled, Ruling, refuted
+from .history_checks import Ruled, Ruling, refuted
 
 
 class Counter(BuiltIn):

@@ -6,10 +6,10 @@ from collections.abc import Hashable, Mapping, Sequence
 from typing import Any
 
 from ..budget import Meter
+from ..explain import phrases
 from ..history import OK, Op, freeze
-from ..reasons import phrases
 from .base import BuiltIn, State
-from .rulings import Finding, Ruled, Ruling
+from .history_checks import Finding, Ruled, Ruling
 
 
 class UniqueIds(BuiltIn):

@@ -35,11 +35,11 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from ..budget import Meter
+from ..explain import phrases
 from ..history import FAIL, INFO, OK, Op, freeze
-from ..reasons import phrases
 from ..values import looks
 from .base import show
-from .rulings import Finding, Ruled, Ruling
+from .history_checks import Finding, Ruled, Ruling
 
 _STEPS = frozenset({"send", "poll", "txn"})
 _CHOICES = frozenset({"assign", "subscribe"})

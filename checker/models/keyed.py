@@ -10,8 +10,8 @@ import msgspec
 from ..history import OK, History, HistoryError, Op, Operations, freeze
 from ..values import short
 from .base import Model, looks_at_whole_histories
-from .guard import is_ours
-from .remarks import leaves
+from .user_model_guard import is_ours
+from .warnings import leaves
 
 _READS = frozenset({"read", "get"})
 _ASKING = _READS | frozenset({"delete", "dequeue", "pop"})

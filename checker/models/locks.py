@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 
 from ..history import OK, History, Op, freeze
 from .base import BuiltIn, Effect, ModelError, State, is_whole, show
-from .guard import is_ours
+from .user_model_guard import is_ours
 
 _ACQUIRES = ("lock", "trylock", "try-lock", "try_lock", "try-acquire", "try_acquire", "tryacquire")
 

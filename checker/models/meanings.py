@@ -21,7 +21,7 @@ from .base import Model, State, is_whole
 from .http_statuses import USUAL_STATUSES, outcome_of_status
 from .locks import FencingLock
 from .strings import KeyValueStrings
-from .unknown import AnyStart
+from .unknown_initial import AnyStart
 
 _SUCCESS_WORDS = frozenset({"ok", "true", "yes", "success", "succeeded", "done", "acquired", "released", "stored"})
 _REFUSAL_WORDS = frozenset({"false", "no", "fail", "failed", "busy", "refused", "rejected", "denied", "mismatch"})

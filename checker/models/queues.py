@@ -11,10 +11,10 @@ from typing import Any, ClassVar
 import msgspec
 
 from ..budget import Meter
+from ..explain import phrases
 from ..history import FAIL, INFO, OK, History, Op, freeze
-from ..reasons import phrases
 from .base import BuiltIn, Model, State, show
-from .rulings import Finding, Ruled, Ruling
+from .history_checks import Finding, Ruled, Ruling
 
 _EXHAUSTED = (None, "exhausted", ":exhausted")
 """What Jepsen's clients answer to a drain of which they recorded each dequeue."""

@@ -13,7 +13,7 @@ from ..values import Flags, thaw
 from .answers import APPENDS, READS, WRITES, no_transaction
 from .base import NO_STATE, NOTHING, Assignment, BuiltIn, Effect, State, show
 from .etcd import of_single_keys
-from .guard import is_ours
+from .user_model_guard import is_ours
 
 
 class Register(BuiltIn):

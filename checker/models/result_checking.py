@@ -7,7 +7,7 @@ from collections.abc import Hashable, Mapping
 from ..history import FAIL, OK, Op
 from .base import Effect, Model, State
 from .meanings import Meaning
-from .unknown import AnyStart
+from .unknown_initial import AnyStart
 
 
 class ResultChecking(Model):

@@ -23,7 +23,6 @@ from .bank import Bank
 from .base import Model, ModelError
 from .cockroach import Comments, Sequential
 from .counters import Counter, EventualCounter
-from .guard import is_ours
 from .interpretation import Choice, Interpretation, ignored_results
 from .keys import KeyValue
 from .lists import AppendList
@@ -34,7 +33,8 @@ from .registers import Register
 from .result_checking import ResultChecking
 from .sets import FullSet, GrowOnlySet
 from .strings import KeyValueStrings
-from .unknown import AnyStart
+from .unknown_initial import AnyStart
+from .user_model_guard import is_ours
 from .work_queues import WorkQueue
 
 _IGNORED, _SUCCESS, _STATUS = Meaning(), meanings.Success(), meanings.Status()

@@ -8,10 +8,10 @@ from itertools import accumulate
 from typing import Any, ClassVar, NamedTuple
 
 from ..budget import Meter
+from ..explain import phrases
 from ..history import OK, History, Op, freeze
-from ..reasons import phrases
 from .base import NOTHING, BuiltIn, Effect, Model, State, is_whole, show
-from .rulings import Finding, Ruled, Ruling
+from .history_checks import Finding, Ruled, Ruling
 
 _LISTS = (list, tuple, set, frozenset)
 

@@ -81,7 +81,7 @@ class RegisterTransactions(Dependencies):
 
 def _judge() -> Any:
     """The judge, imported when it is asked for: most histories are no transactions."""
-    return importlib.import_module("..transactions.judge", __package__)
+    return importlib.import_module("..transactions.analyze", __package__)
 
 
 class Transactions(Model):

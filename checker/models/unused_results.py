@@ -11,9 +11,9 @@ from ..budget import Meter
 from ..history import FAIL, OK, History, Op, freeze
 from ..ignored import Ignored
 from .base import Model, State
-from .guard import with_declared_fields
 from .interpretation import ignored_results
 from .meanings import success_flag
+from .user_model_guard import with_declared_fields
 
 _PROBED_OPERATIONS = 256
 _BUDGET_SHARE = 20

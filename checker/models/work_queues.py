@@ -9,9 +9,9 @@ from operator import itemgetter
 from typing import Any
 
 from ..budget import Meter
+from ..explain import phrases
 from ..history import FAIL, OK, Op, freeze
-from ..reasons import phrases
-from .rulings import Finding, Ruled, Ruling
+from .history_checks import Finding, Ruled, Ruling
 
 UNACKNOWLEDGED = "unacknowledged"
 NEVER = 2**63

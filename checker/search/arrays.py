@@ -12,11 +12,11 @@ import numpy as np
 import numpy.typing as npt
 
 from ..budget import Meter
+from ..by_key import Selected
 from ..columns import FAIL_CODE, Columns
 from ..history import Op
 from ..models.base import NOTHING, Model, State, declared_together
-from ..models.guard import declared_fields
-from ..selections import Selected
+from ..models.user_model_guard import declared_fields
 from .problem import NEVER, Kind, Problem, Transitions, kind_of, matters
 
 Int64 = npt.NDArray[np.int64]

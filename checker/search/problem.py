@@ -15,7 +15,7 @@ from typing import TypeVar
 from .. import columns
 from ..budget import Meter
 from ..history import FAIL, INFO, Op
-from ..models import guard
+from ..models import user_model_guard
 from ..models.base import Effect, Model, State
 from ..models.versioned import Versioned
 
@@ -48,8 +48,10 @@ class Transitions:
 
     def __init__(self, model: Model, meter: Meter | None = None) -> None:
         self._model, self._meter = model, meter
-        self._ask = guard.asking(model)
-        self._signature = model.signature if isinstance(model, Versioned) else partial(guard.signature, model)
+        self._ask = user_model_guard.asking(model)
+        self._signature = (
+            model.signature if isinstance(model, Versioned) else partial(user_model_guard.signature, model)
+        )
         self.states: list[State] = [model.init]
         self._state_numbers: dict[State, int] = {model.init: 0}
         self._samples: list[Op] = []

@@ -7,8 +7,8 @@ from collections.abc import Hashable, Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
+from ..explain import phrases
 from ..history import FAIL, OK, Op, freeze
-from ..reasons import phrases
 from .answers import (
     HOLDS,
     MONOTONIC_READS,

@@ -18,16 +18,16 @@ from typing import NamedTuple
 
 import numpy as np
 
+from ..by_key import Selected
 from ..columns import UNKNOWN
+from ..explain import phrases
+from ..explain.value_lifetimes import BEFORE_ALL
 from ..fast import zones
 from ..history import Op
 from ..models.base import Model
-from ..reasons import phrases
-from ..reasons.stories import BEFORE_ALL
-from ..search import arrays, settling
+from ..search import arrays, resolve_info_ops
 from ..search.arrays import NONE, Arrays, Flags, Int64, Refuted
 from ..search.problem import NEVER, Problem
-from ..selections import Selected
 from .answers import (
     HOLDS,
     MONOTONIC_READS,
@@ -117,7 +117,9 @@ def placed(model: Model, operations: Sequence[Op], until: int = NEVER) -> tuple[
         return undecided("an operation does more than to ask for one value and to bring one"), None
     form = register.form
     # Without their beginnings no operation can contradict another one: an old value is what is asked about.
-    settled = settling.settle(form._replace(rows=np.arange(len(form.rows)), invoked=np.zeros_like(form.invoked)))
+    settled = resolve_info_ops.settle(
+        form._replace(rows=np.arange(len(form.rows)), invoked=np.zeros_like(form.invoked))
+    )
     assert not isinstance(settled, Refuted)
     why = _repeated(register, settled)
     blocks = None if why else zones.laid_out(settled)

@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ..explain.value_lifetimes import NEVER
 from ..history import OK, Op, freeze
-from ..reasons.stories import NEVER
 from .lists import PAIRS, read_of, telling
 
 WORST = 20

@@ -13,8 +13,8 @@ from collections.abc import Iterable, Mapping
 from functools import cache
 from typing import NamedTuple
 
+from ..explain.rules import LOST_WRITE
 from ..models.base import ModelError
-from ..reasons.rules import LOST_WRITE
 from .constraints import ANY_CYCLE, NONADJACENT, PROCESS, REALTIME, SINGLE
 
 STRICT = "strict-serializable"

@@ -20,8 +20,8 @@ import numpy as np
 from ..budget import Meter
 from . import kernels
 from .graph import Graph, Rows
+from .jit import parts_of, run
 from .kernels import ANY, FREE, NONADJACENT, ONE, PAIR, PROCESS, REALTIME, RW, WR, WW
-from .loops import parts_of, run
 from .table import NEVER, Ints
 
 _COMPONENTS = 1_000

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from . import kernels
-from .loops import run
+from .jit import run
 from .table import NEVER, Ints, Table
 
 HUBS_FROM = 256

@@ -30,12 +30,12 @@ from splitbrain.checker.command import (
     read_history,
     relate_to_original,
 )
-from splitbrain.checker.following import Followed, Following, follow
 from splitbrain.checker.formats.convert import rename_run_fields
 from splitbrain.checker.formats.files import FORMATS
 from splitbrain.checker.formats.folders import ignored_files
-from splitbrain.checker.own_models import is_own
 from splitbrain.checker.printable import printable_name
+from splitbrain.checker.tail import Followed, Following, follow
+from splitbrain.checker.user_models import is_own
 from splitbrain.harness.commands.answer import COLOURS, Json, as_json, console, say
 from splitbrain.harness.files import as_text
 from splitbrain.harness.judging.consistency import LINEARIZABLE, judge_history, promised

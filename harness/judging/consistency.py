@@ -9,7 +9,7 @@
 | eventually consistent | as linearizable, but only of the reads once the faults are over |
 | stale reads | updates are linearizable, and so are the reads once the healed nodes agree; before, a read may be old |
 
-What is linearizable keeps every weaker promise. The session guarantees are those of `checker/promises.py`.
+What is linearizable keeps every weaker promise. The session guarantees are those of `checker/sessions/guarantees.py`.
 """
 
 from __future__ import annotations

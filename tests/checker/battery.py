@@ -30,7 +30,7 @@ from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.strings import KeyValueStrings
-from splitbrain.checker.search import arrays, compiled_depth, depth, settling
+from splitbrain.checker.search import arrays, compiled_depth, depth, resolve_info_ops
 from splitbrain.checker.search.arrays import Ordered, Refuted
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.search.sweep import Sweep
@@ -50,7 +50,7 @@ def _uncompiled(model: Model, operations: list[Op]) -> Iterator[str]:
     form = arrays.of_problem(problem)
     said: dict[str, Ordered | Refuted | GaveUp] = {}
     if form.assignment:
-        settled = settling.settle(form)
+        settled = resolve_info_ops.settle(form)
         if isinstance(settled, Refuted):
             said["settling"] = settled
         else:

@@ -7,11 +7,11 @@ from contextlib import contextmanager
 
 import referee
 
-from splitbrain.checker import Budget, History, Op, Verdict, algorithms, check, selections
+from splitbrain.checker import Budget, History, Op, Verdict, algorithms, by_key, check
 from splitbrain.checker.history import HistoryBuilder
-from splitbrain.checker.models import remarks
+from splitbrain.checker.models import warnings
+from splitbrain.checker.models.aliases import as_read
 from splitbrain.checker.models.base import Model
-from splitbrain.checker.models.reading import as_read
 
 _SURE = {"valid": True, "invalid": False}
 
@@ -28,12 +28,12 @@ def agrees(verdict: Verdict, *, expected: bool) -> bool:
 @contextmanager
 def compiled_from_the_first_operation() -> Iterator[None]:
     """As if every history were large: it is kept in columns, its models are learned, compiled ways decide and explain it."""
-    before = algorithms.COMPILED_FROM, selections._WORTH_IT
-    algorithms.COMPILED_FROM, selections._WORTH_IT = 0, 0
+    before = algorithms.COMPILED_FROM, by_key._WORTH_IT
+    algorithms.COMPILED_FROM, by_key._WORTH_IT = 0, 0
     try:
         yield
     finally:
-        algorithms.COMPILED_FROM, selections._WORTH_IT = before
+        algorithms.COMPILED_FROM, by_key._WORTH_IT = before
 
 
 def disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
@@ -59,6 +59,6 @@ def contradictions(model: Model, operations: Sequence[Op], *, expected: bool, wi
             if witness and operations and expected and not verdict.witness:
                 wrong.append(f"check of {form}: no order is given")
             asked = as_read(history, model)
-            told = remarks.remarks(asked, model)
+            told = warnings.remarks(asked, model)
             wrong += [f"check of {form} warns: {text}" for text in verdict.warnings if text not in told]
     return wrong

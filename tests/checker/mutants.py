@@ -22,7 +22,7 @@ class Mutant(NamedTuple):
 _DEPTH = "splitbrain.checker.search.depth"
 _SWEEP = "splitbrain.checker.search.sweep"
 _PROBLEM = "splitbrain.checker.search.problem"
-_PREFIXES = "splitbrain.checker.fast.prefixes"
+_PREFIXES = "splitbrain.checker.fast.append_only"
 
 TWINS = [
     Mutant(
@@ -42,7 +42,7 @@ TWINS = [
     ),
     Mutant(
         "twins by function and value, whatever they answered",
-        "splitbrain.checker.models.guard",
+        "splitbrain.checker.models.user_model_guard",
         "freeze(op.result), op.type,",
         "op.type,",
         "operations with different answers do not step alike (reduction 4)",
@@ -240,7 +240,7 @@ TWINS = [
     ),
     Mutant(
         "learning: what is legal somewhere is legal everywhere",
-        "splitbrain.checker.search.learning",
+        "splitbrain.checker.search.infer_model",
         "np.where(times == states, NONE,",
         "np.where(times >= 1, NONE,",
         "an operation that is legal in one state requires it",
@@ -289,7 +289,7 @@ TWINS = [
 ]
 
 _COMPILED_DEPTH = "splitbrain.checker.search.compiled_depth"
-_SETTLING = "splitbrain.checker.search.settling"
+_SETTLING = "splitbrain.checker.search.resolve_info_ops"
 _ZONES = "splitbrain.checker.fast.zones"
 
 KERNELS = [
@@ -460,7 +460,7 @@ KERNELS = [
     ),
 ]
 
-_APPENDS = "splitbrain.checker.transactions.appends"
+_APPENDS = "splitbrain.checker.transactions.list_append"
 _CYCLES = "splitbrain.checker.transactions.cycles"
 
 TRANSACTIONS = [

@@ -15,7 +15,7 @@ from share import drawn, seeds
 
 from splitbrain.checker import algorithms
 from splitbrain.checker.budget import Budget, Meter
-from splitbrain.checker.fast import prefixes
+from splitbrain.checker.fast import append_only
 from splitbrain.checker.history import Op
 from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.lists import AppendList
@@ -23,8 +23,8 @@ from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.strings import KeyValueStrings
 from splitbrain.checker.search import depth
+from splitbrain.checker.search.dispatch import Search
 from splitbrain.checker.search.problem import Problem
-from splitbrain.checker.search.searches import Search
 from splitbrain.checker.search.sweep import Reductions, Sweep
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome, Valid
 
@@ -70,7 +70,7 @@ def outcomes(model: Model, operations: Sequence[Op]) -> dict[str, Outcome]:
         "depth": depth.search(problem, meter(), 1 << 16),
         "depth, oldest first": depth.search(problem, meter(), 1 << 16, oldest_first=True),
         "sweep": Sweep(problem, meter(), 1 << 16).decide(),
-        "prefixes": prefixes.decide(problem),
+        "prefixes": append_only.decide(problem),
         "relaxed": Sweep(problem, meter(), 1 << 6, relaxed=True).decide(),
         "beam": Sweep(problem, meter(), 1 << 20, width=2).decide(),
         "portfolio": algorithms.decide(model, operations, meter()),
@@ -265,6 +265,6 @@ def test_unanswered_operations_cost_depth_first_few_nodes() -> None:
 @pytest.mark.parametrize("seed", range(10))
 def test_large_lists_are_decided_by_their_prefixes(seed: int) -> None:
     history = simulate.list_history(Random(seed), operations=300, clients=6, unanswered=0.05)
-    outcome = prefixes.decide(Problem(AppendList(), history.operations))
+    outcome = append_only.decide(Problem(AppendList(), history.operations))
     assert isinstance(outcome, Valid)
     assert referee.replay(AppendList(), history.operations, outcome.witness) == ""

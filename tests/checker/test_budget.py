@@ -9,17 +9,18 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.checker import History, Model, Op, algorithms, budget, check, workers
+from splitbrain.checker import History, Model, Op, algorithms, budget, check
 from splitbrain.checker.budget import Budget, Clock, Meter, OutOfBudgetError, Pace
-from splitbrain.checker.fast import counters, identifiers, prefixes, queues, stacks
+from splitbrain.checker.fast import append_only, counters, identifiers, queues, stacks
 from splitbrain.checker.models.base import State
 from splitbrain.checker.models.catalog import make_model
-from splitbrain.checker.parts import resisting
+from splitbrain.checker.scheduling import pool
+from splitbrain.checker.scheduling.key_check import resisting
 from splitbrain.checker.search import compiled_depth, depth
 from splitbrain.checker.search.arrays import of_problem
 from splitbrain.checker.search.compiled_sweep import CompiledSweep
+from splitbrain.checker.search.dispatch import Search
 from splitbrain.checker.search.problem import Problem
-from splitbrain.checker.search.searches import Search
 from splitbrain.checker.search.sweep import Sweep
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -214,7 +215,7 @@ def test_neither_many_open_operations_nor_reasons_take_a_slow_model_past_its_bud
 
 def test_a_slow_model_keeps_its_share_in_worker_processes(clock: _Counted, monkeypatch: pytest.MonkeyPatch) -> None:
     """A worker has a clock of its own here, which only its model moves: each object has two turns of two seconds at most."""
-    monkeypatch.setattr(workers, "ALONE_SECONDS", -1.0)
+    monkeypatch.setattr(pool, "ALONE_SECONDS", -1.0)
     history = History(op for key in range(4) for op in _at_once(40, -1, key))
     verdict = check(history, _Slow(clock), Budget(seconds=2.0), workers=2)
     assert verdict.verdict == "unknown"
@@ -289,8 +290,8 @@ def _ok(number: int, f: str, value: object = None, result: object = None) -> Op:
 
 
 NEAR_LINEAR = {
-    "prefixes": ("append", prefixes.decide, lambda n: _ok(n, "append", n)),
-    "growing sets": ("grow-only-set", prefixes.decide, lambda n: _ok(n, "add", n)),
+    "prefixes": ("append", append_only.decide, lambda n: _ok(n, "append", n)),
+    "growing sets": ("grow-only-set", append_only.decide, lambda n: _ok(n, "add", n)),
     "counter": ("counter", lambda problem: counters.decide(problem, problem.meter), lambda n: _ok(n, "add", 1)),
     "queue": ("queue", queues.decide, lambda n: _ok(n, "enqueue", n)),
     "stack": ("stack", stacks.decide, lambda n: _ok(n, "push", n)),

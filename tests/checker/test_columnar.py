@@ -12,11 +12,13 @@ import pytest
 import simulate
 from share import seeds, some
 
-from splitbrain.checker import Budget, History, Verdict, check, promises, selections
+from splitbrain.checker import Budget, History, Verdict, by_key, check
+from splitbrain.checker.explain import explanation, phrases
+from splitbrain.checker.explain import local_window as nearby
 from splitbrain.checker.history import FAIL, OK, HistoryBuilder
 from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.reasons import explain, nearby, phrases
+from splitbrain.checker.sessions import guarantees
 
 
 def faulty(draw: Random, operations: int) -> History | None:
@@ -57,16 +59,16 @@ def histories(seeds: range) -> Iterator[History]:
 def ways(monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Counter[bool]]:
     """A check by arrays or by operations, and how often arrays sufficed."""
     used: Counter[bool] = Counter()
-    nearby = explain._explain_nearby
+    nearby = explanation._explain_nearby
 
     def noted(*arguments: Any) -> None:
         used[True] += 1
         nearby(*arguments)
 
-    monkeypatch.setattr(explain, "_explain_nearby", noted)
+    monkeypatch.setattr(explanation, "_explain_nearby", noted)
 
     def judged(history: History, model: Model, *, arrays: bool) -> Verdict:
-        monkeypatch.setattr(explain, "_on_arrays", lambda *_: arrays)
+        monkeypatch.setattr(explanation, "_on_arrays", lambda *_: arrays)
         return check(history, model, Budget(seconds=None))  # on a busy machine one way would find less than the other
 
     return judged, used
@@ -155,8 +157,8 @@ def test_promises_of_columns_are_those_of_operations() -> None:
     stale = 0
     for seed in seeds(600):
         history = in_columns(faulty_often(Random(seed)))
-        found = promises.placed(Register(), list(history))
-        assert promises.placed(Register(), selections.Selected(history.columns, history.kept, None)) == found, seed
+        found = guarantees.placed(Register(), list(history))
+        assert guarantees.placed(Register(), by_key.Selected(history.columns, history.kept, None)) == found, seed
         holds.update((name, answer.holds) for name, answer in found.guarantees.items())
         stale += found.stale is not None and found.stale.reads > 1
     assert holds["read your writes", True] >= some(200)

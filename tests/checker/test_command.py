@@ -21,7 +21,7 @@ from splitbrain.checker import Interrupted, Op, Verdict, make_model
 from splitbrain.checker.__main__ import main
 from splitbrain.checker.command import bytes_of
 from splitbrain.checker.formats import files
-from splitbrain.checker.replay import replay
+from splitbrain.checker.verify_witness import replay
 from splitbrain.harness.__main__ import run_command_line
 
 INVOKE = '{"i":0,"t":5,"type":"invoke","process":0,"f":"write","key":"k","value":1}\n'
@@ -585,7 +585,7 @@ def test_ctrl_c_while_it_is_explained_or_ordered_keeps_what_was_proved(
     tmp_path: Path, door: Door, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Ctrl-C: 1 if a violation was proved, else 3."""
-    monkeypatch.setattr("splitbrain.checker.reasons.explain.explain", interrupt)
+    monkeypatch.setattr("splitbrain.checker.explain.explanation.explain", interrupt)
     monkeypatch.setattr("splitbrain.checker.command.witness", interrupt)
     path, order = tmp_path / "h", tmp_path / "order"
     path.write_text(STALE)

@@ -20,7 +20,7 @@ import test_agreement
 from share import seeds, some
 from test_agreement import LIST_SHAPES, LOCK_SHAPES, REGISTER_SHAPES, STRING_SHAPES
 
-from splitbrain.checker import algorithms, check, selections
+from splitbrain.checker import algorithms, by_key, check
 from splitbrain.checker.budget import Budget, Meter
 from splitbrain.checker.fast import zones
 from splitbrain.checker.history import FAIL, OK, History, HistoryBuilder, Op
@@ -30,12 +30,12 @@ from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.strings import KeyValueStrings
 from splitbrain.checker.models.unused_results import _PROBED_OPERATIONS
-from splitbrain.checker.search import arrays, compiled_depth, learning, settling
+from splitbrain.checker.search import arrays, compiled_depth, infer_model, resolve_info_ops
 from splitbrain.checker.search.arrays import Arrays, Ordered, Refuted
 from splitbrain.checker.search.compiled_sweep import CompiledSweep
+from splitbrain.checker.search.dispatch import Search
 from splitbrain.checker.search.problem import Problem
-from splitbrain.checker.search.searches import Search
-from splitbrain.checker.transactions.loops import compiling_from
+from splitbrain.checker.transactions.jit import compiling_from
 from splitbrain.checker.verdict import GaveUp, Invalid, Valid
 
 
@@ -52,7 +52,7 @@ def _said(problem: Problem) -> dict[str, Ordered | Refuted | GaveUp]:
     form = arrays.of_problem(problem)
     said = _searched(form, problem, "")
     if form.assignment:
-        settled = settling.settle(form)
+        settled = resolve_info_ops.settle(form)
         if isinstance(settled, Refuted):
             return {**said, "settling": settled}
         said |= _searched(settled, problem, "settled, ")
@@ -194,8 +194,8 @@ def test_a_model_that_declares_nothing_is_judged_as_by_the_definition(
     monkeypatch: pytest.MonkeyPatch, calls: int, *, whole: bool
 ) -> None:
     """What its operations do is learned where states are few, and asked for on demand where they are not."""
-    monkeypatch.setattr(learning, "CALLS", calls)
-    monkeypatch.setattr(selections, "_WORTH_IT", 0)
+    monkeypatch.setattr(infer_model, "CALLS", calls)
+    monkeypatch.setattr(by_key, "_WORTH_IT", 0)
     monkeypatch.setattr(algorithms, "COMPILED_FROM", 0)
     learned = 0
     for seed in seeds(250):
@@ -205,7 +205,7 @@ def test_a_model_that_declares_nothing_is_judged_as_by_the_definition(
             builder.add(op)
         model = _Silent()
         for history in (given, builder.finish()):
-            (operations,) = selections.by_object(history, model).values()
+            (operations,) = by_key.by_object(history, model).values()
             learned += Search(algorithms.pose(model, operations), Meter(Budget()), large=True).arrays.assignment
             outcome = algorithms.decide(model, operations, meter())
             assert isinstance(outcome, Valid) == referee.linearizable(model, given.operations), seed
@@ -296,7 +296,7 @@ from numba.core import caching
 caching.CacheImpl._locator_classes = []  # root may write everywhere, so take away the places
 with warnings.catch_warnings(record=True) as told:
     warnings.simplefilter("always")
-    from splitbrain.checker.search import build, kernels
+    from splitbrain.checker.search import precompile, kernels
 print(len(told), "NUMBA_CACHE_DIR" in str(told[0].message), kernels._KEPT, kernels.lowest(8))
 """
     assert _in_a_new_process(program) == "1 True False 3"
@@ -316,15 +316,15 @@ def test_what_is_compiled_ahead_is_all_that_a_check_needs() -> None:
     program = """
 import gc
 from numba.core.dispatcher import Dispatcher
-from splitbrain.checker.search import build
+from splitbrain.checker.search import precompile
 
 def compiled():
     loops = [each for each in gc.get_objects() if isinstance(each, Dispatcher)]
     return {(loop.py_func.__module__, loop.__name__, types) for loop in loops for types in loop.signatures}
 
-build.search_in_breadth()
-build.search_in_depth()
-build.compare_transactions()
+precompile.search_in_breadth()
+precompile.search_in_depth()
+precompile.compare_transactions()
 ahead = compiled()
 print(len(ahead) > 5)
 """
@@ -338,7 +338,7 @@ def test_settling_and_zones_answer_alike_in_plain_python_and_compiled() -> None:
     answered = 0
     for seed in seeds(600):
         form = arrays.of_problem(Problem(Register(), simulate.small_history(Random(seed), Register())))
-        settled = settling.settle(form) if form.assignment else form
+        settled = resolve_info_ops.settle(form) if form.assignment else form
         if isinstance(settled, Refuted):
             assert len(settled.evidence) == 2
             continue
@@ -402,6 +402,6 @@ def test_what_was_seen_before_it_was_invoked_is_settled_as_impossible() -> None:
     """A read of 1 returned before the only write of 1, which never returned, was invoked: it came from nowhere (reduction 6)."""
     read = Op(process=0, f="read", result=1, type=OK, invoked=0, returned=1)
     write = Op(process=1, f="write", value=1, type="info", invoked=2)
-    settled = settling.settle(arrays.of_problem(Problem(Register(), [read, write])))
+    settled = resolve_info_ops.settle(arrays.of_problem(Problem(Register(), [read, write])))
     assert isinstance(settled, Refuted)
     assert sorted(settled.evidence) == [0, 1]

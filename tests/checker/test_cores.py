@@ -17,6 +17,8 @@ from share import seeds, some
 
 from splitbrain.checker import MODELS as CATALOG
 from splitbrain.checker import Budget, History, HistoryError, ModelError, Op, Verdict, check, make_model
+from splitbrain.checker.explain import explanation, lists, minimize
+from splitbrain.checker.explain.first_failure import cut, unanswered
 from splitbrain.checker.fast import zones
 from splitbrain.checker.history import INFO, OK
 from splitbrain.checker.models.base import Model
@@ -24,8 +26,6 @@ from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.strings import KeyValueStrings
-from splitbrain.checker.reasons import cores, explain, lists
-from splitbrain.checker.reasons.breaks import cut, unanswered
 from splitbrain.checker.search.arrays import Refuted
 
 MODELS: list[Model] = [Register(), Register(0), AppendList(), KeyValueStrings(), Mutex()]
@@ -51,8 +51,8 @@ def _taken(op: Op, how: str) -> Op:
 
 def impossible(model: Model, core: Sequence[Op], verdict: Verdict) -> bool:
     """By brute force, from whatever state the core may begin in."""
-    states = cores.required(model, core) if verdict.core_from == "any state" else [model.init]
-    return not any(referee.linearizable(cores.starting(model, state), core) for state in states)
+    states = minimize.required(model, core) if verdict.core_from == "any state" else [model.init]
+    return not any(referee.linearizable(minimize.starting(model, state), core) for state in states)
 
 
 def weaker(model: Model, core: Sequence[Op], verdict: Verdict) -> list[list[Op]]:
@@ -135,12 +135,12 @@ def test_an_error_in_an_explanation_loses_no_proof(monkeypatch: pytest.MonkeyPat
     def fail(*_: Any) -> None:
         raise RuntimeError("no such thing")
 
-    monkeypatch.setattr(explain, "_tell", fail)
+    monkeypatch.setattr(explanation, "_tell", fail)
     verdict = check(History(broken_register(1, values=0)), Register())
     assert verdict.verdict == "invalid"
     assert verdict.first_impossible is not None
     assert "no such thing" in verdict.warnings[0]
-    monkeypatch.setattr(explain, "_located", fail)
+    monkeypatch.setattr(explanation, "_located", fail)
     verdict = check(History(broken_register(1, values=0)), Register())
     assert (verdict.verdict, verdict.key) == ("invalid", "k0")
     assert verdict.explanation == "It is not linearizable; no explanation: RuntimeError: no such thing."
@@ -148,7 +148,7 @@ def test_an_error_in_an_explanation_loses_no_proof(monkeypatch: pytest.MonkeyPat
 
 def test_a_core_that_has_an_order_is_thrown_away(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each core is checked again by an independent search."""
-    monkeypatch.setattr(cores.algorithms, "refuted", lambda *_: True)
+    monkeypatch.setattr(minimize.algorithms, "refuted", lambda *_: True)
     operations = [
         Op(process=0, f="write", value=1, type=OK, invoked=0, returned=1),
         Op(process=0, f="write", value=2, type=OK, invoked=2, returned=3),
@@ -179,7 +179,7 @@ def test_an_order_of_all_operations_of_what_is_called_invalid_is_told_as_a_mista
     verdict = check(history, Register(), workers=1)
     assert (verdict.verdict, verdict.way, verdict.core) == ("invalid", "zones", [])
     assert "The algorithms disagree" in verdict.explanation
-    assert verdict.warnings == [explain._DISAGREEMENT]
+    assert verdict.warnings == [explanation._DISAGREEMENT]
 
 
 def test_the_graph_of_a_core_has_its_order_in_time_and_what_values_force() -> None:

@@ -15,14 +15,14 @@ import simulate
 from share import seeds, some
 
 from splitbrain.checker import History, Op, Verdict, check
+from splitbrain.checker.explain import phrases
+from splitbrain.checker.explain.first_failure import cut
 from splitbrain.checker.history import OK
 from splitbrain.checker.models.base import NOTHING, Model
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.strings import KeyValueStrings
-from splitbrain.checker.reasons import phrases
-from splitbrain.checker.reasons.breaks import cut
 
 MODELS: list[Model] = [Register(), Register(0), AppendList(), KeyValueStrings(), Mutex()]
 
@@ -247,7 +247,7 @@ def test_300_concurrent_writes_may_all_have_been_the_last() -> None:
 def test_what_was_possible_is_found_among_hundreds_of_unanswered_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     """A sweep over writes that nobody saw ran out of time there, and the sentence said nothing of what was possible."""
     monkeypatch.setattr(sys.modules["splitbrain.checker.check"], "_EXPLAIN_SECONDS", 300.0)  # for a busy machine
-    monkeypatch.setattr(sys.modules["splitbrain.checker.reasons.explain"], "_SECONDS", 300.0)
+    monkeypatch.setattr(sys.modules["splitbrain.checker.explain.explanation"], "_SECONDS", 300.0)
     history = simulate.register_history(Random(4), operations=3000, clients=20, unanswered=0.3)
     last = max(op.returned or op.invoked for op in history) + 1
     write = Op(process=10**6, f="write", key="k0", value=-1, type=OK, invoked=last, returned=last + 1)

@@ -14,7 +14,7 @@ from share import seeds, some
 
 from splitbrain.checker import check
 from splitbrain.checker.budget import Budget, Meter, OutOfBudgetError
-from splitbrain.checker.fast import counters, identifiers, owners, prefixes, queues, stacks
+from splitbrain.checker.fast import append_only, counters, identifiers, locks, queues, stacks
 from splitbrain.checker.history import History, HistoryError, Op
 from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.catalog import make_model
@@ -29,15 +29,15 @@ def meter() -> Meter:
 
 
 WAYS: dict[str, Callable[[Problem], Outcome]] = {
-    "grow-only-set": prefixes.decide,
-    "set-full": prefixes.decide,
+    "grow-only-set": append_only.decide,
+    "set-full": append_only.decide,
     "counter": lambda problem: counters.decide(problem, meter()),
     "queue": queues.decide,
     "unordered-queue": queues.decide_unordered,
     "stack": stacks.decide,
-    "owner-lock": owners.decide,
-    "reentrant-lock": owners.decide,
-    "fencing-lock": owners.decide,
+    "owner-lock": locks.decide,
+    "reentrant-lock": locks.decide,
+    "fencing-lock": locks.decide,
     "unique-ids": identifiers.decide,
 }
 SHAPES = {**families.SHAPES, "mutex": [("acquire", None, None), ("release", None, None)]}
@@ -249,8 +249,8 @@ def test_a_lock_that_was_acquired_twice_and_released_once_is_not_free() -> None:
     ]
     problem = Problem(make_model("reentrant-lock"), operations)
     assert not referee.linearizable(problem.model, operations)
-    assert isinstance(owners.decide(problem), Invalid)
-    assert isinstance(owners.decide(Problem(problem.model, operations[:-1])), Valid)
+    assert isinstance(locks.decide(problem), Invalid)
+    assert isinstance(locks.decide(Problem(problem.model, operations[:-1])), Valid)
 
 
 @pytest.mark.parametrize(

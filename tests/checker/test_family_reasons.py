@@ -12,9 +12,9 @@ import simulate
 from share import seeds, some
 
 from splitbrain.checker import Budget, check
+from splitbrain.checker.explain import phrases
 from splitbrain.checker.history import History, Op
 from splitbrain.checker.models.catalog import make_model
-from splitbrain.checker.reasons import phrases
 
 _Told = tuple[str, list[tuple[str, Any, Any]], str]
 

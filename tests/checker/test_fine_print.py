@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import History, HistoryError, Op, check, make_model
-from splitbrain.checker.following import Following, follow
 from splitbrain.checker.models.base import Model
+from splitbrain.checker.tail import Following, follow
 
 Asked = tuple[int, str, str, Any, Any]
 """Process, how it ended, function, what was asked, and the answer or the error."""

@@ -17,7 +17,7 @@ from splitbrain.checker import HistoryError, make_model
 from splitbrain.checker.__main__ import main
 from splitbrain.checker.check import Interrupted
 from splitbrain.checker.command import check_file
-from splitbrain.checker.following import Followed, Following, follow
+from splitbrain.checker.tail import Followed, Following, follow
 from splitbrain.harness.__main__ import run_command_line
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -64,8 +64,8 @@ Written = Callable[..., Writer]
 def written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Written:
     def begin(*pieces: str) -> Writer:
         writer = Writer(tmp_path / "history.jsonl", list(pieces))
-        monkeypatch.setattr("splitbrain.checker.following.time.sleep", writer.sleep)
-        monkeypatch.setattr("splitbrain.checker.following.time.monotonic", writer.monotonic)
+        monkeypatch.setattr("splitbrain.checker.tail.time.sleep", writer.sleep)
+        monkeypatch.setattr("splitbrain.checker.tail.time.monotonic", writer.monotonic)
         return writer
 
     return begin
@@ -149,7 +149,7 @@ def test_a_file_that_does_not_only_grow_ends_it(
     text = FINE if model == "register" else TWICE
 
     def change(seconds: float) -> None:
-        monkeypatch.setattr("splitbrain.checker.following.time.sleep", writer.sleep)
+        monkeypatch.setattr("splitbrain.checker.tail.time.sleep", writer.sleep)
         if how == "truncated":
             writer.path.write_text(text[:10])
         elif how == "written anew":
@@ -161,7 +161,7 @@ def test_a_file_that_does_not_only_grow_ends_it(
 
     writer = written()
     writer.path.write_text(text)
-    monkeypatch.setattr("splitbrain.checker.following.time.sleep", change)
+    monkeypatch.setattr("splitbrain.checker.tail.time.sleep", change)
     following = Following(writer.path, make_model(model))
     sentence = "the file was truncated or replaced after 2 lines"
     if model == "register":

@@ -13,12 +13,12 @@ from source_tree import ROOT
 from splitbrain.checker import History, HistoryError, ModelError, Verdict, check
 from splitbrain.checker.__main__ import main
 from splitbrain.checker.command import check_file
-from splitbrain.checker.following import Following, follow
 from splitbrain.checker.formats.convert import convert
 from splitbrain.checker.formats.files import load, loads
 from splitbrain.checker.history import BLOCK
 from splitbrain.checker.ignored import Ignored, IgnoredKind
 from splitbrain.checker.models.catalog import make_model
+from splitbrain.checker.tail import Following, follow
 from splitbrain.checker.unused_fields import unused_fields
 from splitbrain.harness.commands import check as check_command
 

@@ -10,18 +10,18 @@ import simulate
 from share import seeds, some
 
 from splitbrain.checker import History, Op, Verdict, check
+from splitbrain.checker.explain import explanation
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.reasons import explain
 
 
 @pytest.fixture(autouse=True)
 def _with_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """However busy the machine is."""
-    monkeypatch.setattr(explain, "_SECONDS", 1e6)
+    monkeypatch.setattr(explanation, "_SECONDS", 1e6)
 
 
 def judged(history: History, monkeypatch: pytest.MonkeyPatch, *, arrays: bool) -> Verdict:
-    monkeypatch.setattr(explain, "_on_arrays", lambda *_: arrays)
+    monkeypatch.setattr(explanation, "_on_arrays", lambda *_: arrays)
     return check(history, Register())
 
 
@@ -55,7 +55,7 @@ def test_the_reasons_of_a_large_history_are_found_near_the_break(monkeypatch: py
         Op(process=9, f=f, key="k0", value=v, result=r, type="ok", invoked=end + 2 * n, returned=end + 2 * n + 1)
         for n, (f, v, r) in enumerate(asked)
     ]
-    monkeypatch.setattr(explain, "_explain_at_length", None)
+    monkeypatch.setattr(explanation, "_explain_at_length", None)
     verdict = check(History([*history, *last]), Register())
     assert (verdict.verdict, verdict.warnings) == ("invalid", [])
     assert (len(verdict.core), verdict.possible_states, verdict.possible_states_complete) == (3, ["2"], True)

@@ -108,7 +108,7 @@ def streamed(model: Model, told: list[dict[str, Any]]) -> str:
 
 
 def test_workers_tell_of_a_model_that_breaks_a_promise(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("splitbrain.checker.workers.ALONE_SECONDS", -1.0)
+    monkeypatch.setattr("splitbrain.checker.scheduling.pool.ALONE_SECONDS", -1.0)
     told = [{**event, "key": key} for key in range(4) for event in events(1, 2)]
     with pytest.raises(ModelError, match="step of model own returned True"):
         check(History.from_events(told), made(step=lambda _, __, ___: True), workers=2)

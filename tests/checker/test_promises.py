@@ -15,7 +15,6 @@ from splitbrain.checker import History, Op, check
 from splitbrain.checker.history import FAIL, INFO, OK
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.promises import placed
 from splitbrain.checker.sessions.answers import (
     GUARANTEES,
     MONOTONIC_READS,
@@ -23,6 +22,7 @@ from splitbrain.checker.sessions.answers import (
     READ_YOUR_WRITES,
     WRITES_FOLLOW_READS,
 )
+from splitbrain.checker.sessions.guarantees import placed
 
 
 def small(draw: Random, *, lists: bool) -> list[Op]:

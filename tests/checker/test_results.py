@@ -15,11 +15,11 @@ from concurrent_clients import Event, record, sequential
 from splitbrain.checker import Budget, Checker, History, Model, ModelError, Op, Verdict, check, make_model
 from splitbrain.checker.budget import Meter
 from splitbrain.checker.check import witness
+from splitbrain.checker.explain.exhaustive import has_order
 from splitbrain.checker.fast import counters
 from splitbrain.checker.models.base import Start
 from splitbrain.checker.models.catalog import fitting_model
 from splitbrain.checker.models.results import interpretations
-from splitbrain.checker.reasons.exhaustive import has_order
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.verdict import Invalid, Valid
 

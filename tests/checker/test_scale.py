@@ -6,11 +6,12 @@ from typing import Any
 
 import pytest
 
-from splitbrain.checker import Budget, History, Op, check, make_model, promises
+from splitbrain.checker import Budget, History, Op, check, make_model
 from splitbrain.checker.budget import Meter
-from splitbrain.checker.foreman import Foreman, Progress
-from splitbrain.checker.parts import Finding, Part
-from splitbrain.checker.reasons import explain
+from splitbrain.checker.explain import explanation
+from splitbrain.checker.scheduling.key_check import Finding, Part
+from splitbrain.checker.scheduling.scheduler import Foreman, Progress
+from splitbrain.checker.sessions import guarantees
 from splitbrain.checker.verdict import GaveUp
 
 
@@ -38,9 +39,9 @@ def asked_for_lengths(keys: int) -> float:
 def test_of_many_broken_keys_only_some_are_looked_at_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Who forgot the initial value of 300,000 keys should not wait for minutes after the verdict."""
     looked_at: list[Any] = []
-    placed = promises.placed
-    monkeypatch.setattr(promises, "placed", lambda *given: looked_at.append(given) or placed(*given))
-    monkeypatch.setattr(explain, "_PLACED", 10)
+    placed = guarantees.placed
+    monkeypatch.setattr(guarantees, "placed", lambda *given: looked_at.append(given) or placed(*given))
+    monkeypatch.setattr(explanation, "_PLACED", 10)
     ops = [Op(process=0, f="read", key=n, result=1, type="ok", invoked=2 * n, returned=2 * n + 1) for n in range(50)]
     verdict = check(History(ops), make_model("register"))
     assert len(looked_at) == 10

@@ -10,11 +10,12 @@ import pytest
 import simulate
 from share import seeds
 
-from splitbrain.checker import Budget, History, Progress, check, foreman, make_model, parts, together
+from splitbrain.checker import Budget, History, Progress, check, make_model
 from splitbrain.checker.budget import Meter
+from splitbrain.checker.by_key import Selected, by_object
 from splitbrain.checker.history import OK, HistoryBuilder
-from splitbrain.checker.search import trains
-from splitbrain.checker.selections import Selected, by_object
+from splitbrain.checker.scheduling import batching, key_check, scheduler
+from splitbrain.checker.search import batch
 from splitbrain.checker.verdict import VALID
 
 MODEL = make_model("cas-register")
@@ -44,12 +45,12 @@ def test_what_a_train_calls_ordered_is_valid() -> None:
         draw = Random(seed)
         history = many_keys(draw, draw.choice([0.0, 0.02, 0.3]))
         objects = [each for each in by_object(history, MODEL).values() if isinstance(each, Selected)]
-        ordered = trains.ordered(MODEL, objects, Meter(Budget()))
+        ordered = batch.ordered(MODEL, objects, Meter(Budget()))
         assert ordered is not None
         for operations, is_ordered in zip(objects, ordered, strict=True):
-            alone = parts.attempt(MODEL, operations, Meter(Budget()), hard=True).outcome
-            assert isinstance(alone, parts.Valid) or not is_ordered, (seed, list(operations))
-            valid += isinstance(alone, parts.Valid)
+            alone = key_check.attempt(MODEL, operations, Meter(Budget()), hard=True).outcome
+            assert isinstance(alone, key_check.Valid) or not is_ordered, (seed, list(operations))
+            valid += isinstance(alone, key_check.Valid)
             found += is_ordered
     assert found >= 0.9 * valid
 
@@ -57,16 +58,16 @@ def test_what_a_train_calls_ordered_is_valid() -> None:
 @pytest.fixture
 def asked(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """Trains for small histories as well; the objects that were tried by themselves."""
-    monkeypatch.setattr(together, "_WORTH_IT", 1)
-    monkeypatch.setattr(together, "_TRAIN", 100)
+    monkeypatch.setattr(batching, "_WORTH_IT", 1)
+    monkeypatch.setattr(batching, "_TRAIN", 100)
     found: list[Any] = []
-    attempt = parts.attempt
+    attempt = key_check.attempt
 
     def noted(*arguments: Any, **options: Any) -> Any:
         found.append(arguments[1])
         return attempt(*arguments, **options)
 
-    monkeypatch.setattr(foreman.parts, "attempt", noted)
+    monkeypatch.setattr(scheduler.parts, "attempt", noted)
     return found
 
 

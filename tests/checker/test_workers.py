@@ -28,9 +28,9 @@ from splitbrain.checker import (
     budget,
     check,
     make_model,
-    workers,
 )
 from splitbrain.checker.models.registers import Register
+from splitbrain.checker.scheduling import pool
 
 ROOT = Path(__file__).resolve().parents[2]
 HERE = os.getpid()
@@ -58,8 +58,8 @@ class Fatal(Model):
 @pytest.fixture(autouse=True)
 def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Workers even for the smallest histories, and forked ones beside threads that earlier tests left behind."""
-    monkeypatch.setattr(workers, "ALONE_SECONDS", -1.0)
-    monkeypatch.setattr(workers.threading, "active_count", lambda: 1)
+    monkeypatch.setattr(pool, "ALONE_SECONDS", -1.0)
+    monkeypatch.setattr(pool.threading, "active_count", lambda: 1)
 
 
 def stripped(verdict: Verdict) -> dict[str, Any]:
@@ -143,7 +143,7 @@ def test_what_had_too_little_memory_beside_others_is_tried_alone(monkeypatch: py
 
 def test_workers_that_are_started_anew_have_memory_for_their_libraries(monkeypatch: pytest.MonkeyPatch) -> None:
     """Refused memory, one of them waits for ever."""
-    monkeypatch.setattr(workers.threading, "active_count", lambda: 2)
+    monkeypatch.setattr(pool.threading, "active_count", lambda: 2)
     history = simulate.register_history(Random(3), operations=600, clients=9, unanswered=0.1, values=5, keys=2)
     budget = Budget(seconds=100, bytes=1 << 21)
     assert check(history, make_model("cas-register"), budget, workers=2).verdict == "valid"
@@ -240,10 +240,10 @@ def test_no_worker_outlives_its_parent(sent: signal.Signals) -> None:
 
 def test_beside_other_threads_nothing_is_forked(monkeypatch: pytest.MonkeyPatch) -> None:
     """A lock that another thread holds would stay locked in the child for ever."""
-    assert workers.may_fork() == (sys.platform == "linux")
-    monkeypatch.setattr(workers.threading, "active_count", lambda: 2)
-    assert not workers.may_fork()
-    assert not workers.may_help(Register(), asked=False)
+    assert pool.may_fork() == (sys.platform == "linux")
+    monkeypatch.setattr(pool.threading, "active_count", lambda: 2)
+    assert not pool.may_fork()
+    assert not pool.may_help(Register(), asked=False)
     history = simulate.register_history(Random(1), operations=100, clients=4, keys=3)
     assert check(history, make_model("cas-register"), workers=2).verdict == "valid"
 
@@ -256,5 +256,5 @@ class Local(Model):
 
 
 def test_a_model_that_can_not_be_sent_is_tried_here(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(workers.threading, "active_count", lambda: 2)
-    assert not workers.may_help(Local(), asked=True)
+    monkeypatch.setattr(pool.threading, "active_count", lambda: 2)
+    assert not pool.may_help(Local(), asked=True)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import Budget, History, Verdict, check, make_model, rules
-from splitbrain.checker.reasons import worst
+from splitbrain.checker.explain import severity
 
 SECOND = 1_000_000_000
 FUNCTIONS = {
@@ -106,8 +106,8 @@ def test_of_a_large_register_the_same_is_told_on_arrays(planted: str, monkeypatc
     model, given = make_model("cas-register"), history(" ".join(words))
     unhurried = Budget(seconds=None)  # with a time limit, a busy machine gets a poorer explanation
     readable = check(given, model, unhurried)
-    monkeypatch.setattr(worst, "_MANY", 1)
-    monkeypatch.setattr(worst, "_Parts", None)
+    monkeypatch.setattr(severity, "_MANY", 1)
+    monkeypatch.setattr(severity, "_Parts", None)
     quickly = check(History.of_columns(given.columns), model, unhurried)
     assert readable.rule == quickly.rule == (planted or rules.STALE)
     assert readable.explanation == quickly.explanation

@@ -10,9 +10,9 @@ import pytest
 
 from splitbrain.checker import Budget, HistoryError
 from splitbrain.checker.command import check_file
-from splitbrain.checker.following import Following, follow
 from splitbrain.checker.formats import limits
 from splitbrain.checker.formats.files import load, loads
+from splitbrain.checker.tail import Following, follow
 from splitbrain.checker.values import MAX_NESTING
 
 TEMPLATES = {

@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 
 from splitbrain.checker.formats import jepsen, jsonl, source
 from splitbrain.checker.formats.edn import written
+from splitbrain.checker.formats.fast_reader import DoubtfulError
 from splitbrain.checker.formats.files import FORMATS, load, read_generally
-from splitbrain.checker.formats.quick import DoubtfulError
 from splitbrain.checker.formats.source import Source
-from splitbrain.checker.formats.times import settled
+from splitbrain.checker.formats.tabular.timestamps import settled
 from splitbrain.checker.history import HistoryError, Op
 
 WORDS = st.sampled_from(["", "a", ":a", "nil", "##NaN", 'a"b', "x 1 y", "\\", ";", "{", "é", "\x07"])

@@ -26,7 +26,7 @@ import stores
 from splitbrain.checker import Budget, History, check, make_model
 from splitbrain.checker.budget import Meter
 from splitbrain.checker.history import FAIL, INFO, OK
-from splitbrain.checker.transactions import judge
+from splitbrain.checker.transactions import analyze
 
 STRICT = "strict-serializable"
 _BATCH = 200
@@ -90,14 +90,14 @@ def disagreements(seed: int) -> tuple[Counter[tuple[str, str]], list[str]]:
     wrong = []
     expected = brute.holds(history)
     meter = Meter(Budget(seconds=None, steps=1 << 24))
-    analysis = judge.analyse(history, meter, of_lists=name == "list-append")
+    analysis = analyze.analyse(history, meter, of_lists=name == "list-append")
     for asked in {STRICT, *draw.sample(sorted(expected), 8)}:
-        decided = judge.decide(analysis, asked, meter).verdict
+        decided = analyze.decide(analysis, asked, meter).verdict
         counts[asked, decided] += 1
         if decided != ("valid" if expected[asked] else "invalid"):
             wrong.append(f"{name} {asked}: {decided}")
     if draw.random() < 0.1:
-        verdict = judge.verdict(analysis, name, draw.choice(sorted(expected)), meter)
+        verdict = analyze.verdict(analysis, name, draw.choice(sorted(expected)), meter)
         excluded = [model for model in verdict.consistency["all_not"] if expected.get(model)]
         wrong += [f"{name}: not {model}, by {verdict.explanation}" for model in excluded]
     if draw.random() < 0.1:

@@ -9,10 +9,10 @@ from typing import Any
 import stores
 
 from splitbrain.checker import History, check, make_model
-from splitbrain.checker.search import build
+from splitbrain.checker.search import precompile
 from splitbrain.checker.search.kernels import compiled
 from splitbrain.checker.transactions import kernels
-from splitbrain.checker.transactions.loops import compiling_from
+from splitbrain.checker.transactions.jit import compiling_from
 
 LEVELS = ("strict", "stale", "snapshot", "committed")
 
@@ -47,7 +47,7 @@ def test_histories_of_columns_are_judged_as_those_of_operations() -> None:
 
 def test_what_a_build_compiles_is_all_that_checks_need() -> None:
     """Each loop is called with columns of one set of types: others would be compiled in silence, in the middle of a check."""
-    build.compare_transactions()
+    precompile.compare_transactions()
     with compiling_from(0):
         for history in _histories():
             check(history, make_model("list-append"))

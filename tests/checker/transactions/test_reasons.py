@@ -13,9 +13,9 @@ from stores import at_once, op, registers, serial
 from splitbrain.checker import History, check, make_model
 from splitbrain.checker.budget import Budget, Meter
 from splitbrain.checker.history import Op
-from splitbrain.checker.transactions import kernels, reasons
+from splitbrain.checker.transactions import explain, kernels
+from splitbrain.checker.transactions.analyze import Analysis, analyse, decide
 from splitbrain.checker.transactions.cycles import name_of
-from splitbrain.checker.transactions.judge import Analysis, analyse, decide
 
 
 def _steps(op: Op, function: str) -> list[list[Any]]:
@@ -70,7 +70,7 @@ def test_each_step_of_each_cycle_is_so_and_the_last_one_closes_it(level: str) ->
             for step, following in zip(cycle.steps, [*cycle.steps[1:], cycle.steps[0]], strict=True):
                 assert step.target == following.source
                 assert _is_so(step.kind, history.operations[step.source], history.operations[step.target], history)
-            text = reasons.told(cycle, analysis.findings)
+            text = explain.told(cycle, analysis.findings)
             assert text.count("because") == len(cycle.steps)
             assert text.endswith(": a contradiction!")
     assert shown > 20
@@ -120,7 +120,7 @@ def test_the_cycles_that_are_told_have_these_edges() -> None:
     analysis = analyse(serial("wx1", "wx2", "rx1", read=registers), meter, of_lists=False)
     facts = decide(analysis, "strict-serializable", meter).without_order
     assert facts is not None
-    cycle = reasons.Refutation(analysis.findings, facts, "strict-serializable", meter).proof[-1].cycle
+    cycle = explain.Refutation(analysis.findings, facts, "strict-serializable", meter).proof[-1].cycle
     assert sorted(step.kind for step in cycle.steps) == [kernels.WW, kernels.REALTIME]
 
 

@@ -10,7 +10,7 @@ import pytest
 import stores
 
 from splitbrain.checker import History, Op, check, make_model
-from splitbrain.checker.transactions import judge
+from splitbrain.checker.transactions import analyze
 
 LEVELS = (
     *("monotonic-atomic-view", "read-atomic", "update-atomic", "causal-cerone", "prefix"),
@@ -107,7 +107,7 @@ def test_verdicts_on_registers_agree_with_the_definitions(level: str) -> None:
 @pytest.mark.parametrize("store", ["snapshot", "stale"])
 def test_no_level_accuses_a_store_that_provides_it(store: str, monkeypatch: pytest.MonkeyPatch) -> None:
     # A stronger model holds for these histories, which would end the check before it looks for the anomalies.
-    monkeypatch.setattr(judge, "decide", lambda *_: judge.Decision("unknown"))
+    monkeypatch.setattr(analyze, "decide", lambda *_: analyze.Decision("unknown"))
     # Snapshot isolation allows write skew. The stale store is serializable.
     levels = [level for level in LEVELS if (store, level) != ("snapshot", "update-serializable")]
     for seed in range(8):

@@ -11,10 +11,10 @@ import stores
 
 from splitbrain.checker import Budget, History, check, make_model
 from splitbrain.checker.budget import Meter
+from splitbrain.checker.explain.rules import LOST_WRITE
 from splitbrain.checker.history import Op
-from splitbrain.checker.models import remarks
-from splitbrain.checker.reasons.rules import LOST_WRITE
-from splitbrain.checker.transactions import cycles, judge, losses, orders
+from splitbrain.checker.models import warnings
+from splitbrain.checker.transactions import analyze, cycles, lost_writes, orders
 
 
 def _serial(count: int, *last: list[Any]) -> History:
@@ -40,7 +40,7 @@ def test_a_very_old_read_is_found_in_few_more_steps_than_the_valid_history_takes
     count, steps = 1_000, []
     for seen in ([1], []):
         meter = Meter(Budget())
-        found = judge.analyse(_serial(count, ["r", count - 1, [1]], ["r", 0, seen]), meter, of_lists=True).cycles
+        found = analyze.analyse(_serial(count, ["r", count - 1, [1]], ["r", 0, seen]), meter, of_lists=True).cycles
         steps.append(meter.steps)
     assert len(found.shortest["G-single"].steps) == count + 1
     assert not found.capped
@@ -50,7 +50,7 @@ def test_a_very_old_read_is_found_in_few_more_steps_than_the_valid_history_takes
 def test_only_keys_whose_last_reads_lack_something_are_searched_for_lost_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    asked = _calls(monkeypatch, losses, "worst")
+    asked = _calls(monkeypatch, lost_writes, "worst")
     late: list[Op] = [stores.op([["r", 7, []]], place, place + 1) for place in (1_000, 1_002)]
     verdict = check(History([*_serial(200, ["r", 3, []]), *late]), make_model("list-append"))
     assert verdict.anomalies[LOST_WRITE]["count"] == 1
@@ -58,10 +58,10 @@ def test_only_keys_whose_last_reads_lack_something_are_searched_for_lost_writes(
 
 
 def test_values_of_another_type_are_looked_for_without_a_call_for_each_element(monkeypatch: pytest.MonkeyPatch) -> None:
-    calls = _calls(monkeypatch, remarks, "leaves")
+    calls = _calls(monkeypatch, warnings, "leaves")
     assert check(_serial(200, ["r", 3, []]), make_model("list-append")).verdict == "invalid"
     assert not calls
-    assert '"1"' in remarks.twins(_serial(200, ["r", 3, ["1"]]))[0]
+    assert '"1"' in warnings.twins(_serial(200, ["r", 3, ["1"]]))[0]
 
 
 def test_a_stale_read_that_the_model_allows_starts_no_search_for_an_order(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -85,5 +85,5 @@ def test_the_short_cuts_change_neither_anomalies_nor_lengths_of_cycles(
     monkeypatch.setattr(cycles, "_FEW_STARTS", 0)
     quick = list(map(found, histories))
     monkeypatch.setattr(cycles, "_FEW_STARTS", 1_000_000)
-    monkeypatch.setattr(losses, "_lacking", lambda table, *_: np.arange(len(table.keys)))
+    monkeypatch.setattr(lost_writes, "_lacking", lambda table, *_: np.arange(len(table.keys)))
     assert quick == list(map(found, histories))

@@ -1,0 +1,1 @@
+"""Reads histories from tables: CSV files, spreadsheets and data frames."""

@@ -1,0 +1,179 @@
+"""Reads the cells of XLSX, XLS and ODS workbooks with python-calamine, which is imported on first use.
+
+calamine allocates the whole rectangle around the filled cells of a sheet, so one stray cell in the last row costs a
+gigabyte. The zipped formats are therefore measured first, and an XLSX file with large gaps is rewritten without them.
+"""
+
+from __future__ import annotations
+
+import importlib
+import io
+import re
+import zipfile
+import zlib
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from ...history import HistoryError
+from .. import limits
+from .rows import TableRow
+
+ZIP_MAGIC = b"PK\x03\x04"
+MAGICS = (ZIP_MAGIC, b"\xd0\xcf\x11\xe0")
+_CELL_BYTES = 32
+"""What calamine allocates for each cell of the rectangle."""
+_SMALL_AREA = 100_000
+_MAX_AREA_PER_FILLED_CELL = 4
+
+_XLSX_DATA = re.compile(rb"<((?:\w+:)?)sheetData\b[^>/]*>")
+_XLSX_TAG = re.compile(rb"<(?:\w+:)?(row|c)(?=[\s/>])([^<>]*)>")
+_XLSX_CELL_END = re.compile(rb"</(?:\w+:)?c\s*>")
+_XLSX_REFERENCE = re.compile(rb"""\sr\s*=\s*["']\$?([A-Za-z]{0,7})\$?(\d{1,10})["']""")
+_ODS_TAG = re.compile(rb"<table:(table|table-row|table-cell|covered-table-cell)(?=[\s/>])([^<>]*)>")
+_ODS_REPEATED = re.compile(rb"""-repeated\s*=\s*["'](\d{1,18})["']""")
+
+
+def read_sheets(data: bytes) -> dict[str, list[TableRow]]:
+    """Returns the rows that have content, by the name of their sheet. Raises `HistoryError`."""
+    calamine: Any = importlib.import_module("python_calamine")
+    try:
+        compacted = _compact_archive(data) if data.startswith(ZIP_MAGIC) else None
+        workbook = calamine.load_workbook(io.BytesIO(compacted or data))
+        return {
+            name: _filled_rows(workbook.get_sheet_by_name(name), has_row_numbers=compacted is not None)
+            for name in workbook.sheet_names
+        }
+    except (calamine.CalamineError, zipfile.BadZipFile, zlib.error, EOFError, RuntimeError) as error:
+        raise HistoryError(f"not a workbook, or an incomplete one: {error}") from None
+
+
+def _filled_rows(sheet: Any, *, has_row_numbers: bool) -> list[TableRow]:
+    if sheet.start is None:
+        return []
+    _require_area(sheet.height, sheet.width)
+    rows = []
+    # `iter_rows` begins with the first row of the sheet, even if that is empty.
+    for number, cells in enumerate(limits.within_budget(sheet.iter_rows()), 1):
+        if cells.count("") < len(cells):
+            rows.append(TableRow(int(cells[0]), cells[1:]) if has_row_numbers else TableRow(number, cells))
+    return rows
+
+
+def _require_area(rows: int, columns: int) -> None:
+    if rows * columns > limits.MAX_SHEET_CELLS:
+        raise HistoryError(
+            f"a sheet spans {rows:,} rows and {columns:,} columns, more than the limit of {limits.MAX_SHEET_CELLS:,} "
+            "cells: delete stray cells outside the table, or save the table as CSV"
+        )
+    limits.require_memory(rows * columns * _CELL_BYTES)
+
+
+def _compact_archive(data: bytes) -> bytes | None:
+    """Enforces the limits on a zipped workbook. Returns a copy without gaps if it needs one, otherwise None."""
+    with zipfile.ZipFile(io.BytesIO(data)) as archive:
+        size = sum(member.file_size for member in archive.infolist())
+        if size > limits.MAX_WORKBOOK_BYTES:
+            raise HistoryError(
+                f"the workbook unpacks to {size:,} bytes, more than the limit of {limits.MAX_WORKBOOK_BYTES >> 30} GiB: "
+                "save the table as CSV"
+            )
+        limits.require_memory(size)
+        members = {member.filename: archive.read(member) for member in archive.infolist()}
+    _require_ods_areas(members.get("content.xml", b""))
+    sheets = [name for name, content in members.items() if _XLSX_DATA.search(content)]
+    if not any([_has_large_gaps(members[name]) for name in sheets]):  # noqa: C419 - measures every sheet
+        return None
+    copy = io.BytesIO()
+    with zipfile.ZipFile(copy, "w") as archive:
+        for name, content in members.items():
+            archive.writestr(name, _without_gaps(content) if name in sheets else content)
+    return copy.getvalue()
+
+
+class _Cell(NamedTuple):
+    """A filled cell of an XLSX sheet. Rows and columns count from 1."""
+
+    row: int
+    column: int
+    tag: re.Match[bytes]
+
+
+def _xlsx_cells(sheet: bytes) -> Iterator[_Cell]:
+    """Yields the filled cells. A row or cell without a reference follows the one before it."""
+    row = column = 0
+    for tag in limits.within_budget(_XLSX_TAG.finditer(sheet)):
+        reference = _XLSX_REFERENCE.search(tag[2])
+        if tag[1] == b"row":
+            row, column = int(reference[2]) if reference else row + 1, 0
+            continue
+        column = _column_number(reference[1]) if reference else column + 1
+        if not tag[2].endswith(b"/"):
+            yield _Cell(int(reference[2]) if reference else row, column, tag)
+
+
+def _has_large_gaps(sheet: bytes) -> bool:
+    """Raises `HistoryError` if the sheet is too large even without its empty rows and columns."""
+    rows, columns, filled = set(), set(), 0
+    for cell in _xlsx_cells(sheet):
+        rows.add(cell.row)
+        columns.add(cell.column)
+        filled += 1
+    _require_area(len(rows), len(columns))
+    area = max(rows, default=0) * max(columns, default=0)
+    return area > min(limits.MAX_SHEET_CELLS, _SMALL_AREA + _MAX_AREA_PER_FILLED_CELL * filled)
+
+
+def _without_gaps(sheet: bytes) -> bytes:
+    """Rewrites a sheet without its empty rows and columns. A new first column holds the original row numbers."""
+    by_row: dict[int, list[_Cell]] = {}
+    for cell in _xlsx_cells(sheet):
+        by_row.setdefault(cell.row, []).append(cell)
+    columns = sorted({cell.column for cells in by_row.values() for cell in cells})
+    letters = {column: _column_letters(number) for number, column in enumerate(columns, 2)}
+    opening = _XLSX_DATA.search(sheet)
+    assert opening is not None
+    parts = [sheet[: opening.end()]]
+    for number, row in enumerate(sorted(by_row), 1):
+        parts.append(b'<row r="%d"><c r="A%d"><v>%d</v></c>' % (number, number, row))
+        for _, column, tag in by_row[row]:
+            end = _XLSX_CELL_END.search(sheet, tag.end())
+            if end is None:
+                raise HistoryError("not a workbook, or an incomplete one: a cell does not end", row)
+            attributes = _XLSX_REFERENCE.sub(b"", tag[2])
+            content = sheet[tag.end() : end.start()]
+            parts.append(b'<c r="%s%d"%s>%s</c>' % (letters[column], number, attributes, content))
+        parts.append(b"</row>")
+    parts.append(b"</%ssheetData></%sworksheet>" % (opening[1], opening[1]))
+    return b"".join(parts)
+
+
+def _column_number(letters: bytes) -> int:
+    number = 0
+    for letter in letters.upper():
+        number = 26 * number + letter - ord("A") + 1
+    return number
+
+
+def _column_letters(number: int) -> bytes:
+    letters = b""
+    while number:
+        number, digit = divmod(number - 1, 26)
+        letters = bytes([ord("A") + digit]) + letters
+    return letters
+
+
+def _require_ods_areas(content: bytes) -> None:
+    """Measures the sheets of an ODS file, in which one element can stand for any number of equal rows or cells."""
+    row = column = width = 0
+    for tag in limits.within_budget(_ODS_TAG.finditer(content)):
+        repeated = _ODS_REPEATED.search(tag[2])
+        count = int(repeated[1]) if repeated else 1
+        if tag[1] == b"table":
+            row = width = 0
+        elif tag[1] == b"table-row":
+            row, column = row + count, 0
+        else:
+            column += count
+            if b"value" in tag[2]:
+                width = max(width, column)
+                _require_area(row, width)

@@ -1,0 +1,74 @@
+"""Many small objects decided by one search: their histories one behind the other, as that of a single register (needs numba).
+
+In a *train* each object has states of its own, and begins with a write of its initial value that nothing runs beside. A train has an
+order if and only if each of its objects has one. Orders of the objects, one behind the other, are an order of the train. And an order of
+the train is one of each object if the others are left out: what an operation requires was left by an update of its own object, or by the
+write at its beginning, before which none of its operations was invoked; so no update of its own object stands between the two.
+
+The same holds for the beginning of a train. So where a search is stuck at a return, all objects before that one have their orders. The one
+at which it is stuck is left to searches of its own, and the train goes on behind it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+
+from ..budget import Meter
+from ..by_key import Selected, joined
+from ..models.base import Model
+from . import compiled_depth, resolve_info_ops
+from .arrays import NONE, Arrays, Ordered, Refuted, assigned, of_columns, renumber
+from .problem import NEVER
+
+_PATIENCE = 1 << 10
+"""So many nodes a search may try without getting further: objects are small, and one that is hard has searches of its own."""
+_STUCK = 4
+"""A train in which more than every so manieth object has to be left out is given up: it would cost more than it spares."""
+
+
+def ordered(model: Model, objects: Sequence[Selected], meter: Meter) -> list[bool] | None:
+    """Which of the objects were shown to have an order; None for models that are no registers. Raises `OutOfBudgetError`."""
+    found = np.zeros(len(objects), np.bool_)
+    coupled = _coupled(model, objects)
+    if coupled is None:
+        return None
+    train, span = coupled
+    begin, stuck = 0, 0
+    while len(train.invoked) and stuck <= _STUCK + begin // _STUCK:
+        settled, owner = resolve_info_ops.settle(train), train.invoked // span
+        if isinstance(settled, Refuted):
+            odd = int(train.invoked[settled.evidence[0]]) // span
+            left = owner != odd
+        else:
+            own = meter.within()
+            said = compiled_depth.search(settled, None, own, 1 << 62, patience=_PATIENCE)
+            odd = len(objects) if isinstance(said, Ordered) else own.progress[0] // span
+            passed = np.unique(owner)
+            found[passed[passed < odd]] = True
+            begin, left = odd, owner > odd
+        train = train.keep(np.flatnonzero(left), train.returned)
+        stuck += 1
+    return found.tolist()
+
+
+def _coupled(model: Model, objects: Sequence[Selected]) -> tuple[Arrays, int] | None:
+    """The train of these objects, and how many places in the order of events each of them has; None for other models."""
+    columns, owner = joined(objects)
+    form = of_columns(model, columns)
+    if form is None:
+        return None
+    owner, own = owner[form.rows], np.arange(len(objects))
+    span = 3 + int(max(form.invoked.max(initial=0), form.returned[form.returned != NEVER].max(initial=0)))
+    requires, produces = (
+        np.where(states == NONE, NONE, owner * form.states + states) for states in (form.requires, form.produces)
+    )
+    requires = np.concatenate([np.full(len(own), NONE), requires])
+    produces = np.concatenate([own * form.states + form.initial, produces])
+    initial, states = renumber(requires, produces, len(own) * form.states)
+    invoked = np.concatenate([own * span, owner * span + 2 + form.invoked])
+    returned = np.where(form.returned == NEVER, NEVER, owner * span + 2 + form.returned)
+    ends = np.concatenate([own * span + 1, returned])
+    train = assigned(requires, produces, invoked, ends, initial=initial, states=states, rows=np.arange(len(invoked)))
+    return train.keep(np.argsort(invoked, kind="stable"), train.returned), span
