@@ -18,8 +18,8 @@ from benchmarks import histories
 from benchmarks.checker import Result, Work
 from benchmarks.figures import ROOT
 from splitbrain.checker import Budget, History, Model, Op, algorithms, check, make_model
-from splitbrain.checker.budget import Meter
-from splitbrain.checker.by_key import by_object
+from splitbrain.checker.budget import BudgetMeter
+from splitbrain.checker.by_key import split_by_object
 from splitbrain.checker.formats import files
 from splitbrain.checker.scheduling import key_check
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome
@@ -55,31 +55,31 @@ def verdict_of(history: History, model: Model) -> tuple[str, str]:
 
 def by_way(history: History, model: Model, names: str) -> tuple[str, str]:
     """The verdict of the ways whose names begin so, as the checker orders them."""
-    meter = Meter(BUDGET)
-    problem = algorithms.pose(model, only_object(history, model))
+    meter = BudgetMeter(BUDGET)
+    problem = algorithms.build_problem(model, only_object(history, model))
     tried = (
         way
-        for some in (algorithms.quick, algorithms.thorough)
+        for some in (algorithms.quick_algorithms, algorithms.thorough_algorithms)
         for way in some(problem, meter, witness=False)
         if any(way[0].startswith(name.strip()) for name in names.split(","))
     )
-    answer = algorithms.attempt(tried, meter)
-    return word(answer.outcome), answer.way
+    answer = algorithms.run_algorithms(tried, meter)
+    return word(answer.outcome), answer.algorithm
 
 
 def unexplained(history: History, model: Model) -> tuple[str, str]:
     """The verdict as `check` comes to it, without its reasons."""
-    meter = Meter(BUDGET)
+    meter = BudgetMeter(BUDGET)
     operations = only_object(history, model)
-    found = key_check.attempt(model, operations, meter, hard=False)
+    found = key_check.check_key(model, operations, meter, hard=False)
     if isinstance(found.outcome, GaveUp):
-        found = key_check.attempt(model, operations, meter, hard=True)
-    return word(found.outcome), found.way
+        found = key_check.check_key(model, operations, meter, hard=True)
+    return word(found.outcome), found.algorithm
 
 
 def only_object(history: History, model: Model) -> Sequence[Op]:
     """The operations of a history of one register."""
-    (operations,) = by_object(history, model).values()
+    (operations,) = split_by_object(history, model).values()
     return operations
 
 
@@ -101,8 +101,8 @@ def strings(path: Path) -> Result:
 def folder(path: Path) -> Result:
     """All registers, cas registers and key-value histories of a folder: as a row of the table."""
     budget = Budget(seconds=60)
-    list(published.rows(path, budget))  # loads what has to be loaded
-    found = [each for each in published.rows(path, budget) if each.model in {"register", "cas-register", "kv"}]
+    list(published.check_folder(path, budget))  # loads what has to be loaded
+    found = [each for each in published.check_folder(path, budget) if each.model in {"register", "cas-register", "kv"}]
     took = sorted(each.checking for each in found)
     wrong = sum(not each.agrees for each in found)
     undecided = sum(each.verdict not in {"valid", "invalid"} for each in found)

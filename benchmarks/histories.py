@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 from splitbrain.checker.columns import NEVER, Columns
 from splitbrain.checker.formats import files
 from splitbrain.checker.history import History
-from splitbrain.checker.values import NOTHING_CODE, Values
+from splitbrain.checker.values import NONE_CODE, ValueTable
 
 READ, WRITE, CAS = 0, 1, 2
 FUNCTIONS = ("read", "write", "cas")
@@ -221,13 +221,13 @@ def _of_many(given: Registers, reads: Column, single: Column) -> tuple[int, int]
 
 def history_of(given: Registers) -> History:
     """The history as the checker holds it, for a model whose initial value is `INITIAL`."""
-    values = Values()
+    values = ValueTable()
     numbers: Iterable[int] = range(int(max(given.a.max(initial=0), given.b.max(initial=0))) + 1)
-    codes = np.array([values.code(number) for number in numbers], np.int64)
-    value = np.where(given.f == WRITE, codes[given.a], NOTHING_CODE)
+    codes = np.array([values.intern(number) for number in numbers], np.int64)
+    value = np.where(given.f == WRITE, codes[given.a], NONE_CODE)
     cas = np.flatnonzero(given.f == CAS)
     pairs = zip(given.a[cas].tolist(), given.b[cas].tolist(), strict=True)
-    value[cas] = np.fromiter((values.code(list(pair)) for pair in pairs), np.int64, len(cas))
+    value[cas] = np.fromiter((values.intern(list(pair)) for pair in pairs), np.int64, len(cas))
     read = (given.f == READ) & (given.type == OK)
     nothing = np.zeros_like(value)
     places = np.arange(len(value))
@@ -238,7 +238,7 @@ def history_of(given: Registers) -> History:
         f=given.f,
         key=nothing,
         value=value,
-        result=np.where(read, codes[given.a], NOTHING_CODE),
+        result=np.where(read, codes[given.a], NONE_CODE),
         error=nothing,
         type=given.type.astype(np.int8),
         invoked=given.invoked,
@@ -256,7 +256,7 @@ def for_each_key(given: Registers, keys: int) -> History:
     """The same history on each of so many keys, all of them under way at once."""
     columns = history_of(given).columns
     owner = np.repeat(np.arange(keys), len(columns))
-    codes = np.array([columns.values.code(f"k{key}") for key in range(keys)], np.int64)
+    codes = np.array([columns.values.intern(f"k{key}") for key in range(keys)], np.int64)
     made = {name: np.tile(column, keys) for name, column in columns.arrays().items() if column is not None}
     made["key"] = codes[owner]
     for name in ("invoked", "returned", "invoke_index", "return_index"):

@@ -11,13 +11,19 @@ import msgspec
 
 from .budget import Budget
 from .check import Interrupted
-from .command import ORDERS, bytes_of, check_file, initial_value, model_of, of_whole_file
+from .command import ORDERS, check_file, parse_initial_value, parse_memory_size, recheck_whole_file, resolve_model
 from .formats.files import FORMATS
 from .history import HistoryError
 from .models.base import ModelError
 from .models.catalog import MODELS
-from .printable import printable, printable_json, printable_name, say, show_codes
-from .tail import Following, follow
+from .printable import (
+    escape_controls,
+    escape_json_controls,
+    escape_single_line,
+    escape_unencodable_output,
+    print_to_stderr,
+)
+from .tail import FollowOptions, follow_file
 from .verdict import INVALID, VALID, Verdict
 
 _STATUS = {VALID: 0, INVALID: 1}
@@ -80,7 +86,7 @@ def _parser() -> argparse.ArgumentParser:
 def main(arguments: list[str] | None = None) -> int:
     """Prints the verdict and returns the exit status: 0 valid, 1 invalid, 2 usage or bad input, 3 unknown."""
     given = _parser().parse_args(arguments)
-    show_codes()
+    escape_unencodable_output()
     for name, number in (("seconds", given.seconds), ("steps", given.steps)):
         if number is not None and not number > 0:
             return _refused(f"--{name} must be a number above 0, not {number:g}")
@@ -94,31 +100,31 @@ def main(arguments: list[str] | None = None) -> int:
     except ModelError as error:
         return _refused(str(error))
     for warning in verdict.warnings:
-        say(f"{given.file}: {warning}")
+        print_to_stderr(f"{given.file}: {warning}")
     if given.json:
-        _print(printable_json(msgspec.json.encode(verdict.as_dict()).decode()))
+        _print(escape_json_controls(msgspec.json.encode(verdict.as_dict()).decode()))
     else:
         reason = f": {verdict.reason}" if verdict.reason else ""
-        _print(f"{verdict.verdict}{printable(reason)}")
+        _print(f"{verdict.verdict}{escape_controls(reason)}")
         for ignored in verdict.ignored_lines():
-            _print(f"ignored: {printable_name(ignored)}")
+            _print(f"ignored: {escape_single_line(ignored)}")
         _print(f"{verdict.operations:,} operations, {verdict.way}, {verdict.took()}")
     return _UNKNOWN if interrupted and verdict.verdict != INVALID else _STATUS.get(verdict.verdict, _UNKNOWN)
 
 
 def _verdict(given: argparse.Namespace) -> tuple[Verdict, bool]:
     """The verdict, and whether Ctrl-C cut it short."""
-    init = None if given.init is None else initial_value(given.init)
-    budget = Budget(seconds=given.seconds, bytes=bytes_of(given.memory), steps=given.steps)
+    init = None if given.init is None else parse_initial_value(given.init)
+    budget = Budget(seconds=given.seconds, bytes=parse_memory_size(given.memory), steps=given.steps)
     options = {name: value for name in _OPTIONS if (value := getattr(given, name))}
     try:
         if given.follow:
-            model = None if given.model is None else model_of(given.model, init, options)
+            model = None if given.model is None else resolve_model(given.model, init, options)
             path = Path(given.file)
-            following = Following(path, model, given.workload, given.idle, given.parent, given.allow_torn_tail)
-            verdict = follow(following, budget)
+            following = FollowOptions(path, model, given.workload, given.idle, given.parent, given.allow_torn_tail)
+            verdict = follow_file(following, budget)
             if given.parent is None:  # A run that follows its own history knows its model and its fields.
-                verdict = of_whole_file(path, verdict, model, given.workload, budget)
+                verdict = recheck_whole_file(path, verdict, model, given.workload, budget)
             return verdict, False
         verdict = check_file(
             given.file,
@@ -139,7 +145,7 @@ def _verdict(given: argparse.Namespace) -> tuple[Verdict, bool]:
 
 
 def _refused(sentence: str) -> int:
-    say(sentence)
+    print_to_stderr(sentence)
     return _USAGE
 
 

@@ -8,14 +8,14 @@ from typing import Any
 
 import msgspec
 
-from .budget import Meter
+from .budget import BudgetMeter
 from .check import check
 from .formats.http_fields import is_status_name
-from .formats.tabular.cells import says_failure, text_of
+from .formats.tabular.cells import is_failure_word, normalize_cell
 from .history import FAIL, INFO, OK, History, HistoryError, Op, freeze
 from .ignored import IgnoredKind
 from .models.base import Model, ModelError
-from .models.catalog import kindred, make_model
+from .models.catalog import alternative_models, make_model
 from .models.results import ECHOED_AMOUNTS
 from .models.version_layout import is_error
 from .verdict import INVALID, UNKNOWN, VALID, Verdict
@@ -113,7 +113,7 @@ _STRICTER_MODELS = {"mutex": ("owner-lock",)}
 """For a model that may be guessed, the ordinary models of the same operations that allow less."""
 
 
-def require_clear_fields(history: History, model: Model, meter: Meter, verdict: Verdict) -> None:
+def require_clear_fields(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
     """Raises `HistoryError` if an ordinary reading of a field in `verdict.ignored` gives the opposite verdict."""
     names = [ignored.name for ignored in verdict.ignored if ignored.kind == IgnoredKind.FIELD]
     if verdict.verdict == UNKNOWN:
@@ -137,7 +137,7 @@ def require_clear_fields(history: History, model: Model, meter: Meter, verdict: 
 
 
 def require_clear_model(
-    history: History, verdict: Verdict, meter: Meter, init: Any = None, options: Mapping[str, Any] | None = None
+    history: History, verdict: Verdict, meter: BudgetMeter, init: Any = None, options: Mapping[str, Any] | None = None
 ) -> None:
     """Raises `ModelError` if the verdict's model was guessed, and another likely model gives the opposite verdict."""
     for name in _other_models(history, verdict):
@@ -154,7 +154,7 @@ def require_clear_model(
 
 
 def require_clear_echoes(
-    history: History, verdict: Verdict, meter: Meter, init: Any = None, options: Mapping[str, Any] | None = None
+    history: History, verdict: Verdict, meter: BudgetMeter, init: Any = None, options: Mapping[str, Any] | None = None
 ) -> None:
     """Raises `ModelError` if a counter is valid only because results that equal the amount were taken for echoes.
 
@@ -173,7 +173,7 @@ def require_clear_echoes(
 
 def _other_models(history: History, verdict: Verdict) -> Sequence[str]:
     if verdict.verdict == INVALID:
-        return kindred(verdict.model, history)
+        return alternative_models(verdict.model, history)
     stricter = _STRICTER_MODELS.get(verdict.model, ())
     # After a timeout, Jepsen's clients continue as new processes, which hides who holds a lock.
     if verdict.verdict == UNKNOWN or not stricter or any(op.type == INFO for op in history):
@@ -181,9 +181,9 @@ def _other_models(history: History, verdict: Verdict) -> Sequence[str]:
     return stricter
 
 
-def _differs(history: History, model: Model, meter: Meter, verdict: Verdict) -> bool:
+def _differs(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> bool:
     try:
-        return check(history, model, meter.within().budget).verdict == _opposite(verdict)
+        return check(history, model, meter.make_share().budget).verdict == _opposite(verdict)
     except (HistoryError, ModelError):  # The history makes no sense in this reading.
         return False
 
@@ -231,16 +231,16 @@ def _split_by(history: History, name: str) -> History:
 
 def _reported_failures(history: History, name: str) -> list[Op]:
     """Returns the successful operations whose field may say that they failed, such as `"success": false`."""
-    if text_of(name) in _ERROR_FIELDS:
+    if normalize_cell(name) in _ERROR_FIELDS:
         return [op for op in history if op.type == OK and is_error(_field(op, name))]
-    if text_of(name) in _STATUS_FIELDS or is_status_name(name):
+    if normalize_cell(name) in _STATUS_FIELDS or is_status_name(name):
         return [op for op in history if op.type == OK and _is_bad_status(_field(op, name))]
     return []
 
 
 def _is_bad_status(content: Any) -> bool:
     is_http_error = isinstance(content, int) and 400 <= content < 600 and content != 404  # 404 is a missing key
-    return content is False or is_http_error or says_failure(content)
+    return content is False or is_http_error or is_failure_word(content)
 
 
 def _with_failures(history: History, failures: Sequence[Op]) -> History:

@@ -24,14 +24,14 @@ _FIRST_STRIDE, _LONGEST_STRIDE = 16, 1024
 (of a user's model), a look about a third of a microsecond."""
 _SHORT, _LONG = 0.005, 0.02
 """Seconds between two looks: the stride grows where it takes less than the first, and shrinks where it takes more than the other."""
-_SECONDS_BETWEEN_MEASURES = 0.02
+_MEASURE_INTERVAL_SECONDS = 0.02
 """How often the memory of the process is measured, which costs about ten microseconds, and how often `watch` is called."""
 _SLACK = 1.25
 """What is measured may exceed the budget by this factor: interpreters give memory back late, and estimates stop searches before."""
 _STATM = Path("/proc/self/statm")
 
 
-class Clock:
+class BudgetClock:
     """The seconds that count, of any budget: the clock stands still while numba compiles.
 
     That is done once on a machine, is announced, and says nothing about the history; a budget of seconds would decide
@@ -47,20 +47,20 @@ class Clock:
         """Seconds since some moment."""
         return (self._stopped_at if self._stopped else time.monotonic()) - self._stood
 
-    def stop(self) -> None:
+    def pause(self) -> None:
         """Stands still from now on."""
         if not self._stopped:
             self._stopped_at = time.monotonic()
         self._stopped += 1
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Goes on where it stopped."""
         self._stopped -= 1
         if not self._stopped:
             self._stood += time.monotonic() - self._stopped_at
 
 
-CLOCK = Clock()
+CLOCK = BudgetClock()
 
 
 class Budget(msgspec.Struct, frozen=True):
@@ -94,7 +94,7 @@ class OutOfBudgetError(Exception):
         self.of_memory = of_memory
 
 
-def resident() -> int:
+def resident_bytes() -> int:
     """The bytes of memory that this process holds now; where nobody tells (no /proc), the most that it ever held."""
     try:
         return int(_STATM.read_bytes().split()[1]) * resource.getpagesize()
@@ -103,26 +103,26 @@ def resident() -> int:
         return most if sys.platform == "darwin" else most * 1024
 
 
-class Meter:
+class BudgetMeter:
     """Counts what was used of a budget, or of a share of it.
 
     `progress` is how far the present way is: the place of its event and of the last one; `furthest` is how far any way got.
     `watch` is called now and then while the work goes on. What a share uses is used of the `whole` as well.
     """
 
-    def __init__(self, budget: Budget, name: str = "the budget", whole: Meter | None = None) -> None:
+    def __init__(self, budget: Budget, name: str = "the budget", whole: BudgetMeter | None = None) -> None:
         self.budget = budget
         self.started = CLOCK.now()
         self.steps = 0
-        self.furthest = (0, 0)
-        self.watch: Callable[[], None] | None = None if whole is None else whole.watch
+        self.furthest_progress = (0, 0)
+        self.on_progress: Callable[[], None] | None = None if whole is None else whole.on_progress
         self._progress = (0, 0)
         self._name, self._whole = name, whole
         self._stride = _FIRST_STRIDE
         self._next_look = _FIRST_STRIDE
         self._last_look = self.started
-        self._resident_before: int = resident() if whole is None else whole._resident_before  # noqa: SLF001
-        self._next_measure = self._next_watch = self.started + _SECONDS_BETWEEN_MEASURES
+        self._resident_before: int = resident_bytes() if whole is None else whole._resident_before  # noqa: SLF001
+        self._next_measure = self._next_watch = self.started + _MEASURE_INTERVAL_SECONDS
 
     @property
     def progress(self) -> tuple[int, int]:
@@ -132,12 +132,12 @@ class Meter:
     @progress.setter
     def progress(self, reached: tuple[int, int]) -> None:
         self._progress = reached
-        if reached[0] > self.furthest[0]:
-            self.furthest = reached
+        if reached[0] > self.furthest_progress[0]:
+            self.furthest_progress = reached
 
     def spend(self, steps: int, held: int = 0) -> None:
         """Counts steps; `held` is how many bytes the search holds, or is about to hold. Raises `OutOfBudgetError`."""
-        self.count(steps)
+        self.add_steps(steps)
         budget = self.budget
         if budget.steps is not None and self.steps > budget.steps:
             raise OutOfBudgetError(f"{self._name} of {budget.steps:,} steps was used up")
@@ -149,7 +149,7 @@ class Meter:
             self._stride = self._look_after(self._stride)
             self._next_look = self.steps + self._stride
 
-    def along(self, items: Iterable[_Item]) -> Iterator[_Item]:
+    def iter_with_budget(self, items: Iterable[_Item]) -> Iterator[_Item]:
         """The items one after the other, with looks meanwhile: for loops that are no search, and count no steps."""
         stride = due = 1
         for place, item in enumerate(items):
@@ -161,80 +161,80 @@ class Meter:
     def _look_after(self, stride: int) -> int:
         """Looks at the budget after so many steps, and says after how many more it is time to look again."""
         before = self._last_look
-        self.look()
+        self.check_limits()
         took = self._last_look - before
         if took > _LONG:
             return max(1, int(stride * _LONG / took))
         return min(_LONGEST_STRIDE, 2 * stride) if took < _SHORT else stride
 
-    def look(self) -> None:
+    def check_limits(self) -> None:
         """Looks at the clock and, less often, at the memory that was really taken. Raises `OutOfBudgetError`."""
-        self._last_look = now = self.look_at_clock()
+        self._last_look = now = self.check_deadline()
         budget = self.budget
         if budget.bytes is None or now < self._next_measure:
             return
-        self._next_measure = now + _SECONDS_BETWEEN_MEASURES
-        taken = resident() - self._resident_before
+        self._next_measure = now + _MEASURE_INTERVAL_SECONDS
+        taken = resident_bytes() - self._resident_before
         if taken > _SLACK * budget.bytes:
             raise OutOfBudgetError(
                 f"the check took {taken:,} bytes, more than the {budget.bytes:,} of its budget", of_memory=True
             )
 
-    def look_at_clock(self) -> float:
+    def check_deadline(self) -> float:
         """Looks at the clock alone, before what may take long in a single step. Raises `OutOfBudgetError`."""
         seconds, now = self.budget.seconds, CLOCK.now()
         if seconds is not None and now - self.started >= seconds:
             raise OutOfBudgetError(f"{self._name} of {seconds:.3g} seconds was used up")
-        if self.watch is not None and now >= self._next_watch:
-            self._next_watch = now + _SECONDS_BETWEEN_MEASURES
-            self.watch()
+        if self.on_progress is not None and now >= self._next_watch:
+            self._next_watch = now + _MEASURE_INTERVAL_SECONDS
+            self.on_progress()
         return now
 
-    def count(self, steps: int) -> None:
+    def add_steps(self, steps: int) -> None:
         """Counts steps that were spent, here or in another process."""
         self.steps += steps
         if self._whole is not None:
-            self._whole.count(steps)
+            self._whole.add_steps(steps)
 
-    def is_used_up(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Whether the next look at the budget will raise: for those who do much between two steps."""
         budget = self.budget
-        too_long = budget.seconds is not None and self.elapsed() >= budget.seconds
+        too_long = budget.seconds is not None and self.elapsed_seconds() >= budget.seconds
         return too_long or (budget.steps is not None and self.steps > budget.steps)
 
-    def elapsed(self) -> float:
+    def elapsed_seconds(self) -> float:
         """Seconds since the check began."""
         return CLOCK.now() - self.started
 
     def seconds_left(self) -> float | None:
         """What is left of the seconds, never below zero; None: there is no limit."""
-        return None if self.budget.seconds is None else max(0.0, self.budget.seconds - self.elapsed())
+        return None if self.budget.seconds is None else max(0.0, self.budget.seconds - self.elapsed_seconds())
 
     def steps_left(self) -> int | None:
         """What is left of the steps, never below zero; None: there is no limit."""
         return None if self.budget.steps is None else max(0, self.budget.steps - self.steps)
 
-    def within(self, *, steps: int | None = None, seconds: float | None = None) -> Meter:
+    def make_share(self, *, steps: int | None = None, seconds: float | None = None) -> BudgetMeter:
         """A meter over what is left of this one, and no more than these steps and seconds."""
         budget = Budget(
             steps=_least(self.steps_left(), steps),
             seconds=_least(self.seconds_left(), seconds),
             bytes=self.budget.bytes,
         )
-        return Meter(budget, "its share of the budget", self)
+        return BudgetMeter(budget, "its share of the budget", self)
 
 
-class Pace:
+class KernelPacer:
     """How many steps a kernel may take until it comes back to look at the budget: so many as take some hundredths of a second."""
 
-    def __init__(self, meter: Meter, first: int, longest: int) -> None:
+    def __init__(self, meter: BudgetMeter, first: int, longest: int) -> None:
         self.steps = first
         self._meter, self._longest = meter, longest
-        self._since = meter.elapsed()
+        self._since = meter.elapsed_seconds()
 
     def spend(self, steps: int, held: int) -> None:
         """Counts what the kernel did since the last time, and sets how long it may go on next. Raises `OutOfBudgetError`."""
-        now = self._meter.elapsed()
+        now = self._meter.elapsed_seconds()
         took, self._since = now - self._since, now
         if took > 2 * _LONG:
             self.steps = max(1, int(min(steps, self.steps) * _LONG / took))
@@ -242,7 +242,7 @@ class Pace:
             self.steps = min(self._longest, 2 * self.steps)
         self._meter.spend(steps, held)
         if took > _SHORT:
-            self._meter.look()
+            self._meter.check_limits()
 
 
 def _least(one: _Number | None, other: _Number | None) -> _Number | None:

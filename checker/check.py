@@ -13,25 +13,25 @@ from typing import Any
 import msgspec
 
 from . import algorithms
-from .budget import Budget, Meter, OutOfBudgetError, require_budget
-from .by_key import by_object, over_all_keys
+from .budget import Budget, BudgetMeter, OutOfBudgetError, require_budget
+from .by_key import find_keyless_function, split_by_object
 from .explain import explanation
 from .history import History, Op, require_history
 from .models import results
 from .models import warnings as remarks
-from .models.aliases import as_read
-from .models.base import Model, ModelError, require_known, show
-from .models.interpretation import Choice, Interpretation
-from .models.keyed import keys_apart, require_keys, require_names
-from .models.result_checking import ResultChecking
-from .models.unused_results import unused_results
-from .models.user_model_guard import is_ours, require_model
+from .models.aliases import normalize_history
+from .models.base import Model, ModelError, show, validate_operations
+from .models.embedded_keys import reject_implicit_keys, require_keys_on_reads, split_keys_from_values
+from .models.interpretation import Interpretation, MeaningChoice
+from .models.result_checking import ResultCheckingModel
+from .models.unused_results import find_unused_results
+from .models.user_model_guard import is_builtin_model, require_model
 from .models.versioned import Versioned
-from .scheduling.key_check import Finding, Part
-from .scheduling.scheduler import Foreman, Progress
-from .unused_fields import unused_fields
-from .verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Valid, Verdict, worst
-from .verify_witness import replay
+from .scheduling.key_check import KeyCheck, KeyResult
+from .scheduling.scheduler import KeyScheduler, Progress
+from .unused_fields import find_unused_fields
+from .verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Valid, Verdict, worst_verdict
+from .verify_witness import find_witness_error
 
 _EXPLAIN_SECONDS = 2.0
 """How long a check that was interrupted may still explain what it proved."""
@@ -71,25 +71,25 @@ def check(
     require_history(history)
     require_model(model)
     require_budget(budget)
-    meter = Meter(budget or Budget())
+    meter = BudgetMeter(budget or Budget())
     recorded = history
     asked, history = _read(recorded, model)
-    require_known(history, model)
-    require_keys(history, model)
+    validate_operations(history, model)
+    require_keys_on_reads(history, model)
     readings = _interpretations(asked, history, model)
     attempt = _Search(meter, workers, progress).best_attempt(readings)
     verdict, reading = attempt.verdict, attempt.reading
     if verdict.verdict == INVALID and attempt.parts is not None:
-        require_names(history, model)
+        reject_implicit_keys(history, model)
     warnings = _warnings(asked, history, reading, attempt.model)
     verdict.warnings = [*verdict.warnings, *warnings, *_guesses(reading, verdict)]
-    verdict.ignored = [*unused_fields(recorded, model), *verdict.ignored, *reading.ignored]
-    if not is_ours(model):
-        verdict.ignored += unused_results(history, model, meter)
+    verdict.ignored = [*find_unused_fields(recorded, model), *verdict.ignored, *reading.ignored]
+    if not is_builtin_model(model):
+        verdict.ignored += find_unused_results(history, model, meter)
     verdict.ignored += recorded.ignored
-    if attempt.parts is not None and (whole := over_all_keys(history, attempt.model)):
+    if attempt.parts is not None and (whole := find_keyless_function(history, attempt.model)):
         _require_one_object(whole, history, attempt.model, meter, verdict)
-    verdict.seconds = round(meter.elapsed() - verdict.explanation_seconds, 6)
+    verdict.seconds = round(meter.elapsed_seconds() - verdict.explanation_seconds, 6)
     try:
         attempt.explain(meter)
         if witness and verdict.verdict == VALID and attempt.parts is not None:
@@ -108,11 +108,11 @@ class _Attempt(msgspec.Struct):
     reading: Interpretation
     model: Model
     verdict: Verdict
-    parts: list[Part] | None = None
+    parts: list[KeyCheck] | None = None
 
-    def explain(self, meter: Meter) -> None:
+    def explain(self, meter: BudgetMeter) -> None:
         if self.parts is not None and not self.verdict.explanation:
-            _explain(self.verdict, self.model, self.parts, meter)
+            _add_explanation(self.verdict, self.model, self.parts, meter)
 
     def violation_position(self) -> int:
         """Returns a number that grows with the position of the explained violation in the history."""
@@ -128,7 +128,7 @@ class _Attempt(msgspec.Struct):
 class _Search:
     """Checks interpretations of one history under one budget."""
 
-    def __init__(self, meter: Meter, workers: int | None, progress: Callable[[Progress], None] | None) -> None:
+    def __init__(self, meter: BudgetMeter, workers: int | None, progress: Callable[[Progress], None] | None) -> None:
         self._meter, self._workers, self._progress = meter, workers, progress
         self._relaxed_attempts: dict[int, _Attempt] = {}
 
@@ -170,14 +170,14 @@ class _Search:
                 if attempts[index].verdict.verdict == VALID:
                     return list(attempts.values())
             undecided = [index for index in undecided if attempts[index].verdict.verdict == UNKNOWN]
-            if self._meter.is_used_up():
+            if self._meter.is_exhausted():
                 break
         return list(attempts.values())
 
-    def _share(self, shares: int) -> Meter:
+    def _share(self, shares: int) -> BudgetMeter:
         """Returns a meter for one of so many equal parts of the remaining budget."""
         seconds, steps = self._meter.seconds_left(), self._meter.steps_left()
-        return self._meter.within(seconds=seconds and seconds / shares, steps=steps and steps // shares)
+        return self._meter.make_share(seconds=seconds and seconds / shares, steps=steps and steps // shares)
 
     def _closest(self, attempts: Sequence[_Attempt]) -> _Attempt:
         """Returns the invalid attempt whose violation comes last: its reading is most likely the intended one."""
@@ -189,7 +189,7 @@ class _Search:
         # A stricter reading may notice the same violation earlier, and then explains it more simply.
         return next((attempt for attempt in attempts if furthest.blames(attempt.verdict.first_impossible)), furthest)
 
-    def _attempt(self, reading: Interpretation, meter: Meter) -> _Attempt:
+    def _attempt(self, reading: Interpretation, meter: BudgetMeter) -> _Attempt:
         if reading.relaxed is not None:
             if id(reading.relaxed) not in self._relaxed_attempts:
                 # Results narrow the search, so the relaxed history can be the harder one.
@@ -205,22 +205,26 @@ class _Search:
         if judged is not None:
             return _Attempt(reading, reading.model, judged)
         model = reading.model.prepared(history)
-        untried = Finding(GaveUp("not tried"))
-        todo = [Part(key, operations, untried) for key, operations in by_object(history, model).items()]
+        untried = KeyResult(GaveUp("not tried"))
+        todo = [KeyCheck(key, operations, untried) for key, operations in split_by_object(history, model).items()]
         try:
-            Foreman(model, todo, meter, self._workers, self._progress).work()
+            KeyScheduler(model, todo, meter, self._workers, self._progress).run()
         except KeyboardInterrupt:
             raise Interrupted(self._interrupted_verdict(reading, model, todo, meter)) from None
         return _Attempt(reading, model, _summary(history, model, todo), todo)
 
-    def _interrupted_verdict(self, reading: Interpretation, model: Model, todo: list[Part], meter: Meter) -> Verdict:
+    def _interrupted_verdict(
+        self, reading: Interpretation, model: Model, todo: list[KeyCheck], meter: BudgetMeter
+    ) -> Verdict:
         _tell_of_interrupt(todo)
         verdict = _summary(reading.history, model, todo)
-        verdict.seconds = round(self._meter.elapsed(), 6)
+        verdict.seconds = round(self._meter.elapsed_seconds(), 6)
         if meter is not self._meter:  # another reading may still be valid
             return Verdict(verdict=UNKNOWN, reason="interrupted", model=model.name, operations=verdict.operations)
         with contextlib.suppress(KeyboardInterrupt):
-            _explain(verdict, model, todo, Meter(Budget(seconds=_EXPLAIN_SECONDS, bytes=meter.budget.bytes)))
+            _add_explanation(
+                verdict, model, todo, BudgetMeter(Budget(seconds=_EXPLAIN_SECONDS, bytes=meter.budget.bytes))
+            )
         return verdict
 
 
@@ -241,11 +245,11 @@ def _question(invalid: _Attempt, valid: Interpretation) -> str:
     )
 
 
-def _options(choices: Sequence[Choice]) -> list[str]:
+def _options(choices: Sequence[MeaningChoice]) -> list[str]:
     return [choice.option for choice in choices]
 
 
-def _clauses(choices: Sequence[Choice]) -> str:
+def _clauses(choices: Sequence[MeaningChoice]) -> str:
     return " and ".join(choice.clause for choice in choices)
 
 
@@ -258,25 +262,27 @@ def _guesses(reading: Interpretation, verdict: Verdict) -> list[str]:
 
 def _read(history: History, model: Model) -> tuple[History, History]:
     """The history with its keys apart, as a user's own model does not expect it, and the same in the words of the model."""
-    asked = keys_apart(history) if is_ours(model) else history
-    return asked, as_read(asked, model)
+    asked = split_keys_from_values(history) if is_builtin_model(model) else history
+    return asked, normalize_history(asked, model)
 
 
-def _require_one_object(whole: str, history: History, model: Model, meter: Meter, verdict: Verdict) -> None:
+def _require_one_object(whole: str, history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
     """Tells that all keys were judged together. Raises `ModelError` where that alone makes the history invalid."""
     together = f"{whole} has no key, so the operations of all keys were judged together, as one object"
     verdict.warnings = [*verdict.warnings, together]
     by_key: dict[Hashable, list[Op]] = {}
     for op in history if verdict.verdict == INVALID else ():
         by_key.setdefault(op.key, []).append(op)
-    if by_key and all(check(History(each), model, meter.within().budget).verdict == VALID for each in by_key.values()):
+    if by_key and all(
+        check(History(each), model, meter.make_share().budget).verdict == VALID for each in by_key.values()
+    ):
         raise ModelError(
             f"{together}, and the verdict depends on it: the history is invalid together and valid key by key. Add "
             f"partition(self, op) to model {model.name}: it returns op.key if step knows one key, None if it knows all"
         )
 
 
-def _judged(history: History, model: Model, meter: Meter) -> Verdict | None:
+def _judged(history: History, model: Model, meter: BudgetMeter) -> Verdict | None:
     """The verdict of a model that judges whole histories."""
     try:
         judged = model.judge(history, meter)
@@ -287,7 +293,7 @@ def _judged(history: History, model: Model, meter: Meter) -> Verdict | None:
     if judged is not None and judged.verdict == INVALID:
         # Elle's names for what transactions may not do, and those of other findings; a bank has one rule.
         judged.rule = next((kind for kind, row in judged.anomalies.items() if row["forbidden"]), model.name)
-        judged.warnings = [*judged.warnings, *remarks.twins(history)]
+        judged.warnings = [*judged.warnings, *remarks.type_mismatch_warnings(history)]
     return judged
 
 
@@ -295,29 +301,29 @@ def _warnings(asked: History, history: History, reading: Interpretation, model: 
     """Returns the warnings from reading `asked` as `history`, and the remarks on its interpretation."""
     read = [] if history is asked else history.warnings
     # `ResultChecking` keeps a call that returned false as a success, and its relaxed history has it as a failure.
-    interpreted = reading.relaxed if reading.relaxed and isinstance(reading.model, ResultChecking) else reading
-    return [*read, *remarks.remarks(interpreted.history, model)]
+    interpreted = reading.relaxed if reading.relaxed and isinstance(reading.model, ResultCheckingModel) else reading
+    return [*read, *remarks.history_warnings(interpreted.history, model)]
 
 
-def witness(history: History, model: Model, budget: Budget | None = None) -> dict[Hashable, tuple[Op, ...]] | None:
+def find_witness(history: History, model: Model, budget: Budget | None = None) -> dict[Hashable, tuple[Op, ...]] | None:
     """Returns a linearization of each object of a valid history, or None if none was found.
 
     Each order is replayed against the model. A wrong one is a bug of the checker, and raises `AssertionError`.
     """
-    meter = Meter(budget or Budget())
+    meter = BudgetMeter(budget or Budget())
     asked, history = _read(history, model)
     for reading in _interpretations(asked, history, model):
         if reading.is_fallback or reading.model.judge(reading.history, meter) is not None:
             return None
         prepared = reading.model.prepared(reading.history)
-        orders = _orders(prepared, by_object(reading.history, prepared), meter)
+        orders = _orders(prepared, split_by_object(reading.history, prepared), meter)
         if orders is not None:
             return orders
     return None
 
 
 def _orders(
-    model: Model, objects: Mapping[Hashable, Sequence[Op]], meter: Meter
+    model: Model, objects: Mapping[Hashable, Sequence[Op]], meter: BudgetMeter
 ) -> dict[Hashable, tuple[Op, ...]] | None:
     orders: dict[Hashable, tuple[Op, ...]] = {}
     for key, operations in objects.items():
@@ -325,7 +331,7 @@ def _orders(
         if not isinstance(outcome, Valid):
             return None
         try:
-            wrong = replay(model, operations, algorithms.Watched(outcome.witness, meter))
+            wrong = find_witness_error(model, operations, algorithms.MeteredOperations(outcome.witness, meter))
         except OutOfBudgetError:
             return None
         if wrong:
@@ -334,39 +340,39 @@ def _orders(
     return orders
 
 
-def _tell_of_interrupt(todo: Sequence[Part]) -> None:
+def _tell_of_interrupt(todo: Sequence[KeyCheck]) -> None:
     for part in todo:
         if part.verdict == UNKNOWN:
-            assert isinstance(part.finding.outcome, GaveUp)
-            part.take(Finding(GaveUp(f"interrupted ({part.finding.outcome.reason})"), part.finding.way))
+            assert isinstance(part.result.outcome, GaveUp)
+            part.record_result(KeyResult(GaveUp(f"interrupted ({part.result.outcome.reason})"), part.result.algorithm))
 
 
-def _explain(verdict: Verdict, model: Model, todo: Sequence[Part], meter: Meter) -> None:
+def _add_explanation(verdict: Verdict, model: Model, todo: Sequence[KeyCheck], meter: BudgetMeter) -> None:
     broken = {
-        part.key: explanation.Broken(part.operations, part.finding.outcome.evidence)
+        part.key: explanation.InvalidObject(part.operations, part.result.outcome.evidence)
         for part in todo
-        if isinstance(part.finding.outcome, Invalid)
+        if isinstance(part.result.outcome, Invalid)
     }
     if broken:
-        spent = Meter(Budget())
+        spent = BudgetMeter(Budget())
         explanation.explain(verdict, model, broken, meter)
-        verdict.explanation_seconds = round(spent.elapsed(), 6)
+        verdict.explanation_seconds = round(spent.elapsed_seconds(), 6)
 
 
-def _summary(history: History, model: Model, todo: Sequence[Part]) -> Verdict:
+def _summary(history: History, model: Model, todo: Sequence[KeyCheck]) -> Verdict:
     """The verdict of the whole: invalid beats unknown beats valid."""
-    word = worst(part.verdict for part in todo)
+    word = worst_verdict(part.verdict for part in todo)
     decisive = [part for part in todo if part.verdict == word]
     reason = ""
     if word == UNKNOWN:
         where = "" if decisive[0].key is None else f"key {show(decisive[0].key)}, "
         more = f"; {len(decisive) - 1} more keys are undecided" if len(decisive) > 1 else ""
-        reason = f"{where}{len(decisive[0].operations):,} operations: {decisive[0].reason}{more}{'' if decisive[0].finding.mistaken else _HELP}"
+        reason = f"{where}{len(decisive[0].operations):,} operations: {decisive[0].reason}{more}{'' if decisive[0].result.raised_exception else _HELP}"
     return Verdict(
         verdict=word,
         reason=reason,
         model=model.name,
-        way=", ".join(sorted({part.finding.way for part in decisive})),
+        way=", ".join(sorted({part.result.algorithm for part in decisive})),
         operations=len(history),
-        per_key=[part.row() for part in todo],
+        per_key=[part.summary_row() for part in todo],
     )

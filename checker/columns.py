@@ -13,14 +13,14 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
-from .values import Integers, Values
+from .values import Integers, ValueTable
 
 OK_CODE, FAIL_CODE, INFO_CODE = 0, 1, 2
 NEVER = 1 << 62
 """The place of a return that never came: after every event."""
 UNKNOWN = -1
 """Stands for an index, a time or a line that is not known."""
-NAMED = -NEVER
+NAMED_PROCESS_BASE = -NEVER
 """A process that has a name has the number NAMED - code, with the code of the name in `values`; no plain number is as low."""
 
 
@@ -34,7 +34,7 @@ class Columns(msgspec.Struct, kw_only=True, eq=False):
     """
 
     names: list[str]
-    values: Values
+    values: ValueTable
     process: Integers
     f: Integers
     key: Integers
@@ -67,12 +67,12 @@ class Columns(msgspec.Struct, kw_only=True, eq=False):
         """The columns by name."""
         return {name: getattr(self, name) for name in FIELDS}
 
-    def process_of(self, number: int) -> int | str:
+    def decode_process(self, number: int) -> int | str:
         """The process that a number in `process` stands for."""
-        named: int | str = number if number > NAMED else self.values[NAMED - number]
+        named: int | str = number if number > NAMED_PROCESS_BASE else self.values[NAMED_PROCESS_BASE - number]
         return named
 
-    def place_of(self, name: str) -> int:
+    def function_code(self, name: str) -> int:
         """The number of a function, -1 if no operation has it."""
         return self.names.index(name) if name in self.names else -1
 
@@ -80,14 +80,14 @@ class Columns(msgspec.Struct, kw_only=True, eq=False):
 FIELDS = tuple(name for name in Columns.__struct_fields__ if name not in {"names", "values"})
 """The names of the columns, in the order in which a row has its numbers."""
 EXTRA_FIELDS = ("fields", "result_fields")
-OPTIONAL = ("node", "op", "workload", *EXTRA_FIELDS)
+OPTIONAL_FIELDS = ("node", "op", "workload", *EXTRA_FIELDS)
 
 
 class ColumnsBuilder:
     """Columns that grow: rows come one by one, in any order, `finish` puts them in the order of invocations."""
 
     def __init__(self) -> None:
-        self.values = Values()
+        self.values = ValueTable()
         self.names: dict[str, int] = {}
         self.columns = {name: array("b" if name == "type" else "q") for name in FIELDS}
         self._append = [column.append for column in self.columns.values()]
@@ -97,7 +97,7 @@ class ColumnsBuilder:
         for append, number in zip(self._append, row, strict=True):
             append(number)
 
-    def name(self, f: str) -> int:
+    def intern_function(self, f: str) -> int:
         """The number of a function."""
         return self.names.setdefault(f, len(self.names))
 
@@ -119,4 +119,4 @@ class ColumnsBuilder:
         if name not in self.columns:
             return None
         column: Integers = np.frombuffer(self.columns.pop(name), dtype=np.int8 if name == "type" else np.int64)
-        return None if name in OPTIONAL and not column.any() else column
+        return None if name in OPTIONAL_FIELDS and not column.any() else column

@@ -15,21 +15,21 @@ import msgspec
 
 from . import timestamp_order
 from .ambiguities import require_clear_echoes, require_clear_fields, require_clear_model
-from .budget import Budget, Meter, OutOfBudgetError
-from .check import Interrupted, check, witness
+from .budget import Budget, BudgetMeter, OutOfBudgetError
+from .check import Interrupted, check, find_witness
 from .formats import files
 from .formats.http_fields import has_http_outcomes
 from .history import History, HistoryError, Op
-from .models.aliases import named, respell
+from .models.aliases import normalize_function_name, resolve_alias
 from .models.base import Model, ModelError, Start
-from .models.catalog import fitting_model, make_model
-from .models.keyed import keys_apart
+from .models.catalog import infer_model_name, make_model
+from .models.embedded_keys import split_keys_from_values
 from .models.results import has_informative_result
 from .scheduling.scheduler import Progress
-from .user_models import is_own, load_model
+from .user_models import is_file_reference, load_model
 from .verdict import INVALID, UNKNOWN, VALID, Verdict
 
-INTERRUPTED = "interrupted before anything was decided"
+INTERRUPTED_REASON = "interrupted before anything was decided"
 ORDERS = (EVENTS, TIME) = ("events", "time")
 """What may order a history: its events as they stand, or their times."""
 
@@ -66,31 +66,31 @@ def check_file(
     """
     if witness_file is not None and Path(witness_file).exists() and Path(witness_file).samefile(path):
         raise HistoryError(f"the witness {witness_file} is the history itself: choose another file")
-    verdict = Verdict(verdict=UNKNOWN, reason=INTERRUPTED, model=model or "")
+    verdict = Verdict(verdict=UNKNOWN, reason=INTERRUPTED_REASON, model=model or "")
     try:
         budget = budget or Budget()
-        reading = Meter(budget)
+        reading = BudgetMeter(budget)
         read = read_history(path, format, budget, allow_torn_tail=allow_torn_tail)
         if isinstance(read, Verdict):
             return read
         history = _of_workload(read, workload)
         budget = _remaining_budget(reading)
         if order == TIME:
-            history = timestamp_order.by_time(history)
+            history = timestamp_order.reorder_by_time(history)
         history, judge = _with_model(history, model, init, options)
-        meter = Meter(budget)
+        meter = BudgetMeter(budget)
         verdict = check(history, judge, budget, workers=workers, progress=progress)
         require_clear_fields(history, judge, meter, verdict)
         require_clear_echoes(history, verdict, meter, init, options)
         if model is None:
             require_clear_model(history, verdict, meter, init, options)
-        back = timestamp_order.warnings_of(history.columns)
+        back = timestamp_order.timestamp_warnings(history.columns)
         if back and order is None and verdict.verdict != UNKNOWN:
             _require_same_by_time(history, judge, meter, verdict)
         verdict.warnings = [*history.warnings, *back, *verdict.warnings]
         if witness_file is not None:
             valid = verdict.verdict == VALID
-            if valid and (orders := witness(history, judge, budget)) is not None:
+            if valid and (orders := find_witness(history, judge, budget)) is not None:
                 write_witness(witness_file, orders)
             else:
                 why = "no order was found within the budget" if valid else f"the verdict is {verdict.verdict}"
@@ -111,14 +111,16 @@ def relate_to_original(
     """
     of_copy = [msgspec.structs.replace(ignored, line=None) for ignored in verdict.ignored]
     verdict.ignored = [*of_copy, *original.ignored]
-    require_clear_echoes(_respelled(original, None), verdict, Meter(budget), init, options)
+    require_clear_echoes(_respelled(original, None), verdict, BudgetMeter(budget), init, options)
 
 
-def _remaining_budget(reading: Meter) -> Budget:
+def _remaining_budget(reading: BudgetMeter) -> Budget:
     """Returns the budget for the search. Only whole seconds of reading count, so that messages keep round numbers."""
     if reading.budget.seconds is None:
         return reading.budget
-    return msgspec.structs.replace(reading.budget, seconds=max(0.0, reading.budget.seconds - int(reading.elapsed())))
+    return msgspec.structs.replace(
+        reading.budget, seconds=max(0.0, reading.budget.seconds - int(reading.elapsed_seconds()))
+    )
 
 
 def read_history(
@@ -126,7 +128,7 @@ def read_history(
 ) -> History | Verdict:
     """Reads a history as `files.load` does, or returns the verdict unknown if that exceeds the budget."""
     try:
-        return files.load(path, format_name, allow_torn_tail=allow_torn_tail, meter=Meter(budget))
+        return files.load(path, format_name, allow_torn_tail=allow_torn_tail, meter=BudgetMeter(budget))
     except OutOfBudgetError as error:
         option = "--memory" if error.of_memory else "--budget"
         reason = f"the history was not read to its end: {error}; a larger {option} may help"
@@ -139,24 +141,24 @@ def _with_model(
     """Returns the model, which is guessed if it has no name, and the history in the model's spelling of functions."""
     if name is None:
         history = _respelled(history, None)
-        return history, model_of(fitting_model(history), init, options)
-    model = model_of(name, init, options)
+        return history, resolve_model(infer_model_name(history), init, options)
+    model = resolve_model(name, init, options)
     return _respelled(history, model), model
 
 
 def _respelled(history: History, model: Model | None) -> History:
-    spellings = {f: respell(f, model) for f in history.functions()}
+    spellings = {f: normalize_function_name(f, model) for f in history.functions()}
     if all(f == spelling for f, spelling in spellings.items()):
         return history
     return History(msgspec.structs.replace(op, f=spellings[op.f]) for op in history).with_notes_of(history)
 
 
-def model_of(name: str, init: Any = None, options: Mapping[str, Any] | None = None) -> Model:
+def resolve_model(name: str, init: Any = None, options: Mapping[str, Any] | None = None) -> Model:
     """The model that `--model` names: one of ours, or one of the user's own, which has its initial value in its class.
 
     Raises `ModelError`.
     """
-    if not is_own(name):
+    if not is_file_reference(name):
         return make_model(name, init, **(options or {}))
     if init is not None or options:
         what = "--init" if init is not None else f"--{next(iter(options or ())).replace('_', '-')}"
@@ -164,33 +166,35 @@ def model_of(name: str, init: Any = None, options: Mapping[str, Any] | None = No
     return load_model(name)
 
 
-def _require_same_by_time(history: History, model: Model, meter: Meter, verdict: Verdict) -> None:
+def _require_same_by_time(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
     """Raises `HistoryError` where the verdict is another one if times order the events, and nobody knows which order is right."""
-    if not timestamp_order.may_be_ordered_by_time(history.columns):
+    if not timestamp_order.can_order_by_time(history.columns):
         return
-    other = check(timestamp_order.by_time(history), model, meter.within().budget).verdict
+    other = check(timestamp_order.reorder_by_time(history), model, meter.make_share().budget).verdict
     if other not in {UNKNOWN, verdict.verdict}:
-        (sentence,) = timestamp_order.warnings_of(history.columns)
+        (sentence,) = timestamp_order.timestamp_warnings(history.columns)
         raise HistoryError(
             f"{sentence.partition(': ')[0]}, and the verdict depends on it: the history is {verdict.verdict} in the order of its "
             f"events and {other} in the order of their times. Use --order time if all times come from one clock, otherwise --order events"
         )
 
 
-def of_whole_file(path: Path, verdict: Verdict, model: Model | None, workload: str | None, budget: Budget) -> Verdict:
+def recheck_whole_file(
+    path: Path, verdict: Verdict, model: Model | None, workload: str | None, budget: Budget
+) -> Verdict:
     """Reconsiders the verdict on a followed file, whose whole may show more than its single events did.
 
     The whole may suggest another model, show that values hold keys, or give a meaning to results. `model` is None if it
     was guessed. Raises `HistoryError` and `ModelError` if the verdict depends on a guess.
     """
-    meter = Meter(budget)
+    meter = BudgetMeter(budget)
     try:
         history = _of_workload(files.load(path, allow_torn_tail=True, meter=meter), workload)
     except (OutOfBudgetError, OSError) as error:
         verdict.warnings = [*verdict.warnings, f"the file was checked only event by event, not as a whole: {error}"]
         return verdict
     history = _respelled(history, model)
-    judge = model or make_model(fitting_model(history))
+    judge = model or make_model(infer_model_name(history))
     if verdict.verdict != INVALID or judge.name != verdict.model or _is_reinterpreted(history, judge):
         whole = check(history, judge, budget)
         whole.warnings = list(dict.fromkeys([*verdict.warnings, *history.warnings, *whole.warnings]))
@@ -207,9 +211,9 @@ def of_whole_file(path: Path, verdict: Verdict, model: Model | None, workload: s
 
 def _is_reinterpreted(history: History, model: Model) -> bool:
     """Returns whether `check` reads the history differently from its single events."""
-    if keys_apart(history) is not history or has_http_outcomes(history):
+    if split_keys_from_values(history) is not history or has_http_outcomes(history):
         return True
-    return any(has_informative_result(model, named(op, model)) for op in history if not op.workload)
+    return any(has_informative_result(model, resolve_alias(op, model)) for op in history if not op.workload)
 
 
 def _of_workload(history: History, workload: str | None) -> History:
@@ -243,7 +247,7 @@ for _power, _letter in enumerate("kmgt", 1):
     _UNITS |= {_letter: 1000**_power, f"{_letter}b": 1000**_power, f"{_letter}ib": 1024**_power}
 
 
-def bytes_of(text: str) -> int:
+def parse_memory_size(text: str) -> int:
     """What `--memory` means: a number with B, kB, MB, GB, TB (powers of 1000), KiB, MiB, GiB, TiB (of 1024) or no unit (bytes).
 
     Raises `ModelError` for anything else.
@@ -255,7 +259,7 @@ def bytes_of(text: str) -> int:
     return amount
 
 
-def initial_value(text: str) -> Any:
+def parse_initial_value(text: str) -> Any:
     """What `--init` means: nil, unknown (any value), or a JSON value. Raises `ModelError` for anything else."""
     if text == "nil":
         return None

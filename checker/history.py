@@ -17,9 +17,20 @@ from typing import Any, overload
 import msgspec
 import numpy as np
 
-from .columns import EXTRA_FIELDS, FAIL_CODE, FIELDS, INFO_CODE, NAMED, NEVER, OK_CODE, UNKNOWN, Columns, ColumnsBuilder
+from .columns import (
+    EXTRA_FIELDS,
+    FAIL_CODE,
+    FIELDS,
+    INFO_CODE,
+    NAMED_PROCESS_BASE,
+    NEVER,
+    OK_CODE,
+    UNKNOWN,
+    Columns,
+    ColumnsBuilder,
+)
 from .ignored import Ignored
-from .values import TOO_DEEP, Integers, short, thaw
+from .values import TOO_DEEP, Integers, short_repr, thaw
 from .values import freeze as freeze  # noqa: PLC0414 - most modules take it from here
 
 INVOKE, OK, FAIL, INFO = "invoke", "ok", "fail", "info"
@@ -87,7 +98,7 @@ class _Open(msgspec.Struct):
     event: Mapping[str, Any]
 
 
-class Pairing:
+class EventPairer:
     """Pairs events as they come, and refuses the first one that breaks a rule of well-formed histories.
 
     The rules: a process has at most one open operation; a completion belongs to an open invocation of the same
@@ -100,14 +111,14 @@ class Pairing:
         self.open: dict[Any, _Open] = {}
         self._index: int | None = None
 
-    def take(self, event: Mapping[str, Any], line: int | None = None) -> Op | None:
+    def add_event(self, event: Mapping[str, Any], line: int | None = None) -> Op | None:
         """Takes the next event and returns the operation that it completes, if it does; what it refuses changes nothing.
 
         Events of the nemesis are skipped. Raises `HistoryError`.
         """
         if type(event) is not dict and not isinstance(event, Mapping):
             raise HistoryError(f"an event must be a map, this is {_short(event)}", line)
-        process = process_of(event)
+        process = event_process(event)
         if process == NEMESIS:
             return None
         if not isinstance(process, int | str) or isinstance(process, bool) or process == "":
@@ -130,7 +141,7 @@ class Pairing:
         self.position += 1
         return completed
 
-    def unfinished(self) -> list[Op]:
+    def unfinished_operations(self) -> list[Op]:
         """The operations whose completion never came, in the order of their invocations."""
         left = sorted(self.open.items(), key=lambda item: item[1].position)
         return [_operation(process, start, None, INFO, {}) for process, start in left]
@@ -189,13 +200,13 @@ class Pairing:
         return _operation(process, start, position, kind, event)
 
 
-def process_of(event: Mapping[str, Any]) -> Any:
+def event_process(event: Mapping[str, Any]) -> Any:
     """The process of an event; many recorders call it the client."""
     process = event.get("process")
     return event.get("client") if process is None else process
 
 
-class Operations(Sequence[Op]):
+class ColumnarOperations(Sequence[Op]):
     """The operations of columns, each made when it is asked for.
 
     `kept` holds those that columns can't hold exactly, such as times that are no whole numbers, by row.
@@ -224,7 +235,9 @@ class Operations(Sequence[Op]):
         return self._made(at, at + 1)[0]
 
     def __iter__(self) -> Iterator[Op]:
-        return chain.from_iterable(self._made(start, start + BLOCK) for start in range(0, len(self), BLOCK))
+        return chain.from_iterable(
+            self._made(start, start + OPS_PER_BLOCK) for start in range(0, len(self), OPS_PER_BLOCK)
+        )
 
     def _made(self, start: int, stop: int) -> list[Op]:
         columns = self.columns
@@ -233,7 +246,7 @@ class Operations(Sequence[Op]):
         arrays = columns.arrays()
         lists = [nothing if (column := arrays[name]) is None else column[start:stop].tolist() for name in FIELDS]
         rows = zip(*lists, strict=True)
-        return [self._kept.get(number) or operation_of(row, columns) for number, row in enumerate(rows, start)]
+        return [self._kept.get(number) or decode_operation(row, columns) for number, row in enumerate(rows, start)]
 
 
 class HistoryBuilder:
@@ -293,7 +306,7 @@ class History:
         if self._listed is not None:
             return self._listed
         assert self._columns is not None
-        return Operations(self._columns, self._kept)
+        return ColumnarOperations(self._columns, self._kept)
 
     @property
     def columns(self) -> Columns:
@@ -356,7 +369,7 @@ class History:
             part = History(op for op in self._listed if op.workload == name)
         else:
             columns = self.columns
-            code = columns.values.find(name or None)
+            code = columns.values.find_code(name or None)
             named = np.zeros(len(columns), dtype=np.int64) if columns.workload is None else columns.workload
             rows: Integers = np.flatnonzero(named == (-1 if code is None else code))
             kept = {place: self._kept[row] for place, row in enumerate(rows.tolist()) if row in self._kept}
@@ -381,15 +394,15 @@ class History:
     @staticmethod
     def paired(numbered: Iterable[tuple[int | None, Mapping[str, Any]]]) -> History:
         """Pairs events, each with its line; see `from_events`."""
-        pairing = Pairing()
-        completed = (op for line, event in numbered if (op := pairing.take(event, line)) is not None)
-        few = list(islice(completed, BLOCK))
-        if len(few) < BLOCK:
-            return History([*few, *pairing.unfinished()])  # columns are made if they are asked for
+        pairing = EventPairer()
+        completed = (op for line, event in numbered if (op := pairing.add_event(event, line)) is not None)
+        few = list(islice(completed, OPS_PER_BLOCK))
+        if len(few) < OPS_PER_BLOCK:
+            return History([*few, *pairing.unfinished_operations()])  # columns are made if they are asked for
         builder = HistoryBuilder()
         for op in chain(few, completed):
             builder.add(op)
-        for op in pairing.unfinished():
+        for op in pairing.unfinished_operations():
             builder.add(op)
         return builder.finish()
 
@@ -430,19 +443,19 @@ def require_history(history: object) -> None:
 
 _TYPE_CODES = {OK: OK_CODE, FAIL: FAIL_CODE, INFO: INFO_CODE}
 _TYPE_NAMES = (OK, FAIL, INFO)
-BLOCK = 4096
+OPS_PER_BLOCK = 4096
 """How many operations are made at once where all are walked through."""
 
 
-def operation_of(row: Sequence[int], columns: Columns) -> Op:
+def decode_operation(row: Sequence[int], columns: Columns) -> Op:
     """The operation that a row of columns stands for."""
     process, f, key, value, result, error, kind, invoked, returned = row[:9]
     invoke_index, return_index, invoke_time, return_time, line, node, op, workload, fields, result_fields = row[9:]
     values = columns.values
     return Op(
-        process=columns.process_of(process),
+        process=columns.decode_process(process),
         f=columns.names[f],
-        key=values.frozen(key),
+        key=values.frozen_value(key),
         value=values[value],
         type=_TYPE_NAMES[kind],
         result=values[result],
@@ -468,7 +481,7 @@ def _known(number: int) -> int | None:
 
 def _row_of(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...], bool]:
     """The numbers of an operation, and whether they hold it exactly: else they are what is nearest."""
-    code = builder.values.code
+    code = builder.values.intern
     given = (op.invoke_index, op.return_index, op.invoke_time, op.return_time, op.line)
     numbers = [UNKNOWN if each is None or not -NEVER < each < NEVER else int(each) for each in given]
     exact = all(
@@ -477,8 +490,8 @@ def _row_of(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...], bool]:
     )
     is_number = type(op.process) is int and -NEVER < op.process < NEVER
     row = (
-        int(op.process) if is_number else NAMED - code(op.process),
-        builder.name(op.f),
+        int(op.process) if is_number else NAMED_PROCESS_BASE - code(op.process),
+        builder.intern_function(op.f),
         code(thaw(op.key)),  # else a later value that equals it would come back as frozen as keys are
         code(op.value),
         code(op.result),
@@ -499,7 +512,7 @@ def _row_of(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...], bool]:
 _OF_LOGS = ("send", ":send", "poll", ":poll")
 
 
-def holds_messages(answer: Any) -> bool:
+def has_log_messages(answer: Any) -> bool:
     """Whether this is what an operation sent to logs such as Kafka's, or polled: that is known, whatever became of the operation."""
     return isinstance(answer, list) and any(isinstance(step, list) and step and step[0] in _OF_LOGS for step in answer)
 
@@ -531,7 +544,7 @@ def as_event_fields(extra: Mapping[str, Any]) -> dict[str, Any]:
 
 def split_result(kind: str, argument: Any, returned: Any) -> tuple[Any, dict[str, Any] | None]:
     """Returns `Op.result` and `Op.result_fields` for the value of a completion."""
-    if kind == OK or holds_messages(returned):
+    if kind == OK or has_log_messages(returned):
         return returned, None
     if returned is None or returned == argument:
         return None, None
@@ -568,7 +581,7 @@ def _operation(process: int | str, start: _Open, position: int | None, kind: str
 
 
 def _short(value: Any) -> str:
-    return "nothing" if value is None else short(value)
+    return "nothing" if value is None else short_repr(value)
 
 
 def _at(line: int | None) -> str:

@@ -62,7 +62,7 @@ def describe_ignored(ignored: Sequence[Ignored]) -> list[str]:
     return lines
 
 
-class Tally:
+class IgnoredTally:
     """Counts ignored parts by kind and name."""
 
     def __init__(self) -> None:
@@ -76,6 +76,6 @@ class Tally:
                 line = before.line
         self._records[kind, name] = Ignored(kind, name, count, line)
 
-    def ignored(self) -> list[Ignored]:
+    def sorted_records(self) -> list[Ignored]:
         """Returns the records in the order of their first lines."""
         return sorted(self._records.values(), key=lambda record: (record.line or 0, record.name))

@@ -12,27 +12,27 @@ import sys
 CONTROLS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 
 
-def printable(text: str) -> str:
+def escape_controls(text: str) -> str:
     """The text with each such character written as its escape sequence."""
     return CONTROLS.sub(lambda found: found[0].encode("unicode_escape").decode("ascii"), text)
 
 
-def printable_json(text: str) -> str:
+def escape_json_controls(text: str) -> str:
     """The same for JSON, which stays the same value."""
     return CONTROLS.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
-def printable_name(name: object) -> str:
+def escape_single_line(name: object) -> str:
     """The name of a file, in one line."""
-    return printable(str(name)).replace("\n", "\\n")
+    return escape_controls(str(name)).replace("\n", "\\n")
 
 
-def say(sentence: str) -> None:
+def print_to_stderr(sentence: str) -> None:
     """Writes a sentence to standard error."""
-    sys.stderr.write(f"{printable(sentence)}\n")
+    sys.stderr.write(f"{escape_controls(sentence)}\n")
 
 
-def show_codes() -> None:
+def escape_unencodable_output() -> None:
     """From now on a letter that a terminal or a pipe can't take is written as its code in JSON, where Python would give up."""
     codecs.register_error(_CODES, _replaced)
     for stream in (sys.stdout, sys.stderr):

@@ -11,7 +11,7 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from .history import Pairing
+from .history import EventPairer
 
 
 class HistoryWriter:
@@ -23,13 +23,13 @@ class HistoryWriter:
     def __init__(self, path: str | Path) -> None:
         self._file: BinaryIO = open(path, "ab")  # noqa: SIM115 - closed by close(), it lives as long as the run
         self._encoder = msgspec.json.Encoder(enc_hook=str)
-        self._pairing = Pairing()
+        self._pairing = EventPairer()
         self._next = 0
 
     def append(self, event: Mapping[str, Any]) -> dict[str, Any]:
         """Writes one event, numbered (`i`) if it has no number, and returns it as written. Raises `HistoryError`."""
         numbered = {"i": self._next, **event}
-        self._pairing.take(numbered, self._next + 1)
+        self._pairing.add_event(numbered, self._next + 1)
         self._next = numbered["i"] + 1
         self._file.write(self._encoder.encode(numbered) + b"\n")
         self._file.flush()

@@ -15,21 +15,21 @@ from typing import Any
 
 import msgspec
 
-from .budget import Budget, Meter, OutOfBudgetError, require_budget
-from .by_key import leaves_objects_open
+from .budget import Budget, BudgetMeter, OutOfBudgetError, require_budget
+from .by_key import has_unspecified_partition
 from .check import check
-from .fast.append_only_online import GrowingList, SteppedAside
-from .history import History, Op, Pairing, extra_fields, freeze, process_of
-from .ignored import NEMESIS_EVENTS, IgnoredKind, Tally
-from .models.aliases import named
-from .models.base import Model, ModelError, looks_at_whole_histories, require_known, show
+from .fast.append_only_online import DuplicateAppendError, OnlineListChecker
+from .history import EventPairer, History, Op, event_process, extra_fields, freeze
+from .ignored import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
+from .models.aliases import resolve_alias
+from .models.base import Model, ModelError, needs_whole_history, show, validate_operations
 from .models.lists import AppendList
 from .models.results import has_informative_result
-from .models.user_model_guard import mistake, object_of, require_model
-from .search.online import OnlineSweep, Outgrown
-from .timestamp_order import Clock
+from .models.user_model_guard import describe_exception, partition_key, require_model
+from .search.online import CannotCheckOnlineError, OnlineSweep
+from .timestamp_order import TimestampMonitor
 from .unused_fields import count_unused_fields
-from .verdict import INVALID, UNKNOWN, VALID, Verdict, worst
+from .verdict import INVALID, UNKNOWN, VALID, Verdict, worst_verdict
 
 _WIDEST = 1 << 9
 """How many configurations a frontier may have: beyond them each event would take seconds."""
@@ -47,7 +47,7 @@ _SPARE = 8
 class _Followed:
     """One object: who follows it, and its history as long as that may be kept (`kept` is None afterwards)."""
 
-    def __init__(self, key: Hashable, model: Model, meter: Meter) -> None:
+    def __init__(self, key: Hashable, model: Model, meter: BudgetMeter) -> None:
         self.key = key
         self.operations = 0
         self.unanswered = 0
@@ -58,7 +58,7 @@ class _Followed:
         self.possible: list[str] = []
         self.open: dict[int, Op] = {}
         self._model, self._meter = model, meter
-        self._list = GrowingList(model) if type(model) is AppendList else None
+        self._list = OnlineListChecker(model) if type(model) is AppendList else None
         self._sweep = None if self._list is not None else OnlineSweep(model, meter, _WIDEST)
         self._check_at = 0
         self._waits = model.waits  # A prefix that looks invalid proves nothing.
@@ -70,7 +70,7 @@ class _Followed:
 
     def reached(self, now: int) -> int:
         """The event up to which all is judged."""
-        return min(now, self._sweep.reached) if self._sweep is not None and not self.why_not else now
+        return min(now, self._sweep.processed_until) if self._sweep is not None and not self.why_not else now
 
     def invoke(self, op: Op) -> None:
         """An operation was invoked."""
@@ -83,7 +83,7 @@ class _Followed:
                 self._list.invoke(op.invoked, op.f, op.value)
             elif self._sweep is not None:
                 self._sweep.invoke(op)
-        except SteppedAside as error:
+        except DuplicateAppendError as error:
             self.leave(str(error))
 
     def complete(self, op: Op) -> None:
@@ -115,14 +115,14 @@ class _Followed:
                 self._sweep.complete(op)
                 self.impossible = self._sweep.advance()
                 self.possible = (
-                    [self._model.describe(state) for state in self._sweep.possible] if self.impossible else []
+                    [self._model.describe(state) for state in self._sweep.possible_states] if self.impossible else []
                 )
-        except (Outgrown, OutOfBudgetError) as error:
+        except (CannotCheckOnlineError, OutOfBudgetError) as error:
             self.leave(str(error))
         except (ModelError, MemoryError):
             raise
         except Exception as error:  # noqa: BLE001 - of a user's model: the other objects are judged all the same
-            self.leave(mistake(error))
+            self.leave(describe_exception(error))
 
     def sentence(self) -> str:
         """What is impossible, in few words."""
@@ -167,7 +167,7 @@ class Checker:
         require_budget(budget)
         self.model, self.budget = model, budget or Budget()
         self.verdict: Verdict | None = None
-        self._pairing = Pairing()
+        self._pairing = EventPairer()
         self._keys: dict[int | str, Hashable] = {}
         self._objects: dict[Hashable, _Followed] = {}
         self._keeping: list[_Followed] = []
@@ -175,11 +175,11 @@ class Checker:
         self._held = 0
         self.operations = 0
         """How many operations were invoked so far."""
-        self._clock = Clock()
-        self._ignored = Tally()
+        self._clock = TimestampMonitor()
+        self._ignored = IgnoredTally()
         limit = None if self.budget.bytes is None else self.budget.bytes // 2
         self._may_hold = limit
-        self._meter = Meter(Budget(seconds=None, bytes=limit))
+        self._meter = BudgetMeter(Budget(seconds=None, bytes=limit))
 
     @property
     def lag(self) -> int:
@@ -196,16 +196,16 @@ class Checker:
         if self.verdict is not None:
             return self.verdict
         place = self._pairing.position
-        done = self._pairing.take(event, line)
+        done = self._pairing.add_event(event, line)
         if self._pairing.position == place:
             self._ignored.add(IgnoredKind.EVENT, NEMESIS_EVENTS, line)
             return None
         self._clock.take(event.get("t", event.get("time")), line)
         if done is not None:
             count_unused_fields(self._ignored, done, self.model)
-            done = named(done, self.model)
+            done = resolve_alias(done, self.model)
             followed = self._objects[self._keys.pop(done.process)]
-            require_known([done], self.model)
+            validate_operations([done], self.model)
             held = followed.held
             followed.complete(done)
             self._held += followed.held - held
@@ -216,17 +216,17 @@ class Checker:
                 self._broken = followed
                 self.verdict = self._short(followed)
         else:
-            self._invoke(process_of(event), event, place, line)
+            self._invoke(event_process(event), event, place, line)
         return self.verdict
 
     def finish(self) -> Verdict:
         """The verdict on all that was fed, as `check` gives it on the whole; on a violation with its explanation."""
         ignored = deepcopy(self._ignored)
-        for op in self._pairing.unfinished():
+        for op in self._pairing.unfinished_operations():
             count_unused_fields(ignored, op, self.model)
             if self.verdict is None and op.process in self._keys:
                 followed = self._objects[self._keys.pop(op.process)]
-                followed.complete(named(op, self.model))
+                followed.complete(resolve_alias(op, self.model))
                 if followed.impossible is not None:
                     self._broken = followed
                     self.verdict = self._short(followed)
@@ -236,7 +236,7 @@ class Checker:
             told = _summed_up(self.model, self.budget, list(self._objects.values()))
         told.warnings = [*self._clock.warnings, *(each for each in told.warnings if each not in self._clock.warnings)]
         # `check` lists the unused fields too, but only those of the objects that it was given.
-        of_events = ignored.ignored()
+        of_events = ignored.sorted_records()
         listed = {(record.kind, record.name) for record in of_events}
         others = [record for record in told.ignored if (record.kind, record.name) not in listed]
         return msgspec.structs.replace(told, ignored=[*of_events, *others])
@@ -251,11 +251,11 @@ class Checker:
             line=line,
             fields=extra_fields(event),
         )
-        op = named(op, self.model)
-        require_known([op], self.model)
-        whole = looks_at_whole_histories(type(self.model))
-        key = self._keys[process] = None if whole else object_of(self.model, op)
-        if self._objects and leaves_objects_open(self.model) and (key is None) != (None in self._objects):
+        op = resolve_alias(op, self.model)
+        validate_operations([op], self.model)
+        whole = needs_whole_history(type(self.model))
+        key = self._keys[process] = None if whole else partition_key(self.model, op)
+        if self._objects and has_unspecified_partition(self.model) and (key is None) != (None in self._objects):
             raise ModelError(
                 f"{op.f} of process {op.process} has {'no' if key is None else 'a'} key, unlike the operations before it: add "
                 f"partition(self, op) to model {self.model.name}, which returns op.key if step knows one key, None if it knows all"
@@ -320,11 +320,11 @@ def _summed_up(model: Model, budget: Budget, objects: Sequence[_Followed]) -> Ve
     told = Verdict(verdict=VALID)
     if kept:
         told = check(History(op for each in kept for op in each.kept or ()), model, budget)
-        if looks_at_whole_histories(type(model)):
+        if needs_whole_history(type(model)):
             return told  # of all objects at once: its rows, if it has any, are the keys of a history and not what is followed
         rows |= {row["key"]: row for row in told.per_key}
     if told.verdict != INVALID:
-        word = worst(row["verdict"] for row in rows.values())
+        word = worst_verdict(row["verdict"] for row in rows.values())
         ways = {row["way"] for row in rows.values() if row["verdict"] == word} - {""}
         reasons = [told.reason, *(row["reason"] for row in rows.values() if row["verdict"] == word)]
         way = ", ".join(sorted(ways))

@@ -16,17 +16,17 @@ from typing import Any, BinaryIO, NamedTuple
 
 from .budget import Budget
 from .check import Interrupted, check
-from .command import INTERRUPTED
+from .command import INTERRUPTED_REASON
 from .formats import limits
-from .formats.fast_reader import asks_for_keys
-from .formats.files import with_key
-from .formats.jsonl import as_edn
-from .formats.tabular.rows import ResultFields, rename
-from .history import NEMESIS, History, HistoryError, process_of
+from .formats.fast_reader import has_key_value_pairs
+from .formats.files import split_key_from_value
+from .formats.jsonl import constant_to_edn
+from .formats.tabular.rows import ResultFields, rename_fields
+from .history import NEMESIS, History, HistoryError, event_process
 from .ignored import NEMESIS_EVENTS, Ignored, IgnoredKind
-from .models.aliases import respell
+from .models.aliases import normalize_function_name
 from .models.base import Model, ModelError
-from .models.catalog import fitting, fitting_model, make_model
+from .models.catalog import infer_model_name, make_model, models_for_functions
 from .models.versioned import Versioned
 from .streaming import Checker
 from .values import TOO_DEEP, require_shallow
@@ -44,14 +44,14 @@ _COMPARED = 64
 """So many bytes before the place up to which a file was read are looked at again: they differ where it was written anew."""
 
 
-class Followed(NamedTuple):
+class FollowProgress(NamedTuple):
     """How far somebody who follows is: operations that were invoked, and events that wait for an older operation to end."""
 
     operations: int
     lag: int
 
 
-class Following(NamedTuple):
+class FollowOptions(NamedTuple):
     """What is followed, and how long nothing may be added to it before it is at its end; `model` None: found by functions.
 
     `parent` is the process that asked: when it is gone, the file is at its end.
@@ -60,14 +60,14 @@ class Following(NamedTuple):
     path: Path
     model: Model | None
     workload: str | None = None
-    idle: float = 5.0
-    parent: int | None = None
+    idle_seconds: float = 5.0
+    parent_pid: int | None = None
     allow_torn_tail: bool = False
     keyed: bool = False  # its values are [key, value]: found out where they seem to break a promise
 
 
-def follow(
-    following: Following, budget: Budget | None = None, watch: Callable[[Followed], None] | None = None
+def follow_file(
+    following: FollowOptions, budget: Budget | None = None, watch: Callable[[FollowProgress], None] | None = None
 ) -> Verdict:
     """The verdict on a growing file: invalid as soon as that is proved, else what `check` says of all that was written.
 
@@ -84,32 +84,32 @@ def follow(
             for line, text in growing.lines():
                 if line == 0:
                     if watch is not None and reader.checker is not None:
-                        watch(Followed(reader.checker.operations, reader.checker.lag))
+                        watch(FollowProgress(reader.checker.operations, reader.checker.lag))
                 elif reader.take(line, text) is not None:
                     if not following.keyed and _has_keys(following, line):
-                        return follow(following._replace(keyed=True), budget, watch)
+                        return follow_file(following._replace(keyed=True), budget, watch)
                     return reader.finish()
         except KeyboardInterrupt:
             reader.take_tail(growing, waited=False)
             found = reader.so_far()
             if found.verdict == INVALID and not following.keyed and _has_keys(following, growing.number):
-                found = follow(following._replace(keyed=True, idle=0.0), budget)
+                found = follow_file(following._replace(keyed=True, idle_seconds=0.0), budget)
             raise Interrupted(found) from None
         if growing.replaced:
             return _proved_before(reader, growing.number)
         reader.take_tail(growing, waited=not growing.left)
     verdict = reader.finish()
     if verdict.verdict == INVALID and not following.keyed and _has_keys(following, growing.number):
-        return follow(following._replace(keyed=True), budget, watch)
+        return follow_file(following._replace(keyed=True), budget, watch)
     return verdict
 
 
-def _has_keys(following: Following, lines: int) -> bool:
+def _has_keys(following: FollowOptions, lines: int) -> bool:
     """Whether these lines of a file, or the first ones of many, hold values with their keys, as `check` finds it out."""
     with following.path.open("rb") as file:
         numbered = enumerate(islice(file, min(lines, _ENOUGH)), 1)
         events = [_event(number, text, following.model) for number, text in numbered if text.strip()]
-    return asks_for_keys(History.from_events(events).columns)
+    return has_key_value_pairs(History.from_events(events).columns)
 
 
 def _proved_before(reader: _Reader, lines: int) -> Verdict:
@@ -126,7 +126,7 @@ def _proved_before(reader: _Reader, lines: int) -> Verdict:
 class _Reader:
     """Feeds lines to a checker; before its model is known they wait."""
 
-    def __init__(self, following: Following, budget: Budget | None) -> None:
+    def __init__(self, following: FollowOptions, budget: Budget | None) -> None:
         self._following, self._budget = following, budget
         self._waiting: list[tuple[int, dict[str, Any]]] = []
         self._asked: dict[Any, Any] = {}
@@ -137,7 +137,7 @@ class _Reader:
         self._result_fields = ResultFields()
         # A run writes its history in one known way, so the lines of other workloads need not be parsed.
         self._own_workload: bytes | None = None
-        if following.parent is not None and following.workload is not None:
+        if following.parent_pid is not None and following.workload is not None:
             self._own_workload = json.dumps(following.workload, ensure_ascii=False).encode()
         self.checker = None if following.model is None else Checker(following.model, budget)
 
@@ -146,7 +146,7 @@ class _Reader:
         if self._own_workload and _WORKLOAD_FIELD in text and self._own_workload not in text:
             return None
         event = self._result_fields.apply(_event(line, text, self._following.model))
-        event = dict(with_key(event)) if self._following.keyed else event
+        event = dict(split_key_from_value(event)) if self._following.keyed else event
         workload = event.get("workload")
         if isinstance(workload, str) and workload:
             self._workloads.add(workload)
@@ -161,17 +161,17 @@ class _Reader:
         self._waiting.append((line, event))
         if event.get("type") == "invoke" and isinstance(event.get("f"), str) and event["f"] not in self._functions:
             self._functions.add(event["f"])
-            before, self._fitting = self._fitting, fitting(self._functions)
+            before, self._fitting = self._fitting, models_for_functions(self._functions)
             if len(before) == 1 and not self._fitting and not self._functions <= Versioned.functions:
                 return self._begin(make_model(before[0]))  # which says what it does not know
         tells = self._tells(event) or len(self._waiting) == _ENOUGH
         if tells and len(self._fitting) == 1 and self._fitting[0] not in _READ_TO_THE_END:
-            return self._begin(make_model(fitting_model(self._history())))
+            return self._begin(make_model(infer_model_name(self._history())))
         return None
 
     def _tells(self, event: dict[str, Any]) -> bool:
         """Whether an event has an answer, and not only what was asked once more: then its model can be chosen."""
-        process, value = str(process_of(event)), event.get("value")
+        process, value = str(event_process(event)), event.get("value")
         if event.get("type") == "invoke":
             self._asked[process] = value
             return False
@@ -188,7 +188,7 @@ class _Reader:
             return
         line = growing.number + 1
         try:
-            json.loads(growing.torn, parse_constant=as_edn)
+            json.loads(growing.torn, parse_constant=constant_to_edn)
         except (ValueError, RecursionError) as error:
             what = f"expected one JSON object per line, this is {growing.torn[:40]!r} ({error})"
             if waited and not self._following.allow_torn_tail:
@@ -203,9 +203,9 @@ class _Reader:
         """The verdict on all that was taken."""
         if self.checker is None and self._functions:
             history = self._history()
-            model = make_model(fitting_model(history))
+            model = make_model(infer_model_name(history))
             verdict = check(history, model, self._budget)
-            nemesis = [line for line, event in self._waiting if process_of(event) == NEMESIS]
+            nemesis = [line for line, event in self._waiting if event_process(event) == NEMESIS]
             if nemesis:
                 verdict.ignored.append(Ignored(IgnoredKind.EVENT, NEMESIS_EVENTS, len(nemesis), nemesis[0]))
         elif self.checker is None or not self.checker.operations:
@@ -219,7 +219,7 @@ class _Reader:
         """The same where somebody stopped waiting, maybe for the first operation."""
         if self._waiting or (self.checker is not None and self.checker.operations):
             return self.finish()
-        return Verdict(verdict=UNKNOWN, reason=INTERRUPTED, warnings=self._warnings)
+        return Verdict(verdict=UNKNOWN, reason=INTERRUPTED_REASON, warnings=self._warnings)
 
     def _begin(self, model: Model) -> Verdict | None:
         self.checker = Checker(model, self._budget)
@@ -232,7 +232,7 @@ class _Reader:
 
 def _event(line: int, text: bytes, model: Model | None) -> dict[str, Any]:
     try:
-        event = json.loads(text, parse_constant=as_edn)
+        event = json.loads(text, parse_constant=constant_to_edn)
         require_shallow(event, depth=0)
     except RecursionError:
         raise HistoryError(TOO_DEEP, line) from None
@@ -241,9 +241,9 @@ def _event(line: int, text: bytes, model: Model | None) -> dict[str, Any]:
         raise HistoryError(f"expected one JSON object per line, this is {text[:40]!r} ({error}){only}", line) from None
     if not isinstance(event, dict):
         raise HistoryError(f"expected one JSON object per line, this is {text[:40]!r}", line)
-    rename(event)
+    rename_fields(event)
     if isinstance(event.get("f"), str):
-        event["f"] = respell(event["f"], model)
+        event["f"] = normalize_function_name(event["f"], model)
     return event
 
 
@@ -253,7 +253,7 @@ class _Growing:
     `left`: whoever asked is gone. `replaced`: the file no longer begins with what was read, or its name leads to another one.
     """
 
-    def __init__(self, following: Following, file: BinaryIO) -> None:
+    def __init__(self, following: FollowOptions, file: BinaryIO) -> None:
         self.number, self.torn = 0, b""
         self.left = self.replaced = False
         self._following, self._file = following, file
@@ -282,9 +282,9 @@ class _Growing:
                 yield 0, b""
                 continue
             yield 0, b""
-            parent = self._following.parent
+            parent = self._following.parent_pid
             self.left = parent is not None and os.getppid() != parent
-            if self.left or time.monotonic() - quiet_since >= self._following.idle:
+            if self.left or time.monotonic() - quiet_since >= self._following.idle_seconds:
                 return
             time.sleep(_POLL_SECONDS if parent is None else _POLL_SECONDS_FOR_RUN)
 

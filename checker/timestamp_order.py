@@ -12,7 +12,7 @@ from .columns import INFO_CODE, NEVER, UNKNOWN, Columns
 from .history import History, HistoryError
 
 
-class Clock:
+class TimestampMonitor:
     """Takes the times of events in their order; `warnings` holds a sentence from the first one that goes back on.
 
     One sentence is enough: clocks that differ from node to node, or a recorder that joined several files, go back often.
@@ -31,7 +31,7 @@ class Clock:
         self._latest = time
 
 
-def warnings_of(columns: Columns) -> list[str]:
+def timestamp_warnings(columns: Columns) -> list[str]:
     """The same of a history as columns: at most one sentence.
 
     Completions that say "unknown" have no place in the order of the events, so their times are not looked at. The line of a
@@ -58,7 +58,7 @@ def warnings_of(columns: Columns) -> list[str]:
     return [_sentence(where, int(times[at]), int(times[before]))]
 
 
-def may_be_ordered_by_time(columns: Columns) -> bool:
+def can_order_by_time(columns: Columns) -> bool:
     """Whether nobody numbered the events, and all have times."""
     answered = columns.type != INFO_CODE
     return bool(
@@ -68,7 +68,7 @@ def may_be_ordered_by_time(columns: Columns) -> bool:
     )
 
 
-def by_time(history: History) -> History:
+def reorder_by_time(history: History) -> History:
     """The same operations in the order of their times. Raises `HistoryError` where an event has none."""
     operations = list(history)
     for op in operations:

@@ -7,25 +7,25 @@ from collections.abc import Iterator
 import numpy as np
 
 from .columns import OK_CODE
-from .history import OK, History, Op, Operations
-from .ignored import Ignored, IgnoredKind, Tally
+from .history import OK, ColumnarOperations, History, Op
+from .ignored import Ignored, IgnoredKind, IgnoredTally
 from .models.base import Model
 from .models.user_model_guard import declared_fields
 
 
-def unused_fields(history: History, model: Model) -> list[Ignored]:
+def find_unused_fields(history: History, model: Model) -> list[Ignored]:
     """Lists the fields of the history that the model does not declare in `Model.fields`."""
-    tally = Tally()
-    if isinstance(history.operations, Operations):
+    tally = IgnoredTally()
+    if isinstance(history.operations, ColumnarOperations):
         for row, count in _rows_by_field_names(history):
             count_unused_fields(tally, history.operations[row], model, count)
     else:
         for op in history:
             count_unused_fields(tally, op, model)
-    return tally.ignored()
+    return tally.sorted_records()
 
 
-def count_unused_fields(tally: Tally, op: Op, model: Model, count: int = 1) -> None:
+def count_unused_fields(tally: IgnoredTally, op: Op, model: Model, count: int = 1) -> None:
     """Adds the unused fields of an operation that stands for `count` operations with the same fields."""
     for name in set(_optional_fields(op)) - declared_fields(model):
         if name == "value":  # see `Op.result_fields`

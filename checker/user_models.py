@@ -9,13 +9,13 @@ from types import ModuleType
 from typing import Any
 
 from .models.base import Model, ModelError
-from .models.user_model_guard import mistake, require_model
+from .models.user_model_guard import describe_exception, require_model
 
-ENDED = "ended the program while it was loaded: put what it runs under if __name__ == '__main__'"
+EXITED_WHILE_LOADING = "ended the program while it was loaded: put what it runs under if __name__ == '__main__'"
 _NAME = re.compile(r"(?P<file>.+\.py)(?::(?P<name>\w+))?")
 
 
-def is_own(name: str) -> bool:
+def is_file_reference(name: str) -> bool:
     """Whether a name of a model is that of a file."""
     return _NAME.fullmatch(name) is not None
 
@@ -48,16 +48,16 @@ def _loaded(file: Path) -> ModuleType:
     if not file.is_file():
         raise ModelError(f"there is no file {file}: expected --model FILE.py:Name with the file of your model")
     try:
-        return module_of(file)
+        return load_user_module(file)
     except SyntaxError as error:
         raise ModelError(f"{file} is not valid Python: {error.msg} (line {error.lineno})") from None
     except SystemExit:
-        raise ModelError(f"{file} {ENDED}") from None
+        raise ModelError(f"{file} {EXITED_WHILE_LOADING}") from None
     except Exception as error:
-        raise ModelError(f"{file} can't be loaded: {mistake(error)}") from error
+        raise ModelError(f"{file} can't be loaded: {describe_exception(error)}") from error
 
 
-def module_of(file: Path) -> ModuleType:
+def load_user_module(file: Path) -> ModuleType:
     """A user's file as a module; what stands beside it can be imported, as if it were started. Raises whatever it raises."""
     file = file.resolve()
     module = ModuleType(f"own_{file.stem}")
@@ -73,7 +73,9 @@ def _made(made: Any, file: str) -> Model:
     try:
         model: Model = made()
     except Exception as error:
-        raise ModelError(f"{file}:{made.__name__} can't be made without arguments: {mistake(error)}") from error
+        raise ModelError(
+            f"{file}:{made.__name__} can't be made without arguments: {describe_exception(error)}"
+        ) from error
     model.name = model.name or made.__name__
     require_model(model)
     return model

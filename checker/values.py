@@ -12,7 +12,7 @@ import numpy.typing as npt
 
 Integers: TypeAlias = npt.NDArray[np.int64]
 Flags: TypeAlias = npt.NDArray[np.bool_]
-NOTHING_CODE = 0
+NONE_CODE = 0
 """The code of None: nothing was given, or nothing was answered."""
 MAX_NESTING = 100
 """The limit for lists and maps within each other. It keeps all recursive code far from the interpreter's limit."""
@@ -68,7 +68,7 @@ def thaw(frozen: Hashable) -> Any:
     return frozenset(frozen[1]) if frozen and frozen[0] is Shape.SET else [thaw(item) for item in frozen]
 
 
-def looks(frozen: Hashable) -> str:
+def untyped_text(frozen: Hashable) -> str:
     """What a frozen value looks like, whatever its type: 1, 1.0 and "1" alike, and a keyword as its name."""
     if isinstance(frozen, Truth):
         return frozen.value
@@ -77,24 +77,24 @@ def looks(frozen: Hashable) -> str:
     return str(frozen).removeprefix(":")
 
 
-def clipped(text: str) -> str:
+def truncate_text(text: str) -> str:
     """A text as it appears in an error: never longer than the error itself."""
     return text if len(text) <= 60 else text[:57] + "..."
 
 
-def short(value: Any) -> str:
+def short_repr(value: Any) -> str:
     """The same of a value as Python writes it."""
-    return clipped(repr(value))
+    return truncate_text(repr(value))
 
 
-def by_keys(given: Mapping[Any, Any], keys: Collection[Hashable]) -> dict[Any, Any]:
+def match_to_keys(given: Mapping[Any, Any], keys: Collection[Hashable]) -> dict[Any, Any]:
     """Values by the keys of a history: a name that is no key of it means the one that looks like it, as JSON has only strings for names."""
     alike: dict[str, list[Hashable]] = {}
     for key in keys:
-        alike.setdefault(looks(key), []).append(key)
+        alike.setdefault(untyped_text(key), []).append(key)
     found = {}
     for name, value in given.items():
-        meant = alike.get(looks(freeze(name)), [])
+        meant = alike.get(untyped_text(freeze(name)), [])
         found[meant[0] if len(meant) == 1 and freeze(name) not in keys else name] = value
     return found
 
@@ -103,7 +103,7 @@ _SINGLE = frozenset({int, str, float, bool, type(None), Truth})
 _CONTAINERS = (list, tuple, Mapping, set, frozenset)
 
 
-class Values:
+class ValueTable:
     """A table of values: `code` gives a value its number, `values[code]` gives the value back as it first came.
 
     Two values have one code if and only if they are equal when frozen. Code 0 is None. Codes are given in the order in
@@ -111,7 +111,7 @@ class Values:
     """
 
     def __init__(self) -> None:
-        self._codes: dict[Hashable, int] = {None: NOTHING_CODE}
+        self._codes: dict[Hashable, int] = {None: NONE_CODE}
         # Lists of two, such as those of cas, are kept as the codes of their elements in one number: a third of the memory.
         self._pair_codes: dict[int, int] = {}
         self._objects: list[Any] = [None]
@@ -132,12 +132,12 @@ class Values:
             return [self._objects[value >> _HALF], self._objects[value & _LOW]]
         return _unpack(value) if packed == _AS_BYTES else value
 
-    def code(self, value: Any) -> int:
+    def intern(self, value: Any) -> int:
         """The code of a value, a new one if it never came before. Raises `TypeError` for what can't be hashed."""
         kind = type(value)
         codes, key = self._codes, value
         if kind is not int and kind is not str:
-            codes, key = self._place(value, self.code)
+            codes, key = self._place(value, self.intern)
         code = codes.get(key)
         if code is None:
             code = codes[key] = len(self._objects)
@@ -152,9 +152,9 @@ class Values:
                 self._nested.append(code)  # lists in lists wait until somebody asks: steps of transactions are many
         return code
 
-    def find(self, value: Any) -> int | None:
+    def find_code(self, value: Any) -> int | None:
         """The code of a value if it ever came."""
-        codes, key = self._place(value, self.find)
+        codes, key = self._place(value, self.find_code)
         return codes.get(key)
 
     def _place(self, value: Any, code: Callable[[Any], int | None]) -> tuple[dict[Any, int], Any]:
@@ -171,15 +171,15 @@ class Values:
             require_shallow(value)
         return self._codes, freeze(value)
 
-    def may_hold(self, value: Any) -> bool:
+    def may_contain(self, value: Any) -> bool:
         """False only if the value never came, neither by itself nor within another one."""
-        return self.find(value) is not None or bool(self._list_codes) or tuple in set(map(type, self._codes))
+        return self.find_code(value) is not None or bool(self._list_codes) or tuple in set(map(type, self._codes))
 
-    def frozen(self, code: int) -> Hashable:
+    def frozen_value(self, code: int) -> Hashable:
         """The frozen twin of the value of a code."""
         return freeze(self[code])
 
-    def pairs(self) -> tuple[Integers, Integers]:
+    def element_codes(self) -> tuple[Integers, Integers]:
         """By code: the codes of the first and of the second element of a list of exactly two, -1 for all other values.
 
         Elements have codes of their own: for a cas [expected, new] these are the codes of the states.
@@ -190,7 +190,7 @@ class Values:
             nested, self._nested = self._nested, []
             for code in nested:
                 one, other = self[code]
-                self._others[code] = self.code(one), self.code(other)
+                self._others[code] = self.intern(one), self.intern(other)
         first = np.full(len(self), -1, dtype=np.int64)
         second = first.copy()
         codes = np.flatnonzero(np.frombuffer(self._packed, dtype=np.uint8) == _AS_PAIR)

@@ -97,9 +97,9 @@ class Verdict(msgspec.Struct, kw_only=True):
 
     def graph(self) -> Any:
         """The core as a `networkx.MultiDiGraph`: see `reasons.graphs.graph`. Raises ImportError without networkx."""
-        return graphs.graph(self.core)
+        return graphs.build_core_graph(self.core)
 
 
-def worst(verdicts: Iterable[str]) -> str:
+def worst_verdict(verdicts: Iterable[str]) -> str:
     """The verdict of a whole from those of its parts: invalid beats unknown beats valid; of no parts, valid."""
     return min(verdicts, key=_WORST_FIRST.index, default=VALID)

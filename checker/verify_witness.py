@@ -12,7 +12,7 @@ from .models.base import Model, State
 from .models.user_model_guard import with_declared_fields
 
 
-def replay(model: Model, operations: Sequence[Op], order: Sequence[Op]) -> str:
+def find_witness_error(model: Model, operations: Sequence[Op], order: Sequence[Op]) -> str:
     """What is wrong with an order of some operations of one object; empty if nothing is.
 
     Every operation that was answered must stand in it once, failed ones must not (unless they observed something), each must

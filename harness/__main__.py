@@ -19,7 +19,7 @@ from typer.core import TyperCommand, TyperGroup, TyperOption
 from typer.exceptions import TyperException
 
 from splitbrain.checker import HistoryError
-from splitbrain.checker.printable import say, show_codes
+from splitbrain.checker.printable import escape_unencodable_output, print_to_stderr
 from splitbrain.harness import interrupts
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.files import as_text
@@ -78,7 +78,7 @@ TYPERS_INTERRUPTED = 130
 
 def main() -> NoReturn:
     """Runs the command that the arguments name and exits."""
-    show_codes()
+    escape_unencodable_output()
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(EscapingFormatter("%(levelname)s %(name)s: %(message)s"))
     logging.basicConfig(level=logging.WARNING, handlers=[handler])
@@ -202,7 +202,7 @@ def _call(arguments: list[str]) -> int:
 
 
 def _say(sentence: str, status: int) -> int:
-    say(escape_for_terminal(f"splitbrain: {sentence}"))
+    print_to_stderr(escape_for_terminal(f"splitbrain: {sentence}"))
     return status
 
 

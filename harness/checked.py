@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import HistoryError, Verdict
-from splitbrain.checker.formats.convert import convert, events_for_json
+from splitbrain.checker.formats.convert import convert, load_events_for_json
 from splitbrain.harness.judging.findings import Finding
 from splitbrain.harness.recording import recorded_events
 from splitbrain.harness.reports.index import write_index
@@ -48,7 +48,7 @@ def begin(file: Path, out: Path, format_: str | None, *, allow_torn_tail: bool) 
         except HistoryError:
             copy = copy.with_suffix(".edn")
             convert(file, copy, format_, "edn", allow_torn_tail=allow_torn_tail)
-            events = events_for_json(copy)
+            events = load_events_for_json(copy)
     except (OSError, HistoryError):
         shutil.rmtree(folder.path)
         raise

@@ -59,12 +59,12 @@ from splitbrain.harness.recording import Recording
 from splitbrain.harness.systems.catalog import OWN
 from splitbrain.harness.systems.results import UNACKNOWLEDGED
 from splitbrain.harness.worker import Worker, completion_of, request_for
-from splitbrain.workloads.arrivals import ONE_IN, Arrivals, Ask, Load, Patience
+from splitbrain.workloads.arrivals import LONG_TIMEOUT_CLIENT_STRIDE, GeneratedLoad, Invocation, Load, TimeoutSampler
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, DRAIN, Op, is_read
-from splitbrain.workloads.mix import Mix
-from splitbrain.workloads.scripted import Planned, Scripted
-from splitbrain.workloads.turns import Turns
+from splitbrain.workloads.mix import WorkloadMix
+from splitbrain.workloads.scripted import PlannedOp, ScriptedLoad
+from splitbrain.workloads.turns import AlternatingLoad
 
 MILLISECOND = 1_000_000
 SETTLE_SECONDS = 10.0  # how long a fresh cluster may take to elect its first leader
@@ -137,25 +137,29 @@ def new_loop(
     recording: Recording,
     log: RunLog,
     progress: Watcher,
-    operations: Sequence[Planned] | None = None,
+    operations: Sequence[PlannedOp] | None = None,
 ) -> Loop:
     """A run that has not begun; `operations` None: the workloads' generators draw them."""
-    patient = () if log.simulated else range(0, plan.concurrency - ONE_IN + 1, ONE_IN)
-    patience = Patience(plan.seed, plan.operation_timeout_ms, plan.attempt_timeout_ms, patient)
+    patient = (
+        () if log.simulated else range(0, plan.concurrency - LONG_TIMEOUT_CLIENT_STRIDE + 1, LONG_TIMEOUT_CLIENT_STRIDE)
+    )
+    patience = TimeoutSampler(plan.seed, plan.operation_timeout_ms, plan.attempt_timeout_ms, patient)
     load: Load
     if operations is None:
-        mix = Mix([WORKLOADS[name] for name in plan.workloads], plan.seed)
+        mix = WorkloadMix([WORKLOADS[name] for name in plan.workloads], plan.seed)
         reading = any(is_read(f, ()) for name in plan.workloads for f in WORKLOADS[name].kinds)
         apart = reading and not log.simulated and plan.concurrency >= 2 * plan.nodes
         readers = range(plan.concurrency - plan.nodes, plan.concurrency) if apart else ()  # one beside each node
-        load = Arrivals(mix, patience, plan.rate, plan.seed, plan.concurrency, readers)
+        load = GeneratedLoad(mix, patience, plan.rate, plan.seed, plan.concurrency, readers)
         if plan.side:
-            never_resting = Arrivals(mix, patience, 0, plan.seed, plan.concurrency)
+            never_resting = GeneratedLoad(mix, patience, 0, plan.seed, plan.concurrency)
             few = range(min(plan.concurrency, CLIENTS_IN_TURN * plan.nodes))
             first, short = plan.side == SIDES[0], plan.turn_ms * MILLISECOND
-            load = Turns(never_resting, load, plan.seed, first=first, until=plan.calibration, clients=few, short=short)
+            load = AlternatingLoad(
+                never_resting, load, plan.seed, first=first, until=plan.calibration, clients=few, short=short
+            )
     else:
-        load = Scripted(operations, patience)
+        load = ScriptedLoad(operations, patience)
     # Recorded operations end with their recording, a run without a calibration is one of thousands, and a run is
     # extended only once.
     may_extend = operations is None and log.calibration_end and not log.planned_end
@@ -259,10 +263,10 @@ def _load(loop: Loop, end: int) -> None:
             loop.progress.say("violation found: ending the faults, then checking the whole history")
             return
         _faults(loop, at)
-        while ask := load.take(at, free):
+        while ask := load.next_invocation(at, free):
             _invoke(loop, ask)
         _tell(loop, at)
-        _poll(loop, loop.start + min(end, load.due(free), loop.triggers.due))
+        _poll(loop, loop.start + min(end, load.next_due_ns(free), loop.triggers.due))
 
 
 def _calibrate(loop: Loop) -> None:
@@ -455,7 +459,7 @@ def _commits(loop: Loop) -> bool:
         if len(loop.free) == len(loop.workers):
             tries += 1
             op = Op(workload.name, workload.update, workload.key or HEALED_KEY, workload.value(tries))
-            _invoke(loop, Ask(op, -1, loop.plan.operation_timeout_ms * 4, FINAL_ATTEMPT_MS))
+            _invoke(loop, Invocation(op, -1, loop.plan.operation_timeout_ms * 4, FINAL_ATTEMPT_MS))
         _poll(loop, deadline)
     return True
 
@@ -507,7 +511,9 @@ def _read_next(loop: Loop, wanted: list[tuple[Op, str]], times: int) -> bool:
         if worker is not None:
             del wanted[place]
             deadline, attempt = loop.plan.operation_timeout_ms * times, FINAL_ATTEMPT_MS
-            _invoke(loop, Ask(op, worker, round(deadline * loop.log.tempo), round(attempt * loop.log.tempo)), node)
+            _invoke(
+                loop, Invocation(op, worker, round(deadline * loop.log.tempo), round(attempt * loop.log.tempo)), node
+            )
             return True
     return False
 
@@ -599,7 +605,7 @@ def _still_wanted(loop: Loop, reads: list[Op]) -> list[tuple[Op, str]]:
     ]
 
 
-def _invoke(loop: Loop, ask: Ask, prefer: str = "") -> None:
+def _invoke(loop: Loop, ask: Invocation, prefer: str = "") -> None:
     """`prefer`: the node that a final read is asked of, or "" while it may be anyone."""
     if ask.op.process not in {ASKED_BY_ANYBODY, loop.workers[ask.worker].process}:
         return  # who was to ask has gone: nobody knows what became of its last operation

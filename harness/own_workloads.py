@@ -14,7 +14,7 @@ from types import ModuleType
 
 import msgspec
 
-from splitbrain.checker.user_models import ENDED, is_own, module_of
+from splitbrain.checker.user_models import EXITED_WHILE_LOADING, is_file_reference, load_user_module
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 
@@ -46,7 +46,7 @@ def adopt(file: str) -> tuple[str, ...]:
         if odd := _first_asked(each) - {*each.kinds}:
             kinds = ", ".join(each.kinds)
             raise OwnWorkloadError(f"{file}: the workload {each.name!r} asks {min(odd)!r}, but its `kinds` are {kinds}")
-        model = str(path.parent / each.model) if is_own(each.model) else each.model
+        model = str(path.parent / each.model) if is_file_reference(each.model) else each.model
         if isinstance(vars(module).get(model), type):  # a class of the same file
             model = f"{path}:{model}"
         WORKLOADS[each.name] = msgspec.structs.replace(each, model=model)
@@ -75,8 +75,8 @@ def origin(name: str) -> str:
 
 def _loaded(path: Path, file: str) -> ModuleType:
     try:
-        return module_of(path)
+        return load_user_module(path)
     except SystemExit:
-        raise OwnWorkloadError(f"{file} {ENDED}") from None
+        raise OwnWorkloadError(f"{file} {EXITED_WHILE_LOADING}") from None
     except Exception as error:
         raise OwnWorkloadError(f"{file} cannot be loaded: {type(error).__name__}: {error}") from error

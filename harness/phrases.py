@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from splitbrain.checker.printable import printable
+from splitbrain.checker.printable import escape_controls
 
 # What Markdown takes for markup inside of a line; an underscore or a bracket only where it can begin or end some.
 MARKUP = re.compile(r"[\\`*<&|~]|(?<![^\W_])_|_(?![^\W_])|\](?=[(\[:])")
@@ -27,19 +27,19 @@ def counted(number: int, noun: str, plural: str = "") -> str:
 
 def escape_for_terminal(text: str) -> str:
     """Escapes what would control a terminal, or be a command in the log of a CI job. Nodes and adapters can write both."""
-    return WORKFLOW_COMMAND.sub(lambda match: f"{match[0][:-1]}\\x{ord(match[0][-1]):02x}", printable(text))
+    return WORKFLOW_COMMAND.sub(lambda match: f"{match[0][:-1]}\\x{ord(match[0][-1]):02x}", escape_controls(text))
 
 
 def markdown(text: str) -> str:
     """Text of others as Markdown shows it unchanged, on one line: no HTML, no links and no cells of a table."""
-    return MARKUP.sub(r"\\\g<0>", " ".join(printable(text).split()))
+    return MARKUP.sub(r"\\\g<0>", " ".join(escape_controls(text).split()))
 
 
 def markdown_code(text: str) -> str:
     """The same for a command: as code, between more backticks than it has itself."""
     fence = "`" * (1 + max(map(len, re.findall("`+", text)), default=0))
     space = " " if "`" in text else ""
-    return f"{fence}{space}{' '.join(printable(text).split())}{space}{fence}"
+    return f"{fence}{space}{' '.join(escape_controls(text).split())}{space}{fence}"
 
 
 def toml(value: Any) -> str:

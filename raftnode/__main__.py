@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from . import events, points, storage, wire
-from .access import Certificates, contexts, read_token
+from . import events, failpoints, storage, wire
+from .access import TlsFiles, load_tls_contexts, read_token
 from .bodies import NODE_NAME
 from .bugs import BUGS
 from .build import CURRENT, Build
@@ -31,12 +31,12 @@ FORMATS = {
     "storage": storage.FORMAT,
 }
 
-MOST_SESSIONS = (1 << 63) - 1
+MAX_SESSIONS = (1 << 63) - 1
 
 T = TypeVar("T")
 
 
-class UsageError(Exception):
+class CommandLineError(Exception):
     """A wrong argument; the sentence says which and what is expected."""
 
 
@@ -44,7 +44,7 @@ def parse_address(text: str) -> tuple[str, int]:
     """HOST:PORT."""
     address = wire.parse_address(text)
     if address is None:
-        raise UsageError(f"expected HOST:PORT, not {text!r}")
+        raise CommandLineError(f"expected HOST:PORT, not {text!r}")
     return address
 
 
@@ -54,12 +54,12 @@ def parse_map(text: str, value: Callable[[str], T]) -> dict[str, T]:
     for part in filter(None, text.split(",")):
         name, equals, rest = part.partition("=")
         if not equals or not name or name in found:
-            raise UsageError(f"expected NAME=VALUE, each name once, not {part!r}")
+            raise CommandLineError(f"expected NAME=VALUE, each name once, not {part!r}")
         found[name] = value(rest)
     return found
 
 
-def nearest(word: str, known: list[str]) -> str:
+def suggest_similar(word: str, known: list[str]) -> str:
     close = difflib.get_close_matches(word, known, n=3, cutoff=0.3)
     return f"did you mean {' or '.join(close)}?" if close else f"known are {', '.join(known)}"
 
@@ -70,21 +70,21 @@ def parse_limits(text: str, limits: Limits) -> Limits:
     changed: dict[str, Any] = msgspec.structs.asdict(limits)
     for name, value in parse_map(text, str).items():
         if name not in changed:
-            raise UsageError(f"--limits: there is no limit {name!r}: {nearest(name, known)}")
+            raise CommandLineError(f"--limits: there is no limit {name!r}: {suggest_similar(name, known)}")
         changed[name] = value
     try:
         result = msgspec.convert(changed, Limits, strict=False)
     except msgspec.ValidationError as error:
-        raise UsageError(f"--limits: {error}") from error
+        raise CommandLineError(f"--limits: {error}") from error
     if not 0 < result.election_min <= result.election_max:
-        raise UsageError("--limits: election_min must be above 0 and not above election_max")
+        raise CommandLineError("--limits: election_min must be above 0 and not above election_max")
     if result.lease_drift and not (result.lease_drift < 1_000_000 and result.sticky):
-        raise UsageError("--limits: lease_drift is in millionths, below 1000000, and needs sticky")
+        raise CommandLineError("--limits: lease_drift is in millionths, below 1000000, and needs sticky")
     for name in ("heartbeat", "entries_per_message", "window", "request_timeout", "sessions", "apply_entries"):
         if getattr(result, name) < 1:
-            raise UsageError(f"--limits: {name} must be above 0")
+            raise CommandLineError(f"--limits: {name} must be above 0")
     # It is written into the log, which holds no larger number.
-    return msgspec.structs.replace(result, sessions=min(result.sessions, MOST_SESSIONS))
+    return msgspec.structs.replace(result, sessions=min(result.sessions, MAX_SESSIONS))
 
 
 def find_build(name: str) -> Build:
@@ -92,18 +92,20 @@ def find_build(name: str) -> Build:
     builds = {"current": CURRENT, **{bug.build.name: bug.build for bug in BUGS.values()}}
     if name in builds:
         return builds[name]
-    raise UsageError(f"--build: there is no build {name!r}: {nearest(name, list(builds))}")
+    raise CommandLineError(f"--build: there is no build {name!r}: {suggest_similar(name, list(builds))}")
 
 
-def certificates(*files: str) -> Certificates | None:
+def certificates(*files: str) -> TlsFiles | None:
     """The files of TLS, all three of them or none."""
     if not any(files):
         return None
-    found = Certificates(*files)
+    found = TlsFiles(*files)
     try:
-        contexts(found)
+        load_tls_contexts(found)
     except OSError as error:
-        raise UsageError(f"--tls-certificate, --tls-key and --tls-authority must all name files: {error}") from error
+        raise CommandLineError(
+            f"--tls-certificate, --tls-key and --tls-authority must all name files: {error}"
+        ) from error
     return found
 
 
@@ -112,7 +114,7 @@ def token(path: str) -> bytes:
     try:
         return read_token(path) if path else b""
     except (OSError, ValueError) as error:
-        raise UsageError(f"--token-file: {error}") from error
+        raise CommandLineError(f"--token-file: {error}") from error
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -155,13 +157,15 @@ def parse_arguments(arguments: list[str]) -> tuple[Settings, Build]:
     peers = parse_map(options.peers, parse_address)
     for name in (options.id, *members, *peers):
         if not re.fullmatch(NODE_NAME, name):
-            raise UsageError(f"{name!r} can't be a node's id: at most 64 ASCII characters, no spaces, commas or '='")
+            raise CommandLineError(
+                f"{name!r} can't be a node's id: at most 64 ASCII characters, no spaces, commas or '='"
+            )
     if options.join == bool(members):
-        raise UsageError("expected either --members (starts a new cluster) or --join (waits for an existing one)")
+        raise CommandLineError("expected either --members (starts a new cluster) or --join (waits for an existing one)")
     if members and (options.id not in members or len(set(members)) != len(members)):
-        raise UsageError(f"--members {options.members}: expected each id once, and {options.id!r} among them")
+        raise CommandLineError(f"--members {options.members}: expected each id once, and {options.id!r} among them")
     if options.id in peers or set(members) - {options.id, *peers}:
-        raise UsageError(f"--peers {options.peers}: expected an address for each of the other members")
+        raise CommandLineError(f"--peers {options.peers}: expected an address for each of the other members")
     build = find_build(options.build)
     settings = Settings(
         id=options.id,
@@ -176,7 +180,7 @@ def parse_arguments(arguments: list[str]) -> tuple[Settings, Build]:
         certificates=certificates(options.tls_certificate, options.tls_key, options.tls_authority),
         token=token(options.token_file),
         events=options.events,
-        points=points.are_asked_for(),
+        points=failpoints.are_asked_for(),
     )
     return settings, replace(build, limits=parse_limits(options.limits, build.limits))
 
@@ -188,7 +192,7 @@ def main(arguments: list[str]) -> int:
         return 0
     try:
         settings, build = parse_arguments(arguments)
-    except UsageError as error:
+    except CommandLineError as error:
         say(f"raftnode: {error}")
         return EXIT_USAGE
     return serve(settings, build)

@@ -12,14 +12,14 @@ import ssl
 from dataclasses import dataclass
 from typing import Any
 
-from .answers import HttpAnswer, refusal
+from .answers import HttpAnswer, error_response
 
-OPEN = frozenset({b"/health"})  # what needs no token
-HANDSHAKE_SECONDS = 5.0
+PUBLIC_PATHS = frozenset({b"/health"})  # what needs no token
+HANDSHAKE_TIMEOUT_SECONDS = 5.0
 
 
 @dataclass(frozen=True, slots=True)
-class Certificates:
+class TlsFiles:
     """Files in PEM. The certificate names its node's id, and what clients call it, as subject alternative names."""
 
     certificate: str
@@ -28,7 +28,7 @@ class Certificates:
 
 
 @dataclass(frozen=True, slots=True)
-class Contexts:
+class TlsContexts:
     """How connections are secured: clients', those that peers dial, those that this node dials."""
 
     clients: ssl.SSLContext
@@ -36,7 +36,7 @@ class Contexts:
     dialling: ssl.SSLContext
 
 
-def contexts(files: Certificates) -> Contexts:
+def load_tls_contexts(files: TlsFiles) -> TlsContexts:
     """Raises OSError (ssl.SSLError among it) for files that are not there or make no sense."""
     clients = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     accepting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -47,10 +47,10 @@ def contexts(files: Certificates) -> Contexts:
     for context in (accepting, dialling):
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(files.authority)
-    return Contexts(clients, accepting, dialling)
+    return TlsContexts(clients, accepting, dialling)
 
 
-def names_in(certificate: dict[str, Any] | None) -> frozenset[str]:
+def get_dns_names(certificate: dict[str, Any] | None) -> frozenset[str]:
     """The nodes that a peer's certificate, which was verified, speaks for."""
     return frozenset(value for kind, value in (certificate or {}).get("subjectAltName", ()) if kind == "DNS")
 
@@ -64,9 +64,9 @@ def read_token(path: str) -> bytes:
     return token
 
 
-def turned_away(target: bytes, authorization: bytes, token: bytes) -> HttpAnswer | None:
+def check_authorization(target: bytes, authorization: bytes, token: bytes) -> HttpAnswer | None:
     """What a request gets that does not bring the token (b"": there is none); None if it may pass. Takes the same time for every wrong one."""
-    if not token or target.partition(b"?")[0] in OPEN or hmac.compare_digest(authorization, b"Bearer " + token):
+    if not token or target.partition(b"?")[0] in PUBLIC_PATHS or hmac.compare_digest(authorization, b"Bearer " + token):
         return None
     sentence = "send the header Authorization: Bearer <token>, with the token of this cluster"
-    return refusal(401, "unauthorized", sentence, definite=True, headers=(("www-authenticate", "Bearer"),))
+    return error_response(401, "unauthorized", sentence, definite=True, headers=(("www-authenticate", "Bearer"),))

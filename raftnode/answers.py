@@ -14,7 +14,7 @@ from typing import Any, assert_never
 import msgspec
 
 from . import bodies
-from .machine import LARGEST_ANSWER
+from .machine import MAX_ANSWER_BYTES
 from .messages import (
     Answer,
     Append,
@@ -28,9 +28,9 @@ from .messages import (
     Operation,
     Outcome,
     Overwritten,
-    Question,
     Read,
     Register,
+    RequestPayload,
     Scan,
     Transferred,
     Txn,
@@ -47,7 +47,7 @@ class Asked(msgspec.Struct, frozen=True):
     """A request that was understood: what the core is asked, and what the answer needs to know besides."""
 
     route: str  # for the metrics: get, scan, put, delete, cas, append, txn, batch, session, transfer
-    ask: Question
+    ask: RequestPayload
     identity: Identity | None
     target: str  # path and query as they came, for the Location of a redirect
     traced: bool = False  # the answer is to tell the life of the request (`trace.py`)
@@ -60,16 +60,16 @@ class HttpAnswer(msgspec.Struct, frozen=True):
     content_type: str = "application/json"
 
 
-def success(body: msgspec.Struct) -> HttpAnswer:
+def success_response(body: msgspec.Struct) -> HttpAnswer:
     return HttpAnswer(200, _encode(body))
 
 
-def ready(body: bodies.Readiness) -> HttpAnswer:
+def readiness_response(body: bodies.Readiness) -> HttpAnswer:
     """200, or 503 for those that look at the status only: a balancer sends clients elsewhere."""
-    return success(body) if body.ready else HttpAnswer(503, _encode(body), (_RETRY_AFTER,))
+    return success_response(body) if body.ready else HttpAnswer(503, _encode(body), (_RETRY_AFTER,))
 
 
-def refusal(
+def error_response(
     status: int,
     code: str,
     message: str,
@@ -83,14 +83,14 @@ def refusal(
     return HttpAnswer(status, body, (*headers, _RETRY_AFTER) if status == 503 else headers)
 
 
-SENTENCES = {
+ERRORS = {
     # What the state machine says.
     "key-not-found": (404, "there is no such key"),
     "cas-mismatch": (409, "the value is not the expected one"),
     "wrong-type": (409, "the value at this key is no list"),
     "answer-too-large": (
         409,
-        f"the answer would have more than {LARGEST_ANSWER >> 20} MiB, so nothing was done: ask for fewer values",
+        f"the answer would have more than {MAX_ANSWER_BYTES >> 20} MiB, so nothing was done: ask for fewer values",
     ),
     "sequence-reused": (
         409,
@@ -125,41 +125,41 @@ SENTENCES = {
 
 
 def _refused(code: str, *, definite: bool = True, **more: Any) -> HttpAnswer:
-    status, message = SENTENCES[code]
-    return refusal(status, code, message, definite=definite, **more)
+    status, message = ERRORS[code]
+    return error_response(status, code, message, definite=definite, **more)
 
 
 # --- the right functions -------------------------------------------------------------------------------------------------
 
 
-def applied(asked: Asked, answer: Answer) -> HttpAnswer:
+def applied_response(asked: Asked, answer: Answer) -> HttpAnswer:
     """What the state machine said, or the value that was read."""
     ask, code, value, index = asked.ask, answer.code, answer.value, answer.index
     match code:
         case "ok" if type(ask) is Read:
-            return success(bodies.Found(ask.key, value, index))
+            return success_response(bodies.Found(ask.key, value, index))
         case "ok" | "key-not-found" if type(ask) is Delete:
-            return success(bodies.Deleted(code == "ok" and value is not False, index))
+            return success_response(bodies.Deleted(code == "ok" and value is not False, index))
         case "ok" if type(ask) is Append:
-            return success(bodies.Appended(value, index))
+            return success_response(bodies.Appended(value, index))
         case "ok" if type(ask) is Register:
-            return success(bodies.Opened(value))
+            return success_response(bodies.Opened(value))
         case "ok" if type(ask) is Scan:
             items = tuple(bodies.Item(*pair) for pair in value[0])
-            return success(bodies.Page(items, items[-1].key if value[1] else None, index))
+            return success_response(bodies.Page(items, items[-1].key if value[1] else None, index))
         case "ok" if type(ask) is Batch:
-            return success(bodies.BatchDone(results(ask.operations, value), index))
+            return success_response(bodies.BatchDone(results(ask.operations, value), index))
         case "ok" if type(ask) is Txn:
             succeeded, codes = value
             chosen = ask.then if succeeded else ask.otherwise
-            return success(bodies.TxnDone(succeeded, results(chosen, codes), index))
+            return success_response(bodies.TxnDone(succeeded, results(chosen, codes), index))
         case "ok":
-            return success(bodies.Written(index))
+            return success_response(bodies.Written(index))
         case "cas-mismatch":
             return _refused(code, actual=value, index=index)
         case "wrong-type" if type(ask) is Txn:
             sentence = "an operation appends to a value that is not a list, so none of them was done"
-            return refusal(409, code, sentence, definite=True, position=value, index=index)
+            return error_response(409, code, sentence, definite=True, position=value, index=index)
         case "answer-too-large":
             return _refused(code, position=value, index=index)
         case "key-not-found" | "wrong-type":
@@ -181,21 +181,21 @@ def results(operations: Sequence[Operation], answers: Sequence[tuple[Any, Value]
     return tuple(found)
 
 
-def not_leader(asked: Asked, leader: str, clients: Mapping[str, str]) -> HttpAnswer:
+def not_leader_response(asked: Asked, leader: str, clients: Mapping[str, str]) -> HttpAnswer:
     """307 to the leader, named by its id too, so that a client can stay on a link of its own; 503 without a leader."""
     if not leader:
         return _refused("no-leader")
     headers: tuple[tuple[str, str], ...] = (("x-raft-leader", leader),)
     if leader in clients:
         headers = (("location", clients[leader].rstrip("/") + asked.target), *headers)
-    return refusal(307, "not-leader", f"{leader} leads", definite=True, headers=headers, leader=leader)
+    return error_response(307, "not-leader", f"{leader} leads", definite=True, headers=headers, leader=leader)
 
 
-def timed_out(asked: Asked) -> HttpAnswer:
+def timeout_response(asked: Asked) -> HttpAnswer:
     """After the node's own request timeout a write may still be committed; a read has no effect in any case."""
     if isinstance(asked.ask, Read | Scan):
-        return refusal(504, "timeout", "the read was not confirmed in time", definite=True)
-    return refusal(504, "timeout", "not committed in time: it may still take effect", definite=False)
+        return error_response(504, "timeout", "the read was not confirmed in time", definite=True)
+    return error_response(504, "timeout", "not committed in time: it may still take effect", definite=False)
 
 
 # --- the record ------------------------------------------------------------------------------------------------------------
@@ -205,8 +205,8 @@ def timed_out(asked: Asked) -> HttpAnswer:
 class Answers:
     """What is told of what was applied, and of what took too long."""
 
-    applied: Callable[[Asked, Answer], HttpAnswer] = applied
-    timed_out: Callable[[Asked], HttpAnswer] = timed_out
+    applied: Callable[[Asked, Answer], HttpAnswer] = applied_response
+    timed_out: Callable[[Asked], HttpAnswer] = timeout_response
 
 
 HONEST = Answers()
@@ -218,7 +218,7 @@ def answer_for(answers: Answers, asked: Asked, outcome: Outcome, clients: Mappin
         case Answer():
             return answers.applied(asked, outcome)
         case NotLeader(leader):
-            return not_leader(asked, leader, clients)
+            return not_leader_response(asked, leader, clients)
         case Busy():
             return _refused("busy")
         case Overwritten():
@@ -226,9 +226,9 @@ def answer_for(answers: Answers, asked: Asked, outcome: Outcome, clients: Mappin
         case Unconfirmed():
             return _refused("unconfirmed")
         case Transferred(leader):
-            return success(bodies.Leads(leader))
+            return success_response(bodies.Leads(leader))
         case NotTransferred(why, definite):
-            return refusal(409, "not-transferred", why, definite=definite)
+            return error_response(409, "not-transferred", why, definite=definite)
         case Unchanged(code, definite):
             return _refused(code, definite=definite)
         case _:

@@ -11,8 +11,8 @@ from typing import Any, TypeAlias, TypeVar
 
 import msgspec
 
-FIRST_PAUSE, LONGEST_PAUSE = 40_000_000, 200_000_000  # ns between attempts that found nobody to answer
-HOPS = 3  # redirects followed at once; after that nodes disagree on who leads, and pauses come in between
+INITIAL_BACKOFF_NS, MAX_BACKOFF_NS = 40_000_000, 200_000_000  # ns between attempts that found nobody to answer
+MAX_REDIRECTS = 3  # redirects followed at once; after that nodes disagree on who leads, and pauses come in between
 
 T = TypeVar("T")
 
@@ -134,7 +134,7 @@ class Asker:
     def attempts(self, request: HttpRequest, first: str, patience: int, end: int) -> Plan[list[Got]]:
         """Asks one node after the other, each for as long as `patience`, until one has answered or `end` has come; returns all attempts."""
         nodes, made = self.nodes, list[Got]()
-        node, hops, pause = first, 0, FIRST_PAUSE
+        node, hops, pause = first, 0, INITIAL_BACKOFF_NS
         while (left := end - self.clock()) > 0:
             got = yield Try(node, request, min(patience, left))
             assert got is not None, "a request has an outcome"
@@ -144,11 +144,11 @@ class Asker:
                 if got.status == 200 and request.method != "GET":
                     nodes.leader = node
                 break
-            if got.leader in nodes.order and got.leader != node and hops < HOPS:
+            if got.leader in nodes.order and got.leader != node and hops < MAX_REDIRECTS:
                 node = nodes.leader = got.leader
                 hops += 1
             else:
                 nodes.leader, node, hops = "", nodes.after(node), 0
                 yield Pause(min(pause, max(end - self.clock(), 0)))
-                pause = min(2 * pause, LONGEST_PAUSE)
+                pause = min(2 * pause, MAX_BACKOFF_NS)
         return made

@@ -17,9 +17,9 @@ KEY_LIMIT = 512
 DEPTH_LIMIT = 64
 """How deep lists and objects of a value may be nested: every node must be able to decode what one of them took in."""
 PAGE_ITEMS = 100
-MOST_ITEMS = 1000
+MAX_PAGE_ITEMS = 1000
 """Items in a page of a scan or of the log: where it does not say, and at most."""
-MOST_OPERATIONS = 128
+MAX_OPERATIONS = 128
 """Conditions and operations in one transaction or batch."""
 WORD, END = "[!-~]+", r"$(?!\n)"
 """In patterns: ASCII without blanks, and the end, which for some is also before a last line break. Addresses end up in headers."""
@@ -367,7 +367,15 @@ class BatchOp(BatchBody, frozen=True, tag_field="op", tag="batch"):
     """A batch, as it is asked for."""
 
 
-SHOWN_AS = {Get: GetOp, Put: PutOp, Delete: DeleteOp, Append: AppendOp, Cas: CasOp, Noop: NoopOp, Register: RegisterOp}
+BODY_TYPE_BY_COMMAND = {
+    Get: GetOp,
+    Put: PutOp,
+    Delete: DeleteOp,
+    Append: AppendOp,
+    Cas: CasOp,
+    Noop: NoopOp,
+    Register: RegisterOp,
+}
 """Commands as the log has them, and as the API writes them. Their fields are the same, in the same order."""
 
 

@@ -13,9 +13,9 @@ from collections.abc import Mapping, Sequence
 
 from . import store_bugs
 from .bug import LONG_OFFICE, SECOND, Bug, breaks, caught_by, planted, seen_in
-from .configuration import Placed, voting
+from .configuration import IndexedConfiguration, voting
 from .messages import Configuration, Entry, HardState, Limits
-from .rules import RAFT, REFUSAL, VOTE, Halves, Quorum, rests_on
+from .rules import RAFT, REFUSAL, VOTE, Halves, Quorum, required_persist
 from .storage import DURABLE
 
 __all__ = ["BUGS", "Bug"]
@@ -43,7 +43,7 @@ def vote_twice(_vote: str, _candidate: str) -> bool:
 @breaks("the vote (votedFor) survives restarts (paper figure 2, persistent state)")
 @caught_by("promise-kept: a voter restarts, and votes again in the same term")
 @seen_in("bakwc/PySyncObj#84, datatechnology/cornerstone#65")
-@planted(2, DURABLE.hard_state)
+@planted(2, DURABLE.recover_hard_state)
 def vote_not_persisted(last: HardState) -> HardState:
     """The term is there after a restart, the vote is gone."""
     return HardState(last.term, "")
@@ -52,7 +52,7 @@ def vote_not_persisted(last: HardState) -> HardState:
 @breaks("the term and the vote (currentTerm, votedFor) survive restarts (paper figure 2, persistent state)")
 @caught_by("append: all nodes are killed, terms start from 0 again, and a node with an old log is elected")
 @seen_in("bakwc/PySyncObj#201, #202, wenweihu86/raft-java#57")
-@planted(3, DURABLE.hard_state, PAPER, bare=True)
+@planted(3, DURABLE.recover_hard_state, PAPER, bare=True)
 def term_not_persisted(_last: HardState) -> HardState:
     """The current term and the vote are gone after a restart; the log is there."""
     return HardState(0, "")
@@ -150,19 +150,19 @@ def timeout_now_of_the_past(_leader_term: int, _own_term: int, _follows: bool) -
 @breaks("a vote is on stable storage before it is sent (paper figure 2, persistent state)")
 @caught_by("promise-kept: a voter crashes before its vote is on disk, and votes again")
 @seen_in("robustmq/robustmq#2039, NodeDB-Lab/nodedb#161")
-@planted(0, RAFT.rests_on)
+@planted(0, RAFT.required_persist)
 def vote_before_durable(kind: str, issued: int, dirty: bool) -> int:
     """A vote leaves before it is on the disk."""
-    return 0 if kind == VOTE else rests_on(kind, issued, dirty)
+    return 0 if kind == VOTE else required_persist(kind, issued, dirty)
 
 
 @breaks("a term is on stable storage before any message contains it (paper figure 2, persistent state)")
 @caught_by("promise-kept: a refusal contains a term that its sender forgets in a crash")
 @seen_in("a bug in an early version of the built-in Raft store")
-@planted(0, RAFT.rests_on)
+@planted(0, RAFT.required_persist)
 def term_before_durable(kind: str, issued: int, dirty: bool) -> int:
     """A refusal promises nothing, it seems, and leaves at once; but it may be the first to speak of a new term."""
-    return 0 if kind == REFUSAL else rests_on(kind, issued, dirty)
+    return 0 if kind == REFUSAL else required_persist(kind, issued, dirty)
 
 
 # --- replication -------------------------------------------------------------------------------------------------------------
@@ -301,7 +301,7 @@ def bad_conflict_hint(own_term: int | None, first_of_term: int, _last_index: int
 @breaks("entries are on stable storage before they are acknowledged (paper figure 2)")
 @caught_by("promise-kept: a duplicate of a message arrives before the entries of the first copy are on disk")
 @seen_in("a bug in an early version of the built-in Raft store")
-@planted(0, RAFT.rests_on)
+@planted(0, RAFT.required_persist)
 def duplicate_ack_early(_kind: str, issued: int, dirty: bool) -> int:
     """What changes nothing leaves at once, though it may repeat what is still on its way to the disk."""
     return issued + 1 if dirty else 0
@@ -336,7 +336,7 @@ def joint_one_majority(configuration: Configuration) -> Halves:
 @caught_by("configuration-in-force: any change of members")
 @seen_in("etcd-io/etcd#7625, etcd-io/raft#372")
 @planted(57, RAFT.in_force)
-def config_at_commit(configurations: Sequence[Placed], commit: int) -> Placed:
+def config_at_commit(configurations: Sequence[IndexedConfiguration], commit: int) -> IndexedConfiguration:
     """A configuration is in force from when it is committed."""
     return next(each for each in reversed(configurations) if not each[0] or each[0] <= commit)
 
@@ -389,7 +389,7 @@ def learner_counted(quorum: Quorum, halves: Halves, matches: Mapping[str, int], 
 )
 @seen_in("canonical/raft#250, databendlabs/openraft#1808")
 @planted(62, RAFT.configurations_left)
-def config_not_rolled_back(configurations: list[Placed], _cut_from: int) -> list[Placed]:
+def config_not_rolled_back(configurations: list[IndexedConfiguration], _cut_from: int) -> list[IndexedConfiguration]:
     """A configuration stays in force when its entry is cut."""
     return configurations
 

@@ -18,7 +18,7 @@ import httpx
 
 from .attempts import Got, Pause, Plan, Try, carry_out, understood
 from .bodies import (
-    MOST_ITEMS,
+    MAX_PAGE_ITEMS,
     AppendOp,
     CasOp,
     Condition,
@@ -145,10 +145,10 @@ class Client:
 
     def items(self, prefix: str = "") -> Iterator[Item]:
         """All keys with this prefix and their values, page after page: the store may change between two pages."""
-        page = self.scan(prefix, limit=MOST_ITEMS)
+        page = self.scan(prefix, limit=MAX_PAGE_ITEMS)
         yield from page.items
         while page.next is not None:
-            page = self.scan(prefix, after=page.next, limit=MOST_ITEMS)
+            page = self.scan(prefix, after=page.next, limit=MAX_PAGE_ITEMS)
             yield from page.items
 
     def _send(self, wanted: Try) -> Got:
@@ -207,11 +207,11 @@ class AsyncClient:
 
     async def items(self, prefix: str = "") -> AsyncIterator[Item]:
         """See `Client.items`."""
-        page = await self.scan(prefix, limit=MOST_ITEMS)
+        page = await self.scan(prefix, limit=MAX_PAGE_ITEMS)
         for item in page.items:
             yield item
         while page.next is not None:
-            page = await self.scan(prefix, after=page.next, limit=MOST_ITEMS)
+            page = await self.scan(prefix, after=page.next, limit=MAX_PAGE_ITEMS)
             for item in page.items:
                 yield item
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 
 from .messages import Change, Configuration, Member
 
-Placed = tuple[int, Configuration]
+IndexedConfiguration = tuple[int, Configuration]
 """A configuration and the index of its entry; 0 for the one that a node begins with."""
 
 ORIGIN, SESSIONS = SETTINGS = ("origin=", "sessions=")
@@ -34,7 +34,7 @@ def incarnations(configuration: Configuration) -> dict[str, int]:
     return {member.id: member.incarnation for member in configuration.members if member.incarnation}
 
 
-def settled(present: Mapping[str, int], configurations: Iterable[Placed]) -> dict[str, int]:
+def settled(present: Mapping[str, int], configurations: Iterable[IndexedConfiguration]) -> dict[str, int]:
     """The settings of the cluster, by the last one of these configurations that names them, else as they are known at `present`.
 
     A leader of release 9a751d1 that changes the voters leaves them out: the next one that knows of them names the same ones again.
@@ -43,7 +43,7 @@ def settled(present: Mapping[str, int], configurations: Iterable[Placed]) -> dic
     return {name: each[name] for each in known for name in SETTINGS if name in each}
 
 
-def wanted(configuration: Configuration, change: Change) -> Configuration | str:
+def target_configuration(configuration: Configuration, change: Change) -> Configuration | str:
     """What a change is to come to in the end; a word that says what is wrong with it where it makes no sense."""
     voters, learners = dict.fromkeys(configuration.voters), dict.fromkeys(configuration.learners)
     known = {member.id: member for member in configuration.members}
@@ -82,7 +82,7 @@ def with_learners(configuration: Configuration, target: Configuration) -> Config
     return Configuration(configuration.voters, (), learners, _known((target, configuration), configuration, fresh))
 
 
-def joint(configuration: Configuration, target: Configuration) -> Configuration:
+def enter_joint(configuration: Configuration, target: Configuration) -> Configuration:
     """C_old,new: both majorities are needed (thesis 4.3)."""
     known = _known((target, configuration), target, configuration.voters)
     return Configuration(target.voters, configuration.voters, target.learners, known)

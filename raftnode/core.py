@@ -57,8 +57,8 @@ from .replica import (
     begin_log,
     conclude,
     draw_timeout,
+    emit_note,
     log_end,
-    note,
     promise,
     send,
     take_up,
@@ -152,7 +152,7 @@ def step(core: Core, event: Event, now: int) -> list[Effect]:
         replication.broadcast(core, now)
     _set_deadline(core)
     if len(core.configurations) > 1 and core.configurations[1][0] <= core.commit and membership.settle(core):
-        elections.follow(core, now, core.term, "", "it has no vote any more")
+        elections.become_follower(core, now, core.term, "", "it has no vote any more")
         _set_deadline(core)
     if core.dirty or core.commit != core.committed_before:
         conclude(core, now)
@@ -216,7 +216,7 @@ def _start(core: Core, now: int) -> None:
     core.bound_until = now + core.rules.bound_at_start(core.promised)
     wait_for_leader(core, now)
     snapshot = core.snapshot.last.index if core.snapshot is not None else 0
-    note(core, "started", term=core.term, vote=core.vote, commit=core.commit, snapshot=snapshot, **log_end(core))
+    emit_note(core, "started", term=core.term, vote=core.vote, commit=core.commit, snapshot=snapshot, **log_end(core))
     tell_configuration(core)
 
 
@@ -268,16 +268,16 @@ def _leads(core: Core, message: AppendEntries | InstallSnapshot | TimeoutNow) ->
 
 def _ignore(core: Core, name: str, incarnation: int, why: str) -> bool:
     """Tells, once, that nothing is heard from this one: no."""
-    if core.ignored.get(name) != incarnation:
-        core.ignored[name] = incarnation
-        note(core, "ignored", term=core.term, peer=name, why=why)
+    if core.ignored_peers.get(name) != incarnation:
+        core.ignored_peers[name] = incarnation
+        emit_note(core, "ignored", term=core.term, peer=name, why=why)
     return False
 
 
 def _adopt(core: Core, now: int, term: int) -> None:
     """A higher term in a message is one that this node is behind (paper section 5.1)."""
     if term > core.term:
-        elections.follow(core, now, term, "", "another node has a higher term")
+        elections.become_follower(core, now, term, "", "another node has a higher term")
 
 
 def _on_entries(core: Core, message: AppendEntries, now: int) -> None:
@@ -310,7 +310,7 @@ def _must_agree(core: Core, message: AppendEntries) -> None:
 def _hear(core: Core, term: int, leader: str, now: int) -> None:
     """The leader of a term that is not older than this node's own is followed."""
     if core.leader != leader or core.term != term or core.role != FOLLOWER:
-        elections.follow(core, now, term, leader, "another leader was heard")
+        elections.become_follower(core, now, term, leader, "another leader was heard")
     core.heard_at = now
     wait_for_leader(core, now)
 
@@ -332,7 +332,7 @@ def _counts(core: Core, message: AppendReply | InstallReply, now: int) -> bool:
     if not _is(core, message.follower, message.incarnation):
         return False
     if core.rules.reply_deposes(message.term, core.term):
-        elections.follow(core, now, message.term, "", "a follower has a higher term")
+        elections.become_follower(core, now, message.term, "", "a follower has a higher term")
         return False
     return core.role == LEADER and core.rules.reply_counts(message.term, core.term)
 
@@ -353,7 +353,7 @@ def _on_append_reply(core: Core, message: AppendReply, now: int) -> None:
 
 def _on_vote_request(core: Core, message: RequestVote, now: int) -> None:
     if _is(core, message.candidate, message.incarnation):
-        elections.on_request(core, now, message)
+        elections.on_request_vote(core, now, message)
 
 
 def _on_vote_reply(core: Core, message: VoteReply, now: int) -> None:

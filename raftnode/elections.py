@@ -14,11 +14,11 @@ from .replica import (
     NEVER,
     PRE_CANDIDATE,
     Core,
-    Progress,
+    FollowerProgress,
     append,
     draw_timeout,
+    emit_note,
     log_end,
-    note,
     promise,
     send,
     set_hard_state,
@@ -27,13 +27,13 @@ from .replica import (
 from .rules import QUESTION, REFUSAL, VOTE, reached
 
 
-def follow(core: Core, now: int, term: int, leader: str, why: str) -> None:
+def become_follower(core: Core, now: int, term: int, leader: str, why: str) -> None:
     """Becomes a follower. A higher term comes without a vote; in the same term the vote stays (figure 2)."""
     if core.role == FOLLOWER and leader == core.leader and term <= core.term:
         return
     was = core.role
     if was == LEADER:
-        note(core, "resigned", term=core.term, why=why)
+        emit_note(core, "resigned", term=core.term, why=why)
     risen = term > core.term
     vote = core.rules.vote_kept(core.vote, core.term, term)
     if risen or vote != core.vote:
@@ -42,9 +42,9 @@ def follow(core: Core, now: int, term: int, leader: str, why: str) -> None:
         draw_timeout(core)  # else whoever drew a long one keeps it for as long as others stand first
     core.role = FOLLOWER
     if was != FOLLOWER:
-        note(core, "role", role=FOLLOWER, term=core.term, leader=leader)
+        emit_note(core, "role", role=FOLLOWER, term=core.term, leader=leader)
     if leader and leader != core.leader:
-        note(core, "leader-known", term=core.term, leader=leader)
+        emit_note(core, "leader-known", term=core.term, leader=leader)
     if was == LEADER:
         replication.leave_office(core)
         reads.leave_office(core)
@@ -82,15 +82,17 @@ def campaign(core: Core, now: int) -> None:
         return
     core.round += 1
     if not core.rules.may_stand(core.id, core.configurations, core.commit):
-        _ask(core, core.term + 1, pre=True)  # for no vote: it may have been removed, and its log does not say so
+        _request_votes(
+            core, core.term + 1, pre=True
+        )  # for no vote: it may have been removed, and its log does not say so
         return
     if not core.limits.pre_vote:
         _stand(core, now)
         return
     core.role = PRE_CANDIDATE
     core.votes = {core.id: 1}
-    note(core, "role", role=PRE_CANDIDATE, term=core.term, leader="")
-    _ask(core, core.term + 1, pre=True)
+    emit_note(core, "role", role=PRE_CANDIDATE, term=core.term, leader="")
+    _request_votes(core, core.term + 1, pre=True)
     _count(core, now)
 
 
@@ -115,11 +117,11 @@ def _stand(core: Core, now: int, *, transfer: bool = False) -> None:
     set_hard_state(core, core.term + 1, core.id)
     core.vote_number = core.issued + 1
     wait_for_leader(core, now)
-    note(core, "role", role=CANDIDATE, term=core.term, leader="")
-    _ask(core, core.term, pre=False, transfer=transfer)
+    emit_note(core, "role", role=CANDIDATE, term=core.term, leader="")
+    _request_votes(core, core.term, pre=False, transfer=transfer)
 
 
-def _ask(core: Core, term: int, *, pre: bool, transfer: bool = False) -> None:
+def _request_votes(core: Core, term: int, *, pre: bool, transfer: bool = False) -> None:
     last, last_term = core.log.last_index, core.log.last_term
     message = RequestVote(term, core.id, last, last_term, pre, core.round, transfer, core.incarnation)
     for voter in core.voters:
@@ -134,7 +136,7 @@ def own_vote_durable(core: Core, now: int) -> None:
         _count(core, now)
 
 
-def on_request(core: Core, now: int, message: RequestVote) -> None:
+def on_request_vote(core: Core, now: int, message: RequestVote) -> None:
     """Grants or denies a vote or a pre-vote."""
     if not core.voters:
         # It waits to be taken in, and may be one that has lost its disk: a new voter catches up first (thesis 4.2.1).
@@ -144,7 +146,7 @@ def on_request(core: Core, now: int, message: RequestVote) -> None:
         _answer(core, message, granted=False)  # neither the term nor the vote changes (thesis 4.2.3)
         return
     if message.term > core.term and not message.pre:
-        follow(core, now, message.term, "", "a candidate has a higher term")
+        become_follower(core, now, message.term, "", "a candidate has a higher term")
     current = core.rules.log_is_current(message.last_term, message.last_index, core.log.last_term, core.log.last_index)
     if message.pre:
         _answer(core, message, granted=message.term > core.term and current)
@@ -153,8 +155,10 @@ def on_request(core: Core, now: int, message: RequestVote) -> None:
     if granted:
         if core.vote != message.candidate:
             set_hard_state(core, core.term, message.candidate)
-            note(core, "vote-granted", **_grant(core, message))
-        follow(core, now, core.term, core.leader, "voted for another")  # a pre-candidate gives up its own attempt
+            emit_note(core, "vote-granted", **_grant(core, message))
+        become_follower(
+            core, now, core.term, core.leader, "voted for another"
+        )  # a pre-candidate gives up its own attempt
         wait_for_leader(core, now)
     _answer(core, message, granted=granted)
 
@@ -170,7 +174,7 @@ def _withholds(core: Core, now: int, pre: bool) -> bool:  # noqa: FBT001 - a fie
     """Whether a leader is heard that may go on, or an earlier life of this node has promised to give no vote yet."""
     if now < core.bound_until:
         return True
-    heard_at = quorum_heard(core, now)[0] if core.role == LEADER else core.heard_at
+    heard_at = last_quorum_contact(core, now)[0] if core.role == LEADER else core.heard_at
     # A lease runs whether or not its voters still know whose it is.
     known = core.leader != "" or core.limits.lease_drift > 0
     return core.limits.sticky and known and core.rules.hears_leader(heard_at, now, core.limits.election_min, pre)
@@ -189,10 +193,10 @@ def on_reply(core: Core, now: int, message: VoteReply) -> None:
     """Counts a vote of this attempt; a node counts once, however many messages it sends."""
     if message.excluded >= max(core.configured_at, core.removed_at + 1):
         core.removed_at = message.excluded
-        problems.removed(core, message.excluded)
+        problems.report_removal(core, message.excluded)
     granted_pre_vote = message.pre and message.granted  # its term is one that nobody has yet
     if core.rules.reply_deposes(message.term, core.term) and not granted_pre_vote:
-        follow(core, now, message.term, "", "a voter has a higher term")
+        become_follower(core, now, message.term, "", "a voter has a higher term")
         return
     role, term = (PRE_CANDIDATE, core.term + 1) if message.pre else (CANDIDATE, core.term)
     this_attempt = message.term == term and core.rules.same_attempt(message.round, core.round)
@@ -207,21 +211,21 @@ def _count(core: Core, now: int) -> None:
     if core.role == PRE_CANDIDATE:
         _stand(core, now)
     else:
-        _lead(core, now)
+        _become_leader(core, now)
 
 
-def _lead(core: Core, now: int) -> None:
+def _become_leader(core: Core, now: int) -> None:
     """Takes office: a no-op of the own term goes out at once, so that earlier entries can commit (section 8)."""
     core.role = LEADER
     core.leader = core.id
     core.leader_since = core.last_quorum = core.quorum_at = now
     core.first_of_term = core.log.last_index + 1
-    core.progress = {peer: Progress(next=core.first_of_term, contact=now) for peer in core.peers}
+    core.progress = {peer: FollowerProgress(next=core.first_of_term, contact=now) for peer in core.peers}
     core.heartbeat_at = now
     core.rounds.clear()
     core.lease_end, core.told_to_stand = -NEVER, False
-    note(core, "role", role=LEADER, term=core.term, leader=core.id)
-    note(
+    emit_note(core, "role", role=LEADER, term=core.term, leader=core.id)
+    emit_note(
         core,
         "leader-elected",
         term=core.term,
@@ -237,14 +241,14 @@ def check_quorum(core: Core, now: int) -> None:
 
     It may have been replaced, or its heartbeats may hide that nothing can be committed any more.
     """
-    core.last_quorum, why = quorum_heard(core, now)
+    core.last_quorum, why = last_quorum_contact(core, now)
     limit = core.limits.check_quorum
     core.quorum_at = core.last_quorum + limit if limit else NEVER
     if not core.rules.keeps_office(core.last_quorum, now, limit):
-        follow(core, now, core.term, "", why)
+        become_follower(core, now, core.term, "", why)
 
 
-def quorum_heard(core: Core, now: int) -> tuple[int, str]:
+def last_quorum_contact(core: Core, now: int) -> tuple[int, str]:
     """When a majority, and the own disk, had last answered (ns), and which of the two it is that lags. Never falls."""
     contacts = {peer: progress.contact for peer, progress in core.progress.items()}
     contacts[core.id] = now

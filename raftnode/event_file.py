@@ -20,14 +20,14 @@ from typing import Any
 
 from .events import EventLog
 
-KEPT_BYTES = 1024 * 1024
+MAX_PENDING_BYTES = 1024 * 1024
 """If more than this waits for the reader, further lines are dropped."""
 _FLAGS = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 _READINGS = 20
 
 
-def _ahead() -> int:
+def _measure_clock_offset_ns() -> int:
     """By how many nanoseconds `_CLOCK` is ahead of the monotonic clock.
 
     The process may be put aside between two readings, by a millisecond on a busy machine. All its events would be dated wrong by that,
@@ -40,7 +40,7 @@ def _ahead() -> int:
     return min(found)[1]
 
 
-_AHEAD = _ahead()
+_AHEAD = _measure_clock_offset_ns()
 
 
 def _now() -> int:
@@ -76,7 +76,7 @@ class EventFile:
             return
         text, since = self._log.take(), self._since or _now()
         self._since = 0
-        if len(self._rest) > KEPT_BYTES:
+        if len(self._rest) > MAX_PENDING_BYTES:
             self.lost += text.count(b"\n")
         elif text or self._late:
             self._rest += text if self._rest else self._standing(len(text), since) + text

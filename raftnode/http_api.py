@@ -13,14 +13,14 @@ from urllib.parse import parse_qsl, unquote_to_bytes
 
 import msgspec
 
-from .answers import Asked, HttpAnswer, refusal
+from .answers import Asked, HttpAnswer, error_response
 from .bodies import (
+    BODY_TYPE_BY_COMMAND,
     DEPTH_LIMIT,
     KEY_LIMIT,
-    MOST_ITEMS,
-    MOST_OPERATIONS,
+    MAX_OPERATIONS,
+    MAX_PAGE_ITEMS,
     PAGE_ITEMS,
-    SHOWN_AS,
     BatchOperation,
     ChangeBody,
     PointBody,
@@ -37,9 +37,9 @@ from .messages import (
     Member,
     Operation,
     Put,
-    Question,
     Read,
     Register,
+    RequestPayload,
     Scan,
     Transfer,
     Txn,
@@ -52,7 +52,7 @@ MOST_INDEX = (1 << 63) - 1
 
 _KEY_PATH = KEY_PATH.encode()
 _ROUTES = {(route.path.encode(), route.method): route for route in ROUTES}
-_READ_AS: dict[type, Callable[..., Operation]] = {body: command for command, body in SHOWN_AS.items()}
+_READ_AS: dict[type, Callable[..., Operation]] = {body: command for command, body in BODY_TYPE_BY_COMMAND.items()}
 _DECODERS: dict[Any, msgspec.json.Decoder[Any]] = {
     route.body: msgspec.json.Decoder(route.body) for route in ROUTES if route.body
 }
@@ -73,7 +73,7 @@ class Call(msgspec.Struct, frozen=True):
     authorization: bytes = b""  # the same; b"": it did not
 
 
-class Page(msgspec.Struct, frozen=True):
+class LocalRequest(msgspec.Struct, frozen=True):
     """A request that the shell answers by itself: `status`, `metrics` and the like."""
 
     name: str
@@ -87,10 +87,10 @@ class _Refused(Exception):
 
     def __init__(self, status: int, code: str, message: str, headers: tuple[tuple[str, str], ...] = ()) -> None:
         super().__init__(message)
-        self.answer = refusal(status, code, message, definite=True, headers=headers)
+        self.answer = error_response(status, code, message, definite=True, headers=headers)
 
 
-def read_call(call: Call) -> Asked | Page | HttpAnswer:
+def read_call(call: Call) -> Asked | LocalRequest | HttpAnswer:
     """What a request asks for, or the error that it gets at once. Never raises. A HEAD is a GET but for the body of the answer."""
     path, _, query = call.target.partition(b"?")
     key = b""
@@ -100,9 +100,11 @@ def read_call(call: Call) -> Asked | Page | HttpAnswer:
     try:
         route = _ROUTES.get((path, "GET" if call.method == "HEAD" else call.method)) or _nothing_there(call, path)
         said = _query(query, route) if query else _NOTHING
-        if route.page:
+        if route.is_local:
             order = _body(call, route) if route.body else None
-            return Page(route.name, _whole(said, "from", 0), _whole(said, "limit", PAGE_ITEMS, MOST_ITEMS), order)
+            return LocalRequest(
+                route.name, _whole(said, "from", 0), _whole(said, "limit", PAGE_ITEMS, MAX_PAGE_ITEMS), order
+            )
         ask = _ask(call, route, key, said)
         # A query is no command, and a session that is opened has none to name yet.
         identity = _identity(call.idempotency_key) if route.identified else None
@@ -121,7 +123,7 @@ def _nothing_there(call: Call, path: bytes) -> NoReturn:
     raise _Refused(404, "unknown-path", f"known paths are {', '.join(dict.fromkeys(each.path for each in ROUTES))}")
 
 
-def _ask(call: Call, route: Route, key: bytes, said: Mapping[str, str]) -> Question:
+def _ask(call: Call, route: Route, key: bytes, said: Mapping[str, str]) -> RequestPayload:
     match route.name:
         case "get":
             return Read(_key(key), stale=_stale(said), since=_whole(said, "since", 0))
@@ -165,7 +167,7 @@ def _scan(said: Mapping[str, str]) -> Scan:
     for text in (prefix, after):
         if len(text.encode()) > KEY_LIMIT:
             raise _Refused(400, "bad-key", f"prefix and after can have at most {KEY_LIMIT} bytes")
-    return Scan(prefix, after, _whole(said, "limit", PAGE_ITEMS, MOST_ITEMS), _stale(said))
+    return Scan(prefix, after, _whole(said, "limit", PAGE_ITEMS, MAX_PAGE_ITEMS), _stale(said))
 
 
 def _whole(said: Mapping[str, str], name: str, default: int, most: int = MOST_INDEX) -> int:
@@ -185,8 +187,8 @@ def _txn(body: TxnBody) -> Txn:
 
 
 def _check_number(operations: int) -> None:
-    if not 1 <= operations <= MOST_OPERATIONS:
-        sentence = f"a request must have 1 to {MOST_OPERATIONS} conditions and operations; this one has {operations}"
+    if not 1 <= operations <= MAX_OPERATIONS:
+        sentence = f"a request must have 1 to {MAX_OPERATIONS} conditions and operations; this one has {operations}"
         raise _Refused(400, "bad-request", sentence)
 
 

@@ -34,7 +34,7 @@ class Grown:
         self._size = size  # of the elements behind `first` in JSON, each with a comma
 
     @classmethod
-    def of(cls, elements: list[Any]) -> Grown:
+    def from_list(cls, elements: list[Any]) -> Grown:
         """The same elements in pieces. This takes as long as the list is, so it is not for a step of the core."""
         pieces = [elements[start : start + PIECE] for start in range(0, len(elements), PIECE)]
         size = sum(len(_encode(piece)) - 1 for piece in pieces)
@@ -55,12 +55,12 @@ class Grown:
         return len(_encode(self._first)) + self._size - (not self._first and self._size > 0)
 
     @property
-    def pieces(self) -> Iterator[list[Any]]:
+    def chunks(self) -> Iterator[list[Any]]:
         """All elements in order, in lists none of which is longer than a request can make it."""
         return iter((self._first, *self._pieces, self._last))
 
     def __iter__(self) -> Iterator[Any]:
-        return chain.from_iterable(self.pieces)
+        return chain.from_iterable(self.chunks)
 
     def __reversed__(self) -> Iterator[Any]:
         return chain.from_iterable(map(reversed, (self._last, *reversed(self._pieces), self._first)))

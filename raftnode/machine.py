@@ -18,7 +18,6 @@ from typing import Any, assert_never, final
 import msgspec
 from crc32c import crc32c
 
-from .data import Data
 from .lists import Grown
 from .messages import (
     Answer,
@@ -40,6 +39,7 @@ from .messages import (
     Txn,
     Value,
 )
+from .sorted_store import SortedStore
 
 KEPT_BYTES = 64 * 1024 * 1024
 """What the answers in the session table may hold together, encoded, before sessions go for it. The same at every replica, for good."""
@@ -47,7 +47,7 @@ KEPT_BYTES = 64 * 1024 * 1024
 LARGEST_KEPT = KEPT_BYTES // 4
 """A session whose last answer alone is larger goes at once: nobody else's is to go for it. Its client opens another one."""
 
-LARGEST_ANSWER = 16 * 1024 * 1024
+MAX_ANSWER_BYTES = 16 * 1024 * 1024
 """What the operations of a batch or transaction may answer together, encoded: a short entry must not fill the memory of every
 replica, and again at each restart. The same at every replica, for good."""
 
@@ -74,9 +74,9 @@ class Session(msgspec.Struct, frozen=True, gc=False):
 class State:
     """The replicated state. Values are never changed in place: entries and answers share them."""
 
-    data: Data = field(default_factory=Data)
+    data: SortedStore = field(default_factory=SortedStore)
     sessions: dict[str, Session] = field(default_factory=dict)  # in the order of their last use, oldest first
-    kept: int = 0  # the sizes of their answers
+    cached_answer_bytes: int = 0  # the sizes of their answers
 
 
 def same(one: Value, other: Value) -> bool:
@@ -115,7 +115,7 @@ def fingerprint(command: Operation | Batch | Txn) -> int:
     return crc32c(_encode_in_order(command))
 
 
-def change(data: Data, command: Operation | Batch | Txn, index: int) -> Answer:
+def execute_command(data: SortedStore, command: Operation | Batch | Txn, index: int) -> Answer:
     """Applies a command to the data and says what came of it. For cas an absent key holds null."""
     if type(command) is Put:
         data.put(command.key, command.value)
@@ -137,7 +137,7 @@ def change(data: Data, command: Operation | Batch | Txn, index: int) -> Answer:
     if type(command) is Delete:
         return Answer("ok", data.remove(command.key), index)
     if type(command) is Get:
-        return look_up(data, Read(command.key), index)
+        return execute_query(data, Read(command.key), index)
     if type(command) is Batch:
         return _in_turn(data, command.operations, index, all_or_none=False)
     if type(command) is Txn:
@@ -147,16 +147,16 @@ def change(data: Data, command: Operation | Batch | Txn, index: int) -> Answer:
     assert_never(command)
 
 
-def _in_turn(data: Data, operations: Sequence[Operation], index: int, *, all_or_none: bool) -> Answer:
+def _in_turn(data: SortedStore, operations: Sequence[Operation], index: int, *, all_or_none: bool) -> Answer:
     """Does one operation after the other; none if their answers are too large together, or one cannot be done that must."""
     before: list[tuple[str, bool, Value]] = []
     results: list[Value] = []
     size = 0
     for place, operation in enumerate(operations):
         before.append((operation.key, operation.key in data, data.get(operation.key)))
-        answer = change(data, operation, index)
+        answer = execute_command(data, operation, index)
         size += _measured(data, answer.value)
-        code = "answer-too-large" if size > LARGEST_ANSWER else answer.code
+        code = "answer-too-large" if size > MAX_ANSWER_BYTES else answer.code
         if code == "answer-too-large" or (code == "wrong-type" and all_or_none):
             _undo(data, before)
             return Answer(code, place, index)
@@ -164,7 +164,7 @@ def _in_turn(data: Data, operations: Sequence[Operation], index: int, *, all_or_
     return Answer("ok", results, index)
 
 
-def _undo(data: Data, before: list[tuple[str, bool, Value]]) -> None:
+def _undo(data: SortedStore, before: list[tuple[str, bool, Value]]) -> None:
     for key, existed, value in reversed(before):
         if existed:
             data.put(key, value)
@@ -188,7 +188,7 @@ def holds(compare: Compare, exists: bool, value: Value) -> bool:  # noqa: FBT001
     return bool(_ORDERS[how](value, other))
 
 
-def look_up(data: Data, query: Query, index: int) -> Answer:
+def execute_query(data: SortedStore, query: Query, index: int) -> Answer:
     """What a query finds in the data as it is; `index` says up to where."""
     if type(query) is Read:
         code = "ok" if query.key in data else "key-not-found"
@@ -249,9 +249,9 @@ def restored(_present: State, data: dict[str, Value], sessions: dict[str, SavedS
     return State(_ordered(data), known, sum(session.size for session in known.values()))
 
 
-def _ordered(data: dict[str, Value]) -> Data:
+def _ordered(data: dict[str, Value]) -> SortedStore:
     """Whoever has read a large snapshot has put its keys in order already, outside of any step."""
-    return data if isinstance(data, Data) else Data(data)
+    return data if isinstance(data, SortedStore) else SortedStore(data)
 
 
 def _session(saved: SavedSession) -> Session:
@@ -263,7 +263,7 @@ def _session(saved: SavedSession) -> Session:
 class Machine:
     """The functions of the state machine; a planted bug replaces one of them."""
 
-    change: Callable[[Data, Operation | Batch | Txn, int], Answer] = change
+    execute_command: Callable[[SortedStore, Operation | Batch | Txn, int], Answer] = execute_command
     look: Callable[[dict[str, Session], str], Session | None] = look
     recall: Callable[[Session, int, bool], Answer | None] = recall
     most_sessions: Callable[[int, int], int] = most_sessions
@@ -286,7 +286,7 @@ def apply(machine: Machine, state: State, entry: Entry, index: int, own_limit: i
     if type(command) is Register:
         return _register(state, index, machine.most_sessions(identity.sequence if identity else 0, own_limit))
     if identity is None:
-        answer = machine.change(state.data, command, index)
+        answer = machine.execute_command(state.data, command, index)
         _measured(state.data, answer.value)
         return answer
     session = state.sessions.pop(identity.session, None) or machine.readmit()
@@ -295,16 +295,16 @@ def apply(machine: Machine, state: State, entry: Entry, index: int, own_limit: i
     state.sessions[identity.session] = session  # now the one used last
     known = machine.recall(session, identity.sequence, False)
     if known is not None:
-        state.data.answered += session.size
+        state.data.response_bytes += session.size
         another = known is session.answer and fingerprint(command) != session.request
         return Answer("sequence-reused", None, index) if another else known
-    answer = machine.change(state.data, command, index)
+    answer = machine.execute_command(state.data, command, index)
     size = _measured(state.data, answer.value)
     state.sessions[identity.session] = Session(identity.sequence, answer, size, fingerprint(command))
     if answer.value is not None or session.size:
-        state.kept += size - session.size
+        state.cached_answer_bytes += size - session.size
         if size > LARGEST_KEPT:
-            state.kept -= state.sessions.pop(identity.session).size
+            state.cached_answer_bytes -= state.sessions.pop(identity.session).size
         _expire(state, len(state.sessions))
     return answer
 
@@ -320,14 +320,14 @@ def _register(state: State, index: int, most: int) -> Answer:
 def _expire(state: State, most: int) -> None:
     """Sessions used longest ago go when there are too many, or they keep too much. Every replica does the same (thesis 6.3)."""
     sessions = state.sessions
-    while len(sessions) > most or (state.kept > KEPT_BYTES and len(sessions) > 1):
-        state.kept -= sessions.pop(next(iter(sessions))).size
+    while len(sessions) > most or (state.cached_answer_bytes > KEPT_BYTES and len(sessions) > 1):
+        state.cached_answer_bytes -= sessions.pop(next(iter(sessions))).size
 
 
-def _measured(data: Data, value: Value) -> int:
+def _measured(data: SortedStore, value: Value) -> int:
     """The size of an answer, which `data` counts."""
     size = size_of(value)
-    data.answered += size
+    data.response_bytes += size
     return size
 
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from . import configuration as shapes
 from .messages import Change, Configuration, Entry, Identity, NotLeader, Request, Unchanged
-from .replica import LEADER, Catching, Changing, Core, append, note, reply, take_up
+from .replica import LEADER, Catching, Changing, Core, append, emit_note, reply, take_up
 
 ROUNDS = 10
 """A node that has not caught up after so many rounds is too slow, and would be a hindrance as a voter (thesis 4.2.1)."""
@@ -35,7 +35,7 @@ def propose(core: Core, request: Request, change: Change, now: int) -> None:
         refuse(core, request.token, "transfer-under-way")
         return
     code = core.rules.change_refused(core.commit, core.first_of_term, core.configured_at, under_way)
-    target = shapes.wanted(present, change)
+    target = shapes.target_configuration(present, change)
     if code or isinstance(target, str):
         refuse(core, request.token, code or str(target))
         return
@@ -55,7 +55,7 @@ def propose(core: Core, request: Request, change: Change, now: int) -> None:
 
 def refuse(core: Core, token: int, code: str, *, definite: bool = True) -> None:
     """Says that a change is not made, if anybody still waits for it."""
-    note(core, "change-refused", term=core.term, why=code)
+    emit_note(core, "change-refused", term=core.term, why=code)
     if token:
         reply(core, token, Unchanged(code, definite))
 
@@ -117,7 +117,7 @@ def _join(core: Core, changing: Changing) -> None:
     changing.joined = True
     told = {voter: core.progress[voter].incarnation for voter in changing.catching}
     known = {voter: incarnation for voter, incarnation in told.items() if incarnation}
-    _append(core, shapes.named(shapes.joint(core.configuration, changing.target), known))
+    _append(core, shapes.named(shapes.enter_joint(core.configuration, changing.target), known))
 
 
 def _name(core: Core) -> None:

@@ -323,7 +323,7 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     remove: tuple[str, ...] = ()
 
 
-Question = Query | Command | Change | Transfer
+RequestPayload = Query | Command | Change | Transfer
 """What a client can ask."""
 
 
@@ -332,7 +332,7 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     """What the shell asks of the core for one client. `token` names the waiting connection; the reply carries it."""
 
     token: int
-    ask: Question
+    ask: RequestPayload
     identity: Identity | None = None
 
 

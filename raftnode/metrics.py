@@ -13,11 +13,11 @@ from dataclasses import dataclass, field
 
 PREFIX = "raft_"
 OTHERS = "process_"  # names that all programs share have no prefix of ours
-BOUNDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)  # seconds
+BUCKET_BOUNDS_SECONDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)  # seconds
 
 
 @dataclass(frozen=True, slots=True)
-class Sample:
+class MetricSample:
     """A value of this moment with its labels; under a name that ends in `_total` one that only grows.
 
     `family`: of a histogram's samples, the name that help and type stand under.
@@ -30,9 +30,9 @@ class Sample:
     family: str = ""
 
 
-def by_label(name: str, help: str, label: str, values: Mapping[str, float]) -> list[Sample]:  # noqa: A002 - Prometheus' word
+def samples_by_label(name: str, help: str, label: str, values: Mapping[str, float]) -> list[MetricSample]:  # noqa: A002 - Prometheus' word
     """A sample for each value of a label."""
-    return [Sample(name, help, value, ((label, which),)) for which, value in values.items()]
+    return [MetricSample(name, help, value, ((label, which),)) for which, value in values.items()]
 
 
 class Histogram:
@@ -41,22 +41,22 @@ class Histogram:
     __slots__ = ("_counts", "_sum")
 
     def __init__(self) -> None:
-        self._counts = [0] * (len(BOUNDS) + 1)
+        self._counts = [0] * (len(BUCKET_BOUNDS_SECONDS) + 1)
         self._sum = 0.0
 
     def add(self, seconds: float) -> None:
-        self._counts[bisect_left(BOUNDS, seconds)] += 1
+        self._counts[bisect_left(BUCKET_BOUNDS_SECONDS, seconds)] += 1
         self._sum += seconds
 
-    def samples(self, name: str, help: str, *labels: tuple[str, str]) -> list[Sample]:  # noqa: A002 - Prometheus' word
+    def samples(self, name: str, help: str, *labels: tuple[str, str]) -> list[MetricSample]:  # noqa: A002 - Prometheus' word
         """How many took at most so long, how long all took together, and how many there are."""
         found = []
         below = 0
-        for bound, count in zip((*map(str, BOUNDS), "+Inf"), self._counts, strict=True):
+        for bound, count in zip((*map(str, BUCKET_BOUNDS_SECONDS), "+Inf"), self._counts, strict=True):
             below += count
-            found.append(Sample(f"{name}_bucket", help, below, (*labels, ("le", bound)), name))
-        found.append(Sample(f"{name}_sum", help, self._sum, labels, name))
-        found.append(Sample(f"{name}_count", help, below, labels, name))
+            found.append(MetricSample(f"{name}_bucket", help, below, (*labels, ("le", bound)), name))
+        found.append(MetricSample(f"{name}_sum", help, self._sum, labels, name))
+        found.append(MetricSample(f"{name}_count", help, below, labels, name))
         return found
 
 
@@ -76,12 +76,12 @@ class Metrics:
     internal_errors: int = 0
 
 
-def render(metrics: Metrics, gauges: list[Sample]) -> bytes:
+def render_metrics(metrics: Metrics, gauges: list[MetricSample]) -> bytes:
     """The text exposition format, version 0.0.4: each name once, with its help and type before its samples."""
     samples = [
         *gauges,
         *(
-            Sample("requests_total", "Answers to clients.", count, (("route", route), ("status", str(status))))
+            MetricSample("requests_total", "Answers to clients.", count, (("route", route), ("status", str(status))))
             for (route, status), count in sorted(metrics.requests.items())
         ),
     ]
@@ -89,13 +89,13 @@ def render(metrics: Metrics, gauges: list[Sample]) -> bytes:
         samples += times.samples("request_seconds", "From a request's first byte to its answer.", ("route", route))
     dropped = dict(sorted(metrics.frames_dropped.items()))
     samples += [
-        *by_label("events_total", "Events of the protocol.", "kind", dict(sorted(metrics.events.items()))),
-        *by_label("frames_dropped_total", "Frames between peers that were dropped.", "reason", dropped),
-        Sample("frames_sent_total", "Frames sent to peers.", metrics.frames_sent),
-        Sample("frames_received_total", "Messages received from peers.", metrics.frames_received),
-        Sample("steps_total", "Steps of the Raft core.", metrics.steps),
-        Sample("turns_total", "Turns of the event loop that had work to do.", metrics.turns),
-        Sample("internal_errors_total", "Internal errors that closed a connection.", metrics.internal_errors),
+        *samples_by_label("events_total", "Events of the protocol.", "kind", dict(sorted(metrics.events.items()))),
+        *samples_by_label("frames_dropped_total", "Frames between peers that were dropped.", "reason", dropped),
+        MetricSample("frames_sent_total", "Frames sent to peers.", metrics.frames_sent),
+        MetricSample("frames_received_total", "Messages received from peers.", metrics.frames_received),
+        MetricSample("steps_total", "Steps of the Raft core.", metrics.steps),
+        MetricSample("turns_total", "Turns of the event loop that had work to do.", metrics.turns),
+        MetricSample("internal_errors_total", "Internal errors that closed a connection.", metrics.internal_errors),
     ]
     lines: list[str] = []
     described: set[str] = set()

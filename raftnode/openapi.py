@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from .bodies import BODY_LIMIT, DEPTH_LIMIT, KEY_LIMIT, MOST_OPERATIONS, Refusal
+from .bodies import BODY_LIMIT, DEPTH_LIMIT, KEY_LIMIT, MAX_OPERATIONS, Refusal
 from .routes import HTTP_VERSION, ROUTES, Route, Told
 
 _REF = "#/components/schemas/{name}"
@@ -16,7 +16,7 @@ certainly did not happen and never will. HEAD is answered like GET, without the 
 answer is the log index of the list of members. Any request can get 400 bad-http if it is not HTTP/1.1, 401 unauthorized if the cluster has a
 token (all but /health need Authorization: Bearer), 404 unknown-path, 405 method-not-allowed (with Allow), and 431 headers-too-large. A key has 1 to {KEY_LIMIT} bytes of UTF-8, percent-encoded in a
 path; a body has at most {BODY_LIMIT} bytes, lists and objects are nested at most {DEPTH_LIMIT} deep, whole numbers lie between
--2**63 and 2**64 - 1. A transaction or batch has 1 to {MOST_OPERATIONS} conditions and operations together."""
+-2**63 and 2**64 - 1. A transaction or batch has 1 to {MAX_OPERATIONS} conditions and operations together."""
 _KEY = {
     "name": "key",
     "in": "path",
@@ -48,9 +48,9 @@ _SAYS |= {202: "Started", 503: "Not possible now, try again", 504: "Not done in 
 
 
 @cache
-def document() -> bytes:
+def render_openapi_document() -> bytes:
     """The description as JSON."""
-    told = [answer for route in ROUTES for answer in route.answers.values() if isinstance(answer, type)]
+    told = [answer for route in ROUTES for answer in route.responses.values() if isinstance(answer, type)]
     types = list(dict.fromkeys([Refusal, *told, *(route.body for route in ROUTES if route.body is not None)]))
     _, components = msgspec.json.schema_components(types, ref_template=_REF)
     paths: dict[str, Any] = {}
@@ -84,7 +84,7 @@ def _operation(route: Route) -> dict[str, Any]:
     if route.body is not None:
         schema = {"$ref": _REF.format(name=route.body.__name__)}
         found["requestBody"] = {"required": True, "content": {"application/json": {"schema": schema}}}
-    found["responses"] = {str(status): _response(route, status, told) for status, told in route.answers.items()}
+    found["responses"] = {str(status): _response(route, status, told) for status, told in route.responses.items()}
     return found
 
 

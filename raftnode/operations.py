@@ -14,7 +14,6 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from .addresses import Addresses
 from .attempts import Asker, Got, HttpRequest, Plan, Try
 from .bodies import (
     Appended,
@@ -42,6 +41,7 @@ from .bodies import (
     TxnOperation,
     Written,
 )
+from .client_addresses import ClientAddresses
 
 ATTEMPT = 2_500_000_000  # ns: a little more than a node takes to say that it does not know
 LEAST = 50_000_000  # ns: for an operation
@@ -109,7 +109,7 @@ class Operations(Asker):
         """See `client.Client`. `clock` counts nanoseconds."""
         if not endpoints:
             raise ValueError("a client needs the address of at least one node")
-        self.addresses = Addresses(endpoints)
+        self.addresses = ClientAddresses(endpoints)
         super().__init__(self.addresses, clock)
         self._time = max(round(deadline_seconds * 1e9), LEAST)
         self._on_attempt = on_attempt
@@ -201,14 +201,14 @@ class Operations(Asker):
 
     def heard(self, request: HttpRequest, got: Got) -> Plan[None]:
         """Tells who looks on, and finds out where the nodes are now. Whatever comes of that, the answer counts."""
-        self.addresses.hear(got)
+        self.addresses.record_attempt(got)
         if self._on_attempt is not None:
             trace = msgspec.convert(got.body.get("trace", ()), tuple[Step, ...])
             path = request.path.partition("?")[0]
             self._on_attempt(Attempt(got.node, request.method, path, got.status, got.error, _message(got), trace))
-        if self.addresses.is_news(got.members):
+        if self.addresses.is_newer_configuration(got.members):
             with suppress(KvError):
-                self.addresses.learn((yield from self.members(got.node)))
+                self.addresses.update_members((yield from self.members(got.node)))
 
     def _ask_one(self, kind: type[T], node: str, path: str, method: str = "GET") -> Plan[T]:
         """Asks a certain node about itself, once."""

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import cast
 
-from .access import names_in
+from .access import get_dns_names
 from .messages import Configuration, Message
 from .metrics import Metrics
 from .wire import (
@@ -29,20 +29,20 @@ from .wire import (
     decode_message,
     decode_welcome,
     encode,
-    frames,
+    encode_frames,
     parse_address,
 )
 
 CONNECT_SECONDS = 1.0  # for a connection and the Welcome on it
 BACKOFF_SECONDS = (0.02, 0.2)  # the first pause before dialling again, and the longest
-BUFFER_LIMIT = 32 * 1024 * 1024  # bytes that wait for one peer; what comes on top is dropped
-UNACKNOWLEDGED_MS = 1_000
+MAX_SEND_BUFFER_BYTES = 32 * 1024 * 1024  # bytes that wait for one peer; what comes on top is dropped
+TCP_USER_TIMEOUT_MS = 1_000
 """After so long without an acknowledgement by the peer's host the connection is given up.
 
 TCP would go on for minutes and, once a cut is healed, wait out a pause that has grown with every repeat.
 """
 GREETING_SECONDS = 5.0
-ACCEPTED_LIMIT = 256
+MAX_ANONYMOUS_CONNECTIONS = 256
 STRANGERS = 16
 """So many nodes may speak to this one that its configuration does not know: it may be behind, but they may be none."""
 
@@ -50,7 +50,7 @@ Address = tuple[str, int]
 
 
 @dataclass(frozen=True, slots=True)
-class Company:
+class PeerContext:
     """Who this node is among its peers, and whom to tell what comes from them."""
 
     id: str
@@ -70,13 +70,13 @@ def _set_options(transport: asyncio.BaseTransport) -> None:
         plain.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         with contextlib.suppress(AttributeError, OSError):  # a convenience of Linux
-            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, TCP_USER_TIMEOUT_MS)
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 2)
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 
 
-def _drop(company: Company, error: FrameError) -> None:
+def _drop(company: PeerContext, error: FrameError) -> None:
     company.metrics.frames_dropped[error.reason] += 1
     if company.metrics.frames_dropped[error.reason] == 1:
         company.say(f"dropped a peer's connection ({error.reason}): {error}; further ones are only counted")
@@ -88,7 +88,7 @@ def _drop(company: Company, error: FrameError) -> None:
 class _Dialled(asyncio.Protocol):
     """One connection to a peer: Hello out, Welcome in, then messages out."""
 
-    def __init__(self, company: Company, peer: str) -> None:
+    def __init__(self, company: PeerContext, peer: str) -> None:
         loop = asyncio.get_running_loop()
         self.transport: asyncio.Transport | None = None
         self.greeted: asyncio.Future[bool] = loop.create_future()
@@ -128,7 +128,7 @@ class Peer:
 
     __slots__ = ("_company", "_connection", "_frames", "_gathered", "_task", "address", "id")
 
-    def __init__(self, company: Company, peer: str, address: Address) -> None:
+    def __init__(self, company: PeerContext, peer: str, address: Address) -> None:
         self.id, self.address = peer, address
         self._company = company
         self._connection: _Dialled | None = None
@@ -141,7 +141,7 @@ class Peer:
         return self._connection is not None
 
     @property
-    def waiting(self) -> int:
+    def buffered_bytes(self) -> int:
         """Bytes that the peer has not taken yet."""
         transport = self._connection.transport if self._connection is not None else None
         return self._gathered + (transport.get_write_buffer_size() if transport is not None else 0)
@@ -151,10 +151,10 @@ class Peer:
         transport = self._connection.transport if self._connection is not None else None
         if transport is None or transport.is_closing():
             self._company.metrics.frames_dropped["not-connected"] += 1
-        elif self._gathered + transport.get_write_buffer_size() > BUFFER_LIMIT:
+        elif self._gathered + transport.get_write_buffer_size() > MAX_SEND_BUFFER_BYTES:
             self._company.metrics.frames_dropped["buffer-full"] += 1
         else:
-            for frame in frames(message):
+            for frame in encode_frames(message):
                 self._frames.append(frame)
                 self._gathered += len(frame)
 
@@ -217,7 +217,7 @@ class Peer:
 class Accepted(asyncio.Protocol):
     """One connection from a peer: Hello in, Welcome out, then messages in."""
 
-    def __init__(self, company: Company, peers: Peers) -> None:
+    def __init__(self, company: PeerContext, peers: Peers) -> None:
         self._company = company
         self._peers = peers
         self._reader = FrameReader(GREETING_LIMIT)
@@ -230,7 +230,7 @@ class Accepted(asyncio.Protocol):
         _set_options(transport)
         self._peers.anonymous[self] = None
         self._timer = asyncio.get_running_loop().call_later(GREETING_SECONDS, self._too_slow)
-        if len(self._peers.anonymous) > ACCEPTED_LIMIT:
+        if len(self._peers.anonymous) > MAX_ANONYMOUS_CONNECTIONS:
             next(iter(self._peers.anonymous)).abort()
 
     def connection_lost(self, _error: Exception | None) -> None:
@@ -240,7 +240,7 @@ class Accepted(asyncio.Protocol):
         self._peers.anonymous.pop(self, None)
         if self._peers.accepted.get(self._peer) is self:
             del self._peers.accepted[self._peer]
-        if self._reader.in_the_middle:
+        if self._reader.has_partial_frame:
             _drop(
                 self._company,
                 FrameError("truncated", f"the connection of {self._peer or 'a stranger'} ended in a frame"),
@@ -270,7 +270,7 @@ class Accepted(asyncio.Protocol):
         company = self._company
         hello = decode_hello(payload, company.cluster, company.id)
         if company.security is not None and self._transport is not None:
-            speaks_for = names_in(self._transport.get_extra_info("peercert"))
+            speaks_for = get_dns_names(self._transport.get_extra_info("peercert"))
             if hello.sender not in speaks_for:
                 raise FrameError("wrong-certificate", f"the certificate of {hello.sender!r} does not name it")
         self._peer = hello.sender
@@ -296,7 +296,7 @@ class Peers:
     neither may still be a member, of which this node's log does not know yet: that one is answered where it came from.
     """
 
-    def __init__(self, company: Company, given: Mapping[str, Address]) -> None:
+    def __init__(self, company: PeerContext, given: Mapping[str, Address]) -> None:
         self.anonymous: dict[Accepted, None] = {}  # accepted, and have not said yet who they are
         self.accepted: dict[str, Accepted] = {}  # at most one from each peer
         self.followed: tuple[str, ...] | None = None  # whom the core speaks with, as far as `follow` was told

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from .replica import Core, note
+from .replica import Core, emit_note
 
 
-def entries_lost(core: Core, peer: str, last: int, acknowledged: int) -> None:
+def report_lost_entries(core: Core, peer: str, last: int, acknowledged: int) -> None:
     """A node lacks entries that it had acknowledged as durable; its leader knows it, and tells it."""
     who = "this node" if peer == core.id else peer
     advice = (
@@ -21,7 +21,7 @@ def entries_lost(core: Core, peer: str, last: int, acknowledged: int) -> None:
     _tell(core, peer, "entries-lost", advice, first=last + 1, last=acknowledged)
 
 
-def removed(core: Core, index: int) -> None:
+def report_removal(core: Core, index: int) -> None:
     """The members, by the committed entry at `index`, are others, which this node may not have in its log."""
     advice = (
         f"this node was removed from the cluster by log entry {index}, and takes part in nothing any more: stop it, or "
@@ -34,4 +34,4 @@ def _tell(core: Core, peer: str, kind: str, advice: str, **fields: Any) -> None:
     """Tells of a node's problem, once."""
     if core.problems.get(peer) != advice:
         core.problems[peer] = advice
-        note(core, kind, term=core.term, peer=peer, advice=advice, **fields)
+        emit_note(core, kind, term=core.term, peer=peer, advice=advice, **fields)

@@ -15,7 +15,7 @@ beyond the bound, or on a machine that sleeps (its clock stops), an old leader c
 
 from __future__ import annotations
 
-from .machine import PAGE_BYTES, look_up, size_of
+from .machine import PAGE_BYTES, execute_query, size_of
 from .messages import NotLeader, Query, Read, ReadIndex, ReadIndexReply, Request, Scan, Unconfirmed
 from .replica import LEADER, Core, ReadWait, promise, reply, send
 from .rules import QUESTION, REFUSAL, reached
@@ -125,7 +125,7 @@ def settle(core: Core) -> None:
             if room <= 0 or not core.rules.read_ready(core.applied, index):
                 late.append((index, token, query))
                 continue
-            answer = look_up(core.state.data, query, core.applied)  # its index says up to where
+            answer = execute_query(core.state.data, query, core.applied)  # its index says up to where
             reply(core, token, answer)
             room -= PAGE_BYTES if type(query) is Scan else size_of(answer.value)
         core.ready_reads = late

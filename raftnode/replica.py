@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Any
 
-from .configuration import ORIGIN, SETTINGS, Placed, everyone, incarnations, settled, voting
+from .configuration import ORIGIN, SETTINGS, IndexedConfiguration, everyone, incarnations, settled, voting
 from .log import Log
 from .machine import Machine, State
 from .messages import (
@@ -42,7 +42,7 @@ LIFE = 1 << 32  # rounds and tickets of a life start at a multiple of this, so t
 
 
 @dataclass(slots=True)
-class Progress:
+class FollowerProgress:
     """What a leader knows of one follower."""
 
     match: int = 0  # invariant: the follower has the leader's log durably up to here
@@ -132,7 +132,7 @@ class Core:
     patience: int = 0  # ns: for so long after it has heard a leader it gives no vote, as it says; 0: it says nothing
 
     # The membership, by `take_up`. `configurations` has those in the log, each with its index, behind the one before them.
-    configurations: list[Placed] = field(default_factory=lambda: [(0, Configuration())])
+    configurations: list[IndexedConfiguration] = field(default_factory=lambda: [(0, Configuration())])
     configuration: Configuration = field(default_factory=Configuration)  # in force
     configured_at: int = 0  # its index
     halves: Halves = ()  # whose majorities make a quorum
@@ -140,7 +140,9 @@ class Core:
     peers: tuple[str, ...] = ()  # all others in the configuration, and in those from the last committed one on
     known: dict[str, int] = field(default_factory=dict)  # node -> incarnation, and the cluster's settings
     unnamed: bool = False  # the incarnation of some voter is not known, or a setting of the cluster
-    ignored: dict[str, int] = field(default_factory=dict)  # nodes that come with another one, and which: told once
+    ignored_peers: dict[str, int] = field(
+        default_factory=dict
+    )  # nodes that come with another one, and which: told once
 
     # Persistent (figure 2): what `Persist` effects carry.
     term: int = 0
@@ -181,13 +183,13 @@ class Core:
     # Snapshots.
     snapshot: Snapshot | None = None  # the newest one that is durable
     taken: int = 0  # the last index of the newest one, durable or not
-    saving: int = 0  # the last index of the one that is being written; 0: none
+    saving_index: int = 0  # the last index of the one that is being written; 0: none
     wanted: bool = False  # somebody has asked for one
     incoming: Incoming | None = None  # from the leader; never behind `commit`
-    keeping: str = ""  # the id of the one from a leader that is being written; "": none
+    storing_snapshot_id: str = ""  # the id of the one from a leader that is being written; "": none
 
     # Leaders only.
-    progress: dict[str, Progress] = field(default_factory=dict)
+    progress: dict[str, FollowerProgress] = field(default_factory=dict)
     first_of_term: int = 0  # index of this term's no-op
     heartbeat_at: int = 0
     leader_since: int = 0
@@ -222,7 +224,7 @@ class Core:
 
 def promise(core: Core, kind: str) -> int:
     """The persist that a promise of this kind rests on if it leaves now."""
-    return core.rules.rests_on(kind, core.issued, core.dirty)
+    return core.rules.required_persist(kind, core.issued, core.dirty)
 
 
 def identity(core: Core) -> tuple[int, int]:
@@ -239,7 +241,7 @@ def reply(core: Core, token: int, outcome: Outcome) -> None:
     core.effects.append(Reply(token, outcome))
 
 
-def note(core: Core, kind: str, **fields: Any) -> None:
+def emit_note(core: Core, kind: str, **fields: Any) -> None:
     core.effects.append(Note(kind, fields))
 
 
@@ -255,7 +257,7 @@ def tell_durable(core: Core, now: int) -> None:
         return  # another term or vote is on its way to the disk
     core.sworn, core.tell_at = 0, now + TELL_EVERY
     last = min(core.durable, core.log.last_index)
-    note(core, "durable", term=core.term, vote=core.vote, last=last, digest=core.log.digest_at(last))
+    emit_note(core, "durable", term=core.term, vote=core.vote, last=last, digest=core.log.digest_at(last))
 
 
 def set_hard_state(core: Core, term: int, vote: str) -> None:
@@ -275,9 +277,9 @@ def append(core: Core, entries: tuple[Entry, ...]) -> None:
             take_up(core)
 
 
-def cut(core: Core, first: int) -> None:
+def truncate_log(core: Core, first: int) -> None:
     """Removes the log from `first` on."""
-    note(core, "cut", **{"from": first, "last": core.log.last_index, "term": core.term})
+    emit_note(core, "cut", **{"from": first, "last": core.log.last_index, "term": core.term})
     core.log.cut(first)
     # Neither what is durable nor what is on its way to the disk vouches for anything at `first` or behind it any more.
     vouched = core.rules.still_vouched
@@ -316,7 +318,9 @@ def take_up(core: Core) -> None:
     if core.role == LEADER:
         progress, following = core.progress, core.log.last_index + 1
         contact = core.last_quorum
-        core.progress = {peer: progress.get(peer) or Progress(next=following, contact=contact) for peer in core.peers}
+        core.progress = {
+            peer: progress.get(peer) or FollowerProgress(next=following, contact=contact) for peer in core.peers
+        }
         core.moved = core.news = True
         core.quorum_at = 0  # others count now: whether a quorum is heard is to be looked at anew
 
@@ -324,7 +328,7 @@ def take_up(core: Core) -> None:
 def tell_configuration(core: Core) -> None:
     """Tells which configuration is in force, and by which entry (0: by none)."""
     now = core.configuration
-    note(
+    emit_note(
         core,
         "configured",
         index=core.configured_at,

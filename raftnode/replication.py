@@ -29,7 +29,7 @@ from .messages import (
     Request,
     Send,
 )
-from .replica import LEADER, Core, Progress, append, cut, identity, promise, reply, send
+from .replica import LEADER, Core, FollowerProgress, append, identity, promise, reply, send, truncate_log
 from .rules import ACKNOWLEDGEMENT, REFUSAL
 
 MOST_ROUNDS = 1_000  # whose time is remembered while nobody answers
@@ -107,7 +107,7 @@ def on_entries(core: Core, message: AppendEntries) -> None:
         return
     rules, log, prev = core.rules, core.log, message.prev_index
     if message.lost > log.last_index:
-        problems.entries_lost(core, core.id, log.last_index, message.lost)
+        problems.report_lost_entries(core, core.id, log.last_index, message.lost)
     own_term = log.last_term if prev == log.last_index else log.term_at(prev)
     if not rules.prev_matches(own_term, message.prev_term):
         _refuse(core, message)
@@ -146,7 +146,7 @@ def _take_in(core: Core, index: int, entries: tuple[Entry, ...]) -> None:
             return
         if rules.clashes(own_term, entry.term):
             fresh = rules.replacement(entries[place:], log.entries_from(index + place))
-            cut(core, index + place)
+            truncate_log(core, index + place)
             append(core, fresh)
             return
 
@@ -162,7 +162,9 @@ def _acknowledge(core: Core, message: AppendEntries, match: int) -> None:
             match, round_ = max(match, earlier.match), max(round_, earlier.round)
     # The term is the message's: who obeys an order acknowledges it to the one who gave it.
     answer = AppendReply(message.term, core.id, True, match, 0, 0, round_, core.incarnation, core.patience)
-    core.effects.append(Send(message.leader, answer, core.rules.rests_on(ACKNOWLEDGEMENT, core.issued, core.dirty)))
+    core.effects.append(
+        Send(message.leader, answer, core.rules.required_persist(ACKNOWLEDGEMENT, core.issued, core.dirty))
+    )
 
 
 def _refuse(core: Core, message: AppendEntries) -> None:
@@ -211,16 +213,16 @@ def on_reply(core: Core, now: int, message: AppendReply) -> None:
     core.news = core.news or progress.next <= core.log.last_index
 
 
-def _other_incarnation(core: Core, progress: Progress, message: AppendReply) -> Progress:
+def _other_incarnation(core: Core, progress: FollowerProgress, message: AppendReply) -> FollowerProgress:
     """The first answer, or another disk under the name of a learner: of that one nothing is known."""
     if progress.incarnation:
-        progress = core.progress[message.follower] = Progress(next=progress.next)
+        progress = core.progress[message.follower] = FollowerProgress(next=progress.next)
     progress.incarnation = message.incarnation
     core.unnamed = core.incarnation > 0
     return progress
 
 
-def _back_up(core: Core, progress: Progress, message: AppendReply) -> None:
+def _back_up(core: Core, progress: FollowerProgress, message: AppendReply) -> None:
     """Finds an earlier place to try. A refusal of what is known to match by now, or of an earlier probe, is stale."""
     refused = message.match
     if refused and refused == progress.match and message.hint_index:
@@ -234,7 +236,7 @@ def _back_up(core: Core, progress: Progress, message: AppendReply) -> None:
     _probe(core, progress, core.rules.back_up(progress.match, refused, hint))
 
 
-def _doubt(core: Core, progress: Progress, message: AppendReply) -> None:
+def _doubt(core: Core, progress: FollowerProgress, message: AppendReply) -> None:
     """A follower refuses the last entry that it has acknowledged. If it does so in a later round, too, this is no old refusal."""
     if not progress.doubted:
         core.round += 1
@@ -242,12 +244,12 @@ def _doubt(core: Core, progress: Progress, message: AppendReply) -> None:
         _probe(core, progress, progress.match + 1)
     elif message.round >= progress.doubted:
         last = message.hint_index - 1
-        problems.entries_lost(core, message.follower, last, progress.match)
+        problems.report_lost_entries(core, message.follower, last, progress.match)
         progress.lost, progress.match, progress.doubted = progress.match, 0, 0
         _probe(core, progress, last + 1)
 
 
-def _probe(core: Core, progress: Progress, following: int) -> None:
+def _probe(core: Core, progress: FollowerProgress, following: int) -> None:
     """Asks, one message at a time, whether the follower has what is before the index `following`."""
     progress.next = following
     progress.probing, progress.waiting = True, False
@@ -295,7 +297,7 @@ def apply_entries(core: Core) -> None:
         return
     log, state, machine, limits, waiters = core.log, core.state, core.machine, core.limits, core.waiters
     end = log.last_within(core.applied, min(limit, core.applied + limits.apply_entries), limits.apply_bytes)
-    answered = state.data.answered + MOST_ANSWERED
+    answered = state.data.response_bytes + MOST_ANSWERED
     for index in core.rules.to_apply(core.applied, end):
         entry = log.entry(index)
         answer = apply(machine, state, entry, index, limits.sessions)
@@ -303,7 +305,7 @@ def apply_entries(core: Core) -> None:
             for token, term in waiters.pop(index):
                 del core.waiting_at[token]
                 reply(core, token, answer if core.rules.same_entry(term, entry.term) else Overwritten())
-        if state.data.answered > answered:
+        if state.data.response_bytes > answered:
             end = index
             break
     core.applied = end

@@ -14,7 +14,7 @@ import msgspec
 
 from .bodies import (
     KEY_LIMIT,
-    MOST_ITEMS,
+    MAX_PAGE_ITEMS,
     PAGE_ITEMS,
     AppendBody,
     Appended,
@@ -67,11 +67,11 @@ class Route:
     method: str
     path: str
     says: str
-    answers: Mapping[int, Told]
+    responses: Mapping[int, Told]
     query: tuple[Parameter, ...] = ()
     body: type[msgspec.Struct] | None = None
     identified: bool = False  # may carry an Idempotency-Key
-    page: bool = False  # the node answers from what it is, and asks nobody
+    is_local: bool = False  # the node answers from what it is, and asks nobody
     media: str = "application/json"
 
 
@@ -88,7 +88,7 @@ SINCE = Parameter(
     Annotated[int, msgspec.Meta(ge=1)],
     "with stale: waits until this node has applied the log up to the `index` of an earlier answer, so that reads never go back",
 )
-LIMIT = Parameter("limit", Annotated[int, msgspec.Meta(ge=1, le=MOST_ITEMS)], f"default: {PAGE_ITEMS}")
+LIMIT = Parameter("limit", Annotated[int, msgspec.Meta(ge=1, le=MAX_PAGE_ITEMS)], f"default: {PAGE_ITEMS}")
 AFTER = Parameter("after", Annotated[str, msgspec.Meta(max_length=KEY_LIMIT)], "only keys after this one")
 PREFIX = Parameter("prefix", Annotated[str, msgspec.Meta(max_length=KEY_LIMIT)], "only keys that begin with this")
 FROM = Parameter(
@@ -130,7 +130,7 @@ def _write(
 
 
 def _page(name: str, says: str, told: Told, *query: Parameter, media: str = "application/json") -> Route:
-    return Route(name, "GET", f"/{name}", says, {200: told, 400: ("bad-query",)}, query, page=True, media=media)
+    return Route(name, "GET", f"/{name}", says, {200: told, 400: ("bad-query",)}, query, is_local=True, media=media)
 
 
 _OPENED: Mapping[int, Told] = {200: Opened, 307: _REDIRECT, 400: ("bad-query",), 503: _WAITING, 504: _TIMEOUT}
@@ -192,15 +192,17 @@ ROUTES = (
         body=ChangeBody,
     ),
     _page("status", "The node's role, term, log and problems", Status),
-    Route("snapshot", "POST", "/snapshot", "Takes a snapshot now", _TAKEN, page=True),
-    Route("points", "GET", "/points", "The fault points that are set, and those that were reached", _POINTS, page=True),
+    Route("snapshot", "POST", "/snapshot", "Takes a snapshot now", _TAKEN, is_local=True),
+    Route(
+        "points", "GET", "/points", "The fault points that are set, and those that were reached", _POINTS, is_local=True
+    ),
     Route(
         *("point", "POST", "/points", "Makes a node under test crash, stall or fail at a fault point", _POINT),
         body=PointBody,
-        page=True,
+        is_local=True,
     ),
     _page("health", "Whether the node runs", Health),
-    Route("ready", "GET", "/ready", "Whether the node can serve clients", _READY, page=True),
+    Route("ready", "GET", "/ready", "Whether the node can serve clients", _READY, is_local=True),
     _page("log", "A part of the node's log", LogPage, FROM, LIMIT),
     _page("metrics", "Metrics, in Prometheus' text format", None, media=METRICS_MEDIA),
     _page("openapi.json", "This description", None),

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from .configuration import Placed
+from .configuration import IndexedConfiguration
 from .messages import Answer, Command, Configuration, Entry, Outcome, Value
 
 Quorum: TypeAlias = Callable[[int], int]
@@ -34,12 +34,12 @@ def reached(quorum: Quorum, halves: Halves, values: Mapping[str, int]) -> int:
     return min(found, default=0)
 
 
-def in_force(configurations: Sequence[Placed], _commit: int) -> Placed:
+def in_force(configurations: Sequence[IndexedConfiguration], _commit: int) -> IndexedConfiguration:
     """The last configuration in the log is in force, committed or not (thesis 4.1)."""
     return configurations[-1]
 
 
-def configurations_left(configurations: list[Placed], cut_from: int) -> list[Placed]:
+def configurations_left(configurations: list[IndexedConfiguration], cut_from: int) -> list[IndexedConfiguration]:
     """After a cut of the log the configuration before is in force again (thesis 4.1). The first one is never cut: it is applied."""
     return [each for place, each in enumerate(configurations) if not place or each[0] < cut_from]
 
@@ -59,7 +59,7 @@ def caught_up(began: int, now: int, election_min: int) -> bool:
     return now - began < election_min
 
 
-def may_stand(id_: str, configurations: Sequence[Placed], commit: int) -> bool:
+def may_stand(id_: str, configurations: Sequence[IndexedConfiguration], commit: int) -> bool:
     """Who votes in some configuration from the last one on that it knows to be committed.
 
     A node that is leaving may still be needed until it is known to have left (thesis 4.2.2); one that has left, a learner
@@ -166,7 +166,7 @@ def reply_deposes(reply_term: int, own_term: int) -> bool:
 VOTE, ACKNOWLEDGEMENT, REFUSAL, QUESTION = "vote", "acknowledgement", "refusal", "question"  # kinds of promises
 
 
-def rests_on(_kind: str, issued: int, dirty: bool) -> int:  # noqa: FBT001 - a record of functions
+def required_persist(_kind: str, issued: int, dirty: bool) -> int:  # noqa: FBT001 - a record of functions
     """The persist that a message waits for: this step's if it changed anything, else the last one issued (figure 2).
 
     Whatever it says, its term may be new, and what it repeats may still be on its way to the disk.
@@ -289,7 +289,7 @@ def same_snapshot(one: str, other: str) -> bool:
     return one == other
 
 
-def configured_by(configurations: Sequence[Placed], last_included: int) -> Placed:
+def configured_by(configurations: Sequence[IndexedConfiguration], last_included: int) -> IndexedConfiguration:
     """A snapshot holds the configuration in force at its last included index, that of joining nodes for one (section 7)."""
     return [each for each in configurations if not each[0] or each[0] <= last_included][-1]
 
@@ -376,11 +376,11 @@ class Rules:
 
     quorum: Quorum = majority
     halves: Callable[[Configuration], Halves] = halves
-    in_force: Callable[[Sequence[Placed], int], Placed] = in_force
-    configurations_left: Callable[[list[Placed], int], list[Placed]] = configurations_left
+    in_force: Callable[[Sequence[IndexedConfiguration], int], IndexedConfiguration] = in_force
+    configurations_left: Callable[[list[IndexedConfiguration], int], list[IndexedConfiguration]] = configurations_left
     change_refused: Callable[[int, int, int, bool], str] = change_refused
     caught_up: Callable[[int, int, int], bool] = caught_up
-    may_stand: Callable[[str, Sequence[Placed], int], bool] = may_stand
+    may_stand: Callable[[str, Sequence[IndexedConfiguration], int], bool] = may_stand
     retires: Callable[[str, Configuration, int, int], bool] = retires
     same_incarnation: Callable[[int, int], bool] = same_incarnation
     may_lead: Callable[[int, int, int, int], bool] = may_lead
@@ -397,7 +397,7 @@ class Rules:
     may_stand_at_once: Callable[[int, int, bool], bool] = may_stand_at_once
     reply_deposes: Callable[[int, int], bool] = reply_deposes
 
-    rests_on: Callable[[str, int, bool], int] = rests_on
+    required_persist: Callable[[str, int, bool], int] = required_persist
     still_vouched: Callable[[int, int], int] = still_vouched
 
     obeys: Callable[[int, int], bool] = obeys
@@ -421,7 +421,7 @@ class Rules:
     installs: Callable[[int, int], bool] = installs
     suffix_stays: Callable[[int | None, int], bool] = suffix_stays
     same_snapshot: Callable[[str, str], bool] = same_snapshot
-    configured_by: Callable[[Sequence[Placed], int], Placed] = configured_by
+    configured_by: Callable[[Sequence[IndexedConfiguration], int], IndexedConfiguration] = configured_by
     applied_by: Callable[[int], int] = applied_by
 
     admit: Callable[[Command, Callable[[str], Value]], Command | Answer] = admit

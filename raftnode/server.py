@@ -29,16 +29,26 @@ from typing import Any, assert_never
 
 import msgspec
 
-from .access import HANDSHAKE_SECONDS, Certificates, contexts
-from .answers import Asked, HttpAnswer, answer_for, ready, success
+from .access import HANDSHAKE_TIMEOUT_SECONDS, TlsFiles, load_tls_contexts
+from .answers import Asked, HttpAnswer, answer_for, readiness_response, success_response
 from .bodies import SnapshotBegun
 from .build import Build
-from .connections import ClientConnection, ConnectionTable, Door, headers_of_all, listen_for_clients
 from .core import OverruledError, recover, step
-from .disk import DiskThread, SnapshotThread
 from .event_file import EventFile
+from .failpoints import Failpoints
 from .files import LocalFiles
-from .http_api import Page
+from .http_api import LocalRequest
+from .http_connections import ClientConnection, ConnectionTable, NodeHandlers, encode_common_headers, listen_for_clients
+from .introspection import (
+    DiskState,
+    NodeStateView,
+    collect_core_metrics,
+    get_health,
+    get_log_page,
+    get_members,
+    get_readiness,
+    get_status,
+)
 from .messages import (
     Arrived,
     Configuration,
@@ -63,17 +73,16 @@ from .messages import (
     Ticked,
     Transfer,
 )
-from .metrics import Metrics, Sample, by_label, render
-from .openapi import document
-from .pages import Disk, View, figures, health, log_page, members, readiness, status
-from .peers import Accepted, Company, Peers
-from .points import Fuses
-from .process import connection_limit, process_samples
-from .pulse import Pulse
+from .metrics import Metrics, MetricSample, render_metrics, samples_by_label
+from .openapi import render_openapi_document
+from .peers import Accepted, PeerContext, Peers
+from .process_resources import connection_limit, process_samples
+from .readiness_probe import ReadinessProbe
 from .replica import LEADER, Core
 from .routes import METRICS_MEDIA
 from .storage import DamagedError, ForeignError, Recovered, WriteAheadLog, keep_as_it_is, open_log
-from .trace import Life, watch, with_trace
+from .storage_threads import LogWriterThread, SnapshotWriterThread
+from .trace import RequestTrace, add_trace_to_body, record_step
 
 STANDARD_ERROR = 2
 EXIT_OK = 0
@@ -101,7 +110,7 @@ class Settings:
     clients: Mapping[str, str]  # node id to the URL that a redirect names
     cluster: str
     seed: int
-    certificates: Certificates | None = None  # None: no TLS
+    certificates: TlsFiles | None = None  # None: no TLS
     token: bytes = b""  # that clients must bring; b"": none
     events: str = ""  # the file that gets the protocol's events; "": none
     points: bool = False  # whether it may be set off at points of its work (`points.py`)
@@ -116,7 +125,7 @@ def draw_timeout(settings: Settings, build: Build, starts: int, term: int, attem
 
 
 @dataclass(slots=True)
-class Node:
+class RunningNode:
     """A running node. Fields change in the loop's thread only."""
 
     settings: Settings
@@ -125,14 +134,14 @@ class Node:
     loop: asyncio.AbstractEventLoop
     events: EventFile
     metrics: Metrics
-    disk: DiskThread
-    snapshots: SnapshotThread
+    disk: LogWriterThread
+    snapshots: SnapshotWriterThread
     log: WriteAheadLog
     table: ConnectionTable
-    fuses: Fuses
+    fuses: Failpoints
     ended: asyncio.Future[None]  # done once the node is to stop
     peers: Peers = field(init=False)  # from `listen` on
-    pulse: Pulse = field(init=False)  # the same
+    pulse: ReadinessProbe = field(init=False)  # the same
     clients: Mapping[str, str] = field(default_factory=dict)  # node id to the URL that a redirect names
     exit_code: int | None = None  # set once the node is stopping
     disk_error: str = ""
@@ -149,8 +158,8 @@ class Node:
     persists: list[Persist] = field(default_factory=list)  # of this turn, for the disk thread
     persisted: int = 0  # what the core knows to be durable; invariant: persisted <= durable
     held: dict[int, list[Send | Reply]] = field(default_factory=dict)  # by `after`; invariant: every key > persisted
-    waiting: dict[int, ClientConnection | Pulse] = field(default_factory=dict)  # by token
-    lives: dict[int, Life] = field(default_factory=dict)  # by token, of those of them that want a trace
+    waiting: dict[int, ClientConnection | ReadinessProbe] = field(default_factory=dict)  # by token
+    lives: dict[int, RequestTrace] = field(default_factory=dict)  # by token, of those of them that want a trace
     timeouts: deque[tuple[int, int]] = field(default_factory=deque)  # (nanoseconds, token), earliest first
     last_token: int = 0
     farewell: int = 0  # the token of the handover that an orderly stop waits for; 0: none
@@ -169,14 +178,14 @@ def say(text: str) -> None:
 # --- what comes in ---------------------------------------------------------------------------------------------------------
 
 
-def wake(node: Node) -> None:
+def wake(node: RunningNode) -> None:
     """Something came: there will be a turn after everything else that this turn of the loop brings."""
     if not node.turn_due:
         node.turn_due = True
-        node.loop.call_soon(turn, node)
+        node.loop.call_soon(run_turn, node)
 
 
-def ask(node: Node, asked: Asked, connection: ClientConnection | Pulse) -> int:
+def ask(node: RunningNode, asked: Asked, connection: ClientConnection | ReadinessProbe) -> int:
     """Takes a client's question in; the answer comes to the connection. Returns the token that names it."""
     if node.exit_code is not None:
         node.loop.call_soon(connection.abort)
@@ -186,12 +195,12 @@ def ask(node: Node, asked: Asked, connection: ClientConnection | Pulse) -> int:
     request = Request(token, asked.ask, asked.identity)
     node.requests.append(request)
     if asked.traced:
-        node.lives[token] = Life(node.settings.id, request, time.monotonic_ns())
+        node.lives[token] = RequestTrace(node.settings.id, request, time.monotonic_ns())
     wake(node)
     return token
 
 
-def forget(node: Node, token: int) -> None:
+def forget(node: RunningNode, token: int) -> None:
     """The client behind a token is gone."""
     if node.waiting.pop(token, None) is not None:
         node.lives.pop(token, None)
@@ -199,27 +208,27 @@ def forget(node: Node, token: int) -> None:
         wake(node)
 
 
-def receive(node: Node, message: Message) -> None:
+def receive(node: RunningNode, message: Message) -> None:
     node.messages.append(message)
     wake(node)
 
 
-def peer_lost(node: Node, peer: str) -> None:
+def peer_lost(node: RunningNode, peer: str) -> None:
     node.lost.append(peer)
     wake(node)
 
 
-def became_durable(node: Node, number: int) -> None:
+def became_durable(node: RunningNode, number: int) -> None:
     node.durable = number
     wake(node)
 
 
-def snapshot_news(node: Node, event: SnapshotReady | SnapshotSpoilt | SnapshotWanted) -> None:
+def snapshot_news(node: RunningNode, event: SnapshotReady | SnapshotSpoilt | SnapshotWanted) -> None:
     node.saved.append(event)
     wake(node)
 
 
-def disk_failed(node: Node, error: Exception) -> None:
+def disk_failed(node: RunningNode, error: Exception) -> None:
     """A failed write or sync is final: nothing that rests on it may leave, and a second try could lie."""
     if isinstance(error, OSError):
         node.disk_error = str(error)
@@ -231,7 +240,7 @@ def disk_failed(node: Node, error: Exception) -> None:
 # --- one turn ----------------------------------------------------------------------------------------------------------------
 
 
-def turn(node: Node) -> None:
+def run_turn(node: RunningNode) -> None:
     """Tells the core everything that has come and performs what it asks for."""
     node.turn_due = False
     if node.exit_code is not None:
@@ -261,23 +270,23 @@ def turn(node: Node) -> None:
         crashed(node, error)
 
 
-def follow_membership(node: Node) -> None:
+def follow_membership(node: RunningNode) -> None:
     """Others belong to this node's company now, or have moved. What the log says of a node counts before the command line."""
     node.peers.follow(node.core.peers)
     told = {member.id: member.client for member in node.core.configuration.members if member.client}
     node.clients = {**node.settings.clients, **told}
-    node.table.common = headers_of_all(node.core.configured_at)
+    node.table.common = encode_common_headers(node.core.configured_at)
 
 
-def tell(node: Node, event: Event, now: int) -> None:
+def tell(node: RunningNode, event: Event, now: int) -> None:
     """Tells the core of one event, and performs what it asks for."""
     effects = step(node.core, event, now)
     if node.lives:
-        watch(node.lives.values(), node.core, event, effects, time.monotonic_ns())
+        record_step(node.lives.values(), node.core, event, effects, time.monotonic_ns())
     perform(node, effects)
 
 
-def take_events(node: Node) -> list[Event]:
+def take_events(node: RunningNode) -> list[Event]:
     """What has come since the last turn. First what is durable now, last who is gone: they may just have asked."""
     events: list[Event] = []
     if node.durable > node.persisted:
@@ -295,19 +304,19 @@ def take_events(node: Node) -> list[Event]:
     return events
 
 
-def expire(node: Node, now: int) -> None:
+def expire(node: RunningNode, now: int) -> None:
     """Answers the questions that have waited too long; the core is told that nobody waits any more."""
     timeouts = node.timeouts
     while timeouts and timeouts[0][0] <= now:
         _, token = timeouts.popleft()
         connection = node.waiting.pop(token, None)
-        asked = connection.question() if connection is not None else None
+        asked = connection.get_pending_request() if connection is not None else None
         if connection is not None and asked is not None:
             node.forgotten.append(token)
-            connection.answered(traced(node, token, node.build.answers.timed_out(asked)))
+            connection.send_response(traced(node, token, node.build.answers.timed_out(asked)))
 
 
-def perform(node: Node, effects: list[Effect]) -> None:
+def perform(node: RunningNode, effects: list[Effect]) -> None:
     """Carries out effects in order."""
     for effect in effects:
         match effect:
@@ -329,14 +338,14 @@ def perform(node: Node, effects: list[Effect]) -> None:
                 assert_never(effect)
 
 
-def release(node: Node) -> None:
+def release(node: RunningNode) -> None:
     """Lets go what waited for the disk."""
     for number in sorted(number for number in node.held if number <= node.persisted):
         for effect in node.held.pop(number):
             leave(node, effect)
 
 
-def leave(node: Node, effect: Send | Reply) -> None:
+def leave(node: RunningNode, effect: Send | Reply) -> None:
     if isinstance(effect, Send):
         message = effect.message
         if isinstance(message, InstallSnapshot):
@@ -353,27 +362,27 @@ def leave(node: Node, effect: Send | Reply) -> None:
         reply(node, effect.token, effect.outcome)
 
 
-def reply(node: Node, token: int, outcome: Outcome) -> None:
+def reply(node: RunningNode, token: int, outcome: Outcome) -> None:
     if token == node.farewell and token:
         linger(node, time.monotonic() + LINGER_SECONDS)
         return
     connection = node.waiting.pop(token, None)
-    asked = connection.question() if connection is not None else None
+    asked = connection.get_pending_request() if connection is not None else None
     if connection is not None and asked is not None:
         answer = answer_for(node.build.answers, asked, outcome, node.clients)
-        connection.answered(traced(node, token, answer) if node.lives else answer)
+        connection.send_response(traced(node, token, answer) if node.lives else answer)
 
 
-def traced(node: Node, token: int, answer: HttpAnswer) -> HttpAnswer:
+def traced(node: RunningNode, token: int, answer: HttpAnswer) -> HttpAnswer:
     """The answer, with the life of the request behind it if its client asked for that."""
     life = node.lives.pop(token, None)
     if life is None:
         return answer
-    steps = life.answered(answer.status, time.monotonic_ns())
-    return msgspec.structs.replace(answer, body=with_trace(answer.body, steps))
+    steps = life.finish(answer.status, time.monotonic_ns())
+    return msgspec.structs.replace(answer, body=add_trace_to_body(answer.body, steps))
 
 
-def set_timer(node: Node, now: int) -> None:
+def set_timer(node: RunningNode, now: int) -> None:
     """One timer for the core's deadline and the first timeout; a later one is left to fire and set anew."""
     due = node.core.deadline
     if node.timeouts and node.timeouts[0][0] < due:
@@ -387,43 +396,45 @@ def set_timer(node: Node, now: int) -> None:
     node.timer = node.loop.call_later(max(due - now, 0) / 1e9 + 0.0005, ring, node)
 
 
-def ring(node: Node) -> None:
+def ring(node: RunningNode) -> None:
     node.timer = None
     if not node.turn_due:
-        turn(node)
+        run_turn(node)
 
 
 # --- pages -------------------------------------------------------------------------------------------------------------------
 
 
-def page(node: Node, which: Page) -> HttpAnswer:
+def page(node: RunningNode, which: LocalRequest) -> HttpAnswer:
     """What the node says about itself."""
-    now, confirmed_at = time.monotonic_ns(), node.pulse.confirmed_at
-    view = View(node.core, now, node.build.name, os.getpid(), disk_state(node), node.disk_error, now - confirmed_at)
+    now, confirmed_at = time.monotonic_ns(), node.pulse.confirmed_at_ns
+    view = NodeStateView(
+        node.core, now, node.build.name, os.getpid(), disk_state(node), node.disk_error, now - confirmed_at
+    )
     match which.name:
         case "status":
-            return success(status(view))
+            return success_response(get_status(view))
         case "health":
-            return success(health(view))
+            return success_response(get_health(view))
         case "members":
-            return success(members(node.core, node.clients))
+            return success_response(get_members(node.core, node.clients))
         case "ready":
-            return ready(readiness(view))
+            return readiness_response(get_readiness(view))
         case "log":
-            return success(log_page(node.core, which.first, which.limit))
+            return success_response(get_log_page(node.core, which.first, which.limit))
         case "metrics":
-            samples = [*figures(node.core), *gauges(node), *process_samples()]
-            return HttpAnswer(200, render(node.metrics, samples), (), METRICS_MEDIA)
+            samples = [*collect_core_metrics(node.core), *gauges(node), *process_samples()]
+            return HttpAnswer(200, render_metrics(node.metrics, samples), (), METRICS_MEDIA)
         case "snapshot":
             snapshot_news(node, SnapshotWanted())
             return HttpAnswer(202, msgspec.json.encode(SnapshotBegun(node.core.applied)))
         case "points" | "point":
             return node.fuses.answer(which.order)
         case _:
-            return HttpAnswer(200, document())
+            return HttpAnswer(200, render_openapi_document())
 
 
-def disk_state(node: Node) -> Disk:
+def disk_state(node: RunningNode) -> DiskState:
     """ok, slow (a sync has been under way for long), or failed (the node is about to stop)."""
     if node.disk_error:
         return "failed"
@@ -431,34 +442,36 @@ def disk_state(node: Node) -> Disk:
     return "slow" if since and time.monotonic_ns() - since > SLOW_DISK_NANOSECONDS else "ok"
 
 
-def gauges(node: Node) -> list[Sample]:
+def gauges(node: RunningNode) -> list[MetricSample]:
     """The metrics that are read off the shell."""
     files = node.log.snapshots
     connected = {peer.id: int(peer.connected) for peer in node.peers}
-    waiting = {peer.id: peer.waiting for peer in node.peers}
+    waiting = {peer.id: peer.buffered_bytes for peer in node.peers}
     return [
-        Sample("build_info", "The node's id and build.", 1, (("id", node.settings.id), ("build", node.build.name))),
-        *by_label("peer_connected", "Whether the peer is connected.", "peer", connected),
-        *by_label("peer_buffered_bytes", "Bytes that wait to be sent to the peer.", "peer", waiting),
-        Sample("requests_waiting", "Clients that wait for an answer.", len(node.waiting)),
-        Sample("connections", "Open connections of clients.", len(node.table)),
-        Sample("bodies_buffered_bytes", "Bodies of waiting and incomplete requests.", node.table.buffered),
-        Sample("connections_evicted_total", "Clients' connections closed to make room.", node.table.evicted),
-        Sample("event_lines_lost_total", "Event lines that nobody read.", node.events.lost),
-        Sample("fsyncs_total", "Syncs of the log.", node.log.syncs),
+        MetricSample(
+            "build_info", "The node's id and build.", 1, (("id", node.settings.id), ("build", node.build.name))
+        ),
+        *samples_by_label("peer_connected", "Whether the peer is connected.", "peer", connected),
+        *samples_by_label("peer_buffered_bytes", "Bytes that wait to be sent to the peer.", "peer", waiting),
+        MetricSample("requests_waiting", "Clients that wait for an answer.", len(node.waiting)),
+        MetricSample("connections", "Open connections of clients.", len(node.table)),
+        MetricSample("bodies_buffered_bytes", "Bodies of waiting and incomplete requests.", node.table.buffered_bytes),
+        MetricSample("connections_evicted_total", "Clients' connections closed to make room.", node.table.evicted),
+        MetricSample("event_lines_lost_total", "Event lines that nobody read.", node.events.lost),
+        MetricSample("fsyncs_total", "Syncs of the log.", node.log.syncs),
         *node.disk.times.samples("fsync_seconds", "A write and sync of the log."),
-        Sample("log_written_bytes_total", "Bytes appended to the log.", node.log.written),
-        Sample("log_segments", "Files of the log.", len(node.log.segments)),
-        Sample("snapshots_total", "Snapshots written.", files.count),
-        Sample("snapshot_written_bytes_total", "Size of the snapshots written.", files.written),
-        Sample("snapshot_seconds_total", "Time spent writing snapshots.", node.snapshots.seconds),
+        MetricSample("log_written_bytes_total", "Bytes appended to the log.", node.log.written),
+        MetricSample("log_segments", "Files of the log.", len(node.log.segments)),
+        MetricSample("snapshots_total", "Snapshots written.", files.count),
+        MetricSample("snapshot_written_bytes_total", "Size of the snapshots written.", files.written),
+        MetricSample("snapshot_seconds_total", "Time spent writing snapshots.", node.snapshots.seconds),
     ]
 
 
 # --- a whole life ------------------------------------------------------------------------------------------------------------
 
 
-def stop(node: Node, code: int, why: str) -> None:
+def stop(node: RunningNode, code: int, why: str) -> None:
     """Ends the node; the first reason counts."""
     if node.exit_code is None:
         node.exit_code = code
@@ -467,7 +480,7 @@ def stop(node: Node, code: int, why: str) -> None:
         node.ended.set_result(None)
 
 
-def leave_in_order(node: Node, why: str) -> None:
+def leave_in_order(node: RunningNode, why: str) -> None:
     """Told to stop: a leader hands its office over first (thesis 3.10). Told again, it stops at once."""
     if node.core.role != LEADER or not node.core.peers or node.farewell:
         stop(node, EXIT_OK, why)
@@ -478,7 +491,7 @@ def leave_in_order(node: Node, why: str) -> None:
     wake(node)
 
 
-def linger(node: Node, until: float) -> None:
+def linger(node: RunningNode, until: float) -> None:
     """Stops once nobody waits here any more, or when the time (s, monotonic) has come."""
     if node.waiting and time.monotonic() < until:
         node.loop.call_later(0.002, linger, node, until)
@@ -486,7 +499,7 @@ def linger(node: Node, until: float) -> None:
         stop(node, EXIT_OK, "the leadership is handed over, or nobody takes it")
 
 
-def crashed(node: Node, error: BaseException) -> None:
+def crashed(node: RunningNode, error: BaseException) -> None:
     """A mistake of our own. The last line on standard error says so."""
     if node.exit_code is None:
         node.exit_code = EXIT_ASSERTION
@@ -496,7 +509,7 @@ def crashed(node: Node, error: BaseException) -> None:
         say(f"assertion failed: {sentence}".replace("\n", " "))
 
 
-def on_loop_exception(node: Node, context: dict[str, Any]) -> None:
+def on_loop_exception(node: RunningNode, context: dict[str, Any]) -> None:
     """An exception that left a callback: our assertions end the node, anything else costs one connection."""
     error = context.get("exception")
     if isinstance(error, AssertionError):
@@ -506,18 +519,20 @@ def on_loop_exception(node: Node, context: dict[str, Any]) -> None:
         say(f"{node.settings.id}: {context.get('message')}: {error!r}")
 
 
-def sweep(node: Node) -> None:
+def sweep(node: RunningNode) -> None:
     node.table.sweep(node.loop.time())
-    node.table.common = headers_of_all(node.core.configured_at)
+    node.table.common = encode_common_headers(node.core.configured_at)
     node.loop.call_later(SWEEP_SECONDS, sweep, node)
 
 
-def count(node: Node, route: str, code: int, seconds: float) -> None:
+def count(node: RunningNode, route: str, code: int, seconds: float) -> None:
     node.metrics.requests[route, code] += 1
     node.metrics.times[route].add(seconds)
 
 
-def make_node(settings: Settings, build: Build, events: EventFile, log: WriteAheadLog, recovered: Recovered) -> Node:
+def make_node(
+    settings: Settings, build: Build, events: EventFile, log: WriteAheadLog, recovered: Recovered
+) -> RunningNode:
     """A node that has read its disk and does not listen yet."""
     loop = asyncio.get_running_loop()
     core = recover(
@@ -545,16 +560,16 @@ def make_node(settings: Settings, build: Build, events: EventFile, log: WriteAhe
     def failed(error: Exception) -> None:
         loop.call_soon_threadsafe(disk_failed, node, error)
 
-    fuses = Fuses(allowed=settings.points)
-    node = Node(
+    fuses = Failpoints(allowed=settings.points)
+    node = RunningNode(
         settings=settings,
         build=build,
         core=core,
         loop=loop,
         events=events,
         metrics=Metrics(),
-        disk=DiskThread(log, done, failed, fuses.passes),
-        snapshots=SnapshotThread(log.snapshots, build.limits.snapshot_part, saved, failed, fuses.passes),
+        disk=LogWriterThread(log, done, failed, fuses.passes),
+        snapshots=SnapshotWriterThread(log.snapshots, build.limits.snapshot_part, saved, failed, fuses.passes),
         log=log,
         table=ConnectionTable(connection_limit()),
         fuses=fuses,
@@ -565,21 +580,21 @@ def make_node(settings: Settings, build: Build, events: EventFile, log: WriteAhe
 
 def _secured(context: ssl.SSLContext | None) -> dict[str, Any]:
     """What a server needs to be told of TLS."""
-    return {"ssl": context, "ssl_handshake_timeout": HANDSHAKE_SECONDS} if context is not None else {}
+    return {"ssl": context, "ssl_handshake_timeout": HANDSHAKE_TIMEOUT_SECONDS} if context is not None else {}
 
 
-async def listen(node: Node) -> tuple[list[asyncio.Server], asyncio.Server]:
+async def listen(node: RunningNode) -> tuple[list[asyncio.Server], asyncio.Server]:
     """Opens both ports, the clients' and the peers'; the first event line names them. Raises OSError if one cannot be had."""
     settings = node.settings
-    secured = contexts(settings.certificates) if settings.certificates is not None else None
-    door = Door(
-        ask=partial(ask, node),
-        forget=partial(forget, node),
-        page=partial(page, node),
-        token=settings.token,
-        count=partial(count, node),
+    secured = load_tls_contexts(settings.certificates) if settings.certificates is not None else None
+    door = NodeHandlers(
+        submit_request=partial(ask, node),
+        cancel_request=partial(forget, node),
+        serve_local_request=partial(page, node),
+        auth_token=settings.token,
+        record_response=partial(count, node),
     )
-    company = Company(
+    company = PeerContext(
         id=settings.id,
         cluster=settings.cluster,
         port=settings.peer[1],
@@ -591,7 +606,7 @@ async def listen(node: Node) -> tuple[list[asyncio.Server], asyncio.Server]:
         security=secured.dialling if secured is not None else None,
     )
     node.peers = Peers(company, settings.peers)
-    node.pulse = Pulse(partial(ask, node))
+    node.pulse = ReadinessProbe(partial(ask, node))
     loop = node.loop
     for_clients, for_peers = map(_secured, (secured.clients, secured.accepting) if secured else (None, None))
     clients = await listen_for_clients(lambda: ClientConnection(door, node.table, loop), settings.client, for_clients)
@@ -601,7 +616,7 @@ async def listen(node: Node) -> tuple[list[asyncio.Server], asyncio.Server]:
     return clients, peers
 
 
-def announce(node: Node, servers: Sequence[asyncio.Server], recovered: Recovered) -> None:
+def announce(node: RunningNode, servers: Sequence[asyncio.Server], recovered: Recovered) -> None:
     """Says where the node listens and what its disk held; the first event lines do so, too."""
     client, peer = (f"{host}:{port}" for host, port, *_ in (server.sockets[0].getsockname() for server in servers))
     say(f"{node.settings.id}: ready for clients at {client} and for peers at {peer}")
@@ -633,8 +648,8 @@ async def live(settings: Settings, build: Build, events: EventFile, log: WriteAh
     gc.set_threshold(50_000, 20, 50)
     gc.enable()
     sweep(node)
-    node.pulse.beat()
-    turn(node)
+    node.pulse.send_probe()
+    run_turn(node)
     await node.ended
     peers.close()
     node.peers.close()

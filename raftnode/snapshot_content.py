@@ -13,13 +13,13 @@ from typing import Any
 
 import msgspec
 
-from .configuration import Placed
-from .data import Data
+from .configuration import IndexedConfiguration
 from .lists import Grown
 from .messages import DIGEST_BYTES, Base, SavedSession, Value
+from .sorted_store import SortedStore
 
 DATA, SESSIONS, MORE, LAST = range(4)
-LONGEST = 1024 * 1024
+MAX_PART_BYTES = 1024 * 1024
 """So many bytes of content a part has at most: far less than a frame may have, and no more than a step should have to handle."""
 _HEAD_SIZE = 7  # of a part: an array of two, its kind, a map and how many pairs it has
 
@@ -35,8 +35,8 @@ class ContentError(Exception):
     """These bytes are no part of a snapshot."""
 
 
-def parts(
-    data: Mapping[str, Value], sessions: Mapping[str, SavedSession], size: int, longest: int = LONGEST
+def encode_parts(
+    data: Mapping[str, Value], sessions: Mapping[str, SavedSession], size: int, longest: int = MAX_PART_BYTES
 ) -> Iterator[bytes]:
     """Parts of about `size` bytes, as pairs are not divided until a part would have more than `longest`."""
     for kind, pairs in ((DATA, data), (SESSIONS, sessions)):
@@ -90,7 +90,7 @@ def _parts(kind: int, pairs: Mapping[str, Any], size: int) -> Iterator[bytearray
 def _add_list(value: Grown, part: bytearray) -> None:
     """Encodes a long list piece by piece, as no thread can run while one call encodes."""
     part += _head_of_list(len(value))
-    for piece in value.pieces:
+    for piece in value.chunks:
         part += memoryview(_encoder.encode(piece))[len(_head_of_list(len(piece))) :]
 
 
@@ -106,9 +106,9 @@ def _finished(kind: int, count: int, part: bytearray) -> bytearray:
     return part
 
 
-def content(found: Iterable[bytes | memoryview]) -> tuple[Data, dict[str, SavedSession]]:
+def decode_parts(found: Iterable[bytes | memoryview]) -> tuple[SortedStore, dict[str, SavedSession]]:
     """What these parts hold. Raises ContentError."""
-    data = Data()
+    data = SortedStore()
     sessions: dict[str, SavedSession] = {}
     try:
         for part in _joined(found):
@@ -116,14 +116,16 @@ def content(found: Iterable[bytes | memoryview]) -> tuple[Data, dict[str, SavedS
                 sessions.update(_sessions_decoder.decode(part)[1])
             else:
                 pairs = _data_decoder.decode(part)[1]
-                if len(part) > LONGEST:  # only appends make a value as long as that
-                    pairs = {key: Grown.of(value) if type(value) is list else value for key, value in pairs.items()}
+                if len(part) > MAX_PART_BYTES:  # only appends make a value as long as that
+                    pairs = {
+                        key: Grown.from_list(value) if type(value) is list else value for key, value in pairs.items()
+                    }
                 data.add_all(pairs)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise ContentError(f"a part is none of a snapshot: {error}") from error
     return data, sessions
 
 
-def digest_of(last: Base, configured: Placed) -> hashlib.blake2b:
+def start_snapshot_digest(last: Base, configured: IndexedConfiguration) -> hashlib.blake2b:
     """The digest that names a snapshot, before its parts have been added to it."""
     return hashlib.blake2b(_encoder.encode((last, configured)), digest_size=DIGEST_BYTES)

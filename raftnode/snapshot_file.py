@@ -15,7 +15,7 @@ from collections.abc import Generator, Iterable, Iterator
 
 import msgspec
 
-from .configuration import Placed
+from .configuration import IndexedConfiguration
 from .files import Files
 from .messages import (
     Base,
@@ -38,13 +38,13 @@ from .records import (
     record_at,
     records_from,
 )
-from .snapshot_content import ContentError, content, digest_of, parts
+from .snapshot_content import ContentError, decode_parts, encode_parts, start_snapshot_digest
 
 FORMAT = 2  # that of the whole directory (`storage.py`)
 MAGIC = b"RAFTSNAP"
 PREFIX, SUFFIX = "snapshot-", ".snap"
 TEMPORARY = "snapshot.new"
-SYNCED_BYTES = 4 * 1024 * 1024
+SYNC_INTERVAL_BYTES = 4 * 1024 * 1024
 """So much is written at most before it is synced: the log shares the disk, and its next sync would wait for all of a large snapshot."""
 
 
@@ -52,7 +52,7 @@ class _Header(msgspec.Struct, frozen=True):
     format: int
     cluster: str
     last: Base
-    configured: Placed
+    configured: IndexedConfiguration
 
 
 class _End(msgspec.Struct, frozen=True):
@@ -89,14 +89,14 @@ class SnapshotFiles:
 
     def save(self, order: SaveSnapshot, size: int) -> Iterator[SnapshotReady | None]:
         """Writes the snapshot of this node's own state; the last step brings the event. Raises OSError, which is final."""
-        found = parts(order.data, order.sessions, size)
+        found = encode_parts(order.data, order.sessions, size)
         snapshot = yield from self._write(order.last, order.configured, found)
         yield SnapshotReady(snapshot)
 
     def keep(self, order: KeepSnapshot) -> Iterator[SnapshotReady | SnapshotSpoilt | None]:
         """Writes a snapshot that came from a leader, if its parts can be read."""
         try:
-            data, sessions = content(order.frames)
+            data, sessions = decode_parts(order.frames)
         except ContentError:
             yield SnapshotSpoilt(order.snapshot.id)
             return
@@ -104,11 +104,13 @@ class SnapshotFiles:
         snapshot = yield from self._write(order.snapshot.last, order.snapshot.configured, order.frames)
         yield SnapshotReady(snapshot, data, sessions)
 
-    def _write(self, last: Base, configured: Placed, frames: Iterable[bytes]) -> Generator[None, None, Snapshot]:
+    def _write(
+        self, last: Base, configured: IndexedConfiguration, frames: Iterable[bytes]
+    ) -> Generator[None, None, Snapshot]:
         """The file, from its first byte to the removal of those that it replaces. Returns what it is."""
         files, temporary = self._files, f"{self._directory}/{TEMPORARY}"
         record, checksum = encode_record(NO_RECORD, _encoder.encode(_Header(FORMAT, self._cluster, last, configured)))
-        offset, digest, places = len(MAGIC) + len(record), digest_of(last, configured), []
+        offset, digest, places = len(MAGIC) + len(record), start_snapshot_digest(last, configured), []
         synced = 0
         handle = files.open(temporary)
         try:
@@ -120,7 +122,7 @@ class SnapshotFiles:
                 places.append((offset + RECORD_HEAD_SIZE, len(frame)))
                 offset += len(record)
                 files.append(handle, record)
-                if offset - synced >= SYNCED_BYTES:
+                if offset - synced >= SYNC_INTERVAL_BYTES:
                     files.sync(handle)
                     synced = offset
                 yield None
@@ -158,10 +160,10 @@ class SnapshotFiles:
         """
         if message.offset >= message.snapshot.frames:
             return message
-        data = self.part(message.snapshot.id, message.offset)
+        data = self.read_part(message.snapshot.id, message.offset)
         return None if data is None else msgspec.structs.replace(message, data=data)
 
-    def part(self, wanted: str, number: int) -> bytes | None:
+    def read_part(self, wanted: str, number: int) -> bytes | None:
         """A part of the snapshot of that id; None if there is a newer one by now. Raises DamagedError, OSError."""
         newest = self._newest
         if newest is None or newest[0].id != wanted:
@@ -196,14 +198,14 @@ def read_snapshot(data: memoryview, path: str, cluster: str, intact: Intact) -> 
         raise DamagedError(_damaged(path, offset, "it is not whole, and got its name only after it was"))
     try:
         header, end = _header_decoder.decode(found[0].payload), _end_decoder.decode(found[-1].payload)
-        pairs = content(record.payload for record in found[1:-1])
+        pairs = decode_parts(record.payload for record in found[1:-1])
     except (msgspec.DecodeError, ContentError) as error:
         raise DamagedError(_damaged(path, offset, f"its checksums are right, but {error}")) from error
     if header.format != FORMAT:
         raise ForeignError(f"{path} is in format {header.format}; this program reads and writes format {FORMAT}")
     if header.cluster != cluster:
         raise ForeignError(f"{path} belongs to cluster {header.cluster!r}, but this node is of cluster {cluster!r}")
-    digest = digest_of(header.last, header.configured)
+    digest = start_snapshot_digest(header.last, header.configured)
     for record in found[1:-1]:
         digest.update(record.payload)
     places = [(record.end - len(record.payload), len(record.payload)) for record in found[1:-1]]

@@ -20,9 +20,9 @@ from .messages import (
     Snapshot,
     SnapshotReady,
 )
-from .replica import FOLLOWER, Core, Incoming, Progress, begin_log, identity, note, promise, send, take_up
+from .replica import FOLLOWER, Core, FollowerProgress, Incoming, begin_log, emit_note, identity, promise, send, take_up
 from .rules import ACKNOWLEDGEMENT
-from .snapshot_content import digest_of
+from .snapshot_content import start_snapshot_digest
 
 PUT_OFF = 4  # times as much may be applied as usual, besides the size of the last snapshot, before a transfer of that is given up
 
@@ -36,7 +36,7 @@ def consider(core: Core) -> None:
     if core.incoming is not None and not core.rules.installs(core.incoming.snapshot.last.index, core.commit):
         core.incoming = None  # what it says has come otherwise
     entries = core.applied - core.taken
-    if core.saving or core.keeping or entries <= 0:
+    if core.saving_index or core.storing_snapshot_id or entries <= 0:
         core.wanted = core.wanted and entries > 0
         return
     limits, size = core.limits, core.log.bytes_after(core.taken)
@@ -50,9 +50,9 @@ def consider(core: Core) -> None:
 
 def _take(core: Core) -> None:
     last = core.log.at(core.applied)
-    core.saving = core.taken = last.index
+    core.saving_index = core.taken = last.index
     core.wanted = False
-    note(core, "snapshot-begun", index=last.index, term=last.term)
+    emit_note(core, "snapshot-begun", index=last.index, term=last.term)
     sessions = core.machine.saved_sessions(core.state.sessions)
     configured = core.rules.configured_by(core.configurations, last.index)
     # Not dict(...): once a key has been removed, that puts one key after the other, ten times as slowly.
@@ -65,16 +65,18 @@ def on_ready(core: Core, event: SnapshotReady) -> None:
     last = snapshot.last
     kind = "snapshot-taken"
     if event.data is None:
-        core.saving = 0
+        core.saving_index = 0
     else:
         kind = "snapshot-kept"
-        core.keeping = ""
+        core.storing_snapshot_id = ""
     if core.snapshot is None or last.index >= core.snapshot.last.index:
         core.snapshot = snapshot
         for progress in core.progress.values():
             progress.snapshot = None  # the one that was being sent has gone from the disk
         core.news = True
-    note(core, kind, index=last.index, term=last.term, digest=last.digest.hex(), size=snapshot.size, id=snapshot.id)
+    emit_note(
+        core, kind, index=last.index, term=last.term, digest=last.digest.hex(), size=snapshot.size, id=snapshot.id
+    )
     if event.data is not None and event.sessions is not None:
         if core.rules.installs(last.index, core.commit):
             _install(core, event)
@@ -101,7 +103,7 @@ def _compact(core: Core) -> None:
             del core.configurations[0]  # no cut reaches back so far
         core.durable = max(core.durable, base)  # by the snapshot, whatever of the log is still on its way to the disk
         core.compacted, core.dirty, core.news = base, True, True
-        note(core, "compacted", index=base, last=log.last_index)
+        emit_note(core, "compacted", index=base, last=log.last_index)
 
 
 def _is_needed(core: Core, base: int) -> bool:
@@ -134,11 +136,11 @@ def on_part(core: Core, message: InstallSnapshot) -> None:
         return
     held = core.incoming
     if held is None or not rules.same_snapshot(held.snapshot.id, snapshot.id):
-        held = core.incoming = Incoming(snapshot, digest_of(snapshot.last, snapshot.configured))
+        held = core.incoming = Incoming(snapshot, start_snapshot_digest(snapshot.last, snapshot.configured))
     if message.offset == len(held.parts) < held.snapshot.frames:
         held.parts.append(message.data)
         held.digest.update(message.data)
-    if len(held.parts) == held.snapshot.frames and not core.keeping:
+    if len(held.parts) == held.snapshot.frames and not core.storing_snapshot_id:
         _complete(core, held)
     _answer(core, message.leader, snapshot, len(held.parts), done=False)
 
@@ -146,7 +148,7 @@ def on_part(core: Core, message: InstallSnapshot) -> None:
 def _complete(core: Core, held: Incoming) -> None:
     """All parts are there: if they are what was announced, they go to the disk."""
     if core.rules.same_snapshot(held.digest.hexdigest(), held.snapshot.id):
-        core.keeping = held.snapshot.id
+        core.storing_snapshot_id = held.snapshot.id
         core.effects.append(KeepSnapshot(held.snapshot, tuple(held.parts)))
     else:
         spoilt(core)
@@ -154,11 +156,12 @@ def _complete(core: Core, held: Incoming) -> None:
 
 def spoilt(core: Core) -> None:
     """What came was not what was announced: it has to come again."""
-    core.keeping = ""
+    core.storing_snapshot_id = ""
     if core.incoming is not None:
-        note(core, "snapshot-spoilt", index=core.incoming.snapshot.last.index, id=core.incoming.snapshot.id)
+        emit_note(core, "snapshot-spoilt", index=core.incoming.snapshot.last.index, id=core.incoming.snapshot.id)
         core.incoming = Incoming(
-            core.incoming.snapshot, digest_of(core.incoming.snapshot.last, core.incoming.snapshot.configured)
+            core.incoming.snapshot,
+            start_snapshot_digest(core.incoming.snapshot.last, core.incoming.snapshot.configured),
         )
 
 
@@ -168,7 +171,7 @@ def _install(core: Core, event: SnapshotReady) -> None:
     own_term = core.log.term_at(last.index)
     stays, clashes = core.rules.suffix_stays(own_term, last.term), own_term not in {None, last.term}
     told = {"index": last.index, "term": last.term, "digest": last.digest.hex(), "stays": stays, "clashes": clashes}
-    note(core, "snapshot-installed", **told)
+    emit_note(core, "snapshot-installed", **told)
     if not stays:
         begin_log(core, last)
     core.state = core.machine.restored(core.state, event.data or {}, event.sessions or {})
@@ -210,7 +213,7 @@ def on_answer(core: Core, now: int, message: InstallReply) -> None:
         progress.offset, core.news = message.offset, True
 
 
-def caught_up(core: Core, progress: Progress, match: int) -> None:
+def caught_up(core: Core, progress: FollowerProgress, match: int) -> None:
     """A follower has what its snapshot stands for: entries follow."""
     progress.snapshot = None
     progress.probing = progress.waiting = False
@@ -228,7 +231,7 @@ def look_after(core: Core, now: int) -> bool:
     return any(progress.snapshot is not None for progress in core.progress.values())
 
 
-def send_parts(core: Core, peer: str, progress: Progress, now: int) -> None:
+def send_parts(core: Core, peer: str, progress: FollowerProgress, now: int) -> None:
     """Sends the parts that a follower wants next, as many as may be under way; lost ones go again.
 
     The first question is how far it is: it may have got parts of the same snapshot from another leader.

@@ -60,7 +60,7 @@ def segment_name(record: int) -> str:
     return f"log-{record:016d}.wal"
 
 
-SEGMENT_NAME = segment_name(1)
+FIRST_SEGMENT_NAME = segment_name(1)
 
 
 def is_segment(name: str) -> bool:
@@ -147,15 +147,15 @@ def sync_recovered(files: Files, handle: int) -> None:
 class Storage:
     """The decisions of the storage by name; see the functions above. A planted bug replaces one of them."""
 
-    hard_state: Callable[[HardState], HardState] = keep_hard_state
+    recover_hard_state: Callable[[HardState], HardState] = keep_hard_state
     must_sync: Callable[[Sequence[Persist]], bool] = always_sync
-    records: Callable[[Sequence[Persist], HardState], Sequence[Sequence[Persist]]] = one_record
+    split_into_records: Callable[[Sequence[Persist], HardState], Sequence[Sequence[Persist]]] = one_record
     after_failed_sync: Callable[[OSError, Callable[[], None]], None] = never_again
-    intact: Callable[[int, int], bool] = checksum_holds
+    is_intact: Callable[[int, int], bool] = checksum_holds
     is_torn: Callable[[int | None], bool] = is_torn
     size_after_tear: Callable[[int, int], int] = cut_at_tear
-    replace: Callable[[list[Entry], int, tuple[Entry, ...]], None] = replace_tail
-    recovered: Callable[[Files, int], None] = sync_recovered
+    replace_entries: Callable[[list[Entry], int, tuple[Entry, ...]], None] = replace_tail
+    after_recovery: Callable[[Files, int], None] = sync_recovered
 
 
 DURABLE = Storage()
@@ -212,7 +212,7 @@ class _Replay:
 
 
 def _check_header(storage: Storage, replay: _Replay, data: memoryview, path: str) -> None:
-    record = record_at(storage.intact, data, len(MAGIC)) if data[: len(MAGIC)] == MAGIC else None
+    record = record_at(storage.is_intact, data, len(MAGIC)) if data[: len(MAGIC)] == MAGIC else None
     if record is None:
         # The file got its name only after its header was durable, so this is not a torn write.
         raise DamagedError(f"{path} is damaged at byte 0: it does not begin like a log of this program")
@@ -258,13 +258,13 @@ def _replay_batch(storage: Storage, replay: _Replay, payload: memoryview, path: 
                 f"{path} is damaged at byte {replay.good}: the log ends at index {last}, "
                 f"and this record goes on at {first}",
             )
-        storage.replace(replay.entries, first - replay.before.index, entries)
+        storage.replace_entries(replay.entries, first - replay.before.index, entries)
 
 
 def _replay_segment(storage: Storage, replay: _Replay, data: memoryview, path: str, *, newest: bool) -> TornTail | None:
     """Reads until the first bad record. Raises StorageError unless it is the last one of all, torn by a crash."""
     _check_header(storage, replay, data, path)
-    for record in records_from(storage.intact, data, replay.good, replay.checksum, replay.header.salt):
+    for record in records_from(storage.is_intact, data, replay.good, replay.checksum, replay.header.salt):
         _replay_batch(storage, replay, record.payload, path)
         replay.record += 1
         replay.checksum, replay.good = record.checksum, record.end
@@ -276,7 +276,7 @@ def _replay_segment(storage: Storage, replay: _Replay, data: memoryview, path: s
 
 def _must_be_torn(storage: Storage, replay: _Replay, data: memoryview, path: str, *, newest: bool) -> None:
     """What is bad must be the last write of all. Raises DamagedError."""
-    valid = valid_record_from(storage.intact, data, replay.good, BATCH_BEGINS, replay.header.salt)
+    valid = valid_record_from(storage.is_intact, data, replay.good, BATCH_BEGINS, replay.header.salt)
     behind = f"a whole one stands at byte {valid}"
     if valid is None and not newest:
         valid, behind = len(data), "another segment follows"
@@ -332,7 +332,7 @@ class WriteAheadLog:
             self._begin_segment()
         if compacted:
             self._remove_behind(compacted)
-        for part in self.storage.records(batch, self.hard_state):
+        for part in self.storage.split_into_records(batch, self.hard_state):
             record, self.checksum = encode_record(self.checksum, encode_batch(part), self.header.salt)
             self.files.append(self.handle, record)
             self.record += 1
@@ -474,7 +474,7 @@ def open_log(
         if name.endswith(TEMPORARY):
             files.remove(f"{directory}/{name}")
     snapshots = SnapshotFiles(files, directory, cluster)
-    loaded = snapshots.load(storage.intact)
+    loaded = snapshots.load(storage.is_intact)
     header = _Header(FORMAT, node, cluster, 1, incarnation=incarnation, salt=salt)
     replay, torn, size = _replay_all(files, directory, storage, _Replay(header), loaded)
     if loaded is not None and loaded.snapshot.last.term > replay.hard_state.term:
@@ -487,7 +487,7 @@ def open_log(
         # Before anything is appended: behind a bad record nothing would ever be read again.
         size = storage.size_after_tear(torn.offset, size)
         files.truncate(handle, size)
-    storage.recovered(files, handle)
+    storage.after_recovery(files, handle)
     snapshots.tidy_up()
     log = WriteAheadLog(
         *(files, storage, directory, replay.header, snapshots, handle),
@@ -498,7 +498,7 @@ def open_log(
     )
     starts = _count_start(files, directory, first=replay.record == 1)
     promised = _promise_patience(files, directory, patience)
-    hard_state = storage.hard_state(replay.hard_state)
+    hard_state = storage.recover_hard_state(replay.hard_state)
     return log, Recovered(
         hard_state, tuple(replay.entries), torn, starts, base, loaded, replay.header.incarnation, promised
     )
@@ -513,7 +513,7 @@ def read_as_it_is(files: Files, directory: str) -> Recovered:
     if header is None:
         raise DamagedError(f"{directory}/{names[0]} is damaged at byte 0: it does not begin like a log of this program")
     about = _header_decoder.decode(header.payload)
-    loaded = SnapshotFiles(files, directory, about.cluster).load(DURABLE.intact)
+    loaded = SnapshotFiles(files, directory, about.cluster).load(DURABLE.is_intact)
     replay, torn, _ = _replay_all(files, directory, DURABLE, _Replay(about), loaded)
     entries = tuple(replay.entries)
     return Recovered(replay.hard_state, entries, torn, 0, _base_of(replay, loaded), loaded, about.incarnation)
@@ -529,8 +529,8 @@ def _replay_all(
             raise DamagedError(f"{directory} has a snapshot and no log: {LOST}")
         if files.exists(f"{directory}/{STARTS}"):  # which is written behind the first segment
             raise DamagedError(f"{directory} was in use before and has no log: {LOST}")
-        names = [SEGMENT_NAME]
-        _replace_file(files, directory, SEGMENT_NAME, encode_header(NO_RECORD, replay.header)[0])
+        names = [FIRST_SEGMENT_NAME]
+        _replace_file(files, directory, FIRST_SEGMENT_NAME, encode_header(NO_RECORD, replay.header)[0])
     for name in names:
         path = f"{directory}/{name}"
         data = memoryview(files.read(path))

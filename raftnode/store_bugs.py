@@ -8,9 +8,9 @@ from collections.abc import Callable, Mapping, Sequence
 
 from msgspec import structs
 
-from .answers import HONEST, Asked, HttpAnswer, refusal
+from .answers import HONEST, Asked, HttpAnswer, error_response
 from .bug import LONG_OFFICE, ONE_BY_ONE, SECOND, breaks, caught_by, planted, seen_in
-from .configuration import Placed
+from .configuration import IndexedConfiguration
 from .files import Files
 from .machine import KEY_VALUE, Session, State, holds, recall, restored, same
 from .messages import (
@@ -176,7 +176,7 @@ def reply_by_index(_waiter_term: int, _entry_term: int) -> bool:
 def timeout_says_no(asked: Asked) -> HttpAnswer:
     """A request that was not committed in time is answered as if it had not happened and never would."""
     del asked
-    return refusal(504, "timeout", "not committed in time", definite=True)
+    return error_response(504, "timeout", "not committed in time", definite=True)
 
 
 @breaks("the next leader may commit what a deposed one has not, so its outcome is unknown, not failed (paper 5.4.2)")
@@ -254,7 +254,9 @@ def sessions_not_in_snapshot(_sessions: dict[str, Session]) -> dict[str, SavedSe
 @caught_by("configuration-in-force: a node restarts with a snapshot, or gets one")
 @seen_in("moby/swarmkit#238, async-raft/async-raft#133")
 @planted(43, RAFT.configured_by, COMPACTING)
-def snapshot_without_config(_configurations: Sequence[Placed], _last_included: int) -> Placed:
+def snapshot_without_config(
+    _configurations: Sequence[IndexedConfiguration], _last_included: int
+) -> IndexedConfiguration:
     """The configuration is not part of the snapshot."""
     return 0, Configuration()
 
@@ -324,7 +326,7 @@ def ack_before_fsync(_batch: Sequence[Persist]) -> bool:
 @breaks("an incomplete record that a crash left is ignored (paper figure 2, stable storage)")
 @caught_by("log-matching, or a node that cannot start: a power cut tears the last record")
 @seen_in("valkey-io/valkey#3951")
-@planted(50, DURABLE.intact)
+@planted(50, DURABLE.is_intact)
 def torn_tail_accepted(_computed: int, _stored: int) -> bool:
     """Checksums are not looked at: what a crash left of a record is replayed."""
     return True
@@ -352,7 +354,7 @@ def damage_read_as_end(_valid: int | None) -> bool:
 
 @breaks("a term is on stable storage no later than its entries (paper figure 2; etcd-io/raft node.go)")
 @caught_by("form: a power cut between two records leaves entries of a term that the node does not know")
-@planted(53, DURABLE.records)
+@planted(53, DURABLE.split_into_records)
 def entries_before_term(batch: Sequence[Persist], last: HardState) -> Sequence[Sequence[Persist]]:
     """Entries go into one record, term and vote into the next: a power cut may keep the first one only."""
     entries = [structs.replace(one, hard_state=last) for one in batch if one.first]
@@ -364,7 +366,7 @@ def entries_before_term(batch: Sequence[Persist], last: HardState) -> Sequence[S
     "entries that were removed stay removed after a restart (paper figure 2, AppendEntries, receiver 3, and persistent state)"
 )
 @caught_by("promise-kept, form: a node removes many entries, and restarts")
-@planted(54, DURABLE.replace)
+@planted(54, DURABLE.replace_entries)
 def truncation_in_memory_only(entries: list[Entry], first: int, new: tuple[Entry, ...]) -> None:
     """A restart puts new entries over old ones, and what was cut behind them is back."""
     entries[first - 1 : first - 1 + len(new)] = new
@@ -382,6 +384,6 @@ def fsync_retried(_error: OSError, sync: Callable[[], None]) -> None:
 @breaks("a restarted node syncs the log that it finds before it relies on it (paper figure 2, stable storage)")
 @caught_by("promise-kept: a node is killed during a sync, restarts, and then loses its power")
 @seen_in("a former bug of the built-in Raft store")
-@planted(0, DURABLE.recovered)
+@planted(0, DURABLE.after_recovery)
 def recovered_not_synced(_files: Files, _handle: int) -> None:
     """What a restart reads counts as durable, though a kill may have left it in the page cache only."""

@@ -38,7 +38,7 @@ MOST_STEPS = 200
 
 
 @dataclass(slots=True)
-class Life:
+class RequestTrace:
     """What has happened to a request so far. Times are nanoseconds of the node's clock."""
 
     node: str
@@ -66,12 +66,12 @@ class Life:
             self.seen[name] = None
             self.add(step)
 
-    def answered(self, status: int, now: int) -> tuple[Step, ...]:
+    def finish(self, status: int, now: int) -> tuple[Step, ...]:
         """The whole life, which ends with an answer of this HTTP status."""
         return (*self.steps, Step("answered", self.node, now - self.began, status=status))
 
 
-def watch(lives: Iterable[Life], core: Core, event: Event, effects: Sequence[Effect], now: int) -> None:
+def record_step(lives: Iterable[RequestTrace], core: Core, event: Event, effects: Sequence[Effect], now: int) -> None:
     """Adds to each life what a step of the core, which has just ended, did for it."""
     for life in lives:
         ns = now - life.began
@@ -81,12 +81,12 @@ def watch(lives: Iterable[Life], core: Core, event: Event, effects: Sequence[Eff
             _write(life, core, effects, ns)
 
 
-def with_trace(body: bytes, steps: Sequence[Step]) -> bytes:
+def add_trace_to_body(body: bytes, steps: Sequence[Step]) -> bytes:
     """The body of an answer, a JSON object with at least one field, with a field `trace` behind the others."""
     return body[:-1] + b',"trace":' + msgspec.json.encode(steps) + b"}"
 
 
-def _outcome(life: Life, effects: Sequence[Effect]) -> Outcome | None:
+def _outcome(life: RequestTrace, effects: Sequence[Effect]) -> Outcome | None:
     return next((each.outcome for each in effects if type(each) is Reply and each.token == life.request.token), None)
 
 
@@ -97,7 +97,7 @@ def _sent(effects: Sequence[Effect]) -> list[tuple[str, AppendEntries]]:
 # --- writes -----------------------------------------------------------------------------------------------------------------
 
 
-def _write(life: Life, core: Core, effects: Sequence[Effect], ns: int) -> None:
+def _write(life: RequestTrace, core: Core, effects: Sequence[Effect], ns: int) -> None:
     outcome = _outcome(life, effects)
     if not life.index:
         life.index = core.waiting_at.get(life.request.token, 0)
@@ -130,13 +130,13 @@ def _write(life: Life, core: Core, effects: Sequence[Effect], ns: int) -> None:
             life.once(Step("told", core.id, ns, to=to))
 
 
-def _holders(life: Life, core: Core) -> list[str]:
+def _holders(life: RequestTrace, core: Core) -> list[str]:
     """Who has the entry on disk, as far as this node knows."""
     own = [core.id] if core.durable >= life.index else []
     return own + [peer for peer, progress in core.progress.items() if progress.match >= life.index]
 
 
-def _overruled(life: Life, core: Core, effects: Sequence[Effect], ns: int) -> None:
+def _overruled(life: RequestTrace, core: Core, effects: Sequence[Effect], ns: int) -> None:
     for each in effects:
         if type(each) is Note and each.kind == "resigned":
             life.add(Step("resigned", core.id, ns, term=each.fields["term"]))
@@ -147,7 +147,7 @@ def _overruled(life: Life, core: Core, effects: Sequence[Effect], ns: int) -> No
 # --- reads ------------------------------------------------------------------------------------------------------------------
 
 
-def _read(life: Life, core: Core, event: Event, effects: Sequence[Effect], ns: int) -> None:
+def _read(life: RequestTrace, core: Core, event: Event, effects: Sequence[Effect], ns: int) -> None:
     outcome = _outcome(life, effects)
     if isinstance(outcome, NotLeader):
         life.add(Step("redirected", core.id, ns, to=outcome.leader))
@@ -170,7 +170,7 @@ def _read(life: Life, core: Core, event: Event, effects: Sequence[Effect], ns: i
         life.add(Step("applied", core.id, ns, index=outcome.index))
 
 
-def _begin_read(life: Life, core: Core, ns: int) -> None:
+def _begin_read(life: RequestTrace, core: Core, ns: int) -> None:
     """Finds out what the read waits for: a round of this leader's heartbeats, or an index that the leader is asked for."""
     token = life.request.token
     for wait in core.read_waits:
@@ -184,7 +184,7 @@ def _begin_read(life: Life, core: Core, ns: int) -> None:
             return
 
 
-def _confirm(life: Life, core: Core, event: Event, effects: Sequence[Effect], ns: int) -> None:
+def _confirm(life: RequestTrace, core: Core, event: Event, effects: Sequence[Effect], ns: int) -> None:
     for message in event.messages if type(event) is Arrived else ():
         if type(message) is AppendReply and message.round >= life.round and message.term == core.term:
             life.once(Step("acknowledged", message.follower, ns))

@@ -11,7 +11,7 @@ import msgspec
 
 from . import replication
 from .messages import Busy, Command, NotLeader, NotTransferred, Request, TimeoutNow, Transfer, Transferred
-from .replica import LEADER, Core, Handover, identity, note, reply, send
+from .replica import LEADER, Core, Handover, emit_note, identity, reply, send
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -38,7 +38,7 @@ def _begin(core: Core, token: int, target: str, now: int) -> None:
         return
     # About an election timeout, then the leader serves again (thesis 3.10): longer than a right target needs.
     core.handover = handover = Handover(target, core.term, now + core.limits.election_max, [token])
-    note(core, "transfer-begun", term=core.term, target=target)
+    emit_note(core, "transfer-begun", term=core.term, target=target)
     _tell(core, handover)
 
 
@@ -86,7 +86,7 @@ def settle(core: Core, handover: Handover, now: int) -> None:
         return
     core.handover = None
     if kept:
-        note(core, "transfer-given-up", term=core.term, target=handover.target)
+        emit_note(core, "transfer-given-up", term=core.term, target=handover.target)
     for token in handover.askers:
         if core.leader == handover.target:
             reply(core, token, Transferred(core.leader))

@@ -61,7 +61,7 @@ def encode(thing: Message | Hello | Welcome) -> bytes:
     return len(payload).to_bytes(LENGTH_BYTES, "big") + payload
 
 
-def frames(message: Message) -> Iterator[bytes]:
+def encode_frames(message: Message) -> Iterator[bytes]:
     """The frames that carry a message: one, unless its entries do not fit into one.
 
     An AppendEntries that is too long leaves as two that say the same one after the other (figure 2 lets a leader send
@@ -75,9 +75,9 @@ def frames(message: Message) -> Iterator[bytes]:
             raise
         half = len(message.entries) // 2
         head, tail = message.entries[:half], message.entries[half:]
-        yield from frames(msgspec.structs.replace(message, entries=head))
+        yield from encode_frames(msgspec.structs.replace(message, entries=head))
         moved = message.prev_index + half
-        yield from frames(
+        yield from encode_frames(
             msgspec.structs.replace(message, prev_index=moved, prev_term=head[-1].term, entries=tail),
         )
 
@@ -184,6 +184,6 @@ class FrameReader:
         return payloads
 
     @property
-    def in_the_middle(self) -> bool:
+    def has_partial_frame(self) -> bool:
         """Whether the stream, if it ended now, would end within a frame."""
         return bool(self._rest)

@@ -15,17 +15,17 @@ from random import Random
 from typing import NamedTuple, Protocol
 
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op, is_read
-from splitbrain.workloads.mix import Mix
+from splitbrain.workloads.mix import WorkloadMix
 
 NANOSECONDS = 1_000_000_000
 MILLISECOND = 1_000_000
 NEVER = 2**63 - 1
 LATEST = NANOSECONDS // 10  # arrivals that found no free worker are not made up for later, but for so much
 LONGER = 10  # so many times as long as others a patient client waits, for a single attempt
-ONE_IN = 8  # clients is patient: all others must go on if a node is silent
+LONG_TIMEOUT_CLIENT_STRIDE = 8  # clients is patient: all others must go on if a node is silent
 
 
-class Ask(NamedTuple):
+class Invocation(NamedTuple):
     """An operation to be invoked now."""
 
     op: Op
@@ -37,10 +37,10 @@ class Ask(NamedTuple):
 class Load(Protocol):
     """What a run loop takes its operations from; all times in nanoseconds from the start of the run."""
 
-    def take(self, now: int, free: Sequence[int]) -> Ask | None:
+    def next_invocation(self, now: int, free: Sequence[int]) -> Invocation | None:
         """An operation that is due by now, for a worker who is free; None if there is none."""
 
-    def due(self, free: Sequence[int]) -> int:
+    def next_due_ns(self, free: Sequence[int]) -> int:
         """When to call `take` next, if none of the others gets free before."""
 
     def observe(self, op: Op) -> None:
@@ -50,7 +50,7 @@ class Load(Protocol):
         """The reads of every key that was used, to be asked once everything has healed."""
 
 
-class Patience:
+class TimeoutSampler:
     """Draws how long a client waits: about the two means, in milliseconds."""
 
     def __init__(self, seed: int, operation_ms: int, attempt_ms: int, patient: Collection[int] = ()) -> None:
@@ -58,20 +58,20 @@ class Patience:
         self._uniform = Random(f"{seed}/patience").uniform  # noqa: S311 - a load, not a secret
         self._operation_ms, self._attempt_ms, self._patient = operation_ms, attempt_ms, patient
 
-    def draw(self, worker: int) -> tuple[int, int]:
+    def sample(self, worker: int) -> tuple[int, int]:
         """For an operation of this worker, and for one attempt."""
         deadline = round(self._operation_ms * self._uniform(0.7, 1.3))
         attempt = round(self._attempt_ms * self._uniform(0.5, 1.5))
         return (deadline * LONGER, deadline * LONGER) if worker in self._patient else (deadline, attempt)
 
 
-class Arrivals:
+class GeneratedLoad:
     """The open loop: operations at a rate, staggered evenly about it. At rate 0 the closed loop: one after another."""
 
     def __init__(
         self,
-        generator: Mix,
-        patience: Patience,
+        generator: WorkloadMix,
+        patience: TimeoutSampler,
         rate: float,
         seed: int,
         workers: int = 1,
@@ -85,7 +85,7 @@ class Arrivals:
         self._uniform = Random(f"{seed}/arrivals").uniform  # noqa: S311 - a load, not a secret
         self._next = 0
 
-    def take(self, now: int, free: Sequence[int]) -> Ask | None:
+    def next_invocation(self, now: int, free: Sequence[int]) -> Invocation | None:
         if not free or now < self._next:
             return None
         op = self._generator.next_op(now, len(free))
@@ -102,9 +102,9 @@ class Arrivals:
             worker = next(able, None)
             if worker is None:
                 self._next = max(self._next, now + MILLISECOND)
-        return None if worker is None else Ask(op, worker, *self._patience.draw(worker))
+        return None if worker is None else Invocation(op, worker, *self._patience.sample(worker))
 
-    def due(self, free: Sequence[int]) -> int:
+    def next_due_ns(self, free: Sequence[int]) -> int:
         return self._next if free else NEVER
 
     def observe(self, op: Op) -> None:

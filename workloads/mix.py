@@ -11,7 +11,7 @@ from splitbrain.workloads.generator import Generator, Op
 from splitbrain.workloads.workload import Workload
 
 
-class Mix:
+class WorkloadMix:
     """A generator over workloads whose keys do not overlap; completions go back to the workload that asked."""
 
     def __init__(self, workloads: Sequence[Workload], seed: int) -> None:

@@ -11,14 +11,14 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.workloads.arrivals import NEVER, Ask, Patience
+from splitbrain.workloads.arrivals import NEVER, Invocation, TimeoutSampler
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op
 
 NOBODY = -2  # has the process that must ask: the operation is left out
 
 
-class Planned(msgspec.Struct, frozen=True):
+class PlannedOp(msgspec.Struct, frozen=True):
     """One operation as data."""
 
     at: int  # ns from the start of the run; later if its worker is not free by then
@@ -31,10 +31,10 @@ class Planned(msgspec.Struct, frozen=True):
     attempt_ms: int = 0
 
 
-def operations_of(events: Iterable[Mapping[str, Any]]) -> tuple[Planned, ...]:
+def planned_ops_from_events(events: Iterable[Mapping[str, Any]]) -> tuple[PlannedOp, ...]:
     """The operations of a recorded history, but for the final reads, which follow from the others."""
     return tuple(
-        Planned(
+        PlannedOp(
             event["t"],
             event["worker"],
             event["workload"],
@@ -48,19 +48,19 @@ def operations_of(events: Iterable[Mapping[str, Any]]) -> tuple[Planned, ...]:
     )
 
 
-class Scripted:
+class ScriptedLoad:
     """A `Load` of planned operations. Those of a worker that is busy wait until it is free, in their order."""
 
-    def __init__(self, operations: Sequence[Planned], patience: Patience) -> None:
+    def __init__(self, operations: Sequence[PlannedOp], patience: TimeoutSampler) -> None:
         self._coming = sorted(operations, key=lambda each: each.at)[::-1]  # the next one last
-        self._waiting: list[Planned] = []  # their time has come
+        self._waiting: list[PlannedOp] = []  # their time has come
         self._patience = patience
         self._owners: dict[str, int] = {}  # lock -> the process that acquired it, where nobody else can release it
         self._asked: dict[str, list[tuple[str, Any]]] = {}  # workload -> keys and values
         for each in operations:
             self._asked.setdefault(each.workload, []).append((each.key, each.value))
 
-    def take(self, now: int, free: Sequence[int]) -> Ask | None:
+    def next_invocation(self, now: int, free: Sequence[int]) -> Invocation | None:
         while self._coming and self._coming[-1].at <= now:
             self._waiting.append(self._coming.pop())
         for place, planned in enumerate(self._waiting):
@@ -68,13 +68,13 @@ class Scripted:
                 del self._waiting[place]
                 drawn = (planned.deadline_ms, planned.attempt_ms)
                 op = Op(planned.workload, planned.f, planned.key, planned.value, process=self._who(planned))
-                return Ask(op, planned.worker, *(drawn if all(drawn) else self._patience.draw(planned.worker)))
+                return Invocation(op, planned.worker, *(drawn if all(drawn) else self._patience.sample(planned.worker)))
         return None
 
-    def due(self, free: Sequence[int]) -> int:
+    def next_due_ns(self, free: Sequence[int]) -> int:
         return self._coming[-1].at if self._coming else NEVER
 
-    def _who(self, planned: Planned) -> int:
+    def _who(self, planned: PlannedOp) -> int:
         """Who must ask. If an operation was left out, or came to another end, its lock may belong to somebody else by now."""
         if planned.f == "release" and WORKLOADS[planned.workload].owned:
             return self._owners.get(planned.key, NOBODY)

@@ -11,38 +11,46 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-from splitbrain.workloads.arrivals import MILLISECOND, NANOSECONDS, Arrivals, Ask
+from splitbrain.workloads.arrivals import MILLISECOND, NANOSECONDS, GeneratedLoad, Invocation
 from splitbrain.workloads.generator import Op
 
 TURN = 100 * MILLISECOND  # while all clients ask at once
-ALONE = 2 / 3  # of the time of turns has one operation at a time
+LATENCY_PHASE_FRACTION = 2 / 3  # of the time of turns has one operation at a time
 SHARE = 0.25  # of what a build can answer is asked of it later, when both are asked at once
 LEAST_RATE = 20.0
 
 
-class Turns:
+class AlternatingLoad:
     """A `Load` in turns at first, by a few clients that never rest in their own; later the usual one, at a rate that it can answer if it has none."""
 
     def __init__(
-        self, calm: Arrivals, usual: Arrivals, seed: int, *, first: bool, until: int, clients: range, short: int
+        self,
+        calm: GeneratedLoad,
+        usual: GeneratedLoad,
+        seed: int,
+        *,
+        first: bool,
+        until: int,
+        clients: range,
+        short: int,
     ) -> None:
         """`first`: which of the two runs this is; `until`: when the turns end; `clients`: those that ask in turns; `short`: the length of a turn before all ask at once."""
         self._calm, self._usual, self._answered = calm, usual, 0
         self._seed, self._first, self._until, self._clients = seed, first, until, clients
         self._now, self._turn, self._short = 0, short, short
 
-    def take(self, now: int, free: Sequence[int]) -> Ask | None:
-        self._now, self._turn = now, self._short if now < ALONE * self._until else TURN
+    def next_invocation(self, now: int, free: Sequence[int]) -> Invocation | None:
+        self._now, self._turn = now, self._short if now < LATENCY_PHASE_FRACTION * self._until else TURN
         if now >= self._until:
-            own_seconds = (1 - ALONE) * self._until / 2 / NANOSECONDS
+            own_seconds = (1 - LATENCY_PHASE_FRACTION) * self._until / 2 / NANOSECONDS
             self._usual.rate = self._usual.rate or max(LEAST_RATE, SHARE * self._answered / own_seconds)
-            return self._usual.take(now, free)
-        return self._calm.take(now, self._asking(free))
+            return self._usual.next_invocation(now, free)
+        return self._calm.next_invocation(now, self._asking(free))
 
     def _asking(self, free: Sequence[int]) -> list[int]:
         """The clients that may ask now, the one that has rested longest first."""
         idle = [number for number in free if number in self._clients]
-        waits = self._now < ALONE * self._until and len(idle) < len(self._clients)
+        waits = self._now < LATENCY_PHASE_FRACTION * self._until and len(idle) < len(self._clients)
         return idle if not waits and self._asks(self._now // self._turn) else []
 
     def _asks(self, turn: int) -> bool:
@@ -50,13 +58,13 @@ class Turns:
         drawn = Random(f"{self._seed}/turns/{turn // 2}").random() < 0.5  # noqa: S311 - a load, not a secret
         return (drawn == self._first) == (turn % 2 == 0)
 
-    def due(self, free: Sequence[int]) -> int:
+    def next_due_ns(self, free: Sequence[int]) -> int:
         if self._now >= self._until:
-            return self._usual.due(free)
-        return min((self._now // self._turn + 1) * self._turn, self._calm.due(self._asking(free)), self._until)
+            return self._usual.next_due_ns(free)
+        return min((self._now // self._turn + 1) * self._turn, self._calm.next_due_ns(self._asking(free)), self._until)
 
     def observe(self, op: Op) -> None:
-        self._answered += op.type == "ok" and self._now >= ALONE * self._until
+        self._answered += op.type == "ok" and self._now >= LATENCY_PHASE_FRACTION * self._until
         self._usual.observe(op)
 
     def final_ops(self) -> list[Op]:

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import Model, make_model
-from splitbrain.checker.user_models import is_own, load_model
+from splitbrain.checker.user_models import is_file_reference, load_model
 from splitbrain.workloads.generator import Generator, Op
 
 
@@ -35,7 +35,7 @@ class Workload(msgspec.Struct, frozen=True):
 
     def judge(self) -> Model:
         """The model that a history must fit."""
-        return load_model(self.model) if is_own(self.model) else make_model(self.model, **self.options)
+        return load_model(self.model) if is_file_reference(self.model) else make_model(self.model, **self.options)
 
     def asked(self, f: str) -> str:
         """The name of the request with which clients ask an operation."""

@@ -14,28 +14,28 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from .. import algorithms
-from ..budget import Budget, Meter, OutOfBudgetError
+from ..budget import Budget, BudgetMeter, OutOfBudgetError
 from ..history import FAIL, OK, Op
 from ..models.base import NOTHING, Model, State
 from ..models.lists import AppendList
 from ..models.locks import FencingLock, Mutex, OwnerLock
-from ..models.queues import Pile
+from ..models.queues import ElementContainer
 from ..models.registers import Register
-from ..models.result_checking import ResultChecking
+from ..models.result_checking import ResultCheckingModel
 from ..models.sets import GrowOnlySet
 from ..models.versioned import Versioned
 from ..sessions import guarantees
 from ..verdict import UNKNOWN, Valid, Verdict
-from . import families as family_reasons
-from . import initial_value, minimize, phrases, responses, rules, types
+from . import data_types as family_reasons
+from . import initial_value, minimize, phrases, responses, rules, type_mismatch
 from . import lists as list_reasons
 from . import registers as register_reasons
 from . import results as result_reasons
-from .first_failure import Break, break_at, first_break
-from .minimize import Core
+from .first_failure import FirstFailure, break_at, find_first_failure
+from .minimize import MinimalCore
 from .model_cache import remembering
-from .registers import Finding
-from .severity import Worst, worst
+from .registers import Diagnosis
+from .severity import WorstViolation, find_worst_violation
 from .states import Possible, possible_states
 from .value_lifetimes import story
 
@@ -45,7 +45,7 @@ _SHOWN = 200
 """How many operations of the linearizable prefix and of a core a verdict holds at most."""
 _NAMED = 4
 """More states than that which only unanswered updates may have brought are counted, not named."""
-_PLACED = 1_000
+_MAX_CLASSIFIED_OBJECTS = 1_000
 """Of more broken objects the first are asked which weaker promises they kept; the others count as undecided."""
 _LISTED = 16
 """Of a core of more operations a sentence counts the earlier ones; the verdict holds them."""
@@ -53,7 +53,7 @@ _FEW = 12
 """Evidence of more operations, with all their sources, is no core to begin with."""
 _TIMES = 9
 """Explaining may take so many times what the check took."""
-_SECONDS = 2.0
+_MIN_SECONDS = 2.0
 """What it may take in any case that the budget allows."""
 _LATE = 0.1
 """A violation that was proved at the end of the budget is explained all the same, for this part of its seconds."""
@@ -70,14 +70,14 @@ _Objects = dict[Hashable, Sequence[Op]]
 """The operations of each broken object."""
 
 
-class Broken(NamedTuple):
+class InvalidObject(NamedTuple):
     """An object that is not linearizable: its operations, and the evidence of the way that found out (none: it gave none)."""
 
     operations: Sequence[Op]
     evidence: Sequence[Op] = ()
 
 
-def explain(verdict: Verdict, model: Model, broken: Mapping[Hashable, Broken], meter: Meter) -> None:
+def explain(verdict: Verdict, model: Model, broken: Mapping[Hashable, InvalidObject], meter: BudgetMeter) -> None:
     """Fills the verdict with the evidence on the broken object whose violation came first.
 
     The proof that a history is invalid must outlive any mistake in its explanation: an exception becomes a warning.
@@ -85,9 +85,9 @@ def explain(verdict: Verdict, model: Model, broken: Mapping[Hashable, Broken], m
     budget = meter.budget
     seconds = None
     if budget.seconds is not None:
-        left = max(budget.seconds - meter.elapsed(), _LATE * budget.seconds)
-        seconds = min(left, max(_SECONDS, _TIMES * meter.elapsed()))
-    own = Meter(Budget(steps=budget.steps, seconds=seconds, bytes=budget.bytes))
+        left = max(budget.seconds - meter.elapsed_seconds(), _LATE * budget.seconds)
+        seconds = min(left, max(_MIN_SECONDS, _TIMES * meter.elapsed_seconds()))
+    own = BudgetMeter(Budget(steps=budget.steps, seconds=seconds, bytes=budget.bytes))
     try:
         known = remembering(model, own)
         found = _worst(known, broken, own)
@@ -104,15 +104,23 @@ def explain(verdict: Verdict, model: Model, broken: Mapping[Hashable, Broken], m
     verdict.reason = verdict.explanation
 
 
-def _worst(model: Model, broken: Mapping[Hashable, Broken], meter: Meter) -> dict[Hashable, Worst]:
+def _worst(
+    model: Model, broken: Mapping[Hashable, InvalidObject], meter: BudgetMeter
+) -> dict[Hashable, WorstViolation]:
     """The worst that each object shows; of many the first are asked."""
     seconds, steps = meter.seconds_left(), meter.steps_left()
-    share = meter.within(seconds=None if seconds is None else seconds / 3, steps=None if steps is None else steps // 3)
-    return {key: worst(model, *broken[key], share) for key in islice(broken, _PLACED)}
+    share = meter.make_share(
+        seconds=None if seconds is None else seconds / 3, steps=None if steps is None else steps // 3
+    )
+    return {key: find_worst_violation(model, *broken[key], share) for key in islice(broken, _MAX_CLASSIFIED_OBJECTS)}
 
 
 def _explain(
-    verdict: Verdict, model: Model, broken: Mapping[Hashable, Broken], found: Mapping[Hashable, Worst], meter: Meter
+    verdict: Verdict,
+    model: Model,
+    broken: Mapping[Hashable, InvalidObject],
+    found: Mapping[Hashable, WorstViolation],
+    meter: BudgetMeter,
 ) -> None:
     """Tells of the worst; of what is as bad, of the first."""
     gravest = min(rules.severity(each.rule or rules.STALE) for each in found.values())
@@ -147,7 +155,7 @@ class _Located(NamedTuple):
     operations: Sequence[Op]
     impossible: Op
     near: Any = None
-    found: Break | None = None
+    found: FirstFailure | None = None
 
     @property
     def end(self) -> int:
@@ -155,33 +163,33 @@ class _Located(NamedTuple):
         return self.impossible.returned or 0
 
 
-def _located(model: Model, key: Hashable, broken: Worst, meter: Meter) -> _Located:
-    if _on_arrays(model, broken.operations):
+def _located(model: Model, key: Hashable, broken: WorstViolation, meter: BudgetMeter) -> _Located:
+    if _should_use_arrays(model, broken.operations):
         near = _nearby().first_break(model, broken.operations, broken.evidence, meter)
         if near is not None:
             return _Located(key, broken.operations, near.op, near=near)
     operations = list(broken.operations)
-    found = first_break(model, key, operations, broken.evidence, meter)
+    found = find_first_failure(model, key, operations, broken.evidence, meter)
     return _Located(key, operations, found.impossible, found=found)
 
 
-def _on_arrays(model: Model, operations: Sequence[Op]) -> bool:
+def _should_use_arrays(model: Model, operations: Sequence[Op]) -> bool:
     """Whether arrays pay."""
-    return len(operations) >= algorithms.COMPILED_FROM and isinstance(model, Register)
+    return len(operations) >= algorithms.MIN_OPS_FOR_COMPILED_SEARCH and isinstance(model, Register)
 
 
 def _nearby() -> Any:
     return importlib.import_module(".local_window", __package__)  # by name and only now: numba takes a second
 
 
-def _explain_nearby(verdict: Verdict, model: Model, first: _Located, objects: _Objects, meter: Meter) -> None:
+def _explain_nearby(verdict: Verdict, model: Model, first: _Located, objects: _Objects, meter: BudgetMeter) -> None:
     """Explains a large register by the operations around the impossible one."""
     nearby, found = _nearby(), first.near
     last, state = found.tail(_SHOWN)
     _fill_prefix(verdict, model, 0 if found.order is None else len(found.order), last, last, state)
     cut = nearby.near(found, first.key)
     told = story(model, cut.prefix)
-    finding = register_reasons.find(first.impossible, told, nearby.sources(found, objects[first.key])) or Finding(
+    finding = register_reasons.find(first.impossible, told, nearby.sources(found, objects[first.key])) or Diagnosis(
         "", []
     )
     core = minimize.argued(model, cut, finding.core, meter, anywhere=finding.anywhere) if finding.core else None
@@ -195,14 +203,16 @@ def _explain_nearby(verdict: Verdict, model: Model, first: _Located, objects: _O
     _tell(verdict, model, cut, reason, objects, meter)
 
 
-def _explain_at_length(verdict: Verdict, model: Model, first: Break, objects: _Objects, meter: Meter) -> None:
+def _explain_at_length(
+    verdict: Verdict, model: Model, first: FirstFailure, objects: _Objects, meter: BudgetMeter
+) -> None:
     """Explains whatever it is by all operations of the object."""
     everything = objects[first.key]
     if isinstance(first.before, Valid):
         with contextlib.suppress(OutOfBudgetError):
             _fill_prefix_from_the_start(verdict, model, first.before.witness, first.relevant)
     left = meter.seconds_left()
-    possible = possible_states(model, first, meter.within(seconds=None if left is None else left / 3))
+    possible = possible_states(model, first, meter.make_share(seconds=None if left is None else left / 3))
     finding, core = _finding(model, first, everything, meter)
     _tell(verdict, model, first, _Reason(possible, finding, core, everything), objects, meter)
     if core is None and minimize.contradicts(model, everything):
@@ -216,12 +226,14 @@ class _Reason(NamedTuple):
     """What was possible, why, what shows it, and at least the operations of the core as they were recorded."""
 
     possible: Possible
-    finding: Finding
-    core: Core | None
+    finding: Diagnosis
+    core: MinimalCore | None
     recorded: Sequence[Op]
 
 
-def _tell(verdict: Verdict, model: Model, first: Break, reason: _Reason, objects: _Objects, meter: Meter) -> None:
+def _tell(
+    verdict: Verdict, model: Model, first: FirstFailure, reason: _Reason, objects: _Objects, meter: BudgetMeter
+) -> None:
     """Puts the reason in the verdict, and in words."""
     possible, finding, core, recorded = reason
     finding = _named(model, first.impossible, finding, verdict.rule)
@@ -231,7 +243,7 @@ def _tell(verdict: Verdict, model: Model, first: Break, reason: _Reason, objects
     if core is not None:
         verdict.core = _core_rows(core, recorded)
         verdict.core_from = "any state" if core.anywhere else "the initial state"
-    mixed = types.says(model, first.impossible, objects[first.key], meter)
+    mixed = type_mismatch.says(model, first.impossible, objects[first.key], meter)
     because = "; ".join(text for text in (finding.because, mixed) if text)
     verdict.explanation = _sentence(model, first, reason._replace(finding=finding._replace(because=because)))
     # A value that a failed operation would have brought has a likelier source than the beginning.
@@ -241,23 +253,25 @@ def _tell(verdict: Verdict, model: Model, first: Break, reason: _Reason, objects
         verdict.explanation += f" {beginning}"
 
 
-def _named(model: Model, impossible: Op, finding: Finding, worst_of_all: str) -> Finding:
+def _named(model: Model, impossible: Op, finding: Diagnosis, worst_of_all: str) -> Diagnosis:
     """The finding by the name of what the whole object shows, where that says more."""
     if worst_of_all == rules.LOST:
         newer = "has it" if isinstance(model, AppendList | GrowOnlySet) else "returned anything newer"
-        later = f", and no later read {newer}" if finding.because and not isinstance(model, Pile) else ""
+        later = f", and no later read {newer}" if finding.because and not isinstance(model, ElementContainer) else ""
         return finding._replace(rule=rules.LOST, because=finding.because + later)
     is_old = worst_of_all == rules.STALE and impossible.type == OK and model.readonly(impossible)
     return finding._replace(rule=rules.STALE) if is_old and finding.rule in _UNNAMED else finding
 
 
-def _place(verdict: Verdict, model: Model, broken: Mapping[Hashable, Broken], found: Mapping[Hashable, Worst]) -> None:
+def _place(
+    verdict: Verdict, model: Model, broken: Mapping[Hashable, InvalidObject], found: Mapping[Hashable, WorstViolation]
+) -> None:
     """Says which weaker promises were kept."""
     undecided = sum(1 for row in verdict.per_key if row["verdict"] == UNKNOWN)
-    operations = {key: broken[key].operations for key in islice(broken, _PLACED)}
+    operations = {key: broken[key].operations for key in islice(broken, _MAX_CLASSIFIED_OBJECTS)}
     undecided += len(broken) - len(operations)
     lost = {key: each.lost for key, each in found.items()}
-    verdict.promises = guarantees.judge(model, operations, undecided_keys=undecided, lost=lost)
+    verdict.promises = guarantees.summarize_guarantees(model, operations, undecided_keys=undecided, lost=lost)
     if verdict.promises["sentence"]:
         verdict.explanation += f" {verdict.promises['sentence']}"
 
@@ -291,14 +305,16 @@ def _clipped(model: Model, state: State) -> str:
     return text if len(text) <= _SHOWN else f"{text[:90]} ... {text[-90:]}"
 
 
-def _finding(model: Model, first: Break, everything: Sequence[Op], meter: Meter) -> tuple[Finding, Core | None]:
+def _finding(
+    model: Model, first: FirstFailure, everything: Sequence[Op], meter: BudgetMeter
+) -> tuple[Diagnosis, MinimalCore | None]:
     """Why, and the operations that show it: by an argument where the values allow one, else by a search."""
-    found: Finding | None = None
+    found: Diagnosis | None = None
     if isinstance(model, Register) and not any(op.f == "append" for op in first.prefix):
         found = register_reasons.find(first.impossible, story(model, first.prefix), everything)
     elif isinstance(model, AppendList):
         found = list_reasons.find(model, first.impossible, first.prefix, everything)
-    elif isinstance(model, Versioned | ResultChecking):
+    elif isinstance(model, Versioned | ResultCheckingModel):
         found = result_reasons.find(model, first.impossible, first.prefix)
     else:
         found = family_reasons.find(model, first.impossible, first.prefix, everything)
@@ -309,10 +325,10 @@ def _finding(model: Model, first: Break, everything: Sequence[Op], meter: Meter)
     if core is None and first.evidence and all(model.effect(op) is not None for op in first.prefix):
         evidence = minimize.with_sources(model, first, first.evidence)
         core = minimize.argued(model, first, evidence, meter) if len(evidence) <= _FEW else None
-    return found or Finding("", []), core or minimize.searched(model, first, meter)
+    return found or Diagnosis("", []), core or minimize.searched(model, first, meter)
 
 
-def _core_rows(core: Core, everything: Sequence[Op]) -> list[dict[str, Any]]:
+def _core_rows(core: MinimalCore, everything: Sequence[Op]) -> list[dict[str, Any]]:
     """The operations of a core as they were recorded, each with what it is taken as.
 
     ok, info (its answer is not needed) or fail; write: a cas, of which the new value is needed alone; part: a read, of
@@ -327,7 +343,7 @@ def _core_rows(core: Core, everything: Sequence[Op]) -> list[dict[str, Any]]:
     return rows
 
 
-def _sentence(model: Model, first: Break, reason: _Reason) -> str:
+def _sentence(model: Model, first: FirstFailure, reason: _Reason) -> str:
     """One or two sentences: what was answered, what was possible, why."""
     possible, because = reason.possible, reason.finding.because
     answered = responses.headline(model, first.impossible)
@@ -359,7 +375,7 @@ def _left(model: Model, impossible: Op, possible: Possible) -> str:
         return "no order of the operations allows that"
     if not possible.states:
         return "no order of the operations explains that"
-    inner = model.model if isinstance(model, ResultChecking) else model
+    inner = model.model if isinstance(model, ResultCheckingModel) else model
     what = "the lock " if isinstance(inner, Mutex | OwnerLock | FencingLock) else ""
     return f"{'every order of the operations leaves' if possible.complete else 'the orders that were tried leave'} {what}{_states(model, possible)}"
 
@@ -372,11 +388,13 @@ def _allows(model: Model, possible: Possible, impossible: Op) -> bool:
 
 def _states(model: Model, possible: Possible) -> str:
     """The states in words; those that only unanswered updates may have brought are counted where they are many."""
-    texts = [phrases.clip(model.describe(state)) for state in possible.states]
+    texts = [phrases.shorten(model.describe(state)) for state in possible.states]
     sure = len(texts) - possible.unanswered
     if possible.unanswered > _NAMED and sure:
-        return phrases.one_of([*texts[:sure], f"what one of {possible.unanswered} unanswered updates would leave"])
-    return phrases.one_of(texts)
+        return phrases.join_alternatives(
+            [*texts[:sure], f"what one of {possible.unanswered} unanswered updates would leave"]
+        )
+    return phrases.join_alternatives(texts)
 
 
 def _listed(model: Model, reason: _Reason) -> str:

@@ -13,17 +13,17 @@ from typing import NamedTuple
 import msgspec
 
 from .. import algorithms
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..history import FAIL, INFO, Op
 from ..models.base import Model
-from ..search.problem import matters
+from ..search.problem import can_affect_verdict
 from ..verdict import Invalid, Outcome, Valid
 
 _STEPS_BACK = 3
 """How often the prefix before the end of the evidence is tried; then it leads back only step by step, and bisecting is quicker."""
 
 
-class Break(NamedTuple):
+class FirstFailure(NamedTuple):
     """An object that is not linearizable, cut at the first event that nothing explains.
 
     `evidence` shows that the prefix is impossible, where a way gave some. `before` is what came out for all that happened
@@ -45,7 +45,7 @@ class Break(NamedTuple):
         return isinstance(self.before, Valid)
 
 
-def cut(model: Model, operations: Sequence[Op], end: int) -> list[Op]:
+def prefix_at(model: Model, operations: Sequence[Op], end: int) -> list[Op]:
     """What is known of some operations when the event at `end` has just happened.
 
     Open updates have no answer yet. Open reads say nothing; a taking that finds nothing in the end is none of them, as long as it
@@ -57,31 +57,33 @@ def cut(model: Model, operations: Sequence[Op], end: int) -> list[Op]:
             continue
         if op.returned is None or op.returned <= end:
             kept.append(op)
-        elif op.type != FAIL and not model.readonly(asked := unanswered(op)):
+        elif op.type != FAIL and not model.readonly(asked := as_indeterminate(op)):
             kept.append(asked)
     return kept
 
 
-def unanswered(op: Op) -> Op:
+def as_indeterminate(op: Op) -> Op:
     """The operation as if its answer had never come: what is known of it at first, and less than what is known in the end."""
     return msgspec.structs.replace(op, type=INFO, result=None, result_fields=None, error=None, returned=None)
 
 
-def first_break(model: Model, key: Hashable, operations: Sequence[Op], evidence: Sequence[Op], meter: Meter) -> Break:
+def find_first_failure(
+    model: Model, key: Hashable, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
+) -> FirstFailure:
     """The first bad prefix of operations that have no order; there is one, since prefixes of valid ones are valid.
 
     (Herlihy & Wing 1990, section 2: linearizability is prefix-closed.) If the evidence of an impossible prefix ends with an
     event, the prefix before this event is tried next: mostly it is valid, and then that was the first. Else the returns
     are bisected.
     """
-    relevant = [op for op in operations if matters(model, op)]
+    relevant = [op for op in operations if can_affect_verdict(model, op)]
     returns = sorted(op.returned for op in relevant if op.returned is not None)
     before: Outcome | None = None
     proof = tuple(evidence)
 
     def refuted(end: int) -> int | None:
         nonlocal before, proof
-        outcome = algorithms.decide(model, cut(model, relevant, end), meter)
+        outcome = algorithms.decide(model, prefix_at(model, relevant, end), meter)
         if isinstance(outcome, Invalid):
             proof = outcome.evidence
             return _end_of(proof)
@@ -90,7 +92,7 @@ def first_break(model: Model, key: Hashable, operations: Sequence[Op], evidence:
 
     end = returns[first_bad(returns, _end_of(proof), refuted)]
     if before is None:
-        before = algorithms.decide(model, cut(model, relevant, end - 1), meter)
+        before = algorithms.decide(model, prefix_at(model, relevant, end - 1), meter)
     return _at(model, key, relevant, end, proof)._replace(before=before)
 
 
@@ -114,19 +116,19 @@ def first_bad(returns: Sequence[int], last: int, refuted: Callable[[int], int | 
     return high
 
 
-def break_at(model: Model, key: Hashable, operations: Sequence[Op], end: int, meter: Meter) -> Break:
+def break_at(model: Model, key: Hashable, operations: Sequence[Op], end: int, meter: BudgetMeter) -> FirstFailure:
     """The break of operations of which is known that their first impossible event is the one at `end`."""
-    relevant = [op for op in operations if matters(model, op)]
-    before = algorithms.decide(model, cut(model, relevant, end - 1), meter)
+    relevant = [op for op in operations if can_affect_verdict(model, op)]
+    before = algorithms.decide(model, prefix_at(model, relevant, end - 1), meter)
     return _at(model, key, relevant, end, ())._replace(before=before)
 
 
-def _at(model: Model, key: Hashable, relevant: list[Op], end: int, proof: Sequence[Op]) -> Break:
+def _at(model: Model, key: Hashable, relevant: list[Op], end: int, proof: Sequence[Op]) -> FirstFailure:
     impossible = next(op for op in relevant if op.returned == end)
-    prefix = cut(model, relevant, end)
+    prefix = prefix_at(model, relevant, end)
     known = {op.invoked for op in prefix}
     within = all(op.invoked in known and (op.returned or 0) <= end for op in proof)
-    return Break(key, relevant, impossible, prefix, tuple(proof) if within else (), None)
+    return FirstFailure(key, relevant, impossible, prefix, tuple(proof) if within else (), None)
 
 
 def _end_of(evidence: Sequence[Op]) -> int:

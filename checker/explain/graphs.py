@@ -13,7 +13,7 @@ REAL_TIME = "real time"
 FORCED = "forced"
 
 
-def graph(core: Sequence[Mapping[str, Any]]) -> Any:
+def build_core_graph(core: Sequence[Mapping[str, Any]]) -> Any:
     """A `networkx.MultiDiGraph` of the core: a node for each operation (its place in the core), with its row as attributes.
 
     Edges have `kind`: "real time" (it returned before the other was invoked; without those that follow from others), or

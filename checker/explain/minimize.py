@@ -16,14 +16,14 @@ from typing import NamedTuple
 import msgspec
 
 from .. import algorithms
-from ..budget import Budget, Meter, OutOfBudgetError
+from ..budget import Budget, BudgetMeter, OutOfBudgetError
 from ..history import FAIL, OK, Op
 from ..models.base import NOTHING, Model, State
 from ..models.lists import AppendList
 from ..models.registers import Register
 from . import lists
 from .exhaustive import has_order
-from .first_failure import Break, unanswered
+from .first_failure import FirstFailure, as_indeterminate
 from .value_lifetimes import brings, story
 
 _TRIAL_STEPS = 2_000
@@ -40,7 +40,7 @@ _ELSEWHERE = object()
 Trial = Callable[[Sequence[Op]], bool]
 
 
-class Core(NamedTuple):
+class MinimalCore(NamedTuple):
     """Operations that are impossible together, as they are taken.
 
     `anywhere`: whatever the state was before them; else they begin as the model does.
@@ -64,8 +64,8 @@ def required(model: Model, operations: Sequence[Op]) -> list[State]:
 
 
 def argued(
-    model: Model, first: Break, operations: Sequence[Op], meter: Meter, *, anywhere: bool = False
-) -> Core | None:
+    model: Model, first: FirstFailure, operations: Sequence[Op], meter: BudgetMeter, *, anywhere: bool = False
+) -> MinimalCore | None:
     """A core from operations that an argument names; None if they are not impossible by themselves.
 
     Of operations that are not in the prefix, failed ones only show where a value did not come from; others began too late.
@@ -74,7 +74,7 @@ def argued(
     prefix = [op for op in first.prefix if op.invoked in named]
     known = {op.invoked for op in prefix}
     outside = [op for op in operations if op.invoked not in known]
-    late = [unanswered(op) for op in outside if op.type != FAIL]
+    late = [as_indeterminate(op) for op in outside if op.type != FAIL]
     failed = [op for op in outside if op.type == FAIL]
     if isinstance(model, AppendList):
         taken = lists.projected(model, prefix, first.prefix)
@@ -84,10 +84,10 @@ def argued(
     if not taken or not trial(taken + late):
         return None
     kept = _minimal(model, taken + late, first.impossible, trial, meter)
-    return _checked(model, Core(sorted(kept + failed, key=lambda op: op.invoked), anywhere=anywhere))
+    return _checked(model, MinimalCore(sorted(kept + failed, key=lambda op: op.invoked), anywhere=anywhere))
 
 
-def with_sources(model: Model, first: Break, evidence: Sequence[Op]) -> list[Op]:
+def with_sources(model: Model, first: FirstFailure, evidence: Sequence[Op]) -> list[Op]:
     """The evidence and all that brought what it asks for, and so on: why a way leaves these out is in its own theorem."""
     told = story(model, first.prefix)
     named = {op.invoked for op in evidence}
@@ -101,7 +101,7 @@ def with_sources(model: Model, first: Break, evidence: Sequence[Op]) -> list[Op]
     return [op for op in first.prefix if op.invoked in named]
 
 
-def searched(model: Model, first: Break, meter: Meter) -> Core | None:
+def searched(model: Model, first: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
     """A core found by leaving out what is not needed, in ever smaller pieces; None if not even the whole was refuted in time."""
     assignment = all(model.effect(op) is not None for op in first.prefix[-2 * _WHOLE :])
     if assignment and len(first.prefix) > _WHOLE:
@@ -111,10 +111,10 @@ def searched(model: Model, first: Break, meter: Meter) -> Core | None:
     trial = _from_the_start(model, meter)
     if first.since >= 0 or not trial(first.prefix):
         return None
-    return _checked(model, Core(_minimal(model, first.prefix, first.impossible, trial, meter)))
+    return _checked(model, MinimalCore(_minimal(model, first.prefix, first.impossible, trial, meter)))
 
 
-def _checked(model: Model, core: Core) -> Core | None:
+def _checked(model: Model, core: MinimalCore) -> MinimalCore | None:
     """The core, if the independent search agrees or is not done in time; a core that has an order is none."""
     states = required(model, core.operations) if core.anywhere else [model.init]
     return None if any(_fits(model, core.operations, state) for state in states) else core
@@ -133,23 +133,23 @@ def _fits(model: Model, operations: Sequence[Op], init: State) -> bool | None:
         return None
 
 
-def _from_the_start(model: Model, meter: Meter) -> Trial:
-    return lambda operations: algorithms.refuted(model, operations, _trial_meter(meter))
+def _from_the_start(model: Model, meter: BudgetMeter) -> Trial:
+    return lambda operations: algorithms.can_refute(model, operations, _trial_meter(meter))
 
 
-def _from_anywhere(model: Model, meter: Meter) -> Trial:
+def _from_anywhere(model: Model, meter: BudgetMeter) -> Trial:
     def trial(operations: Sequence[Op]) -> bool:
         states = required(model, operations)
-        return all(algorithms.refuted(starting(model, state), operations, _trial_meter(meter)) for state in states)
+        return all(algorithms.can_refute(starting(model, state), operations, _trial_meter(meter)) for state in states)
 
     return trial
 
 
-def _trial_meter(meter: Meter) -> Meter:
-    return Meter(Budget(steps=_TRIAL_STEPS, seconds=None, bytes=meter.budget.bytes))
+def _trial_meter(meter: BudgetMeter) -> BudgetMeter:
+    return BudgetMeter(Budget(steps=_TRIAL_STEPS, seconds=None, bytes=meter.budget.bytes))
 
 
-def _windowed(model: Model, first: Break, meter: Meter) -> Core | None:
+def _windowed(model: Model, first: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
     """A core from the last operations before the break, whatever the state was before them (assignment form).
 
     In any linearization let s be the state at the moment `since`. From s there is an order of what was invoked later, of
@@ -159,11 +159,11 @@ def _windowed(model: Model, first: Break, meter: Meter) -> Core | None:
     trial = _from_anywhere(model, meter)
     returns = sorted(op.returned for op in first.prefix if op.returned is not None and op.returned > first.since)
     width = _WINDOW
-    while width < len(returns) and not meter.is_used_up():
+    while width < len(returns) and not meter.is_exhausted():
         since = returns[-width]
         window = _visible(model, _since(model, first.prefix, since))
         if all(model.effect(op) is not None for op in window) and trial(window):
-            return Core(_minimal(model, window, first.impossible, trial, meter), anywhere=True)
+            return MinimalCore(_minimal(model, window, first.impossible, trial, meter), anywhere=True)
         width *= 2
     return None
 
@@ -175,17 +175,17 @@ def _since(model: Model, prefix: Sequence[Op], since: int) -> list[Op]:
         if op.invoked > since or op.returned is None:
             kept.append(op)
         elif op.returned > since and not model.readonly(op):
-            kept.append(unanswered(op))
+            kept.append(as_indeterminate(op))
     return kept
 
 
-def _minimal(model: Model, operations: Sequence[Op], impossible: Op, trial: Trial, meter: Meter) -> list[Op]:
+def _minimal(model: Model, operations: Sequence[Op], impossible: Op, trial: Trial, meter: BudgetMeter) -> list[Op]:
     """Weakens pieces while the rest stays impossible, half as large pieces each time, then one by one until nothing gives."""
     kept = _visible(model, operations)
     size = max(1, len(kept) // 2)
-    while not meter.is_used_up():
+    while not meter.is_exhausted():
         begin, before = 0, kept
-        while begin < len(kept) and not meter.is_used_up():
+        while begin < len(kept) and not meter.is_exhausted():
             weaker = _visible(model, _weakened(model, kept, begin, begin + size, impossible))
             if weaker != kept and trial(weaker):
                 begin = max(0, begin - (len(kept) - len(weaker)) + size)
@@ -204,8 +204,8 @@ def _weakened(model: Model, operations: Sequence[Op], begin: int, end: int, impo
     for place, op in enumerate(operations):
         if not begin <= place < end or op.invoked == impossible.invoked:
             kept.append(op)
-        elif op.type != FAIL and not model.readonly(op) and not model.readonly(unanswered(op)):
-            kept.append(op if op.returned is None else unanswered(op))
+        elif op.type != FAIL and not model.readonly(op) and not model.readonly(as_indeterminate(op)):
+            kept.append(op if op.returned is None else as_indeterminate(op))
     return kept
 
 
@@ -218,7 +218,7 @@ def _visible(model: Model, operations: Sequence[Op]) -> list[Op]:
     return [op for op in operations if op.returned is not None or brings(told.effects[op.invoked]) in wanted]
 
 
-def _trusting(model: Model, first: Break, operations: Sequence[Op]) -> list[Op]:
+def _trusting(model: Model, first: FirstFailure, operations: Sequence[Op]) -> list[Op]:
     """The operations without what they require, where that was there but none of them brings it.
 
     A cas counts as the write of its new value then: the write is legal wherever the cas was, and leaves the same state. A

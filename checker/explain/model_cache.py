@@ -6,13 +6,13 @@ import copy
 from collections.abc import Callable
 from typing import Any
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..history import Op
 from ..models.base import Model, State
 from ..models.user_model_guard import with_declared_fields
 
 
-def remembering(model: Model, meter: Meter) -> Model:
+def remembering(model: Model, meter: BudgetMeter) -> Model:
     """The same model, asked once for each operation about its effect and whether it is read-only.
 
     Its `step` raises `OutOfBudgetError` when the seconds are used up: a user's may be slow, and most of what explains a
@@ -29,9 +29,9 @@ def remembering(model: Model, meter: Meter) -> Model:
     return other
 
 
-def _watched(model: Model, meter: Meter) -> Callable[[State, Op], State | None]:
+def _watched(model: Model, meter: BudgetMeter) -> Callable[[State, Op], State | None]:
     def watched(state: State, op: Op) -> State | None:
-        meter.look_at_clock()
+        meter.check_deadline()
         return model.step(state, with_declared_fields(model, op))
 
     return watched

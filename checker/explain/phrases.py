@@ -18,51 +18,51 @@ _ANSWERING = frozenset({"read", "get", "dequeue", "pop", "generate"})
 """Functions that ask for nothing but an answer."""
 
 
-def value(thing: Any) -> str:
+def format_value(thing: Any) -> str:
     """A value, cut in the middle where it is long."""
-    return clip(show(freeze(thing)))
+    return shorten(show(freeze(thing)))
 
 
-def clip(text: str) -> str:
+def shorten(text: str) -> str:
     """A text without its middle where it is long."""
     return text if len(text) <= LONGEST else f"{text[: LONGEST // 2]} ... {text[-LONGEST // 2 :]}"
 
 
-def action(op: Op) -> str:
+def describe_request(op: Op) -> str:
     """What was asked: write 2, cas from 3 to 4, append of 5, read; of a transaction with what it read."""
     if op.f == "cas":
-        return f"cas from {value(op.value[0])} to {value(op.value[1])}"
+        return f"cas from {format_value(op.value[0])} to {format_value(op.value[1])}"
     if op.f == "txn":
-        return f"txn {value(op.result if op.type == OK else op.value)}"
+        return f"txn {format_value(op.result if op.type == OK else op.value)}"
     if op.f == "append":
-        return f"append of {value(op.value)}"
-    return op.f if op.value is None or op.f in {"read", "get", "delete"} else f"{op.f} {value(op.value)}"
+        return f"append of {format_value(op.value)}"
+    return op.f if op.value is None or op.f in {"read", "get", "delete"} else f"{op.f} {format_value(op.value)}"
 
 
-def named(op: Op) -> str:
+def describe_with_end(op: Op) -> str:
     """The operation with what tells it from others: write 2 (process 1, completed at 11.870 s)."""
     if op.returned is None:
-        return f"{action(op)} (process {op.process}, invoked {start(op)}, never answered)"
-    return f"{action(op)} (process {op.process}, {'failed' if op.type == FAIL else 'completed'} {end(op)})"
+        return f"{describe_request(op)} (process {op.process}, invoked {at_start(op)}, never answered)"
+    return f"{describe_request(op)} (process {op.process}, {'failed' if op.type == FAIL else 'completed'} {at_end(op)})"
 
 
-def begun(op: Op) -> str:
+def describe_with_start(op: Op) -> str:
     """As `named`, with its beginning: write 2 (process 1, invoked at 11.870 s)."""
-    return f"{action(op)} (process {op.process}, invoked {start(op)})"
+    return f"{describe_request(op)} (process {op.process}, invoked {at_start(op)})"
 
 
-def seen(op: Op) -> str:
+def describe_with_interval(op: Op) -> str:
     """The operation with its answer and its whole time: read 1 (process 1, 0.100 to 0.250 s)."""
-    what = action(op)
+    what = describe_request(op)
     if op.f in _ANSWERING and op.type == OK:
-        what = f"{op.f} {value(op.result)}"
+        what = f"{op.f} {format_value(op.result)}"
     elif op.type == FAIL:
         what = f"refused {what}"
     elif op.type == OK and isinstance(op.result, bool):
-        what = f"{what} -> {value(op.result)}"
+        what = f"{what} -> {format_value(op.result)}"
     if op.returned is None:
-        return f"{what} (process {op.process}, from {start(op).removeprefix('at ')} on, never answered)"
-    first, last = (text.removeprefix("at ") for text in (start(op), end(op)))
+        return f"{what} (process {op.process}, from {at_start(op).removeprefix('at ')} on, never answered)"
+    first, last = (text.removeprefix("at ") for text in (at_start(op), at_end(op)))
     if last.endswith(" s"):
         first = first.removesuffix(" s")
     if first.partition(" ")[0] == last.partition(" ")[0] and not last.endswith(" s"):
@@ -71,40 +71,38 @@ def seen(op: Op) -> str:
     return f"{what} (process {op.process}, {span})"
 
 
-def answered(op: Op) -> str:
+def describe_response(op: Op) -> str:
     """The operation and its answer as the beginning of a sentence."""
-    where = f"process {op.process}" + ("" if op.key is None else f" of key {key(op)}")
+    where = f"process {op.process}" + ("" if op.key is None else f" of key {format_key(op)}")
     if op.line is not None and op.invoke_time is not None and op.invoke_index is None:
         where += f" (line {op.line})"  # The file may write its times in another unit or zone.
     if op.type == FAIL and op.f == "cas":
-        return f"Cas from {value(op.value[0])} to {value(op.value[1])} by {where} was refused {end(op)}, since it met {value(op.error[1])}"
+        return f"Cas from {format_value(op.value[0])} to {format_value(op.value[1])} by {where} was refused {at_end(op)}, since it met {format_value(op.error[1])}"
     if op.f in {"dequeue", "pop"} and op.result is None:
-        return f"{op.f.capitalize()} by {where} found nothing {end(op)}"
+        return f"{op.f.capitalize()} by {where} found nothing {at_end(op)}"
     if op.type == OK and isinstance(op.result, bool) and op.f in {"add", "remove", "contains"}:
-        return f"{action(op)[0].upper()}{action(op)[1:]} by {where} was answered {value(op.result)} {end(op)}"
+        return f"{describe_request(op)[0].upper()}{describe_request(op)[1:]} by {where} was answered {format_value(op.result)} {at_end(op)}"
     if op.f in _ANSWERING:
-        return f"{op.f.capitalize()} by {where} returned {value(op.result)} {end(op)}"
-    return (
-        f"{action(op)[0].upper()}{action(op)[1:]} by {where} {'succeeded' if op.type == OK else 'was sent'} {end(op)}"
-    )
+        return f"{op.f.capitalize()} by {where} returned {format_value(op.result)} {at_end(op)}"
+    return f"{describe_request(op)[0].upper()}{describe_request(op)[1:]} by {where} {'succeeded' if op.type == OK else 'was sent'} {at_end(op)}"
 
 
-def key(op: Op) -> str:
+def format_key(op: Op) -> str:
     """The key, a string without quotes."""
-    return op.key if isinstance(op.key, str) else value(op.key)
+    return op.key if isinstance(op.key, str) else format_value(op.key)
 
 
-def start(op: Op) -> str:
+def at_start(op: Op) -> str:
     """Says when the operation was invoked."""
     return at_time(op.invoke_time, op.invoke_index, op.invoked)
 
 
-def end(op: Op) -> str:
+def at_end(op: Op) -> str:
     """Says when the operation completed."""
     return at_time(op.return_time, op.return_index, op.returned)
 
 
-def one_of(texts: Sequence[str], limit: int = 8) -> str:
+def join_alternatives(texts: Sequence[str], limit: int = 8) -> str:
     """2, or 2 or 3, or 2, 3 or 4; cut where there are many."""
     if len(texts) > limit:
         return ", ".join(texts[:limit]) + f" or one of {len(texts) - limit} more"

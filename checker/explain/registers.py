@@ -21,7 +21,7 @@ _NEVER = 1 << 62
 _READS = {"read", "get"}
 
 
-class Finding(NamedTuple):
+class Diagnosis(NamedTuple):
     """A sentence's second half, and the operations that it rests on (none: they have yet to be searched for).
 
     `anywhere`: they are impossible whatever the state was before them. `rule`: what was broken, one of `rules.py`.
@@ -33,7 +33,7 @@ class Finding(NamedTuple):
     rule: str = rules.NO_ORDER
 
 
-def find(impossible: Op, told: Story, everything: Sequence[Op]) -> Finding | None:
+def find(impossible: Op, told: Story, everything: Sequence[Op]) -> Diagnosis | None:
     """Why `impossible`, the last event of what is `told`, fits no order; None if it takes more than values produced once.
 
     `everything` are all operations of the object, those of later and failed ones included.
@@ -41,7 +41,9 @@ def find(impossible: Op, told: Story, everything: Sequence[Op]) -> Finding | Non
     model = told.model
     effect = model.effect(impossible)
     if effect is None and impossible.type == FAIL:
-        return Finding("a cas that meets the value it expects is not refused", [impossible], rule=rules.REFUSED_WRONGLY)
+        return Diagnosis(
+            "a cas that meets the value it expects is not refused", [impossible], rule=rules.REFUSED_WRONGLY
+        )
     if effect is None or effect.requires is NOTHING:
         return None
     wanted = effect.requires
@@ -52,12 +54,12 @@ def find(impossible: Op, told: Story, everything: Sequence[Op]) -> Finding | Non
         return _outlived(told, impossible, mine.producers)
     others = [op for op in mine.witnesses if op is not impossible and told.takes(op)]
     if others and told.takes(impossible):
-        took = f"{phrases.named(others[0])} replaced {model.describe(wanted)} as well, and nothing brought it back"
-        return Finding(took, distinct([mine.producer, others[0], impossible]), rule=rules.REPLACED_TWICE)
+        took = f"{phrases.describe_with_end(others[0])} replaced {model.describe(wanted)} as well, and nothing brought it back"
+        return Diagnosis(took, distinct([mine.producer, others[0], impossible]), rule=rules.REPLACED_TWICE)
     return _overwritten(told, impossible, wanted) or _outlived(told, impossible, mine.producers)
 
 
-def _outlived(told: Story, impossible: Op, producers: Sequence[Op]) -> Finding | None:
+def _outlived(told: Story, impossible: Op, producers: Sequence[Op]) -> Diagnosis | None:
     """A value that several operations brought, all of which were over before an update that was over before this began."""
     if not producers:
         return None
@@ -74,15 +76,15 @@ def _outlived(told: Story, impossible: Op, producers: Sequence[Op]) -> Finding |
                 text = told.model.describe(told.effects[impossible.invoked].requires)
                 newest = max(producers, key=lambda each: each.returned or 0)
                 because = (
-                    f"nothing brought {text} after {phrases.named(newest)}, and {phrases.named(op)} replaced it before "
+                    f"nothing brought {text} after {phrases.describe_with_end(newest)}, and {phrases.describe_with_end(op)} replaced it before "
                     f"{'the read' if impossible.f in _READS else 'it'} began"
                 )
                 rule = rules.STALE if impossible.f in _READS else rules.REPLACED_TWICE
-                return Finding(because, distinct([newest, op, impossible]), anywhere=True, rule=rule)
+                return Diagnosis(because, distinct([newest, op, impossible]), anywhere=True, rule=rule)
     return None
 
 
-def _never(model: Model, impossible: Op, wanted: State, everything: Sequence[Op]) -> Finding:
+def _never(model: Model, impossible: Op, wanted: State, everything: Sequence[Op]) -> Diagnosis:
     """The value came from nowhere, from a failed operation, or from the future."""
     text = model.describe(wanted)
     end = impossible.returned or 0
@@ -90,12 +92,12 @@ def _never(model: Model, impossible: Op, wanted: State, everything: Sequence[Op]
     failed = [op for op in earlier if wanted in written(op)]
     later = story(model, (op for op in everything if op.type != FAIL)).of(wanted).producers
     if failed:
-        because = f"{text} could only come from {phrases.named(failed[0])}, which was answered as failed"
-        return Finding(because, [failed[0], impossible], rule=rules.REFUSED)
+        because = f"{text} could only come from {phrases.describe_with_end(failed[0])}, which was answered as failed"
+        return Diagnosis(because, [failed[0], impossible], rule=rules.REFUSED)
     if later:
-        because = f"{text} was written only later, by {phrases.begun(later[0])}"
-        return Finding(because, [impossible, later[0]], rule=rules.EARLY)
-    return Finding(f"no operation ever wrote {text}", [impossible], rule=rules.INVENTED)
+        because = f"{text} was written only later, by {phrases.describe_with_start(later[0])}"
+        return Diagnosis(because, [impossible, later[0]], rule=rules.EARLY)
+    return Diagnosis(f"no operation ever wrote {text}", [impossible], rule=rules.INVENTED)
 
 
 def written(op: Op) -> list[State]:
@@ -106,7 +108,7 @@ def written(op: Op) -> list[State]:
     return [(freeze(op.value[1]),)] if changes else []
 
 
-def _overwritten(told: Story, impossible: Op, wanted: State) -> Finding | None:
+def _overwritten(told: Story, impossible: Op, wanted: State) -> Diagnosis | None:
     """Another value that came after this one was there, and was there before the impossible operation began.
 
     Of several the one that needs the fewest operations is named, and of these the latest.
@@ -133,7 +135,7 @@ def _overwritten(told: Story, impossible: Op, wanted: State) -> Finding | None:
     core = distinct([mine.producer, settled, *other.producers, starts, ends, impossible])
     rule = rules.STALE_VALUE if impossible.type == FAIL else rules.REPLACED_TWICE
     rule = rules.STALE if impossible.f in _READS else rule
-    return Finding(why + _fate(told.model, impossible, state, other), core, rule=rule)
+    return Diagnosis(why + _fate(told.model, impossible, state, other), core, rule=rule)
 
 
 def _first_end(mine: While, but: Op) -> Op | None:
@@ -158,9 +160,9 @@ def _sentence(told: Story, seen: State, expected: State, impossible: Op, ends: O
     """That the value that should have been seen had overwritten the one that was."""
     what, old, new = f"the {impossible.f}", told.model.describe(seen), told.model.describe(expected)
     if ends is starts is told.of(expected).producer:
-        return f"{phrases.named(ends)} had overwritten {old} before {what} began"
-    first = f"{old} was there before {phrases.seen(starts)}, and " if told.of(seen).producers else ""
-    last = "that" if first and ends is starts else phrases.seen(ends)
+        return f"{phrases.describe_with_end(ends)} had overwritten {old} before {what} began"
+    first = f"{old} was there before {phrases.describe_with_interval(starts)}, and " if told.of(seen).producers else ""
+    last = "that" if first and ends is starts else phrases.describe_with_interval(ends)
     return f"{new} had overwritten {old}: {first}{last} was over before {what} began"
 
 

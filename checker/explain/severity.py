@@ -21,27 +21,27 @@ import numpy as np
 from msgspec.structs import replace
 
 from .. import algorithms
-from ..budget import Meter
-from ..by_key import Selected
+from ..budget import BudgetMeter
+from ..by_key import SelectedOperations
 from ..history import FAIL, OK, Op, freeze
 from ..models.base import Model
 from ..models.lists import AppendList
-from ..models.queues import Pile
+from ..models.queues import ElementContainer
 from ..models.registers import Register
-from ..models.sets import GrowOnlySet, members
+from ..models.sets import GrowOnlySet, read_elements
 from ..search import arrays
-from ..search.arrays import Arrays, Int64
-from ..search.problem import Kind, matters
+from ..search.arrays import Int64Array, ProblemArrays
+from ..search.problem import OpKind, can_affect_verdict
 from ..verdict import Invalid, Outcome, Valid
 from . import rules
-from .first_failure import unanswered
+from .first_failure import as_indeterminate
 from .value_lifetimes import BEFORE_ALL, NEVER
 
 _MANY = 10_000
 """So many operations take long to be made."""
 
 
-class Worst(NamedTuple):
+class WorstViolation(NamedTuple):
     """The rule that stands for how bad it is ("": not known), the operations that show it, and what is known to be impossible of these.
 
     `lost`: from this place on, no read has an update that was acknowledged.
@@ -53,15 +53,17 @@ class Worst(NamedTuple):
     lost: int = NEVER
 
 
-def worst(model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter: Meter) -> Worst:
+def find_worst_violation(
+    model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
+) -> WorstViolation:
     """The worst that an object shows of which the `evidence` says that it is not linearizable."""
     form = None
-    if isinstance(operations, Selected) and operations.exact and len(operations) >= _MANY:
-        form = arrays.of_columns(model, operations.columns)
+    if isinstance(operations, SelectedOperations) and operations.is_exact and len(operations) >= _MANY:
+        form = arrays.from_columns(model, operations.columns)
     if form is not None:
-        assert isinstance(operations, Selected)
+        assert isinstance(operations, SelectedOperations)
         found = _of_arrays(model, operations, form, meter)
-    elif isinstance(model, Pile):
+    elif isinstance(model, ElementContainer):
         found = _of_pile(model, operations)
     else:
         found = _Parts(model, operations, meter).worst()
@@ -71,26 +73,30 @@ def worst(model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter:
 class _Parts:
     """The answered reads of an object, and its updates."""
 
-    def __init__(self, model: Model, operations: Sequence[Op], meter: Meter) -> None:
+    def __init__(self, model: Model, operations: Sequence[Op], meter: BudgetMeter) -> None:
         self._model, self._meter = model, meter
-        self._reads = [op for op in operations if model.readonly(op) and matters(model, op) and op.returned is not None]
+        self._reads = [
+            op for op in operations if model.readonly(op) and can_affect_verdict(model, op) and op.returned is not None
+        ]
         places = {op.invoked for op in self._reads}
         self._updates = [op for op in operations if op.invoked not in places]
 
-    def worst(self) -> Worst:
+    def worst(self) -> WorstViolation:
         """The worst that they show, without operations if it takes all of them."""
         if not self._reads:
-            return Worst(rules.NO_ORDER, ())
+            return WorstViolation(rules.NO_ORDER, ())
         collects = isinstance(self._model, AppendList | GrowOnlySet)
         old = self._order(self._reads, old=True)
         if isinstance(old, Invalid) and not collects and isinstance(self._order([]), Invalid):
-            return Worst(rules.REPLACED_TWICE if isinstance(self._model, Register) else rules.NO_ORDER, self._updates)
+            return WorstViolation(
+                rules.REPLACED_TWICE if isinstance(self._model, Register) else rules.NO_ORDER, self._updates
+            )
         last = self._lacking() if collects else self._unchanged()
         if last:
-            return Worst(rules.LOST, self._with(last), (), last[0].invoked)
+            return WorstViolation(rules.LOST, self._with(last), (), last[0].invoked)
         if isinstance(old, Invalid):
             return self._strange()
-        return Worst(rules.STALE if isinstance(old, Valid) else "", ())
+        return WorstViolation(rules.STALE if isinstance(old, Valid) else "", ())
 
     def _with(self, reads: Iterable[Op]) -> list[Op]:
         return sorted([*self._updates, *reads], key=lambda op: op.invoked)
@@ -100,7 +106,7 @@ class _Parts:
         left = self._with(reads)
         places = {op.invoked: place for place, op in enumerate(reads)}
         if not acknowledged:
-            left = [op if op.invoked in places or op.type != OK else unanswered(op) for op in left]
+            left = [op if op.invoked in places or op.type != OK else as_indeterminate(op) for op in left]
         if old:
             shift = len(reads)  # each place is taken by one event
             ends = (None if op.returned is None else op.returned + shift for op in left)
@@ -132,7 +138,7 @@ class _Parts:
         ends = {freeze(op.value): op.returned for op in self._updates if op.type == OK and op.returned is not None}
         last: list[Op] = []
         for op in reversed(self._reads):
-            lacking = [element for element in ends.keys() - set(members(op)) if ends[element] < op.invoked]
+            lacking = [element for element in ends.keys() - set(read_elements(op)) if ends[element] < op.invoked]
             if not lacking:
                 break
             ends = {element: ends[element] for element in lacking}
@@ -140,14 +146,16 @@ class _Parts:
         enough = _are_enough([op.process for op in last], (op.process for op in self._reads))
         return last[::-1] if enough else []
 
-    def _strange(self) -> Worst:
+    def _strange(self) -> WorstViolation:
         """One read that was never right, or two that exclude each other."""
         reads = sorted(self._reads, key=lambda op: op.returned or 0)
         last = self._first_wrong(reads)
         if isinstance(self._order(reads[last : last + 1], old=True), Invalid):
-            return Worst(rules.INVENTED, self._with(reads[last : last + 1]))
+            return WorstViolation(rules.INVENTED, self._with(reads[last : last + 1]))
         pair = [reads[self._first_wrong(reads[:last], reads[last])], reads[last]]
-        return Worst(rules.DIVERGED, self._with(pair) if isinstance(self._order(pair, old=True), Invalid) else ())
+        return WorstViolation(
+            rules.DIVERGED, self._with(pair) if isinstance(self._order(pair, old=True), Invalid) else ()
+        )
 
     def _first_wrong(self, reads: Sequence[Op], *others: Op) -> int:
         """The place of the first read that has no order with those before it, and with others."""
@@ -163,13 +171,13 @@ def _are_enough(last: Collection[int | str], everybody: Iterable[int | str]) -> 
     return len(last) > 1 and (len(set(last)) > 1 or set(last) == set(everybody))
 
 
-def _of_pile(model: Pile, operations: Sequence[Op]) -> Worst:
+def _of_pile(model: ElementContainer, operations: Sequence[Op]) -> WorstViolation:
     """The same of a queue or a stack, where each element can be looked at by itself: lost, or taken though it was not inside."""
     of_element: dict[Hashable, list[Op]] = {}
     for op in operations:
         if op.f == model.puts or (op.type == OK and op.result is not None):
             of_element.setdefault(freeze(op.value if op.f == model.puts else op.result), []).append(op)
-    empty = [op for op in operations if model.is_empty_answer(op)]
+    empty = [op for op in operations if model.is_empty_response(op)]
     unsure = any(op.f == model.takes and op.returned is None for op in operations)
     strange: Sequence[Op] = ()
     for element, some in of_element.items():
@@ -178,25 +186,25 @@ def _of_pile(model: Pile, operations: Sequence[Op]) -> Worst:
         if not took and not unsure and put[:1] and put[0].type == OK:
             last = [op for op in empty if op.invoked > (put[0].returned or 0)]
             if _are_enough([op.process for op in last], (op.process for op in empty)):
-                return Worst(rules.LOST, [put[0], *last])
+                return WorstViolation(rules.LOST, [put[0], *last])
         begun = [BEFORE_ALL] * model.init.count(element) + [op.invoked for op in put]
         if len(took) > len(begun) or any(end < start for end, start in zip(sorted(took), begun, strict=False)):
             strange = strange or some
-    return Worst(rules.INVENTED if strange else "", strange)
+    return WorstViolation(rules.INVENTED if strange else "", strange)
 
 
-def _of_arrays(model: Model, given: Selected, form: Arrays, meter: Meter) -> Worst:
+def _of_arrays(model: Model, given: SelectedOperations, form: ProblemArrays, meter: BudgetMeter) -> WorstViolation:
     """The same of a large register, whose operations are not made."""
-    reads, updates = np.flatnonzero(form.kinds == Kind.READER), form.kinds != Kind.READER
+    reads, updates = np.flatnonzero(form.kinds == OpKind.READER), form.kinds != OpKind.READER
     met = form.requires[reads]
 
-    def broken(rule: str, some: Int64) -> Worst | None:
+    def broken(rule: str, some: Int64Array) -> WorstViolation | None:
         kept = np.ones(len(given), np.bool_)
         kept[form.rows[np.setdiff1d(reads, some)]] = False
-        left = Selected(given.history, {}, given.rows[kept])
+        left = SelectedOperations(given.history_columns, {}, given.rows[kept])
         outcome = algorithms.decide(model, left, meter, witness=False)
         lost = int(form.invoked[some[0]]) if rule == rules.LOST else NEVER
-        return Worst(rule, left, outcome.evidence, lost) if isinstance(outcome, Invalid) else None
+        return WorstViolation(rule, left, outcome.evidence, lost) if isinstance(outcome, Invalid) else None
 
     found = broken(rules.REPLACED_TWICE, reads[:0])
     if found is None and len(reads):
@@ -206,9 +214,9 @@ def _of_arrays(model: Model, given: Selected, form: Arrays, meter: Meter) -> Wor
         if _are_enough(process[last[form.invoked[last] > over]].tolist(), process[reads].tolist()):
             found = broken(rules.LOST, last)
     if found is None and len(reads):
-        begun = np.full(form.states, NEVER, np.int64)
+        begun = np.full(form.state_count, NEVER, np.int64)
         np.minimum.at(begun, form.produces[updates], form.invoked[updates])
-        begun[form.initial] = BEFORE_ALL
+        begun[form.initial_state] = BEFORE_ALL
         never = reads[begun[met] > form.returned[reads]]
         found = broken(rules.INVENTED, never[:1]) if len(never) else None
-    return found or Worst(rules.STALE, ())
+    return found or WorstViolation(rules.STALE, ())

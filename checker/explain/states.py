@@ -13,13 +13,13 @@ from typing import NamedTuple
 import msgspec
 
 from .. import algorithms
-from ..budget import Meter, OutOfBudgetError
+from ..budget import BudgetMeter, OutOfBudgetError
 from ..history import OK, Op
 from ..models.base import NOTHING, Effect, Model, State
 from ..search import sweep
 from ..search.problem import Problem
 from ..verdict import GaveUp, Valid
-from .first_failure import Break
+from .first_failure import FirstFailure
 from .value_lifetimes import BEFORE_ALL, Story, blocks, possible, story
 
 PROBES = 100
@@ -41,7 +41,7 @@ class Possible(NamedTuple):
     unanswered: int = 0
 
 
-def possible_states(model: Model, first: Break, meter: Meter) -> Possible:
+def possible_states(model: Model, first: FirstFailure, meter: BudgetMeter) -> Possible:
     """The states that the impossible operation could have met."""
     others = [op for op in first.prefix if op is not first.impossible]
     told = story(model, others)
@@ -80,13 +80,19 @@ def _not_outlived(told: Story, begin: int) -> list[State]:
     return sorted(left, key=lambda state: -last[state])
 
 
-def _tried(model: Model, first: Break, candidates: Iterable[State], complete: bool, meter: Meter) -> Possible:  # noqa: FBT001
+def _tried(
+    model: Model,
+    first: FirstFailure,
+    candidates: Iterable[State],
+    complete: bool,
+    meter: BudgetMeter,  # noqa: FBT001
+) -> Possible:
     """Those of the candidates that are possible; a question that can't be decided leaves the answer incomplete."""
     watched = _Watched(model)
     others = [op for op in first.prefix if op is not first.impossible]
     found: list[State] = []
     for tried, state in enumerate(candidates):
-        if tried == PROBES or meter.is_used_up():
+        if tried == PROBES or meter.is_exhausted():
             complete = False
             break
         outcome = algorithms.decide(watched, [*others, _look(first.impossible, state)], meter)
@@ -134,7 +140,7 @@ def _look(impossible: Op, state: State) -> Op:
     return msgspec.structs.replace(impossible, f=_LOOK, value=state, type=OK, result=None, error=None)
 
 
-def _passed_through(model: Model, first: Break, meter: Meter) -> tuple[list[State], bool]:
+def _passed_through(model: Model, first: FirstFailure, meter: BudgetMeter) -> tuple[list[State], bool]:
     """Every state that a sweep passes through while the operation runs; False: some may be missing.
 
     Hidden writes have to be tried one by one, since they pass through states that the reduction leaves out.
@@ -148,8 +154,8 @@ def _passed_through(model: Model, first: Break, meter: Meter) -> tuple[list[Stat
         stopped = passed.run()
     except OutOfBudgetError:
         return [], False
-    states = [problem.transitions.states[state] for state in passed.closure]
-    return states, not stopped.reason and stopped.impossible is not None
+    states = [problem.transitions.states[state] for state in passed.visited_states]
+    return states, not stopped.give_up_reason and stopped.impossible_op is not None
 
 
 def _rank(state: State) -> tuple[float, str]:

@@ -17,7 +17,7 @@ from collections.abc import Hashable
 
 from ..history import freeze
 from ..models.lists import AppendList
-from ..models.sets import GrowOnlySet, members
+from ..models.sets import GrowOnlySet, read_elements
 from ..search.problem import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
@@ -31,9 +31,9 @@ def decide(problem: Problem) -> Outcome:
         return GaveUp("the object is no list or set that only grows")
     puts: dict[Hashable, list[int]] = {}
     reads: _Contents = {}
-    for number, op in problem.along(enumerate(problem.operations)):
+    for number, op in problem.iter_with_budget(enumerate(problem.operations)):
         if op.f == "read":
-            reads[number] = members(op)
+            reads[number] = read_elements(op)
         else:
             puts.setdefault(freeze(op.value), []).append(number)
     levels = _levels(problem, puts, reads)
@@ -54,18 +54,18 @@ def _levels(problem: Problem, puts: dict[Hashable, list[int]], reads: _Contents)
         now = reads[number]
         if is_set:
             if len(set(now)) < len(now):
-                return Invalid(problem.named([number]))
+                return Invalid(problem.operations_at([number]))
             more = set(now).difference(seen)
             fits, added = len(now) == len(seen) + len(more), [more] if more else []
         else:
             fits, added = now[: len(seen)] == seen, [{element} for element in now[len(seen) :]]
         if not fits:
-            return Invalid(problem.named([*previous, number]))
+            return Invalid(problem.operations_at([*previous, number]))
         for together in added:
             times.update(together)
             for element in together:
                 if times[element] > len(puts.get(element, ())):
-                    return Invalid(problem.named([*puts.get(element, ()), number]))
+                    return Invalid(problem.operations_at([*puts.get(element, ()), number]))
             levels += [[put for element in together for put in puts[element]], []]
         levels[-1].append(number)
         seen, previous = now, [number]
@@ -85,8 +85,8 @@ def _in_levels(problem: Problem, levels: list[list[int]]) -> Valid | Invalid:
         if latest is not None:
             early = min(level, key=returned.__getitem__, default=latest)
             if returned[early] < invoked[latest]:
-                return Invalid(problem.named([early, latest]))
+                return Invalid(problem.operations_at([early, latest]))
         if level and (latest is None or invoked[level[-1]] > invoked[latest]):
             latest = level[-1]
         order += level
-    return Valid(problem.named(order))
+    return Valid(problem.operations_at(order))

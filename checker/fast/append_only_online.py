@@ -27,7 +27,7 @@ from ..models.lists import AppendList
 from ..search.online import require_plain_result
 
 
-class SteppedAside(Exception):
+class DuplicateAppendError(Exception):
     """An element was appended twice: its place in the chain is not known from its value."""
 
 
@@ -40,7 +40,7 @@ class _Append(msgspec.Struct):
     reader: Op | None = None
 
 
-class GrowingList:
+class OnlineListChecker:
     """One list: `invoke` and `complete` as its operations do."""
 
     def __init__(self, model: AppendList) -> None:
@@ -67,7 +67,7 @@ class GrowingList:
             return
         element = freeze(value)
         if element in self._appends:
-            raise SteppedAside(f"the element {element!r} is appended twice")
+            raise DuplicateAppendError(f"the element {element!r} is appended twice")
         self._appends[element] = _Append(place)
 
     def complete(self, op: Op) -> Op | None:

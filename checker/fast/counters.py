@@ -26,10 +26,10 @@ from heapq import heappop, heappush
 from math import gcd
 from typing import NamedTuple
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..models.counters import Counter
 from ..models.meanings import NewValue
-from ..models.result_checking import ResultChecking
+from ..models.result_checking import ResultCheckingModel
 from ..search.problem import NEVER, Problem
 from ..search.sweep import CONFIGURATION_BYTES, Link, order_of
 from ..verdict import GaveUp, Invalid, Outcome, Valid
@@ -37,22 +37,22 @@ from ..verdict import GaveUp, Invalid, Outcome, Valid
 _NARROW, _WIDEST = 24, 1 << 10
 """How many configurations the sweep carries at most, at first and then."""
 
-_SPAN = 1 << 14
+_MAX_BITSET_SPAN = 1 << 14
 """So far apart may sums lie that are held as one bit each."""
 
 _Configuration = tuple[int, int, int, tuple[int, ...]]
 """Sum, adds done (bits), reads done (bits), unanswered adds used of each amount."""
 
 
-def decide(problem: Problem, meter: Meter) -> Outcome:
+def decide(problem: Problem, meter: BudgetMeter) -> Outcome:
     """Decides the problem of a counter, or gives up where too many sums are possible. Raises `OutOfBudgetError`."""
-    if isinstance(problem.model, ResultChecking) and isinstance(problem.model.model, Counter):
+    if isinstance(problem.model, ResultCheckingModel) and isinstance(problem.model.model, Counter):
         return _decide_with_results(problem, problem.model)
     if not isinstance(problem.model, Counter):
         return GaveUp("the object is no counter")
-    wrong = _out_of_bounds(problem, problem.model.init)
+    wrong = _first_read_out_of_bounds(problem, problem.model.init)
     if wrong is not None:
-        return Invalid(problem.named([wrong]))
+        return Invalid(problem.operations_at([wrong]))
     amounts = {op.value for op in problem.operations if op.f == "add"} - {0}
     if len(amounts) == 1:
         return _walk(problem, amounts.pop(), {})
@@ -63,7 +63,7 @@ def decide(problem: Problem, meter: Meter) -> Outcome:
     return _Sweep(problem, problem.model.init, meter, _WIDEST).run()
 
 
-def _decide_with_results(problem: Problem, model: ResultChecking) -> Outcome:
+def _decide_with_results(problem: Problem, model: ResultCheckingModel) -> Outcome:
     """Decides a counter whose adds all have one amount and return the old or the new value.
 
     Such a counter passes each sum once, so a result reserves the step from one sum to the next for its add.
@@ -72,22 +72,22 @@ def _decide_with_results(problem: Problem, model: ResultChecking) -> Outcome:
     if len(amounts) != 1 or 0 in amounts:
         return GaveUp("the adds return results and have different amounts")
     amount = amounts.pop()
-    returns_new_value = isinstance(model.checking["add"], NewValue)
+    returns_new_value = isinstance(model.checked_meanings["add"], NewValue)
     reserved: dict[int, int] = {}
-    for number, op in problem.along(enumerate(problem.operations)):
-        if model.checks(op):
+    for number, op in problem.iter_with_budget(enumerate(problem.operations)):
+        if model.checks_result(op):
             rival = reserved.setdefault(op.result - amount if returns_new_value else op.result, number)
             if rival != number:
-                return Invalid(problem.named([rival, number]))
+                return Invalid(problem.operations_at([rival, number]))
     return _walk(problem, amount, reserved)
 
 
-def _out_of_bounds(problem: Problem, initial: int) -> int | None:
+def _first_read_out_of_bounds(problem: Problem, initial: int) -> int | None:
     """The first read that lies outside of its bounds."""
     certain = {True: 0, False: 0}  # sums of amounts that are positive, or not, of adds that returned
     begun = {True: 0, False: 0}  # likewise of adds that were invoked
     least: dict[int, tuple[int, int]] = {}
-    for _, is_return, number in problem.along(problem.events):
+    for _, is_return, number in problem.iter_with_budget(problem.events):
         op = problem.operations[number]
         if op.f == "add":
             sums = certain if is_return else begun
@@ -113,7 +113,7 @@ def _walk(problem: Problem, amount: int, reserved: Mapping[int, int]) -> Valid |
     unanswered: deque[int] = deque()
     readers: dict[int, list[int]] = {}
     not_invoked = set(reserved.values())
-    for _, is_return, number in problem.along(problem.events):
+    for _, is_return, number in problem.iter_with_budget(problem.events):
         op = problem.operations[number]
         if not is_return and number in not_invoked:
             not_invoked.remove(number)
@@ -132,14 +132,14 @@ def _walk(problem: Problem, amount: int, reserved: Mapping[int, int]) -> Valid |
                 if following is None and (adds or unanswered):
                     following = heappop(adds)[1] if adds else unanswered.popleft()
                 if following is None or following in not_invoked:
-                    return Invalid(problem.named([number]))
+                    return Invalid(problem.operations_at([number]))
                 done[following] = True
                 order.append(following)
                 total += amount
             for reader in readers.pop(total, ()):
                 done[reader] = True
                 order.append(reader)
-    return Valid(problem.named(order))
+    return Valid(problem.operations_at(order))
 
 
 class _Sweep:
@@ -148,7 +148,7 @@ class _Sweep:
     Cut to `width` it can only prove that there is an order.
     """
 
-    def __init__(self, problem: Problem, initial: int, meter: Meter, width: int) -> None:
+    def __init__(self, problem: Problem, initial: int, meter: BudgetMeter, width: int) -> None:
         self._problem = problem
         self._meter = meter
         self._width = width
@@ -169,7 +169,7 @@ class _Sweep:
         """Sweeps over all events."""
         problem = self._problem
         end = problem.events[-1][0] if problem.events else 0
-        for place, is_return, number in problem.along(problem.events):
+        for place, is_return, number in problem.iter_with_budget(problem.events):
             if not is_return:
                 self._invoke(number)
                 continue
@@ -184,9 +184,9 @@ class _Sweep:
             if not found and self._truncated:
                 return GaveUp(f"{self._width:,} configurations led no further than event {place:,} of {end:,}")
             if not found:
-                return Invalid(problem.named([number]))
+                return Invalid(problem.operations_at([number]))
             self._close(number, bit, found)
-        return Valid(problem.named(order_of(problem, next(iter(self._frontier.values())))))
+        return Valid(problem.operations_at(order_of(problem, next(iter(self._frontier.values())))))
 
     def _invoke(self, number: int) -> None:
         op, returned = self._problem.operations[number], self._problem.returned[number]
@@ -250,7 +250,7 @@ class _Sweep:
             waiting = {wanted for reader, wanted in self._reads.items() if not reads & self._bits[reader]}
             pools = self._pools(adds, used, number if is_add else -1) if waiting else []
             for wanted in waiting if len(waiting) < 2 or not self._grows else sorted(waiting)[:1]:
-                for taken, chosen in _choices(wanted - total, pools, used, self._meter, grows=self._grows):
+                for taken, chosen in _subsets_with_sum(wanted - total, pools, used, self._meter, grows=self._grows):
                     trail = link
                     done = adds
                     for each in chosen:
@@ -277,7 +277,7 @@ class _Sweep:
                     return None
         return (total, adds, reads, used), link
 
-    def _pools(self, adds: int, used: tuple[int, ...], besides: int) -> list[_Pool]:
+    def _pools(self, adds: int, used: tuple[int, ...], besides: int) -> list[_AddPool]:
         """The open adds that are not done, all but `besides`, by amount."""
         pools = []
         for amount in {**self._adds, **self._lost}:
@@ -287,11 +287,11 @@ class _Sweep:
                 place = self._amounts.index(amount)
                 pool += self._lost[amount][used[place] : self._available[amount]]
             if pool and amount:
-                pools.append(_Pool(amount, pool, answered, place))
+                pools.append(_AddPool(amount, pool, answered, place))
         return sorted(pools, reverse=True)
 
 
-class _Pool(NamedTuple):
+class _AddPool(NamedTuple):
     """Adds of one amount, those that return first at first, then unanswered ones (at `place` among their amounts)."""
 
     amount: int
@@ -312,11 +312,11 @@ class _Rest(NamedTuple):
     divisor: int = 0
     sums: int = 1
 
-    def joined(self, pool: _Pool) -> _Rest:
+    def joined(self, pool: _AddPool) -> _Rest:
         """With one pool more."""
         least = self.least + min(0, pool.amount) * len(pool.numbers)
         most = self.most + max(0, pool.amount) * len(pool.numbers)
-        sums = self.sums if most - least <= _SPAN else 0
+        sums = self.sums if most - least <= _MAX_BITSET_SPAN else 0
         left, together = len(pool.numbers), 1
         while sums and left:
             together = min(together, left)
@@ -333,8 +333,8 @@ class _Rest(NamedTuple):
         return total % self.divisor == 0 if self.divisor else total == 0
 
 
-def _choices(
-    missing: int, pools: list[_Pool], used: tuple[int, ...], meter: Meter, *, grows: bool
+def _subsets_with_sum(
+    missing: int, pools: list[_AddPool], used: tuple[int, ...], meter: BudgetMeter, *, grows: bool
 ) -> Iterator[tuple[tuple[int, ...], list[int]]]:
     """The sets of adds with this sum: unanswered ones used after it, and the numbers chosen. Raises `OutOfBudgetError`."""
     rests = [_Rest()]

@@ -15,8 +15,8 @@ def decide(problem: Problem) -> Outcome:
     if not isinstance(problem.model, UniqueIds):
         return GaveUp("the object is no generator of identifiers")
     given: dict[Hashable, int] = {}
-    for number in problem.along(sorted(range(len(problem)), key=problem.invoked.__getitem__)):
+    for number in problem.iter_with_budget(sorted(range(len(problem)), key=problem.invoked.__getitem__)):
         first = given.setdefault(freeze(problem.operations[number].result), number)
         if first != number:
-            return Invalid(problem.named([first, number]))
-    return Valid(problem.named(list(given.values())))
+            return Invalid(problem.operations_at([first, number]))
+    return Valid(problem.operations_at(list(given.values())))

@@ -18,7 +18,7 @@ from itertools import pairwise
 import msgspec
 
 from ..history import freeze
-from ..models.locks import FencingLock, OwnerLock, ReentrantLock, holder
+from ..models.locks import FencingLock, OwnerLock, ReentrantLock, lock_holder
 from ..search.problem import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
@@ -42,9 +42,9 @@ def decide(problem: Problem) -> Outcome:
     if model.init not in ((), ((), None)):
         return GaveUp("the lock was not free and unused in the beginning")
     by_holder: dict[Hashable, list[int]] = {}
-    for number in problem.along(sorted(range(len(problem)), key=problem.invoked.__getitem__)):
+    for number in problem.iter_with_budget(sorted(range(len(problem)), key=problem.invoked.__getitem__)):
         op = problem.operations[number]
-        by_holder.setdefault(op.process if isinstance(model, FencingLock) else holder(op), []).append(number)
+        by_holder.setdefault(op.process if isinstance(model, FencingLock) else lock_holder(op), []).append(number)
     sessions: list[_Session] = []
     for numbers in by_holder.values():
         found = _sessions(problem, numbers, reentrant=isinstance(model, ReentrantLock))
@@ -53,12 +53,12 @@ def decide(problem: Problem) -> Outcome:
         sessions += found
     open_ended = [session for session in sessions if not session.is_closed]
     if len(open_ended) > 1:
-        return Invalid(problem.named([session.first for session in open_ended[:2]]))
+        return Invalid(problem.operations_at([session.first for session in open_ended[:2]]))
     if isinstance(model, FencingLock):
         sessions.sort(key=lambda session: int(problem.operations[session.first].result))
         for one, other in pairwise(sessions):
             if freeze(problem.operations[one.first].result) == freeze(problem.operations[other.first].result):
-                return Invalid(problem.named([one.first, other.first]))
+                return Invalid(problem.operations_at([one.first, other.first]))
     else:  # as blocks in `zones.decide`
         sessions.sort(key=lambda session: (min(session.ends, session.starts), session.ends < session.starts))
     return _ordered(problem, sessions)
@@ -74,11 +74,11 @@ def _sessions(problem: Problem, numbers: list[int], *, reentrant: bool) -> list[
         acquires, answered = problem.operations[number].f == "acquire", problem.returned[number] != NEVER
         if depth and acquires and not reentrant:
             if answered:
-                return Invalid(problem.named([sessions[-1].first, number]))
+                return Invalid(problem.operations_at([sessions[-1].first, number]))
             continue
         if not acquires and not depth:
             if answered:
-                return Invalid(problem.named([*(sessions[-1].members if sessions else []), number]))
+                return Invalid(problem.operations_at([*(sessions[-1].members if sessions else []), number]))
             continue
         if acquires and not answered:
             continue
@@ -101,7 +101,7 @@ def _ordered(problem: Problem, sessions: list[_Session]) -> Valid | Invalid:
     for session in sessions:
         if latest is not None and session.ends < latest.starts:
             both = [latest.first, latest.last, session.first, session.last]
-            return Invalid(problem.named(list(dict.fromkeys(both))))
+            return Invalid(problem.operations_at(list(dict.fromkeys(both))))
         if latest is None or session.starts > latest.starts:
             latest = session
-    return Valid(problem.named([number for session in sessions for number in session.members]))
+    return Valid(problem.operations_at([number for session in sessions for number in session.members]))

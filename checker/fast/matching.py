@@ -8,7 +8,7 @@ from collections.abc import Hashable, Sequence
 import msgspec
 
 from ..history import INFO, freeze
-from ..models.queues import Pile
+from ..models.queues import ElementContainer
 from ..search.problem import NEVER, Problem
 from ..verdict import GaveUp, Invalid
 
@@ -43,7 +43,7 @@ class Matching(msgspec.Struct):
     wildcards: list[int]
 
 
-def match(problem: Problem, model: Pile) -> Matching | Invalid | GaveUp:
+def match(problem: Problem, model: ElementContainer) -> Matching | Invalid | GaveUp:
     """Matches takings with puts, or gives up where an element was put in twice; an Invalid holds an impossible match.
 
     Unanswered puts: one whose element was taken took effect before the taking returned; one whose element nobody took is
@@ -55,7 +55,7 @@ def match(problem: Problem, model: Pile) -> Matching | Invalid | GaveUp:
     takes: dict[Hashable, int] = {}
     found = Matching([], [], [])
     invoked, returned = problem.invoked, problem.returned
-    for number, op in problem.along(enumerate(problem.operations)):
+    for number, op in problem.iter_with_budget(enumerate(problem.operations)):
         if op.f == model.puts:
             element = freeze(op.value)
             if element in puts:
@@ -63,7 +63,7 @@ def match(problem: Problem, model: Pile) -> Matching | Invalid | GaveUp:
             puts[element] = number
         elif op.type == INFO:
             found.wildcards.append(number)
-        elif model.is_empty_answer(op):
+        elif model.is_empty_response(op):
             found.empties.append(number)
         else:
             element = freeze(op.result)
@@ -72,7 +72,7 @@ def match(problem: Problem, model: Pile) -> Matching | Invalid | GaveUp:
             takes[element] = number
     for element, number in takes.items():
         if element not in puts or returned[number] < invoked[puts[element]]:
-            return Invalid(problem.named([number, *([puts[element]] if element in puts else [])]))
+            return Invalid(problem.operations_at([number, *([puts[element]] if element in puts else [])]))
     for element, number in puts.items():
         take = takes.get(element)
         if take is not None:
@@ -85,14 +85,14 @@ def match(problem: Problem, model: Pile) -> Matching | Invalid | GaveUp:
     return found
 
 
-def _twice(problem: Problem, model: Pile, takings: list[int]) -> Invalid | GaveUp:
+def _twice(problem: Problem, model: ElementContainer, takings: list[int]) -> Invalid | GaveUp:
     """An element that was taken twice: impossible if it was put in once (a later put may still be to come)."""
     element = freeze(problem.operations[takings[0]].result)
-    numbered = problem.along(enumerate(problem.operations))
+    numbered = problem.iter_with_budget(enumerate(problem.operations))
     puts = [number for number, op in numbered if op.f == model.puts and freeze(op.value) == element]
     if len(puts) > 1:
         return GaveUp("an element was put in by several operations")
-    return Invalid(problem.named([*puts, *takings]))
+    return Invalid(problem.operations_at([*puts, *takings]))
 
 
 def give(problem: Problem, found: Matching, until: dict[int, int]) -> Matching:
@@ -111,12 +111,12 @@ def empty_moments(problem: Problem, found: Matching) -> dict[int, int] | Invalid
     """For each taking that found nothing a moment of it at which possibly nothing is inside; or one without, and what was inside."""
     moments = Moments(found.elements)
     chosen: dict[int, int] = {}
-    for number in problem.along(found.empties):
+    for number in problem.iter_with_budget(found.empties):
         invoked, returned = problem.invoked[number], problem.returned[number]
         moment = moments.first_free(invoked, returned)
         if moment is None:
             inside = cover(found.elements, invoked, returned)
-            return Invalid(problem.named([*(each for one in inside for each in one.operations()), number]))
+            return Invalid(problem.operations_at([*(each for one in inside for each in one.operations()), number]))
         chosen[number] = moment
     return chosen
 

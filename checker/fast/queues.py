@@ -87,11 +87,11 @@ def _order(problem: Problem, found: Matching) -> Valid | Invalid:
     # Twice the place of an event, and one more for the moment after it; what is at one moment: empties, puts, takes.
     points = [(2 * moment + 1, 0, 0, number) for number, moment in cuts.items()]
     rank = 0
-    for place, part in problem.along(enumerate(parts)):
+    for place, part in problem.iter_with_budget(enumerate(parts)):
         latest_put = latest_take = 2 * places[place - 1] + 1 if place else 0
         order = _sorted(part)
         if isinstance(order, tuple):
-            return Invalid(problem.named([number for each in order for number in each.operations()]))
+            return Invalid(problem.operations_at([number for each in order for number in each.operations()]))
         for each in order:
             rank += 1
             latest_put = max(latest_put, 2 * each.put_from)
@@ -100,7 +100,7 @@ def _order(problem: Problem, found: Matching) -> Valid | Invalid:
                 latest_take = max(latest_take, latest_put, 2 * each.take_from)
                 points.append((latest_take, 2, rank, each.take))
     points.sort()
-    return Valid(problem.named([number for _, _, _, number in points]))
+    return Valid(problem.operations_at([number for _, _, _, number in points]))
 
 
 def _sorted(elements: list[Element]) -> list[Element] | tuple[Element, Element]:
@@ -154,4 +154,4 @@ def decide_unordered(problem: Problem) -> Outcome:
         points.append((2 * into, each.put, 0, each.put))
         if each.take is not None:
             points.append((2 * max(into, each.take_from), each.put, 1, each.take))
-    return Valid(problem.named([number for *_, number in sorted(points)]))
+    return Valid(problem.operations_at([number for *_, number in sorted(points)]))

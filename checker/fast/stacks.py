@@ -38,7 +38,7 @@ from ..search.problem import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 from .matching import Element, Matching, cover, empty_moments, give, match
 
-_SMALL = 40
+_MAX_SMALL_COMPONENT = 40
 """Up to so many elements that hang together are decided without the tree, by comparing all with all."""
 _LOOKED_AT = 10_000
 """At how many pops after a push it is looked whether one of them needs an unanswered pop."""
@@ -91,8 +91,10 @@ def _order(problem: Problem, found: Matching) -> Valid | Invalid:
     )
     nested = _nested(spans)
     if isinstance(nested, tuple):
-        return Invalid(problem.named([number for each in nested for number in each.operations()]))
-    return Valid(problem.named(_witness(found, nested, sorted((moment, number) for number, moment in moments.items()))))
+        return Invalid(problem.operations_at([number for each in nested for number in each.operations()]))
+    return Valid(
+        problem.operations_at(_witness(found, nested, sorted((moment, number) for number, moment in moments.items())))
+    )
 
 
 _Step = tuple[Element, bool]
@@ -266,8 +268,8 @@ class _Forest:
 
     def few(self, part: tuple[int, int]) -> list[Element] | None:
         """The elements of a part that has only a few."""
-        found = self.members(part, _SMALL + 1)
-        return found if len(found) <= _SMALL else None
+        found = self.members(part, _MAX_SMALL_COMPONENT + 1)
+        return found if len(found) <= _MAX_SMALL_COMPONENT else None
 
     def bottom(self, part: tuple[int, int]) -> int | None:
         """An element that may be the bottom of a part."""

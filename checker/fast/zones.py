@@ -25,9 +25,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ..search.arrays import NONE, Arrays, Int64, Ordered, Refuted
+from ..search.arrays import NONE, Int64Array, OrderFound, ProblemArrays, Refuted
 from ..search.problem import NEVER
-from ..transactions.jit import run
+from ..transactions.jit import run_kernel
 from ..transactions.kernels import Column
 from ..verdict import GaveUp
 
@@ -60,7 +60,7 @@ class Blocks(NamedTuple):
     roots: Column
 
 
-def relate(given: Arrays, values: Blocks, initial: int, evidence: Column) -> int:
+def relate(given: ProblemArrays, values: Blocks, initial: int, evidence: Column) -> int:
     """Finds who produces, reads and takes away each value."""
     requires, produces, invoked, returned = given.requires, given.produces, given.invoked, given.returned
     for number in range(len(requires)):
@@ -94,7 +94,7 @@ def relate(given: Arrays, values: Blocks, initial: int, evidence: Column) -> int
     return _FINE
 
 
-def chain(given: Arrays, found: Blocks, initial: int, evidence: Column) -> int:
+def chain(given: ProblemArrays, found: Blocks, initial: int, evidence: Column) -> int:
     """Finds the blocks: follows the chain of the initial value, and of each write."""
     related = relate(given, found, initial, evidence)
     if related != _FINE:
@@ -134,9 +134,9 @@ def chain(given: Arrays, found: Blocks, initial: int, evidence: Column) -> int:
     return _FINE
 
 
-def decide(arrays: Arrays, *, witness: bool = False) -> Ordered | Refuted | GaveUp:
+def decide(arrays: ProblemArrays, *, witness: bool = False) -> OrderFound | Refuted | GaveUp:
     """Decides the problem, or gives up at once where the conditions of the theorem do not hold."""
-    found = laid_out(arrays)
+    found = build_blocks(arrays)
     if not isinstance(found, Blocks):
         return found
     # By the lesser of `ends` and `starts`, at equal places those with `starts` <= `ends` first, the blocks are in a right order if
@@ -148,30 +148,30 @@ def decide(arrays: Arrays, *, witness: bool = False) -> Ordered | Refuted | Gave
     if len(early):
         pair = order[[int(np.argmax(starts[: early[0] + 1])), early[0] + 1]]
         return _refuted(np.stack([found.ending[pair], found.starting[pair]], axis=1).ravel())
-    return Ordered(_witness(arrays, found, order) if witness else None)
+    return OrderFound(_witness(arrays, found, order) if witness else None)
 
 
-def laid_out(arrays: Arrays) -> Blocks | Refuted | GaveUp:
+def build_blocks(arrays: ProblemArrays) -> Blocks | Refuted | GaveUp:
     """The blocks; refuted where the operations on one value have no order already. Whether the blocks fit together is not asked."""
-    if not arrays.assignment:
+    if not arrays.has_assignment_form:
         return GaveUp("some operation does not simply require one value and leave one")
     if (arrays.returned == NEVER).any():
         return GaveUp("an unanswered operation could not be settled, since several operations bring the same value")
     roots = np.flatnonzero((arrays.requires == NONE) & (arrays.produces != NONE))
-    columns = [*np.full((7, arrays.states), -1, np.int64), *np.full((4, len(roots) + 1), -1, np.int64), roots]
+    columns = [*np.full((7, arrays.state_count), -1, np.int64), *np.full((4, len(roots) + 1), -1, np.int64), roots]
     found = Blocks(*columns)
     evidence = np.full(2, -1, np.int64)
-    said = run(chain, arrays, found, arrays.initial, evidence)
+    said = run_kernel(chain, arrays, found, arrays.initial_state, evidence)
     if said == _REPEATED:
         return GaveUp("a value that somebody asks for is brought by several operations")
     return found if said == _FINE else _refuted(evidence)
 
 
-def _refuted(evidence: Int64) -> Refuted:
+def _refuted(evidence: Int64Array) -> Refuted:
     return Refuted(tuple(dict.fromkeys(number for number in evidence.tolist() if number >= 0)))
 
 
-def _witness(arrays: Arrays, found: Blocks, order: Int64) -> Int64:
+def _witness(arrays: ProblemArrays, found: Blocks, order: Int64Array) -> Int64Array:
     """The blocks in order, in each of them link by link: what produces a value, its readers, what takes it away."""
     block, link = np.zeros(len(arrays.invoked), np.int64), np.zeros(len(arrays.invoked), np.int64)
     block[found.roots] = np.arange(1, len(order))
@@ -181,12 +181,12 @@ def _witness(arrays: Arrays, found: Blocks, order: Int64) -> Int64:
     link[rest] = 2 * found.link[asked] + 1 + (arrays.produces[rest] != NONE)
     rank = np.empty(len(order), np.int64)
     rank[order] = np.arange(len(order))
-    every: Int64 = np.lexsort((link, rank[block]))
+    every: Int64Array = np.lexsort((link, rank[block]))
     anywhere = np.flatnonzero((arrays.requires == NONE) & (arrays.produces == NONE))
     return _among(arrays, np.setdiff1d(every, anywhere, assume_unique=True), anywhere) if len(anywhere) else every
 
 
-def _among(arrays: Arrays, order: Int64, anywhere: Int64) -> Int64:
+def _among(arrays: ProblemArrays, order: Int64Array, anywhere: Int64Array) -> Int64Array:
     """The order of some operations with others that are legal in every state and change none.
 
     Each stands right after the last one, x, of those that returned before it was invoked. Whatever must come after it does:
@@ -199,5 +199,5 @@ def _among(arrays: Arrays, order: Int64, anywhere: Int64) -> Int64:
     numbers = np.concatenate([order, anywhere])
     place = np.concatenate([np.arange(1, len(order) + 1), places[ahead]])
     moment = np.concatenate([np.full(len(order), -1, np.int64), arrays.invoked[anywhere]])
-    found: Int64 = numbers[np.lexsort((moment, place))]
+    found: Int64Array = numbers[np.lexsort((moment, place))]
     return found

@@ -13,9 +13,9 @@ from ..history import RUN_FIELDS, History, HistoryError, Op
 from ..ignored import describe_ignored
 from ..models.base import show
 from . import files
-from .edn import written
+from .edn import to_edn
 from .files import FORMATS
-from .writing import events_of, require_json
+from .writing import iter_events, require_json
 
 
 class Conversion(msgspec.Struct, frozen=True):
@@ -45,11 +45,11 @@ def convert(
     Raises `HistoryError` for what is no history, for a target format that is unknown or can't be written, for a target that is
     no regular file (a folder, a pipe, a device) or the source itself, and for what the target can't hold at all; `OSError` where a file can't be read or written.
     """
-    name = target_format or format_for(target)
+    name = target_format or format_for_filename(target)
     writer = FORMATS[name].write if name in FORMATS else None
     if writer is None:
-        raise HistoryError(f"can't write the format {name!r}, expected one of {', '.join(writable())}")
-    found, history = files.recognized(source, source_format, allow_torn_tail=allow_torn_tail)
+        raise HistoryError(f"can't write the format {name!r}, expected one of {', '.join(writable_formats())}")
+    found, history = files.load_with_format(source, source_format, allow_torn_tail=allow_torn_tail)
     parts = _by_key(history, str(target)) if KEY in Path(target).name else {str(target): history}
     places = {part: _place_of(Path(part), source) for part in parts}
     drafts = {part: place.with_name(f".{place.name}.new") for part, place in places.items()}
@@ -80,17 +80,17 @@ _MIXED_UP = (
 )
 
 
-def events_for_json(source: str | Path) -> list[dict[str, Any]]:
+def load_events_for_json(source: str | Path) -> list[dict[str, Any]]:
     """The events of a history in a file; values that JSON can't hold, such as sets, are their texts in EDN."""
 
     def held(part: Any) -> Any:
         try:
             require_json(part)
         except HistoryError:
-            return written(part)
+            return to_edn(part)
         return part
 
-    return [{name: held(part) for name, part in event.items()} for event in events_of(files.load(source))]
+    return [{name: held(part) for name, part in event.items()} for event in iter_events(files.load(source))]
 
 
 def rename_run_fields(path: Path) -> None:
@@ -129,15 +129,15 @@ def _place_of(target: Path, source: str | Path) -> Path:
         raise HistoryError(f"the target {target} is a link that leads back to itself") from None
 
 
-def writable() -> list[str]:
+def writable_formats() -> list[str]:
     return [name for name, each in FORMATS.items() if each.write is not None]
 
 
-def format_for(path: str | Path) -> str:
+def format_for_filename(path: str | Path) -> str:
     """The format that the end of a file's name asks for. Raises `HistoryError` if it asks for none."""
     suffixes = {each.suffix: name for name, each in FORMATS.items()}
     fitting = [suffix for suffix in suffixes if str(path).endswith(suffix)]
     if not fitting:
-        known = ", ".join(f"{FORMATS[name].suffix} ({name})" for name in writable())
+        known = ", ".join(f"{FORMATS[name].suffix} ({name})" for name in writable_formats())
         raise HistoryError(f"the name {Path(path).name} has no known ending: expected one of {known}, or --to")
     return suffixes[max(fitting, key=len)]

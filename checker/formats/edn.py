@@ -50,7 +50,7 @@ class EdnError(ValueError):
         self.at_end = at_end
 
 
-class _Reader:
+class _EdnParser:
     """The tokens of a text, one after the other, with the line of the last one."""
 
     def __init__(self, text: str) -> None:
@@ -157,7 +157,7 @@ def read_forms(text: str) -> Iterator[tuple[int, Any]]:
 
     Keywords are strings that begin with a colon. Raises `EdnError`.
     """
-    reader = _Reader(text)
+    reader = _EdnParser(text)
     opened = ""
     while (word := reader.word()) is not None:
         if not opened and word in {"(", "["}:
@@ -177,9 +177,9 @@ def read_forms(text: str) -> Iterator[tuple[int, Any]]:
         raise EdnError(f"the text ends inside the history: expected {opened!r}", reader.line(), at_end=True)
 
 
-def read_first(text: str) -> tuple[Any, str]:
+def read_first_form(text: str) -> tuple[Any, str]:
     """The value with which a text begins, and the text after it. Raises `EdnError`."""
-    reader = _Reader(text)
+    reader = _EdnParser(text)
     return reader.next_form(""), reader.rest()
 
 
@@ -188,7 +188,7 @@ _ESCAPED = {"\n": "\\n", "\t": "\\t", "\r": "\\r", '"': '\\"', "\\": "\\\\"}
 _TO_ESCAPE = re.compile(r'["\\\x00-\x1f\x7f]')
 
 
-def written(value: Any) -> str:
+def to_edn(value: Any) -> str:
     """A value as EDN; a string that begins with a colon is a keyword, as `read_forms` gives them. Raises `TypeError`."""
     if value is None:
         return "nil"
@@ -199,17 +199,17 @@ def written(value: Any) -> str:
     if isinstance(value, float):
         return repr(value) if math.isfinite(value) else "##NaN" if math.isnan(value) else f"##{'-' * (value < 0)}Inf"
     if isinstance(value, str):
-        return value if _KEYWORD.fullmatch(value) else quoted(value)
+        return value if _KEYWORD.fullmatch(value) else quote_string(value)
     if isinstance(value, list | tuple):
-        return f"[{' '.join(map(written, value))}]"
+        return f"[{' '.join(map(to_edn, value))}]"
     if isinstance(value, Mapping):
-        return "{" + ", ".join(f"{written(key)} {written(item)}" for key, item in value.items()) + "}"
+        return "{" + ", ".join(f"{to_edn(key)} {to_edn(item)}" for key, item in value.items()) + "}"
     if isinstance(value, set | frozenset):
-        return "#{" + " ".join(sorted(map(written, value))) + "}"
+        return "#{" + " ".join(sorted(map(to_edn, value))) + "}"
     raise TypeError(f"EDN has no form for {value!r}")
 
 
-def quoted(text: str) -> str:
+def quote_string(text: str) -> str:
     """A text as a string of EDN, whatever it begins with."""
     escaped = _TO_ESCAPE.sub(lambda found: _ESCAPED.get(found[0]) or f"\\u{ord(found[0]):04x}", text)
     return f'"{escaped}"'

@@ -10,8 +10,8 @@ from collections.abc import Collection, Iterator
 from typing import Any
 
 from ..history import INFO, OK, History, HistoryError, Op
-from ..models.etcd import STEPS
-from ..values import short
+from ..models.etcd import TXN_STEP_TYPES
+from ..values import short_repr
 from . import jsonl
 from .limits import within_budget
 from .reading import TornError
@@ -50,7 +50,7 @@ def load(*sources: Source) -> History:
 def _operations(source: Source) -> Iterator[Op]:
     line = 1
     try:
-        for line, record in within_budget(jsonl.array_events(f"[{source.text()}]")):
+        for line, record in within_budget(jsonl.read_array_events(f"[{source.text()}]")):
             yield _operation(record, line)
     except HistoryError:
         raise
@@ -66,7 +66,7 @@ def _operation(record: dict[str, Any], line: int) -> Op:
     asked, answer = record["Input"], record["Output"] or {}
     if not isinstance(asked, dict) or "Type" not in asked:
         raise HistoryError(
-            f"this is an operation of Porcupine whose Input, {short(asked)}, has a meaning only in the test that wrote "
+            f"this is an operation of Porcupine whose Input, {short_repr(asked)}, has a meaning only in the test that wrote "
             "it; Splitbrain knows only the Input of etcd's tests, which has a Type. Write each operation with the "
             "fields client, op (a name such as put), key, value, result, status, call and return",
             line,
@@ -76,9 +76,9 @@ def _operation(record: dict[str, Any], line: int) -> Op:
     f, place = _REQUESTS[asked["Type"]]
     request = asked.get(place) or {}
     for step in [*(request.get("OperationsOnSuccess") or ()), *(request.get("OperationsOnFailure") or ())]:
-        if step["Type"] not in STEPS:
+        if step["Type"] not in TXN_STEP_TYPES:
             raise HistoryError(
-                f"a transaction with {step['Type']!r}: expected puts, gets and deletes ({', '.join(STEPS)})",
+                f"a transaction with {step['Type']!r}: expected puts, gets and deletes ({', '.join(TXN_STEP_TYPES)})",
                 line,
             )
     unknown = bool(answer.get("Error") or answer.get("Persisted"))

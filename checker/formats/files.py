@@ -16,18 +16,26 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from ..budget import Meter
-from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, Op, process_of
-from ..ignored import NEMESIS_EVENTS, IgnoredKind, Tally
+from ..budget import BudgetMeter
+from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, Op, event_process
+from ..ignored import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from ..values import TOO_DEEP, freeze
 from . import etcd, folders, jepsen, jsonl, limo, porcupine, tables
-from .fast_reader import DoubtfulError, asks_for_keys
+from .fast_reader import FastPathError, has_key_value_pairs
 from .http_fields import apply_http_statuses
 from .limits import reading_budget, within_budget
-from .reading import OTHER_LOG_LINE, Numbered, TornError, is_transaction, paired, plain, with_own_keys
+from .reading import (
+    OTHER_LOG_LINE,
+    NumberedEvents,
+    TornError,
+    flatten_keyed_transaction,
+    is_transaction,
+    pair_events,
+    strip_keywords,
+)
 from .source import Source
 from .tabular import rows, sheets, timestamps, workbooks
-from .tabular.cells import event_type_of
+from .tabular.cells import normalize_event_type
 
 _HALF = re.compile(r"\\u[dD][89a-fA-F]")
 _ETCD = re.compile(r'\s*\{\s*"ClientId"\s*:')
@@ -43,39 +51,43 @@ class Format(msgspec.Struct, frozen=True):
     source where events are not what the format holds.
     """
 
-    says: str
+    description: str
     suffix: str
     write: Callable[[History, BinaryIO], list[str]] | None = None
-    events: Callable[[str], Numbered] | None = None
-    quick: Callable[[Source], History] | None = None
-    whole: Callable[[Source], History] | None = None
+    read_events: Callable[[str], NumberedEvents] | None = None
+    read_fast: Callable[[Source], History] | None = None
+    read_history: Callable[[Source], History] | None = None
 
 
-_EDN = jepsen.edn_events, jepsen.quick
+_EDN = jepsen.read_edn_events, jepsen.read_edn_fast
 FORMATS: dict[str, Format] = {
-    "jsonl": Format("Splitbrain's JSON lines, one event per line", ".jsonl", jsonl.write, jsonl.events, jsonl.quick),
+    "jsonl": Format(
+        "Splitbrain's JSON lines, one event per line", ".jsonl", jsonl.write, jsonl.read_events, jsonl.read_fast
+    ),
     "edn": Format("Jepsen's EDN: maps in lines, a vector or a list", ".edn", jepsen.write_edn, *_EDN),
-    "jepsen-log": Format("the lines of a Jepsen log", ".log", jepsen.write_log, jepsen.log_events),
+    "jepsen-log": Format("the lines of a Jepsen log", ".log", jepsen.write_log, jepsen.read_log_events),
     "jepsen-txt": Format(
         "Jepsen's history.txt: process, type, function and value in columns",
         "history.txt",
-        jepsen.write_columns,
-        jepsen.column_events,
+        jepsen.write_txt,
+        jepsen.read_txt_events,
     ),
-    "json": Format("elle-cli's JSON, one array of events", ".json", jsonl.write_array, jsonl.array_events),
+    "json": Format("elle-cli's JSON, one array of events", ".json", jsonl.write_array, jsonl.read_array_events),
     "porcupine-kv": Format("logs of Porcupine's key-value tests", ".txt", jepsen.write_kv_log, *_EDN),
-    "porcupine": Format("Porcupine's pages and their JSON", ".porcupine.json", porcupine.write, whole=porcupine.load),
-    "limo": Format("LiMo's logs of queues and stacks", ".hist", limo.write, limo.events),
-    "etcd": Format("the operations of etcd's robustness tests, JSON", ".operations.json", whole=etcd.load),
-    "parquet": Format("a Parquet table, one operation per row", ".parquet", tables.write, whole=tables.load),
-    "csv": Format("a table of operations or events, its columns named", ".csv", whole=sheets.load_csv),
-    "xlsx": Format("the same in a workbook: XLSX, XLS or ODS", ".xlsx", whole=sheets.load_workbook),
+    "porcupine": Format(
+        "Porcupine's pages and their JSON", ".porcupine.json", porcupine.write, read_history=porcupine.load
+    ),
+    "limo": Format("LiMo's logs of queues and stacks", ".hist", limo.write, limo.read_events),
+    "etcd": Format("the operations of etcd's robustness tests, JSON", ".operations.json", read_history=etcd.load),
+    "parquet": Format("a Parquet table, one operation per row", ".parquet", tables.write, read_history=tables.load),
+    "csv": Format("a table of operations or events, its columns named", ".csv", read_history=sheets.load_csv),
+    "xlsx": Format("the same in a workbook: XLSX, XLS or ODS", ".xlsx", read_history=sheets.load_workbook),
 }
 """The formats by name."""
 
 
 def load(
-    path: str | Path, format_name: str | None = None, *, allow_torn_tail: bool = False, meter: Meter | None = None
+    path: str | Path, format_name: str | None = None, *, allow_torn_tail: bool = False, meter: BudgetMeter | None = None
 ) -> History:
     """Reads the history in a file or a folder. Raises `HistoryError` if it is malformed, `OSError` if there is none.
 
@@ -83,10 +95,10 @@ def load(
     last event is dropped with a warning. With a `meter`, reading raises `OutOfBudgetError` when its budget is used up.
     """
     with reading_budget(meter):
-        return recognized(path, format_name, allow_torn_tail=allow_torn_tail)[1]
+        return load_with_format(path, format_name, allow_torn_tail=allow_torn_tail)[1]
 
 
-def recognized(
+def load_with_format(
     path: str | Path, format_name: str | None = None, *, allow_torn_tail: bool = False
 ) -> tuple[str, History]:
     """Returns the name of the format, and the history; see `load`."""
@@ -96,8 +108,8 @@ def recognized(
     else:
         try:
             source = Source(used[0])
-            name = format_name or format_of(source)
-            history = read(source, name, allow_torn_tail=allow_torn_tail)
+            name = format_name or detect_format(source)
+            history = read_source(source, name, allow_torn_tail=allow_torn_tail)
         except HistoryError as error:
             if used == [Path(path)]:
                 raise
@@ -108,16 +120,16 @@ def recognized(
 
 def loads(data: bytes, format_name: str | None = None, *, allow_torn_tail: bool = False) -> History:
     """Reads the history in these bytes; see `load`."""
-    return read(Source(data), format_name, allow_torn_tail=allow_torn_tail)
+    return read_source(Source(data), format_name, allow_torn_tail=allow_torn_tail)
 
 
-def read(source: Source, format_name: str | None = None, *, allow_torn_tail: bool = False) -> History:
+def read_source(source: Source, format_name: str | None = None, *, allow_torn_tail: bool = False) -> History:
     if format_name is not None and format_name not in FORMATS:
         raise HistoryError(f"unknown format {format_name!r}, expected one of {', '.join(FORMATS)}")
-    chosen = FORMATS[format_name or format_of(source)]
+    chosen = FORMATS[format_name or detect_format(source)]
     try:
-        if chosen.whole is not None:
-            return apply_http_statuses(_with_keys_apart(chosen.whole(source)))
+        if chosen.read_history is not None:
+            return apply_http_statuses(_with_keys_apart(chosen.read_history(source)))
         return apply_http_statuses(_read_events(source, chosen, allow_torn_tail=allow_torn_tail))
     except RecursionError:
         raise HistoryError(TOO_DEEP) from None
@@ -125,13 +137,13 @@ def read(source: Source, format_name: str | None = None, *, allow_torn_tail: boo
 
 def _read_events(source: Source, chosen: Format, *, allow_torn_tail: bool) -> History:
     uses_other_names = _inspect_head(source, chosen)
-    if chosen.quick is not None and not uses_other_names:
-        with suppress(DoubtfulError, RecursionError):  # The general reader names the line.
-            return _settled(chosen.quick(source), source)
+    if chosen.read_fast is not None and not uses_other_names:
+        with suppress(FastPathError, RecursionError):  # The general reader names the line.
+            return _settled(chosen.read_fast(source), source)
     try:
-        return read_generally(source, chosen, allow_torn_tail=allow_torn_tail)
+        return read_general(source, chosen, allow_torn_tail=allow_torn_tail)
     except timestamps.LateFractionError:
-        return read_generally(source, chosen, allow_torn_tail=allow_torn_tail, ahead=None)
+        return read_general(source, chosen, allow_torn_tail=allow_torn_tail, ahead=None)
 
 
 def _has_amount_as_result(event: Mapping[str, Any]) -> bool:
@@ -143,12 +155,14 @@ def _has_amount_as_result(event: Mapping[str, Any]) -> bool:
 def _head_events(source: Source, chosen: Format) -> list[dict[str, Any]]:
     """Returns the first events of clients, with the names that their fields have in the file."""
     events: list[dict[str, Any]] = []
-    assert chosen.events is not None
+    assert chosen.read_events is not None
     with suppress(HistoryError, TornError, ValueError, RecursionError):  # it will be raised again
         named = (
-            plain(event) for _, event in chosen.events(source.head().decode(errors="ignore")) if type(event) is dict
+            strip_keywords(event)
+            for _, event in chosen.read_events(source.head().decode(errors="ignore"))
+            if type(event) is dict
         )
-        events += (event for event in named if process_of(event) != NEMESIS)
+        events += (event for event in named if event_process(event) != NEMESIS)
     return events
 
 
@@ -158,7 +172,7 @@ def _inspect_head(source: Source, chosen: Format) -> bool:
     Raises `HistoryError` if their values seem to be in a field with an unknown name.
     """
     events = _head_events(source, chosen)
-    renamed = [rows.rename(event) for event in events]
+    renamed = [rows.rename_fields(event) for event in events]
     if events and "type" in events[0] and not rows.is_row(events[0]):
         rows.refuse_nameless_values(events)
     return any(renamed)
@@ -167,7 +181,7 @@ def _inspect_head(source: Source, chosen: Format) -> bool:
 def _with_keys_apart(history: History) -> History:
     """Splits the values of a table that are [key value] pairs, as `read_generally` does for events."""
     columns = history.columns  # Building the columns also enforces the limit for nesting.
-    if columns.key[:1].any() or not asks_for_keys(columns):
+    if columns.key[:1].any() or not has_key_value_pairs(columns):
         return history
     return History(_apart(op) for op in history).with_notes_of(history)
 
@@ -179,7 +193,7 @@ def _apart(op: Op) -> Op:
     return msgspec.structs.replace(op, key=freeze(op.value[0]), value=op.value[1], result=result)
 
 
-def format_of(source: Source) -> str:
+def detect_format(source: Source) -> str:
     """The name of the format that a source is in, by its content. Raises `HistoryError` if it looks like none."""
     head = source.head()
     if head.startswith(tables.MAGIC):
@@ -191,10 +205,10 @@ def format_of(source: Source) -> str:
         text = head.decode(errors="strict" if whole else "ignore")
     except UnicodeDecodeError:
         text = source.text(allow_torn_tail=True)  # which says what is wrong, if it is not just torn
-    return detect(source.text() if "\0" in text else text)
+    return detect_text_format(source.text() if "\0" in text else text)
 
 
-def detect(text: str) -> str:
+def detect_text_format(text: str) -> str:
     """The name of the format that a text looks like. Raises `HistoryError` if it looks like none."""
     first = next((line for line in map(str.strip, text.splitlines()) if line and not line.startswith(";")), "")
     start = first.replace(" ", "")[:2]
@@ -204,7 +218,7 @@ def detect(text: str) -> str:
         return "porcupine"
     if start == '{"' or (start[:1] == "{" and first.rstrip()[1:].lstrip()[:1] == '"'):
         return "jsonl"
-    if start[:1] not in {"{", "[", "("} and sheets.separator_of(text):
+    if start[:1] not in {"{", "[", "("} and sheets.detect_separator(text):
         return "csv"
     if limo.START.match(first):
         return "limo"
@@ -223,28 +237,32 @@ def detect(text: str) -> str:
     )
 
 
-def read_generally(
-    source: Source, chosen: Format, *, allow_torn_tail: bool = False, ahead: int | None = timestamps.AHEAD
+def read_general(
+    source: Source, chosen: Format, *, allow_torn_tail: bool = False, ahead: int | None = timestamps.LOOKAHEAD_EVENTS
 ) -> History:
     """What the general reader makes of a source; events are read anew where their values turn out to hold keys."""
     text = source.text(allow_torn_tail=allow_torn_tail)
-    assert chosen.events is not None
-    clock = timestamps.EventTimes(_plain_events(chosen.events(text), Tally()), ahead)
+    assert chosen.read_events is not None
+    clock = timestamps.EventTimes(_plain_events(chosen.read_events(text), IgnoredTally()), ahead)
 
-    def read_with(timed: Callable[[Numbered], Numbered], build: Callable[[Numbered], History]) -> History:
+    def read_with(
+        timed: Callable[[NumberedEvents], NumberedEvents], build: Callable[[NumberedEvents], History]
+    ) -> History:
         warnings: list[str] = []
-        skipped = Tally()
+        skipped = IgnoredTally()
         history = build(_events(text, chosen, timed, warnings, skipped, allow_torn_tail=allow_torn_tail))
         history.warnings = [*warnings, *history.warnings]
-        history.ignored = skipped.ignored()
+        history.ignored = skipped.sorted_records()
         return history
 
-    first = next(_events(text, chosen, clock.read, [], Tally(), allow_torn_tail=allow_torn_tail), None)
+    first = next(_events(text, chosen, clock.read, [], IgnoredTally(), allow_torn_tail=allow_torn_tail), None)
     if first is not None and rows.is_row(first[1]):  # The reader of tables reads the times, whatever their names.
-        return _with_keys_apart(read_with(iter, rows.of_records))
-    history = read_with(clock.read, paired)
-    if asks_for_keys(history.columns):
-        history = read_with(clock.read, lambda events: History.paired((n, with_key(event)) for n, event in events))
+        return _with_keys_apart(read_with(iter, rows.read_records))
+    history = read_with(clock.read, pair_events)
+    if has_key_value_pairs(history.columns):
+        history = read_with(
+            clock.read, lambda events: History.paired((n, split_key_from_value(event)) for n, event in events)
+        )
     history.warnings += clock.warnings
     if clock.whole:
         history = _settled(history, source)
@@ -254,23 +272,23 @@ def read_generally(
 
 def _settled(history: History, source: Source) -> History:
     """The history with its times in nanoseconds, as those are that we write ourselves, under the name "t"."""
-    return history if b'"t":' in source.head() else timestamps.settled(history)
+    return history if b'"t":' in source.head() else timestamps.scale_to_nanoseconds(history)
 
 
 def _events(
     text: str,
     chosen: Format,
-    timed: Callable[[Numbered], Numbered],
+    timed: Callable[[NumberedEvents], NumberedEvents],
     warnings: list[str],
-    skipped: Tally,
+    skipped: IgnoredTally,
     *,
     allow_torn_tail: bool,
 ) -> Iterator[tuple[int, Mapping[str, Any]]]:
     """The events of a text, named as ours are; what is wrong with the text is raised as a `HistoryError`."""
     halves = _HALF.search(text) is not None
     last = 0
-    assert chosen.events is not None
-    numbered = _with_processes(timed(_plain_events(chosen.events(text), skipped)))
+    assert chosen.read_events is not None
+    numbered = _with_processes(timed(_plain_events(chosen.read_events(text), skipped)))
     try:
         for last, event in numbered:
             if halves:
@@ -289,7 +307,7 @@ def _events(
         raise HistoryError(f"a value that can't be read: {error}", last + 1) from None
 
 
-def _plain_events(numbered: Numbered, skipped: Tally) -> Iterator[tuple[int, dict[str, Any]]]:
+def _plain_events(numbered: NumberedEvents, skipped: IgnoredTally) -> Iterator[tuple[int, dict[str, Any]]]:
     """Yields the events of clients, normalized, and counts everything else in `skipped`."""
     result_fields = rows.ResultFields()
     for line, event in within_budget(numbered):
@@ -297,7 +315,7 @@ def _plain_events(numbered: Numbered, skipped: Tally) -> Iterator[tuple[int, dic
             skipped.add(IgnoredKind.LINE, "log lines without an operation", line)
         elif not isinstance(event, dict):
             raise HistoryError(f"an event must be a map, this is {str(event)[:40]!r}", line)
-        elif process_of(named := _normalize_event(event)) == NEMESIS:
+        elif event_process(named := _normalize_event(event)) == NEMESIS:
             skipped.add(IgnoredKind.EVENT, NEMESIS_EVENTS, line)
         else:
             yield line, result_fields.apply(named)
@@ -305,12 +323,12 @@ def _plain_events(numbered: Numbered, skipped: Tally) -> Iterator[tuple[int, dic
 
 def _normalize_event(event: Mapping[Any, Any]) -> dict[str, Any]:
     """Translates an event into our names and conventions. It accepts the same words as the reader of tables."""
-    named = plain(event)
+    named = strip_keywords(event)
     if "type" in named and named["type"] not in TYPES:
-        named["type"] = event_type_of(named["type"])
-    rows.rename(named)
+        named["type"] = normalize_event_type(named["type"])
+    rows.rename_fields(named)
     if "value" in named:
-        named["value"] = with_own_keys(named["value"])
+        named["value"] = flatten_keyed_transaction(named["value"])
     if named.get("type") == INVOKE:
         if "f" not in named and is_transaction(named.get("value")):
             named["f"] = "txn"  # Elle's histories leave it out: transactions are all they hold
@@ -330,16 +348,16 @@ def _with_processes(numbered: Iterator[tuple[int, dict[str, Any]]]) -> Iterator[
     completions_only = False
     for line, event in numbered:
         if nameless is None:
-            nameless = process_of(event) is None and is_transaction(event.get("value"))
+            nameless = event_process(event) is None and is_transaction(event.get("value"))
             completions_only = event.get("type") != INVOKE
-        if nameless and process_of(event) is None:
+        if nameless and event_process(event) is None:
             process += completions_only or event.get("type") == INVOKE
             yield line, {**event, "process": process}
         else:
             yield line, event
 
 
-def with_key(event: Mapping[str, Any]) -> Mapping[str, Any]:
+def split_key_from_value(event: Mapping[str, Any]) -> Mapping[str, Any]:
     """An event whose value is a [key value] pair, with the two apart."""
     value = event.get("value")
     if not (isinstance(value, list) and len(value) == 2):

@@ -9,10 +9,10 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from ..history import FAIL, INFO, OK, History, Op, Operations, split_result
+from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op, split_result
 from ..models.http_statuses import NOT_FOUND, REFUSALS, outcome_of_status, status_code
 from .limits import within_budget
-from .tabular.cells import says_failure, text_of
+from .tabular.cells import is_failure_word, normalize_cell
 
 _NAMES = (
     *("httpstatus", "httpstatuscode", "httpcode", "statuscode", "responsecode", "responsestatus", "status"),
@@ -34,7 +34,7 @@ def are_http_statuses(contents: Iterable[Any]) -> bool:
     for content in contents:
         if status_code(content) is not None:
             has_status = True
-        elif text_of(content) not in _NO_RESPONSE and not says_failure(content):
+        elif normalize_cell(content) not in _NO_RESPONSE and not is_failure_word(content):
             return False
     return has_status
 
@@ -54,12 +54,12 @@ def apply_http_statuses(history: History) -> History:
 
 
 def _compact(name: Any) -> str:
-    return re.sub(r"[\W_]", "", text_of(name))
+    return re.sub(r"[\W_]", "", normalize_cell(name))
 
 
 def _field_names(history: History) -> list[str]:
     extras: Iterable[Mapping[str, Any] | None]
-    if isinstance(history.operations, Operations):
+    if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
         present = [codes for codes in (columns.fields, columns.result_fields) if codes is not None]
         extras = (columns.values[code] for codes in present for code in np.unique(codes).tolist())
@@ -96,7 +96,7 @@ def _apply_status(op: Op, name: str) -> Op:
     """The status refines the type `ok`. A recorder that says `fail` or `info` knows more than the status does."""
     content = _content(op, name)
     code = status_code(content)
-    outcome = FAIL if text_of(content) == FAIL else outcome_of_status(code)
+    outcome = FAIL if normalize_cell(content) == FAIL else outcome_of_status(code)
     op = msgspec.structs.replace(op, fields=_without(op.fields, name), result_fields=_without(op.result_fields, name))
     if op.type == INFO:
         return op

@@ -10,18 +10,25 @@ from typing import Any, BinaryIO
 from msgspec import UNSET
 
 from ..history import FAIL, INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError
-from ..models.base import is_whole
+from ..models.base import is_integer
 from ..models.registers import Register
-from ..values import short
-from .edn import EdnError, quoted, read_first, read_forms, written
-from .fast_reader import DoubtfulError, Event, QuickPairing
-from .jsonl import decoded, event_of
-from .reading import OTHER_LOG_LINE, Numbered, TornError, is_transaction, numbered_lines, plain
+from ..values import short_repr
+from .edn import EdnError, quote_string, read_first_form, read_forms, to_edn
+from .fast_reader import FastEvent, FastPairing, FastPathError
+from .jsonl import decode_block, to_fast_event
+from .reading import OTHER_LOG_LINE, NumberedEvents, TornError, is_transaction, numbered_lines, strip_keywords
 from .source import Source
-from .writing import events_of, keys_as_pairs, losses, with_numbers, with_step_names, without_failures
+from .writing import (
+    can_write_keys_as_pairs,
+    describe_losses,
+    iter_events,
+    renumber_processes,
+    with_step_names,
+    without_failures,
+)
 
 
-def edn_events(text: str) -> Numbered:
+def read_edn_events(text: str) -> NumberedEvents:
     """EDN maps, in a vector or list or one after the other. Raises `HistoryError`, `TornError`."""
     try:
         yield from read_forms(text)
@@ -39,21 +46,21 @@ _NOTHING_MORE = "\n"
 _TAG = "#jepsen.history.Op"
 
 
-def quick(source: Source) -> History:
+def read_edn_fast(source: Source) -> History:
     """Reads a usual history: one map a line, alone or in one vector or list.
 
     Raises `DoubtfulError` where the general reader has to look.
     """
-    pairing = QuickPairing()
+    pairing = FastPairing()
     awaited = ""  # what closes the vector or list that began in the first line
     first, begun = 1, False
     for block in source.blocks():
         try:
             lines = block.decode().split("\n")
         except UnicodeDecodeError:
-            raise DoubtfulError from None
+            raise FastPathError from None
         if b"\0" in block:
-            raise DoubtfulError
+            raise FastPathError
         texts, numbers = [], []
         for number, line in enumerate(lines, first):
             text = line.strip()
@@ -68,21 +75,21 @@ def quick(source: Source) -> History:
                 if text.endswith(awaited):
                     awaited, text = _NOTHING_MORE, text[:-1].rstrip(" ,")
                 elif awaited == _NOTHING_MORE:
-                    raise DoubtfulError
+                    raise FastPathError
             if text or not awaited:
                 texts.append(text.strip().removeprefix(_TAG))
                 numbers.append(number)
-        pairing.take(_events(texts), numbers)
+        pairing.add_events(_events(texts), numbers)
         first += len(lines) - 1
     if awaited not in {"", _NOTHING_MORE}:
-        raise DoubtfulError
+        raise FastPathError
     return pairing.finish()
 
 
 _ODD = re.compile(r"[#\\(;]")
 
 
-def _events(lines: Sequence[str]) -> list[Event]:
+def _events(lines: Sequence[str]) -> list[FastEvent]:
     """The events of lines. Those with characters, comments, tags, sets, lists or inner maps are read one by one."""
     text = "".join(lines)
     odd = {
@@ -97,7 +104,7 @@ def _events(lines: Sequence[str]) -> list[Event]:
     for event in events:
         if event.f is UNSET and event.type == INVOKE and event.process != NEMESIS:
             if not is_transaction(event.value):
-                raise DoubtfulError
+                raise FastPathError
             event.f = "txn"  # as in Elle's histories
     return events
 
@@ -108,7 +115,7 @@ _WORDS = re.compile(rf"([{{,:A-Za-z] ?:?{_INSIDE}*+ ?(?::{_INSIDE}++)?)")
 _AS_JSON = {"nil": "null", "true": "true", "false": "false"}
 
 
-def _usual_events(lines: Sequence[str]) -> list[Event]:
+def _usual_events(lines: Sequence[str]) -> list[FastEvent]:
     """The events of lines that become JSON if words get quotes, and colons and commas stand where JSON has them.
 
     What is no usual EDN becomes no JSON. Strings are taken out meanwhile, so that they stay as they are.
@@ -117,7 +124,7 @@ def _usual_events(lines: Sequence[str]) -> list[Event]:
     texts = _WORDS.split("\0".join(parts[::2]))
     texts[1::2] = map(_as_json, texts[1::2])
     parts[::2] = "".join(texts).replace('"time":-1', '"time":null').replace(" ", ",").split("\0")
-    return decoded('"'.join(parts).encode(), len(lines))
+    return decode_block('"'.join(parts).encode(), len(lines))
 
 
 @lru_cache(1 << 14)
@@ -132,13 +139,13 @@ def _as_json(text: str) -> str:
     return f'{text[0]}"{name}":' + "".join(f'"{value}"' for value in values)
 
 
-def _general_event(line: str) -> Event:
+def _general_event(line: str) -> FastEvent:
     """The event in a line, read in the general way. Raises `DoubtfulError` where a field of it is not of the usual kind."""
     try:
         ((_, form),) = read_forms(f"[{line}\n]")
-        return event_of(plain(form))
+        return to_fast_event(strip_keywords(form))
     except (ValueError, AttributeError, RecursionError):
-        raise DoubtfulError from None
+        raise FastPathError from None
 
 
 _KEYWORD = re.compile(_WORD)
@@ -146,9 +153,9 @@ _KEYWORD = re.compile(_WORD)
 
 def write_edn(history: History, file: BinaryIO) -> list[str]:
     """Writes a history as Jepsen's tools read it, a map a line; keys become [key value] where that is read back."""
-    paired = keys_as_pairs(history)
+    paired = can_write_keys_as_pairs(history)
     order = dict.fromkeys(("index", "time", "type", "process", "f", "key", "value"))
-    for number, event in enumerate(events_of(history, echo=True)):
+    for number, event in enumerate(iter_events(history, echo=True)):
         event = {**order, "index": event.pop("i", number), "time": event.pop("t", -1), **event}
         f, key = event["f"], event["key"]
         value = with_step_names(f, event["value"], keywords=True)
@@ -156,14 +163,14 @@ def write_edn(history: History, file: BinaryIO) -> list[str]:
         event["value"] = [key, value] if paired else value
         if paired or key is None:
             del event["key"]
-        entries = ", ".join(f"{_keyword(name)} {written(part)}" for name, part in event.items())
+        entries = ", ".join(f"{_keyword(name)} {to_edn(part)}" for name, part in event.items())
         file.write(f"{{{entries}}}\n".encode())
     return []
 
 
 def _keyword(name: str) -> str:
     """Writes the name of a field as a keyword, or as a string if no keyword can hold it."""
-    return f":{name}" if _KEYWORD.fullmatch(name) else quoted(name)
+    return f":{name}" if _KEYWORD.fullmatch(name) else quote_string(name)
 
 
 def write_kv_log(history: History, file: BinaryIO) -> list[str]:
@@ -173,17 +180,17 @@ def write_kv_log(history: History, file: BinaryIO) -> list[str]:
     """
     name = "porcupine-kv"
     history, warnings = without_failures(history, name)
-    for event in events_of(History(op for op in history if op.type == OK or op.f != "get"), echo=True):
+    for event in iter_events(History(op for op in history if op.type == OK or op.f != "get"), echo=True):
         kind, f, key, value = (event.get(part) for part in ("type", "f", "key", "value"))
         if not isinstance(key, str) or not isinstance(value, str | None) or f not in {"get", "put", "append"}:
             raise HistoryError(
                 f"{name} can't hold {f} of key {key!r} with {value!r}: expected get, put or append of strings"
             )
-        told = "nil" if kind == INVOKE and f == "get" else quoted(value or "")
-        line = f"{{:process {event['process']}, :type :{kind}, :f :{f}, :key {quoted(key)}, :value {told}}}\n".encode()
+        told = "nil" if kind == INVOKE and f == "get" else quote_string(value or "")
+        line = f"{{:process {event['process']}, :type :{kind}, :f :{f}, :key {quote_string(key)}, :value {told}}}\n".encode()
         if len(line) > _LONGEST:
             raise HistoryError(
-                f"{name} holds lines of {_LONGEST:,} bytes at most, which {f} of key {short(key)} exceeds"
+                f"{name} holds lines of {_LONGEST:,} bytes at most, which {f} of key {short_repr(key)} exceeds"
             )
         if kind != INFO:
             file.write(line)
@@ -221,7 +228,7 @@ def _whole_lines(text: str, start: re.Pattern[str]) -> Iterator[tuple[int, str, 
     yield first, whole, last
 
 
-def log_events(text: str) -> Numbered:
+def read_log_events(text: str) -> NumberedEvents:
     """Log lines such as `INFO  jepsen.util - 0 :invoke :read nil`; other lines are `OTHER_LOG_LINE`.
 
     With the thread, as Jepsen writes them since 0.1: `INFO [time] jepsen worker 0 - jepsen.util 0 :invoke :read nil` on the
@@ -249,7 +256,7 @@ def log_events(text: str) -> Numbered:
         )
 
 
-def column_events(text: str) -> Numbered:
+def read_txt_events(text: str) -> NumberedEvents:
     """The lines of a `history.txt`, such as `0 :invoke :read nil`: process, type, function, value and maybe an error."""
     for number, line, last in _whole_lines(text, COLUMNS_START):
         if not line.strip():
@@ -287,7 +294,7 @@ def _parts_of(text: str) -> tuple[str, str, Any, str]:
     """
     tabs = text.count("\t") > 1
     kind, f, told, *error = text.split("\t", 3) if tabs else text.split(None, 2)
-    value, more = read_first(told)
+    value, more = read_first_form(told)
     if more.strip() and (tabs or kind in {INVOKE, OK}):
         raise ValueError
     return kind.strip(), f.strip(), value, "".join([more, *error]).strip()
@@ -295,18 +302,18 @@ def _parts_of(text: str) -> tuple[str, str, Any, str]:
 
 def _write_lines(history: History, file: BinaryIO, name: str, before: str) -> list[str]:
     """Writes such lines, each with some text before it, and says what is lost."""
-    paired = keys_as_pairs(history)
+    paired = can_write_keys_as_pairs(history)
     if not paired and history.columns.key.any():
         raise HistoryError(f"{name} can hold keys only if every operation has one and reads have no other value")
-    history, renamed = with_numbers(history, name)
-    for event in events_of(history, echo=True):
+    history, renamed = renumber_processes(history, name)
+    for event in iter_events(history, echo=True):
         process, f = event["process"], event["f"]
         if not _KEYWORD.fullmatch(f):
             raise HistoryError(f"{name} can't hold the function {f!r}")
         value = with_step_names(f, event.get("value"), keywords=True)
-        told = written([event["key"], value] if paired else value)
+        told = to_edn([event["key"], value] if paired else value)
         file.write(f"{before}{process}\t:{event['type']}\t:{f}\t{told}\n".encode())
-    return [*losses(history, name), *renamed]
+    return [*describe_losses(history, name), *renamed]
 
 
 def write_log(history: History, file: BinaryIO) -> list[str]:
@@ -323,9 +330,9 @@ def write_log(history: History, file: BinaryIO) -> list[str]:
     if len(kept) < len(history):
         told.append(f"jepsen-log: {len(history) - len(kept):,} failed operations are left out, which changes nothing")
     values = (each for op in kept for each in (op.value if op.f == "cas" else (op.value, op.result)))
-    if not all(each is None or (is_whole(each) and each >= 0) for each in values):
+    if not all(each is None or (is_integer(each) and each >= 0) for each in values):
         told.append("jepsen-log: Porcupine's tests read only values that are whole numbers from 0, and skip all others")
     return told
 
 
-write_columns = partial(_write_lines, name="jepsen-txt", before="")
+write_txt = partial(_write_lines, name="jepsen-txt", before="")

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TypeVar
 
-from ..budget import Meter, OutOfBudgetError
+from ..budget import BudgetMeter, OutOfBudgetError
 from ..history import HistoryError
 
 MAX_LINE_BYTES = 64 << 20
@@ -21,11 +21,11 @@ MAX_WORKBOOK_BYTES = 1 << 30
 ITEMS_PER_BUDGET_CHECK = 512
 
 _Item = TypeVar("_Item")
-_METER: ContextVar[Meter | None] = ContextVar("reading meter", default=None)
+_METER: ContextVar[BudgetMeter | None] = ContextVar("reading meter", default=None)
 
 
 @contextmanager
-def reading_budget(meter: Meter | None) -> Iterator[None]:
+def reading_budget(meter: BudgetMeter | None) -> Iterator[None]:
     """Makes the readers raise `OutOfBudgetError` when the meter's seconds or bytes are used up."""
     token = _METER.set(meter)
     try:
@@ -38,7 +38,7 @@ def check_budget() -> None:
     """Raises `OutOfBudgetError` if reading has used up its budget."""
     meter = _METER.get()
     if meter is not None:
-        meter.look()
+        meter.check_limits()
 
 
 def require_memory(size_bytes: int) -> None:

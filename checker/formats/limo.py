@@ -6,8 +6,8 @@ import re
 from typing import Any, BinaryIO
 
 from ..history import INFO, INVOKE, History, HistoryError
-from .reading import Numbered, numbered_lines
-from .writing import events_of, without_failures
+from .reading import NumberedEvents, numbered_lines
+from .writing import iter_events, without_failures
 
 START = re.compile(r"# |#\s*@object|\[\w+\]\s+(call|return)\b|\\(call|ret)\b")
 _CALL = re.compile(r"\[(?P<process>\d+)\]\s+call\s+(?P<f>\w+)\s*(?:\((?P<value>.*)\)|(?P<word>\S+))?")
@@ -17,7 +17,7 @@ _TEX_RETURN = re.compile(r"\\ret(?:\[(?P<result>[^\]]*)\])?\{(?P<process>\d+)\}"
 _EMPTY = "empty"
 
 
-def events(text: str) -> Numbered:
+def read_events(text: str) -> NumberedEvents:
     """The events of a log, each with its line; operations without a number of their own are their process's.
 
     A taking that found nothing returns "empty", which is the answer None. Where a call already names what it takes, as in
@@ -68,7 +68,7 @@ def write(history: History, file: BinaryIO) -> list[str]:
     kind = "stack" if {"push", "pop"} & set(columns.names) else "queue"
     file.write(f"# @object atomic-{kind}\n".encode())
     asked: dict[Any, Any] = {}
-    for event in events_of(history):
+    for event in iter_events(history):
         process, f, value = event["process"], event["f"], event.get("value")
         if event["type"] == INVOKE:
             asked[process] = value

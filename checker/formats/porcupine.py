@@ -11,17 +11,17 @@ import msgspec
 
 from ..history import FAIL, INFO, OK, History, HistoryError, Op
 from ..ignored import Ignored, IgnoredKind
-from ..values import clipped, freeze, thaw
+from ..values import freeze, thaw, truncate_text
 from .limits import within_budget
 from .source import Source
-from .tabular.cells import says_failure
+from .tabular.cells import is_failure_word
 from .writing import require_json
 
 NEVER = 2**63 - 1
 """The end of an operation that never returned: Go's greatest int64."""
 
 
-class Shown(msgspec.Struct, frozen=True):
+class PageOperation(msgspec.Struct, frozen=True):
     """An operation as the page shows it: `start` and `end` are places that order, the original ones are times to be read."""
 
     client: int
@@ -33,24 +33,27 @@ class Shown(msgspec.Struct, frozen=True):
     metadata: str
 
 
-class Mark(msgspec.Struct, frozen=True):
+class PageAnnotation(msgspec.Struct, frozen=True):
     """A note on the page, from one place to another; `more` are its other fields, as the page names them."""
 
     start: int
     end: int
-    more: dict[str, Any]
+    fields: dict[str, Any]
 
 
-class Partition(msgspec.Struct, frozen=True):
+class PagePartition(msgspec.Struct, frozen=True):
     """One object: its operations, and orders of some of them, longest first, as steps of `Index` and `StateDescription`."""
 
-    operations: Sequence[Shown]
+    operations: Sequence[PageOperation]
     partials: Sequence[Sequence[dict[str, Any]]] = ()
 
 
-def visualisation(partitions: Sequence[Partition], marks: Sequence[Mark] = ()) -> dict[str, Any]:
+def build_visualization(partitions: Sequence[PagePartition], marks: Sequence[PageAnnotation] = ()) -> dict[str, Any]:
     """The content of the file. The page draws places by their rank, a hundred apart, so that all notes find room."""
-    spans: list[Shown | Mark] = [*marks, *(each for partition in partitions for each in partition.operations)]
+    spans: list[PageOperation | PageAnnotation] = [
+        *marks,
+        *(each for partition in partitions for each in partition.operations),
+    ]
     places = {place for each in spans for place in (each.start, each.end)}
     ranks = {place: 100 * rank for rank, place in enumerate(sorted(places))}
     return {
@@ -73,7 +76,7 @@ def visualisation(partitions: Sequence[Partition], marks: Sequence[Mark] = ()) -
             }
             for partition in partitions
         ],
-        "Annotations": [{"Start": ranks[mark.start], "End": ranks[mark.end], **mark.more} for mark in marks],
+        "Annotations": [{"Start": ranks[mark.start], "End": ranks[mark.end], **mark.fields} for mark in marks],
     }
 
 
@@ -91,15 +94,15 @@ def write(history: History, file: BinaryIO) -> list[str]:
 
     Operations that failed are shown, too; only a reader of the metadata knows that they did nothing. Raises `HistoryError`.
     """
-    groups: dict[Any, list[Shown]] = {}
+    groups: dict[Any, list[PageOperation]] = {}
     for op in history:
         groups.setdefault(op.key, []).append(_shown(op))
-    content = visualisation([Partition(operations) for operations in groups.values()])
+    content = build_visualization([PagePartition(operations) for operations in groups.values()])
     file.write(msgspec.json.encode(content) + b"\n")
     return []
 
 
-def _shown(op: Op) -> Shown:
+def _shown(op: Op) -> PageOperation:
     if not isinstance(op.process, int):
         raise HistoryError(f"porcupine numbers its clients: it can't hold the process {op.process!r}", op.line)
     facts = msgspec.structs.asdict(op)
@@ -110,7 +113,7 @@ def _shown(op: Op) -> Shown:
     answer = {OK: "" if op.result is None else f" -> {json.dumps(op.result)}", FAIL: " failed", INFO: " -> unknown"}[
         op.type
     ]
-    return Shown(
+    return PageOperation(
         client=op.process,
         start=op.invoked,
         end=NEVER if op.returned is None else op.returned,
@@ -212,7 +215,7 @@ def _described(description: str, key: int | None) -> Op:
         return _with_tuple_response(op, _literals(response[1:-1]), description)
     if response == "fail":
         return msgspec.structs.replace(op, type=FAIL)
-    if response == "?" or response.startswith("err: ") or says_failure(response):
+    if response == "?" or response.startswith("err: ") or is_failure_word(response):
         return op
     return msgspec.structs.replace(op, type=OK, result=None if response == "ok" else _literal(response))
 
@@ -232,7 +235,7 @@ def _with_tuple_response(op: Op, response: list[Any], description: str) -> Op:
         case "get", None, [_, _, "ErrNoKey"]:
             return msgspec.structs.replace(op, type=OK)
     raise HistoryError(
-        f"the response of {clipped(description)} has several parts, and the page does not say what they mean: "
+        f"the response of {truncate_text(description)} has several parts, and the page does not say what they mean: "
         "record the operations as JSON lines or as a table"
     )
 

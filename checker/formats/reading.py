@@ -6,11 +6,11 @@ from collections.abc import Iterator, Mapping
 from itertools import chain
 from typing import Any, TypeAlias
 
-from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, Op, process_of
-from ..models.answers import APPENDS, READS, WRITES
+from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, Op, event_process
+from ..models.micro_operations import APPENDS, READS, WRITES
 from .limits import ITEMS_PER_BUDGET_CHECK, check_budget
 
-Numbered: TypeAlias = Iterator[tuple[int, Any]]
+NumberedEvents: TypeAlias = Iterator[tuple[int, Any]]
 """Events, each with the line in which it begins."""
 OTHER_LOG_LINE = object()
 """Takes the place of an event for a line of a log that holds none."""
@@ -43,7 +43,7 @@ def numbered_lines(text: str) -> Iterator[tuple[int, str, bool]]:
 _NAMES = ("type", "f", "process", "client", "node", "op", "workload")
 
 
-def plain(event: Mapping[Any, Any]) -> dict[str, Any]:
+def strip_keywords(event: Mapping[Any, Any]) -> dict[str, Any]:
     """An event of EDN with the names of ours: keywords lose their colon where they are names, not values."""
     named = {str(key).removeprefix(":"): value for key, value in event.items()}
     for name in _NAMES:
@@ -62,7 +62,7 @@ def is_transaction(value: Any) -> bool:
     )
 
 
-def with_own_keys(value: Any) -> Any:
+def flatten_keyed_transaction(value: Any) -> Any:
     """A transaction of Jepsen's independent keys, [key steps], as its steps alone, whose keys name that key as well.
 
     No transaction touches two of the keys, so all are strictly serializable if each is by itself (locality). Other values stay.
@@ -78,19 +78,19 @@ def with_own_keys(value: Any) -> Any:
 _STEPS = READS | WRITES | APPENDS
 Events: TypeAlias = Iterator[tuple[int, Mapping[str, Any]]]
 
-WARNING = (
+COMPLETIONS_ONLY_WARNING = (
     "it has only completions, so the starts of the operations are unknown: the checker ignores real time, as if all "
     "operations had run concurrently"
 )
 
 
-def paired(events: Events) -> History:
+def pair_events(events: Events) -> History:
     """The history of these events; one whose first event completes nothing is taken for one of completions alone, as people write examples.
 
     Nobody knows when such operations began. Each of them may have run beside all others, so nothing is said about real time. What remains
     is what the answers say, and for transactions the order of each process. Raises `HistoryError`.
     """
-    first = next((each for each in events if process_of(each[1]) != NEMESIS), None)
+    first = next((each for each in events if event_process(each[1]) != NEMESIS), None)
     if first is None:
         return History(())
     numbered = chain([first], events)
@@ -99,7 +99,7 @@ def paired(events: Events) -> History:
     operations = list(History.paired(_with_invocations(numbered)))
     _refuse_pairs(operations)
     history = History.placed(operations, [(0, None if op.type == INFO else 1) for op in operations])
-    history.warnings = [WARNING]
+    history.warnings = [COMPLETIONS_ONLY_WARNING]
     return history
 
 
@@ -107,7 +107,7 @@ def _with_invocations(numbered: Events) -> Events:
     """Each completion with an invocation before it, so that the rules of well-formed histories are checked as ever."""
     begun = 0
     for line, event in numbered:
-        if event.get("type") == INVOKE and process_of(event) != NEMESIS:
+        if event.get("type") == INVOKE and event_process(event) != NEMESIS:
             raise HistoryError(
                 f"this is an invocation, but the first event, in line {begun}, is a completion without one: expected an invocation "
                 "before each completion, or only completions",

@@ -43,7 +43,7 @@ class Source:
         wide = _WIDE.match(self._first_bytes(4))
         if wide is not None and wide.lastgroup is not None:
             try:
-                self._data = self.whole().decode(wide.lastgroup).encode()
+                self._data = self.read_bytes().decode(wide.lastgroup).encode()
             except UnicodeDecodeError as error:
                 name = wide.lastgroup.replace("_", "-").upper()
                 raise HistoryError(f"not text: it begins as {name}, but byte {error.start} does not fit") from None
@@ -56,7 +56,7 @@ class Source:
     def fits_in_head(self) -> bool:
         return len(self._first_bytes(HEAD_BYTES + 1)) <= HEAD_BYTES
 
-    def whole(self) -> bytes:
+    def read_bytes(self) -> bytes:
         """Returns all bytes of a binary format."""
         return _concatenate(self._chunks())
 
@@ -136,12 +136,12 @@ def _concatenate(chunks: Iterator[bytes]) -> bytes:
 def _read_pipe(path: Path) -> bytes:
     """Reads a file that can be read only once. Waiting for its writer uses up memory of the budget, but no seconds."""
     buffer = io.BytesIO()
-    CLOCK.stop()
+    CLOCK.pause()
     try:
         with path.open("rb") as pipe:
             while chunk := pipe.read(BLOCK_BYTES):
                 limits.require_memory(buffer.tell())
                 buffer.write(chunk)
     finally:
-        CLOCK.go_on()
+        CLOCK.resume()
     return buffer.getvalue()

@@ -14,22 +14,22 @@ from typing import Any, BinaryIO
 import msgspec
 import numpy as np
 
-from ..columns import EXTRA_FIELDS, NAMED, NEVER, OPTIONAL, UNKNOWN, Columns
+from ..columns import EXTRA_FIELDS, NAMED_PROCESS_BASE, NEVER, OPTIONAL_FIELDS, UNKNOWN, Columns
 from ..history import EVENT_FIELDS, INFO, OK, TYPES, History, HistoryError, Op, split_result
 from ..ignored import Ignored, IgnoredKind
-from ..values import Values, freeze, thaw
-from .edn import read_forms, written
+from ..values import ValueTable, freeze, thaw
+from .edn import read_forms, to_edn
 from .http_fields import apply_http_statuses
 from .limits import require_memory, within_budget
 from .source import Source
-from .tabular.cells import text_of
-from .tabular.rows import TableRow, history_of, is_heading
+from .tabular.cells import normalize_cell
+from .tabular.rows import TableRow, is_header, read_table
 from .tabular.timestamps import means_never
 
 MAGIC = b"PAR1"
 _VALUES = ("key", "value", "result", "error")
 _NUMBERS = ("invoked", "returned", "invoke_index", "return_index", "invoke_time", "return_time")
-_COLUMNS = ("process", "f", *_VALUES, "type", *_NUMBERS, *OPTIONAL)
+_COLUMNS = ("process", "f", *_VALUES, "type", *_NUMBERS, *OPTIONAL_FIELDS)
 _TYPES = TYPES[1:]
 _EVENT = frozenset({"i", "t", "type", "process", "f", "key", "value"})
 """The columns by which a table of events is told: a run's history.parquet, one row an event."""
@@ -70,9 +70,9 @@ def from_frame(frame: Any) -> History:
     names = set(map(str, frame.columns))
     if names >= _EVENT:
         return _of_events(frame)
-    if not {"invoked", "invoke_time"} & names and is_heading(frame.columns):
+    if not {"invoked", "invoke_time"} & names and is_header(frame.columns):
         rows = [TableRow(line, list(row.values())) for line, row in _rows(frame)]
-        return apply_http_statuses(history_of([TableRow(0, list(frame.columns)), *rows], 0))
+        return apply_http_statuses(read_table([TableRow(0, list(frame.columns)), *rows], 0))
     places = "invoked" in names
     needed = {"process", "f", "type"} | ({"invoked", "returned"} if places else {"invoke_time", "return_time"})
     if not needed <= names:
@@ -122,7 +122,7 @@ def _extra_cells(row: dict[Any, Any], known: Collection[str]) -> dict[str, Any]:
     return {
         str(name): cell if isinstance(cell, str | int | float) else str(cell)
         for name, cell in row.items()
-        if name not in known and text_of(cell)
+        if name not in known and normalize_cell(cell)
     }
 
 
@@ -161,13 +161,13 @@ def write(history: History, file: BinaryIO) -> list[str]:
             f"parquet holds whole numbers of 64 bits: {op.f} of process {op.process!r} has others", op.line
         )
     texts = arrow.array(
-        [None, *(written(columns.values[code]) for code in range(1, len(columns.values)))], arrow.string()
+        [None, *(to_edn(columns.values[code]) for code in range(1, len(columns.values)))], arrow.string()
     )
     table: dict[str, Any] = {
         "process": _processes(arrow, columns),
         "f": _coded(arrow, columns.f, arrow.array(columns.names, arrow.string())),
     }
-    for name in (*_VALUES, *OPTIONAL):
+    for name in (*_VALUES, *OPTIONAL_FIELDS):
         codes = getattr(columns, name)
         if codes is not None:
             table[name] = _coded(arrow, codes, texts)
@@ -182,10 +182,10 @@ def write(history: History, file: BinaryIO) -> list[str]:
 
 def _processes(arrow: Any, columns: Columns) -> Any:
     """Numbers; texts as other values are where a process has a name."""
-    if bool(np.all(columns.process > NAMED)):
+    if bool(np.all(columns.process > NAMED_PROCESS_BASE)):
         return columns.process
     numbers, places = np.unique(columns.process, return_inverse=True)
-    texts = arrow.array([written(columns.process_of(number)) for number in numbers.tolist()], arrow.string())
+    texts = arrow.array([to_edn(columns.decode_process(number)) for number in numbers.tolist()], arrow.string())
     return arrow.DictionaryArray.from_arrays(arrow.array(places.astype(np.int32)), texts)
 
 
@@ -203,7 +203,7 @@ def load(source: Source) -> History:
     """The history in a Parquet file: one of ours, or a table as `from_frame` takes it. Raises `HistoryError`."""
     arrow, parquet = importlib.import_module("pyarrow"), importlib.import_module("pyarrow.parquet")
     try:
-        data = source.whole()
+        data = source.read_bytes()
         metadata = parquet.read_metadata(io.BytesIO(data))
         require_memory(metadata.num_rows * metadata.num_columns * _CELL_BYTES)
         table = parquet.read_table(io.BytesIO(data))
@@ -225,12 +225,12 @@ def load(source: Source) -> History:
 
 def _columns(table: Any) -> Columns:
     """The columns of a table that `write` made."""
-    values = Values()
+    values = ValueTable()
     processes = table["process"]
     if hasattr(processes.type, "value_type"):
         texts, places = _decoded(processes)
         known = [_read(text) for text in texts[:-1]]
-        numbers = [each if isinstance(each, int) else NAMED - values.code(each) for each in known]
+        numbers = [each if isinstance(each, int) else NAMED_PROCESS_BASE - values.intern(each) for each in known]
         processes = np.array(numbers, dtype=np.int64)[places]
     else:
         processes = processes.to_numpy()
@@ -241,10 +241,10 @@ def _columns(table: Any) -> Columns:
     names, arrays["f"] = _decoded(table["f"])
     kinds, types = _decoded(table["type"])
     arrays["type"] = np.array([_TYPES.index(kind) for kind in kinds[:-1]], dtype=np.int8)[types]
-    for name in (*_VALUES, *OPTIONAL):
+    for name in (*_VALUES, *OPTIONAL_FIELDS):
         if name in table.column_names:
             texts, places = _decoded(table[name])
-            codes = [values.code(None if text is None else _read(text)) for text in texts]
+            codes = [values.intern(None if text is None else _read(text)) for text in texts]
             arrays[name] = np.array(codes, dtype=np.int64)[places]
     for name in _NUMBERS:
         arrays[name] = table[name].fill_null(NEVER if name == "returned" else UNKNOWN).to_numpy()

@@ -11,22 +11,22 @@ import numpy.typing as npt
 
 from ..columns import INFO_CODE, NEVER, UNKNOWN, Columns
 from ..history import FAIL, INFO, INVOKE, OK, History, HistoryError, Op, as_event_fields
-from ..values import NOTHING_CODE, Integers, thaw
-from .fast_reader import asks_for_keys
+from ..values import NONE_CODE, Integers, thaw
+from .fast_reader import has_key_value_pairs
 from .reading import is_transaction
 
-ECHOED = frozenset({"write", "put", "cas", "append", "add", "insert", "enqueue", "push"})
+ECHOED_FUNCTIONS = frozenset({"write", "put", "cas", "append", "add", "insert", "enqueue", "push"})
 """Updates whose answer repeats what was asked, in histories of Jepsen's kind: there a write answered with nil has written nil."""
 
 
-def events_of(history: History, *, echo: bool = False) -> Iterator[dict[str, Any]]:
+def iter_events(history: History, *, echo: bool = False) -> Iterator[dict[str, Any]]:
     """The events of a history in their order, named as ours are; what is None is left out.
 
     With `echo` the updates that were answered with nothing are answered with their value (`ECHOED`).
     Operations of which places are equal run at once, so invocations come first. Raises `HistoryError` for a history that no
     reader would take back, such as one with two open operations of one process.
     """
-    if asks_for_keys(history.columns):
+    if has_key_value_pairs(history.columns):
         raise HistoryError("every read has the value [key nil], so the file would be read as a history with keys")
     rows, ends = _ordered(history.columns)
     operations = iter(history)
@@ -53,7 +53,7 @@ def events_of(history: History, *, echo: bool = False) -> Iterator[dict[str, Any
 
 
 def _completion(op: Op, *, echo: bool) -> dict[str, Any]:
-    if echo and op.result is None and op.type == OK and op.f in ECHOED:
+    if echo and op.result is None and op.type == OK and op.f in ECHOED_FUNCTIONS:
         op = msgspec.structs.replace(op, result=op.value)
     return _event(op, ends=True)
 
@@ -61,10 +61,10 @@ def _completion(op: Op, *, echo: bool) -> dict[str, Any]:
 def _ordered(columns: Columns) -> tuple[Integers, npt.NDArray[np.bool_]]:
     """The rows of the events in their order, and which of these are completions."""
     answered = np.flatnonzero(columns.returned < NEVER)
-    told = (columns.return_index != UNKNOWN) | (columns.return_time != UNKNOWN) | (columns.error != NOTHING_CODE)
-    told |= columns.result != NOTHING_CODE
+    told = (columns.return_index != UNKNOWN) | (columns.return_time != UNKNOWN) | (columns.error != NONE_CODE)
+    told |= columns.result != NONE_CODE
     if columns.result_fields is not None:
-        told |= columns.result_fields != NOTHING_CODE
+        told |= columns.result_fields != NONE_CODE
     unanswered = np.flatnonzero((columns.type == INFO_CODE) & told)  # but a completion said so, in this order
     unanswered = unanswered[np.lexsort((columns.return_time[unanswered], columns.return_index[unanswered]))]
     rows = np.concatenate([np.arange(len(columns)), answered, unanswered])
@@ -107,7 +107,7 @@ def _event(op: Op, *, ends: bool) -> dict[str, Any]:
     return {name: part for name, part in event.items() if part is not None}
 
 
-def losses(history: History, name: str) -> list[str]:
+def describe_losses(history: History, name: str) -> list[str]:
     """What a format that has only processes, functions, keys, values and types would lose, in sentences."""
     columns = history.columns
     optional = {"a node": columns.node, "an identifier": columns.op, "a workload": columns.workload}
@@ -116,8 +116,8 @@ def losses(history: History, name: str) -> list[str]:
     masks = {
         "the index of its events": (columns.invoke_index != UNKNOWN) | (columns.return_index != UNKNOWN),
         "times": (columns.invoke_time != UNKNOWN) | (columns.return_time != UNKNOWN),
-        "an error": columns.error != NOTHING_CODE,
-        **{part: codes != NOTHING_CODE for part, codes in optional.items() if codes is not None},
+        "an error": columns.error != NONE_CODE,
+        **{part: codes != NONE_CODE for part, codes in optional.items() if codes is not None},
     }
     return [
         f"{name} does not hold {part}: {mask.sum():,} of {len(history):,} operations lose it"
@@ -128,9 +128,9 @@ def losses(history: History, name: str) -> list[str]:
 
 def without_failures(history: History, name: str) -> tuple[History, list[str]]:
     """The history for a format that numbers its processes and has no failures, and what is lost."""
-    history, renamed = with_numbers(history, name)
+    history, renamed = renumber_processes(history, name)
     history, continued = _with_new_process_after_info(history, name)
-    warnings = [*losses(history, name), *renamed, *continued]
+    warnings = [*describe_losses(history, name), *renamed, *continued]
     failed = sum(op.type == FAIL for op in history)
     if failed:
         warnings.append(f"{name} can't hold failed operations: {failed:,} are left out, which changes nothing")
@@ -153,7 +153,7 @@ def _with_new_process_after_info(history: History, name: str) -> tuple[History, 
     return History(operations), [f"{name} gives a process a new number after an operation with an unknown outcome"]
 
 
-def with_numbers(history: History, name: str) -> tuple[History, list[str]]:
+def renumber_processes(history: History, name: str) -> tuple[History, list[str]]:
     """The history for a format that numbers its processes: those with names, or numbers below zero, become others; and the sentence on it."""
     if np.all(history.columns.process >= 0):
         return history, []
@@ -167,11 +167,11 @@ def with_numbers(history: History, name: str) -> tuple[History, list[str]]:
     ]
 
 
-def keys_as_pairs(history: History) -> bool:
+def can_write_keys_as_pairs(history: History) -> bool:
     """Whether values written as [key value], Jepsen's way, would be read back as keys and values."""
     columns = history.columns
-    asked = columns.value[columns.f == columns.place_of("read")]
-    return bool(len(asked) and np.all(columns.key != NOTHING_CODE) and np.all(asked == NOTHING_CODE))
+    asked = columns.value[columns.f == columns.function_code("read")]
+    return bool(len(asked) and np.all(columns.key != NONE_CODE) and np.all(asked == NONE_CODE))
 
 
 def require_json(value: Any, line: int | None = None) -> None:

@@ -11,7 +11,7 @@ from ..history import History, Op
 from .base import Model
 
 
-def as_read(history: History, model: Model) -> History:
+def normalize_history(history: History, model: Model) -> History:
     """The history in the words of the model, its warnings those of the reading; the same one if it is in them already.
 
     An operation that stands for several (a drain of a queue) becomes as many, one after the other between its events. Where other
@@ -20,14 +20,14 @@ def as_read(history: History, model: Model) -> History:
     """
     if model.functions.issuperset(history.functions()):
         return history
-    operations = [named(op, model) for op in history]
+    operations = [resolve_alias(op, model) for op in history]
     parts = [model.unfolded(op, operations) if op.f not in model.functions else None for op in operations]
     if all(part is None for part in parts):
         return History(operations)
-    return _unfolded(operations, [part and [named(each, model) for each in part] for part in parts])
+    return _unfolded(operations, [part and [resolve_alias(each, model) for each in part] for part in parts])
 
 
-def respell(f: str, model: Model | None) -> str:
+def normalize_function_name(f: str, model: Model | None) -> str:
     """Ignores the case of a function's name, as the reader of tables does: `PUT` is `put`, and `getall` is `getAll`."""
     if model is None:
         return f.casefold()
@@ -39,7 +39,7 @@ def respell(f: str, model: Model | None) -> str:
     return next((name for name in sorted(names) if name.casefold() == f.casefold()), f.casefold())
 
 
-def named(op: Op, model: Model) -> Op:
+def resolve_alias(op: Op, model: Model) -> Op:
     """Returns the operation with the model's name for its function, and with the default argument if it has none."""
     if op.f in model.functions or op.f not in model.aliases:
         return op

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..explain import phrases
 from ..history import FAIL, OK, History, Op
 from ..verdict import INVALID, VALID, Verdict
@@ -55,7 +55,7 @@ class Bank(Model):
         self._accounts = {_account(account) for account in balances}
         self.init: State = _state(balances) if self._known else _Unread(())
 
-    def judge(self, history: History, meter: Meter) -> Verdict | None:
+    def judge(self, history: History, meter: BudgetMeter) -> Verdict | None:
         """Invalid where a read breaks the rules of balances; else valid, or None where the search goes on from there."""
         verdict = Verdict(verdict=VALID, model=self.name, way="totals", operations=len(history))
         reads = [op for op in history if op.f == "read" and op.type == OK]
@@ -178,7 +178,7 @@ def _total(read: Op) -> int:
 
 def _broken(verdict: Verdict, op: Op, what: str) -> Verdict:
     verdict.verdict = INVALID
-    verdict.reason = verdict.explanation = f"Read by process {op.process} {phrases.end(op)} {what}"
+    verdict.reason = verdict.explanation = f"Read by process {op.process} {phrases.at_end(op)} {what}"
     verdict.first_impossible = op.as_dict()
     verdict.core = [op.as_dict()]
     return verdict

@@ -18,9 +18,9 @@ from typing import Any, ClassVar, NamedTuple, TypeAlias
 import msgspec
 import numpy as np
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..columns import Columns
-from ..history import FAIL, History, HistoryError, Op, Operations, freeze
+from ..history import FAIL, ColumnarOperations, History, HistoryError, Op, freeze
 from ..values import Flags, Integers, Shape
 from ..verdict import Verdict
 
@@ -124,7 +124,7 @@ class Model:
         """True if this failed operation still says something about the state, which `step` then judges."""
         return False
 
-    def judge(self, history: History, meter: Meter) -> Verdict | None:
+    def judge(self, history: History, meter: BudgetMeter) -> Verdict | None:
         """The verdict of a model that judges whole histories by itself (transactions); None: its objects are checked one by one."""
         return None
 
@@ -160,24 +160,24 @@ class Model:
         return None
 
 
-class BuiltIn(Model):
+class BuiltInModel(Model):
     """What our own models share: how `make_model` makes them, and what most of them declare alike."""
 
-    expects: str = ""  # what an initial value must be
-    begins: str = ""  # how every object begins, if no other initial value is possible
+    expected_init: str = ""  # what an initial value must be
+    fixed_init_reason: str = ""  # how every object begins, if no other initial value is possible
 
     def __init__(self, init: Any = None, name: str = "") -> None:
         self.name = name or self.name
         if init is None:
             return
-        if self.begins:
-            raise ModelError(f"model {self.name} takes no initial value: {self.begins}")
-        state = self.beginning(init)
+        if self.fixed_init_reason:
+            raise ModelError(f"model {self.name} takes no initial value: {self.fixed_init_reason}")
+        state = self.parse_initial_value(init)
         if state is None:
-            raise ModelError(f"the initial value of model {self.name} must be {self.expects}, not {init!r}")
+            raise ModelError(f"the initial value of model {self.name} must be {self.expected_init}, not {init!r}")
         self.init = state
 
-    def beginning(self, init: Any) -> State | None:
+    def parse_initial_value(self, init: Any) -> State | None:
         """The state that an initial value means, None if it does not fit."""
         return freeze(init) if isinstance(init, list | tuple) else None
 
@@ -197,12 +197,12 @@ class BuiltIn(Model):
         return show(state)
 
 
-def looks_at_whole_histories(model: type[Model]) -> bool:
+def needs_whole_history(model: type[Model]) -> bool:
     """Whether the model can tell nothing of one object before it knows the whole history."""
     return model.judge is not Model.judge or model.prepared is not Model.prepared
 
 
-def require_known(history: Iterable[Op], model: Model) -> None:
+def validate_operations(history: Iterable[Op], model: Model) -> None:
     """Raises `HistoryError` for the first operation that the model does not know or whose value it can't take."""
     for op in _doubtful(history, model) if isinstance(history, History) else history:
         if op.f not in model.functions:
@@ -216,19 +216,19 @@ def require_known(history: Iterable[Op], model: Model) -> None:
 
 def _doubtful(history: History, model: Model) -> Iterable[Op]:
     """The operations that a model might refuse, in order."""
-    if not isinstance(history.operations, Operations):
+    if not isinstance(history.operations, ColumnarOperations):
         return history
     columns, operations = history.columns, history.operations
     doubtful = np.array([name not in model.functions for name in columns.names], np.bool_)[columns.f]
     if type(model).refuses is not Model.refuses:
-        refused = model.doubtful(columns) if declared_together(type(model), "doubtful", {"refuses"}) else None
+        refused = model.doubtful(columns) if is_hook_up_to_date(type(model), "doubtful", {"refuses"}) else None
         if refused is None:
             return history
         doubtful |= refused
     return (operations[row] for row in np.flatnonzero(doubtful).tolist())
 
 
-def declared_together(model: type[Model], name: str, others: set[str]) -> bool:
+def is_hook_up_to_date(model: type[Model], name: str, others: set[str]) -> bool:
     """Whether a declaration was written for what others say: none of them is overridden further down than it."""
     for each in model.__mro__:
         if name in vars(each):
@@ -238,7 +238,7 @@ def declared_together(model: type[Model], name: str, others: set[str]) -> bool:
     return False
 
 
-def is_whole(value: Any) -> bool:
+def is_integer(value: Any) -> bool:
     """Whether this is a whole number: True is none, although Python takes it for 1."""
     return isinstance(value, int) and not isinstance(value, bool)
 

@@ -8,16 +8,16 @@ from itertools import islice
 from typing import Any
 
 from ..history import History, HistoryError
-from .aliases import as_read
+from .aliases import normalize_history
 from .bank import Bank
-from .base import Model, ModelError, Start, looks_at_whole_histories, require_known
+from .base import Model, ModelError, Start, needs_whole_history, validate_operations
 from .cockroach import Comments, Monotonic, Sequential
 from .counters import Counter, EventualCounter
+from .embedded_keys import split_keys_from_values
 from .etcd import Etcd
 from .identifiers import Echo, UniqueIds
 from .kafka import Kafka
-from .keyed import keys_apart
-from .keys import KeyValue
+from .key_value import KeyValue
 from .lists import AppendList
 from .locks import FencingLock, Mutex, OwnerLock, ReentrantLock, Semaphore
 from .long_fork import LongFork
@@ -27,7 +27,7 @@ from .results import meaning_names
 from .sets import ElementSet, FullSet, GrowOnlySet
 from .strings import KeyValueStrings
 from .transactions import ListAppend, RegisterTransactions, Transactions
-from .unknown_initial import AnyStart
+from .unknown_initial import UnknownInitModel
 from .versioned import MEANING_NAMES, Versioned, versions_may_be_metadata
 from .work_queues import UnorderedWorkQueue, WorkQueue
 
@@ -93,7 +93,7 @@ def make_model(name: str, init: Any = None, **options: Any) -> Model:
     else:
         model = made(None, name=name, **options)
         if not model.any_start:
-            model = AnyStart(model)
+            model = UnknownInitModel(model)
     if meaning:
         model.meanings = _parse_meanings(meaning, model)
     return model
@@ -140,7 +140,7 @@ _FIRST = 1000
 """So many operations show whether a model can read a history, where no other one knows its functions."""
 
 
-def fitting(functions: Collection[str]) -> list[str]:
+def models_for_functions(functions: Collection[str]) -> list[str]:
     """The models that know all of these functions, by their own names if there are any, else by their aliases too.
 
     Models that look at whole histories take single reads and writes for transactions: they are named only where no model of
@@ -150,20 +150,20 @@ def fitting(functions: Collection[str]) -> list[str]:
     models = {name: model for name, model in MODELS.items() if model is not Versioned}
     own = [name for name, model in models.items() if (model.functions | model.unfolds).issuperset(functions)]
     names = own or [name for name in models if _names(name).issuperset(functions)]
-    single = [name for name in names if not looks_at_whole_histories(MODELS[name])]
+    single = [name for name in names if not needs_whole_history(MODELS[name])]
     return [name for name in single or names if name not in _ON_REQUEST] or single or names
 
 
-def fitting_model(history: History) -> str:
+def infer_model_name(history: History) -> str:
     """The name of the one model that fits the history. Raises `ModelError` where there is none, or more."""
     if Versioned().suits(history):
         return Versioned.name
     functions = history.functions()
     used = ", ".join(functions)
-    names = fitting(functions)
+    names = models_for_functions(functions)
     if not names:
         raise ModelError(f"no model knows all functions of this history ({used}): {_advice(functions)}")
-    history = keys_apart(history)
+    history = split_keys_from_values(history)
     first = history if len(names) > 1 else History(islice(history, _FIRST))
     suiting = [name for name in names if make_model(name).suits(history)]
     found = [name for name in suiting if _can_read(name, first)]
@@ -194,11 +194,11 @@ def _advice(functions: Collection[str]) -> str:
     return f"rename them to the functions of a model in `list models`, or {own_model}"
 
 
-def kindred(name: str, history: History) -> list[str]:
+def alternative_models(name: str, history: History) -> list[str]:
     """The other models that a history may have been made for which was taken for one of this model; the usual one may be, whatever its answers look like."""
     if name == Versioned.name and versions_may_be_metadata(history):
         return [other for other in _WITHOUT_VERSIONS if _can_read(other, history)]
-    usual = fitting(history.functions())
+    usual = models_for_functions(history.functions())
     others = [each for each in _KINDRED.get(name, ()) if each in usual or make_model(each).suits(history)]
     return [each for each in others if _can_read(each, history)]
 
@@ -212,7 +212,7 @@ def _names(name: str) -> frozenset[str]:
 def _can_read(name: str, history: History) -> bool:
     model = make_model(name)
     try:
-        require_known(as_read(history, model), model)
+        validate_operations(normalize_history(history, model), model)
     except HistoryError:
         return False
     return True

@@ -9,27 +9,27 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..explain import phrases
 from ..history import FAIL, OK, History, Op, freeze
 from ..verdict import Verdict
-from .base import is_whole
-from .history_checks import Ruled, Ruling, reads_of, refuted
-from .sets import GrowOnlySet, members
+from .base import is_integer
+from .invariants import InvariantModel, KeyAnalysis, completed_reads, invalid_read
+from .sets import GrowOnlySet, read_elements
 from .transactions import RegisterTransactions
 
 
-class Comments(Ruled, GrowOnlySet):
+class Comments(InvariantModel, GrowOnlySet):
     """A table of rows: write one, read all; no row is visible without those acknowledged before its write began (Cockroach's comments).
 
     Reads may be old, unless the table has to be `linearizable`.
     """
 
-    name, way = "comments", "visible writes"
+    name, algorithm = "comments", "visible writes"
     functions = frozenset({"write", "read"})
     options = frozenset({"linearizable"})
 
-    def rule(self, operations: Sequence[Op], meter: Meter) -> Ruling:
+    def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
         """A read must hold all that had returned when the last write began that it holds: then it has what any of them asks for."""
         writes = [op for op in operations if op.f == "write" and op.type != FAIL]
         first: dict[Hashable, Op] = {}  # of equal values the first write asks for least
@@ -37,48 +37,50 @@ class Comments(Ruled, GrowOnlySet):
             first.setdefault(freeze(op.value), op)
         done = sorted((op for op in writes if op.type == OK), key=lambda op: op.returned or 0)
         ends = [op.returned or 0 for op in done]
-        for op in meter.along(reads_of(operations)):
-            held = set(members(op))
+        for op in meter.iter_with_budget(completed_reads(operations)):
+            held = set(read_elements(op))
             seen = held - self.init
-            if strange := [item for item in members(op) if item in seen and item not in first]:
-                return refuted("unexpected", f"holds {phrases.value(strange[0])}, which no write brought", op)
+            if strange := [item for item in read_elements(op) if item in seen and item not in first]:
+                return invalid_read(
+                    "unexpected", f"holds {phrases.format_value(strange[0])}, which no write brought", op
+                )
             last = max((first[item] for item in seen), key=lambda write: write.invoked, default=None)
             if last is None:
                 continue
             if last.invoked > (op.returned or 0):
-                return refuted(
-                    "unexpected", f"holds {phrases.value(last.value)}, whose write began only later", last, op
+                return invalid_read(
+                    "unexpected", f"holds {phrases.format_value(last.value)}, whose write began only later", last, op
                 )
             missing = next(
                 (each for each in done[: bisect_left(ends, last.invoked)] if freeze(each.value) not in held), None
             )
             if missing is not None:
-                what = f"holds {phrases.value(last.value)} and not {phrases.value(missing.value)}, although {phrases.named(missing)} was acknowledged before {phrases.begun(last)}"
-                return refuted("reversed", what, missing, last, op)
-        return Ruling()
+                what = f"holds {phrases.format_value(last.value)} and not {phrases.format_value(missing.value)}, although {phrases.describe_with_end(missing)} was acknowledged before {phrases.describe_with_start(last)}"
+                return invalid_read("reversed", what, missing, last, op)
+        return KeyAnalysis()
 
 
-class Sequential(Ruled):
+class Sequential(InvariantModel):
     """Write k inserts its rows one after the other; read k asks for them from the last to the first (Cockroach's sequential).
 
     Each row is a transaction of its own. Who sees a row must find those that were inserted before it, which are read later. A read
     answers with [k, rows], nil for a row that is not there, or with the rows alone.
     """
 
-    name, way = "sequential", "rows in order"
+    name, algorithm = "sequential", "rows in order"
     functions = frozenset({"write", "read"})
-    begins = "no row is there at the start"
+    fixed_init_reason = "no row is there at the start"
 
-    def rule(self, operations: Sequence[Op], meter: Meter) -> Ruling:
+    def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
         """Looks for a row that is missing behind one that was there."""
-        for op in meter.along(reads_of(operations)):
+        for op in meter.iter_with_budget(completed_reads(operations)):
             rows = rows_of(op)
             there = next((place for place, row in enumerate(rows or ()) if row is not None), None)
             if rows is not None and there is not None and None in rows[there:]:
                 gone = rows.index(None, there)
-                what = f"found {phrases.value(rows[there])}, and then not the row in place {gone + 1}, which had been inserted before it"
-                return refuted("reversed", what, op)
-        return Ruling()
+                what = f"found {phrases.format_value(rows[there])}, and then not the row in place {gone + 1}, which had been inserted before it"
+                return invalid_read("reversed", what, op)
+        return KeyAnalysis()
 
     def suits(self, history: History) -> bool:
         """Reads answer with the key that was asked for and its rows."""
@@ -111,14 +113,14 @@ class Monotonic(RegisterTransactions):
     name = "monotonic"
     functions = frozenset({"txn", "read"})
     aliases: ClassVar[Mapping[str, str]] = {"inc": "txn"}
-    begins = "the least number that was seen of a key is taken for its first one"
+    fixed_init_reason = "the least number that was seen of a key is taken for its first one"
 
-    def judge(self, history: History, meter: Meter) -> Verdict:
+    def judge(self, history: History, meter: BudgetMeter) -> Verdict:
         """As transactions of registers, whose versions are ordered by the numbers: an inc reads one and writes the next."""
         return super().judge(History([*_transactions(history)]), meter)
 
     def refuses(self, op: Op) -> str:
-        if op.type == OK and not (isinstance(op.result, Mapping) and all(map(is_whole, op.result.values()))):
+        if op.type == OK and not (isinstance(op.result, Mapping) and all(map(is_integer, op.result.values()))):
             return f"the answer must be a map of keys to whole numbers, this is {op.result!r}"
         return ""
 

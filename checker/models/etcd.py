@@ -18,23 +18,23 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..history import FAIL, INFO, OK, History, HistoryError, Op
 from ..verdict import UNKNOWN, Verdict
-from .base import BuiltIn, Model, State, show
+from .base import BuiltInModel, Model, State, show
 
 RANGE, TRANSACTION, GRANT, REVOKE = "range", "transaction", "lease-grant", "lease-revoke"
 COMPACT, DEFRAGMENT = "compact", "defragment"
 FUNCTIONS = frozenset({RANGE, TRANSACTION, GRANT, REVOKE, COMPACT, DEFRAGMENT})
 _COMPACTED = "mvcc: required revision has been compacted"
 _FUTURE = "mvcc: required revision is a future revision"
-STEPS = ("delete-operation", "put-operation", "range-operation")
+TXN_STEP_TYPES = ("delete-operation", "put-operation", "range-operation")
 """What a transaction consists of."""
 _HASHED_FROM = 20
 """Values of so many bytes are recorded as their hash."""
 
 
-class Entry(NamedTuple):
+class EtcdEntry(NamedTuple):
     """What the store knows of a key: the value, the revision of its last change, how often it was put, and its lease (0: none)."""
 
     value: Any
@@ -43,10 +43,10 @@ class Entry(NamedTuple):
     lease: int
 
 
-Keys = tuple[tuple[str, Entry], ...]
+Keys = tuple[tuple[str, EtcdEntry], ...]
 
 
-class Store(NamedTuple):
+class EtcdState(NamedTuple):
     """The state: the revision, the one up to which the past is gone, keys in their order, leases, and contents at old revisions."""
 
     revision: int = 1
@@ -56,13 +56,13 @@ class Store(NamedTuple):
     past: tuple[tuple[int, Keys], ...] = ()
 
 
-class Etcd(BuiltIn):
+class Etcd(BuiltInModel):
     """An etcd cluster: ranges, transactions, leases and compaction, with the revision of each answer (etcd's robustness tests)."""
 
-    name, functions, begins = "etcd", FUNCTIONS, "the store begins empty, at revision 1"
-    init: State = Store()
+    name, functions, fixed_init_reason = "etcd", FUNCTIONS, "the store begins empty, at revision 1"
+    init: State = EtcdState()
 
-    def judge(self, history: History, meter: Meter) -> Verdict | None:
+    def judge(self, history: History, meter: BudgetMeter) -> Verdict | None:
         """Unknown where the store was not empty at the start, which etcd's own tests refuse as well; else the search decides."""
         least, lost = 0, 0
         for op in history:
@@ -84,7 +84,7 @@ class Etcd(BuiltIn):
             return after
         return after if answer is not None and _same(op.f, answer, op.result) else None
 
-    def respond(self, state: Store, f: str, request: Mapping[str, Any]) -> tuple[Store, dict[str, Any] | None]:
+    def respond(self, state: EtcdState, f: str, request: Mapping[str, Any]) -> tuple[EtcdState, dict[str, Any] | None]:
         """The store after a request, and what it answers; None where it would have refused."""
         if f == RANGE:
             return state, _read(state, request)
@@ -100,7 +100,7 @@ class Etcd(BuiltIn):
         after = self._changed(state, left) if len(left) < len(state.keys) else state
         return after._replace(leases=state.leases - {lease}), {"Revision": after.revision}
 
-    def _transact(self, state: Store, request: Mapping[str, Any]) -> tuple[Store, dict[str, Any]]:
+    def _transact(self, state: EtcdState, request: Mapping[str, Any]) -> tuple[EtcdState, dict[str, Any]]:
         keys = dict(state.keys)
         failed = not all(_holds(keys, condition) for condition in request.get("Conditions") or ())
         results: list[dict[str, Any]] = []
@@ -114,7 +114,9 @@ class Etcd(BuiltIn):
                 lease = asked.get("LeaseID") or 0
                 if not lease or lease in state.leases:
                     version = keys[asked["Key"]].version if asked["Key"] in keys else 0
-                    keys[asked["Key"]] = Entry(value_of(asked["Value"]), state.revision + 1, version + 1, lease)
+                    keys[asked["Key"]] = EtcdEntry(
+                        comparable_value(asked["Value"]), state.revision + 1, version + 1, lease
+                    )
                     changed = True
             elif keys.pop(each["Delete"]["Key"], None) is not None:
                 result, changed = {"Deleted": 1}, True
@@ -122,7 +124,7 @@ class Etcd(BuiltIn):
         after = self._changed(state, tuple(sorted(keys.items()))) if changed else state
         return after, {"Revision": after.revision, "Failure": failed, "Results": results}
 
-    def _changed(self, state: Store, keys: Keys) -> Store:
+    def _changed(self, state: EtcdState, keys: Keys) -> EtcdState:
         """The next revision, with these keys."""
         past = (*state.past, (state.revision, state.keys)) if self._remembers(state.revision) else state.past
         return state._replace(revision=state.revision + 1, keys=keys, past=past)
@@ -150,8 +152,8 @@ class Etcd(BuiltIn):
             return f"the value and the answer of a {op.f} must be objects as etcd's tests record them"
         for name in ("OperationsOnSuccess", "OperationsOnFailure"):
             for each in op.value.get(name) or ():
-                if each["Type"] not in STEPS:
-                    return f"unknown type {each['Type']!r}, expected one of {', '.join(STEPS)}"
+                if each["Type"] not in TXN_STEP_TYPES:
+                    return f"unknown type {each['Type']!r}, expected one of {', '.join(TXN_STEP_TYPES)}"
         return ""
 
 
@@ -181,12 +183,14 @@ class _Told(Etcd):
             answers += [(each.get("Range") or {}, result) for each, result in zip(branch, results, strict=False)]
             for asked, answer in answers:
                 for each in answer.get("KVs") or () if not asked.get("KeysOnly") else ():
-                    self._shown.setdefault(each.get("ModRevision") or 0, {})[each["Key"]] = value_of(each.get("Value"))
+                    self._shown.setdefault(each.get("ModRevision") or 0, {})[each["Key"]] = comparable_value(
+                        each.get("Value")
+                    )
 
     def step(self, state: State, op: Op) -> State | None:
         """As the model, where no answer contradicts the revision that it makes."""
         after = super().step(state, op)
-        if not isinstance(after, Store) or not isinstance(state, Store) or after.revision == state.revision:
+        if not isinstance(after, EtcdState) or not isinstance(state, EtcdState) or after.revision == state.revision:
             return after
         if op.type != OK and after.revision in self._made:
             return None
@@ -203,7 +207,7 @@ class _Told(Etcd):
         return revision in self._asked
 
 
-def value_of(told: Mapping[str, Any] | None) -> Any:
+def comparable_value(told: Mapping[str, Any] | None) -> Any:
     """A value as it is compared: long ones by their hash, which is all that answers have of them."""
     told = told or {}
     if told.get("Hash"):
@@ -218,7 +222,7 @@ def value_of(told: Mapping[str, Any] | None) -> Any:
     return ("hash", number)
 
 
-def _holds(keys: Mapping[str, Entry], condition: Mapping[str, Any]) -> bool:
+def _holds(keys: Mapping[str, EtcdEntry], condition: Mapping[str, Any]) -> bool:
     entry = keys.get(condition["Key"])
     version = condition.get("ExpectedVersion") or 0
     if version:
@@ -226,7 +230,7 @@ def _holds(keys: Mapping[str, Entry], condition: Mapping[str, Any]) -> bool:
     return (entry.changed if entry else 0) == (condition.get("ExpectedRevision") or 0)
 
 
-def _found(keys: Mapping[str, Entry], asked: Mapping[str, Any]) -> dict[str, Any]:
+def _found(keys: Mapping[str, EtcdEntry], asked: Mapping[str, Any]) -> dict[str, Any]:
     """The answer to a range: one key, or those from the start to before the end (a zero byte: to the last)."""
     start, end, limit = asked.get("Start") or "", asked.get("End") or "", asked.get("Limit") or 0
     if not end:
@@ -249,7 +253,7 @@ def _found(keys: Mapping[str, Entry], asked: Mapping[str, Any]) -> dict[str, Any
     }
 
 
-def _read(state: Store, asked: Mapping[str, Any]) -> dict[str, Any] | None:
+def _read(state: EtcdState, asked: Mapping[str, Any]) -> dict[str, Any] | None:
     revision = asked.get("Revision") or state.revision
     if revision == state.revision:
         return {"Revision": state.revision, **_found(dict(state.keys), asked)}
@@ -258,7 +262,7 @@ def _read(state: Store, asked: Mapping[str, Any]) -> dict[str, Any] | None:
     return {"Revision": state.revision, **_found(dict(dict(state.past)[revision]), asked)}
 
 
-def _compact(state: Store, revision: int) -> tuple[Store, dict[str, Any]]:
+def _compact(state: EtcdState, revision: int) -> tuple[EtcdState, dict[str, Any]]:
     if revision <= state.compacted:
         return state, {"ClientError": _COMPACTED}
     if revision > state.revision:
@@ -301,12 +305,12 @@ def _same_pair(ours: Mapping[str, Any], theirs: Mapping[str, Any]) -> bool:
     """A key with its value and revisions; those that were not recorded say nothing."""
     return (
         ours["Key"] == theirs["Key"]
-        and value_of(ours["Value"]) == value_of(theirs.get("Value"))
+        and comparable_value(ours["Value"]) == comparable_value(theirs.get("Value"))
         and all((theirs.get(name) or ours[name]) == ours[name] for name in ("ModRevision", "Version"))
     )
 
 
-def of_single_keys(op: Op, model: str) -> list[Op] | None:
+def to_register_operations(op: Op, model: str) -> list[Op] | None:
     """What a request does to one key: nothing where it concerns none, None for what is no request of etcd.
 
     There are no revisions in a model of values, so conditions go unchecked, and ranges and reads of the past are left out. Raises

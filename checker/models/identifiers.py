@@ -5,21 +5,21 @@ from __future__ import annotations
 from collections.abc import Hashable, Mapping, Sequence
 from typing import Any
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..explain import phrases
 from ..history import OK, Op, freeze
-from .base import BuiltIn, State
-from .history_checks import Finding, Ruled, Ruling
+from .base import BuiltInModel, State
+from .invariants import InvariantModel, KeyAnalysis, KeyAnomaly
 
 
-class UniqueIds(BuiltIn):
+class UniqueIds(BuiltInModel):
     """A generator of identifiers: no two operations that succeeded got the same one (Jepsen's unique-ids).
 
     Identifiers that nobody received are not known, so unanswered and failed operations say nothing.
     """
 
     name, functions, init = "unique-ids", frozenset({"generate"}), frozenset[Hashable]()
-    begins = "no identifier was given before the history"
+    fixed_init_reason = "no identifier was given before the history"
 
     def step(self, state: State, op: Op) -> State | None:
         if op.type != OK:
@@ -37,21 +37,21 @@ class UniqueIds(BuiltIn):
         return "an operation that succeeded needs an identifier as its answer" if missing else ""
 
 
-class Echo(Ruled):
+class Echo(InvariantModel):
     """A server that sends back what it got (Maelstrom's echo): as the answer, or in a field `echo` of it."""
 
-    name, way = "echo", "answers"
+    name, algorithm = "echo", "answers"
     functions = frozenset({"echo"})
-    begins = "an echo depends on its request alone"
+    fixed_init_reason = "an echo depends on its request alone"
 
-    def rule(self, operations: Sequence[Op], meter: Meter) -> Ruling:
+    def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
         """Each answer by itself."""
-        for op in meter.along(operations):
+        for op in meter.iter_with_budget(operations):
             if op.type == OK and freeze(op.value) not in _echoes(op.result):
-                asked, answered = phrases.value(op.value), phrases.value(op.result)
-                sentence = f"Process {op.process} sent {asked} and was answered with {answered} {phrases.end(op)}"
-                return Ruling([Finding("unexpected", sentence, [op])])
-        return Ruling()
+                asked, answered = phrases.format_value(op.value), phrases.format_value(op.result)
+                sentence = f"Process {op.process} sent {asked} and was answered with {answered} {phrases.at_end(op)}"
+                return KeyAnalysis([KeyAnomaly("unexpected", sentence, [op])])
+        return KeyAnalysis()
 
 
 def _echoes(answer: Any) -> list[Hashable]:

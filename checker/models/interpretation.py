@@ -10,7 +10,7 @@ from ..ignored import Ignored, IgnoredKind
 from .base import Model
 
 
-class Choice(NamedTuple):
+class MeaningChoice(NamedTuple):
     """The meaning that an interpretation gives to the results of a function, or to a field.
 
     `--meaning subject=meaning` makes the same choice. `clause` completes the sentence "The history is valid if ...".
@@ -39,7 +39,7 @@ class Interpretation(NamedTuple):
 
     history: History
     model: Model
-    choices: Sequence[Choice] = ()
+    choices: Sequence[MeaningChoice] = ()
     ignored: Sequence[Ignored] = ()
     is_fallback: bool = False
     relaxed: Interpretation | None = None

@@ -34,18 +34,18 @@ from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
 from typing import Any, NamedTuple
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..explain import phrases
 from ..history import FAIL, INFO, OK, Op, freeze
-from ..values import looks
+from ..values import untyped_text
 from .base import show
-from .history_checks import Finding, Ruled, Ruling
+from .invariants import InvariantModel, KeyAnalysis, KeyAnomaly
 
 _STEPS = frozenset({"send", "poll", "txn"})
 _CHOICES = frozenset({"assign", "subscribe"})
 
 
-class Message(NamedTuple):
+class KafkaMessage(NamedTuple):
     """A message as an operation sent or polled it; without an offset nobody told it."""
 
     key: str
@@ -57,15 +57,15 @@ class _Work(NamedTuple):
     """An operation with what it sent and polled, and whether what it sent is certainly in the logs."""
 
     op: Op
-    sent: list[Message]
-    polled: list[Message]
+    sent: list[KafkaMessage]
+    polled: list[KafkaMessage]
     committed: bool
 
 
-class Kafka(Ruled):
+class Kafka(InvariantModel):
     """Logs with offsets: send messages to keys, poll them in order (Jepsen's kafka workload)."""
 
-    name, way, begins = "kafka", "logs", "every log begins empty"
+    name, algorithm, fixed_init_reason = "kafka", "logs", "every log begins empty"
     functions = _STEPS | _CHOICES | {"crash", "debug-topic-partitions"}
     waits = True  # a message may still be polled
 
@@ -73,19 +73,21 @@ class Kafka(Ruled):
         """All keys are judged together, as an operation may touch several."""
         return None
 
-    def rule(self, operations: Sequence[Op], meter: Meter) -> Ruling:
+    def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
         """All that the table above names."""
-        work = _worked(meter.along(operations))
+        work = _worked(meter.iter_with_budget(operations))
         done = [each for each in work if each.op.type == OK]
         logs = _Logs(work)
         shared = any(op.f == "subscribe" for op in operations)
         findings = [*logs.findings(), *_unread(work, logs), *_circles(work, meter)]
         findings += _in_order(operations, {each.op.invoked: each for each in done}, logs, shared=shared)
-        merged: dict[str, Finding] = {}
+        merged: dict[str, KeyAnomaly] = {}
         for each in findings:
             first = merged.get(each.kind, each)
-            merged[each.kind] = first if first is each else first._replace(times=first.times + each.times)
-        return Ruling(list(merged.values()))
+            merged[each.kind] = (
+                first if first is each else first._replace(occurrences=first.occurrences + each.occurrences)
+            )
+        return KeyAnalysis(list(merged.values()))
 
     def refuses(self, op: Op) -> str:
         if op.f in _CHOICES and not isinstance(op.value, list | tuple | set | frozenset | None):
@@ -145,16 +147,16 @@ def _worked(operations: Iterable[Op]) -> list[_Work]:
     ]
 
 
-def _messages(op: Op) -> tuple[list[Message], list[Message]]:
+def _messages(op: Op) -> tuple[list[KafkaMessage], list[KafkaMessage]]:
     """What an operation sent, and what it polled; keys by what they look like, since names in JSON are strings."""
     sent, polled = [], []
     for name, *rest in _steps(op) or ():
         if name.removeprefix(":") == "send":
             offset, value = rest[1] if _has_offset(rest[1]) else (None, rest[1])
-            sent.append(Message(looks(freeze(rest[0])), offset, freeze(value)))
+            sent.append(KafkaMessage(untyped_text(freeze(rest[0])), offset, freeze(value)))
         else:
             for key, pairs in (rest[0] if rest and rest[0] else {}).items():
-                polled += [Message(looks(freeze(key)), offset, freeze(value)) for offset, value in pairs]
+                polled += [KafkaMessage(untyped_text(freeze(key)), offset, freeze(value)) for offset, value in pairs]
     return sent, polled
 
 
@@ -171,26 +173,26 @@ class _Logs:
                     self.of[message.key, message.value].add(message.offset)
         self.offsets = {key: sorted(log) for key, log in self.at.items()}
 
-    def findings(self) -> Iterator[Finding]:
+    def findings(self) -> Iterator[KeyAnomaly]:
         """Offsets with two messages, and messages with two offsets."""
         for key, log in self.at.items():
             for offset in self.offsets[key]:
                 if len(log[offset]) > 1:
                     names = " and ".join(show(value) for value in list(log[offset])[:2])
                     sentence = f"offset {offset} of key {key} holds {names}"
-                    yield Finding("inconsistent-offsets", sentence, list(log[offset].values())[:2])
+                    yield KeyAnomaly("inconsistent-offsets", sentence, list(log[offset].values())[:2])
         for (key, value), offsets in self.of.items():
             if len(offsets) > 1:
                 first, second = sorted(offsets)[:2]
                 sentence = f"message {show(value)} of key {key} lies at the offsets {first} and {second}"
-                yield Finding("duplicate", sentence, [self.at[key][each][value] for each in (first, second)])
+                yield KeyAnomaly("duplicate", sentence, [self.at[key][each][value] for each in (first, second)])
 
-    def place(self, message: Message) -> int | None:
+    def place(self, message: KafkaMessage) -> int | None:
         """Where a message lies: what the operation said, else the one offset that another one told."""
         known = self.of.get((message.key, message.value), set())
         return message.offset if message.offset is not None else next(iter(known)) if len(known) == 1 else None
 
-    def between(self, first: Message, second: Message) -> int | None:
+    def between(self, first: KafkaMessage, second: KafkaMessage) -> int | None:
         """How many offsets further the second message lies, of those where something is; None if that is not known."""
         one, other = self.place(first), self.place(second)
         if one is None or other is None:
@@ -199,7 +201,7 @@ class _Logs:
         return bisect_left(offsets, other) - bisect_left(offsets, one)
 
 
-def _unread(work: Sequence[_Work], logs: _Logs) -> Iterator[Finding]:
+def _unread(work: Sequence[_Work], logs: _Logs) -> Iterator[KeyAnomaly]:
     """Messages that nobody sent, that were lost, that came too early, and those that nobody got to."""
     senders: dict[tuple[str, Hashable], Op] = {}
     for op, sent, _, _ in work:
@@ -209,19 +211,19 @@ def _unread(work: Sequence[_Work], logs: _Logs) -> Iterator[Finding]:
     polled: set[tuple[str, Hashable]] = set()
     lasting: set[tuple[str, Hashable]] = set()  # what polls of whole logs have, and later ones
     highest: dict[str, tuple[int, Op]] = {}
-    whole = {looks(op.key): op for op, *_ in work if _sought(op) and op.type == OK}  # the last ones
+    whole = {untyped_text(op.key): op for op, *_ in work if _sought(op) and op.type == OK}  # the last ones
     for op, sent, got, _ in work:
         if own := {each[::2] for each in sent} & {each[::2] for each in got}:
             key, value = min(own, key=repr)
             sentence = f"process {op.process} polled message {show(value)} of key {key} in the operation that sent it"
-            yield Finding("precommitted-read", sentence, [op])
+            yield KeyAnomaly("precommitted-read", sentence, [op])
         for message in got:
             sender = senders.get((message.key, message.value))
             what = f"process {op.process} polled message {show(message.value)} of key {message.key} {_when(op)}"
             if sender is None:
-                yield Finding("unexpected", f"{what}, which nobody sent", [op])
+                yield KeyAnomaly("unexpected", f"{what}, which nobody sent", [op])
             elif sender.type == FAIL:
-                yield Finding("G1a", f"{what}, whose send by process {sender.process} had failed", [sender, op])
+                yield KeyAnomaly("G1a", f"{what}, whose send by process {sender.process} had failed", [sender, op])
             polled.add((message.key, message.value))
             if _sought(op) or (message.key in whole and op.invoked > whole[message.key].invoked):
                 lasting.add((message.key, message.value))
@@ -247,28 +249,30 @@ def _unread(work: Sequence[_Work], logs: _Logs) -> Iterator[Finding]:
                 f"message {show(message.value)} of key {message.key} was lost: its send by process {op.process} {_certain(op)} "
                 f"with offset {max(places)}; {how}"
             )
-            yield Finding("lost-write", sentence, [op, later])
+            yield KeyAnomaly("lost-write", sentence, [op, later])
     if unseen:
         what = "1 acknowledged message lies" if unseen == 1 else f"{unseen:,} acknowledged messages lie"
         sentence = f"{what} behind the last one that was polled: nothing shows whether {'it is' if unseen == 1 else 'they are'} there"
-        yield Finding("unseen", sentence, (), unseen, forbidden=False)
+        yield KeyAnomaly("unseen", sentence, (), unseen, forbidden=False)
 
 
 def _when(op: Op) -> str:
     """When an operation polled; one that was never answered has a beginning alone."""
-    return f"in what it began {phrases.start(op)}" if op.returned is None else phrases.end(op)
+    return f"in what it began {phrases.at_start(op)}" if op.returned is None else phrases.at_end(op)
 
 
 def _certain(op: Op) -> str:
     """Why what an operation sent must be in the logs."""
     if op.type == OK:
-        return f"was acknowledged {phrases.end(op)}"
+        return f"was acknowledged {phrases.at_end(op)}"
     return "took effect, as another message of the same operation was polled,"
 
 
-def _in_order(operations: Sequence[Op], done: Mapping[int, _Work], logs: _Logs, *, shared: bool) -> Iterator[Finding]:
+def _in_order(
+    operations: Sequence[Op], done: Mapping[int, _Work], logs: _Logs, *, shared: bool
+) -> Iterator[KeyAnomaly]:
     """Messages of one key that one process sent or polled one after the other: offsets must grow, and polls leave nothing out."""
-    latest: dict[int | str, dict[tuple[str, str], tuple[Message, Op]]] = defaultdict(dict)
+    latest: dict[int | str, dict[tuple[str, str], tuple[KafkaMessage, Op]]] = defaultdict(dict)
     timed_out: set[int | str] = set()
     for op in operations:
         if op.process in timed_out:  # Nobody knows where that left its consumer, or when its messages were sent.
@@ -277,16 +281,16 @@ def _in_order(operations: Sequence[Op], done: Mapping[int, _Work], logs: _Logs, 
         if op.returned is None:
             timed_out.add(op.process)
         if op.f in _CHOICES and op.type != FAIL:
-            kept = {looks(freeze(key)) for key in op.value or ()}
+            kept = {untyped_text(freeze(key)) for key in op.value or ()}
             latest[op.process] = {place: each for place, each in latest[op.process].items() if place[1] in kept}
         work = done.get(op.invoked)
         if work is None:
             continue
         last = latest[op.process]
         if _sought(op):
-            last.pop(("poll", looks(op.key)), None)
+            last.pop(("poll", untyped_text(op.key)), None)
         for what, messages in (("send", work.sent), ("poll", work.polled)):
-            by_key: dict[str, list[Message]] = defaultdict(list)
+            by_key: dict[str, list[KafkaMessage]] = defaultdict(list)
             for message in messages:
                 by_key[message.key].append(message)
             for key, mine in by_key.items():
@@ -298,8 +302,14 @@ def _in_order(operations: Sequence[Op], done: Mapping[int, _Work], logs: _Logs, 
 
 
 def _step(
-    inside: str, what: str, before: tuple[Message, Op], after: tuple[Message, Op], logs: _Logs, *, shared: bool
-) -> Iterator[Finding]:
+    inside: str,
+    what: str,
+    before: tuple[KafkaMessage, Op],
+    after: tuple[KafkaMessage, Op],
+    logs: _Logs,
+    *,
+    shared: bool,
+) -> Iterator[KeyAnomaly]:
     """From one message of a process to its next in the same key."""
     (first, earlier), (second, later) = before, after
     distance = logs.between(first, second)
@@ -313,10 +323,10 @@ def _step(
         f"{show(second.value)} (offset {logs.place(second)}), {how}"
     )
     operations = [later] if earlier is later else [earlier, later]
-    yield Finding(kind, sentence, operations, forbidden=what == "send" or not shared)
+    yield KeyAnomaly(kind, sentence, operations, forbidden=what == "send" or not shared)
 
 
-def _circles(work: Sequence[_Work], meter: Meter) -> Iterator[Finding]:
+def _circles(work: Sequence[_Work], meter: BudgetMeter) -> Iterator[KeyAnomaly]:
     """Operations that have no order in which each message is sent before it is polled.
 
     Each operation takes effect at one moment of its interval, not before those that sent what it polled. So the earliest moments follow from
@@ -337,17 +347,17 @@ def _circles(work: Sequence[_Work], meter: Meter) -> Iterator[Finding]:
         circle = error.args[1][:0:-1]
     earliest: dict[int, tuple[int, int]] = {}
     while ready := order.get_ready():  # all that is not behind a circle
-        for place in meter.along(ready):
+        for place in meter.iter_with_budget(ready):
             op = work[place].op
             moment, begun = max([(op.invoked, place), *(earliest[sender] for sender in needs[place])])
             if op.returned is not None and moment > op.returned:
                 cause = work[begun].op
-                sentence = f"process {op.process} polled {phrases.end(op)} what depends on an operation that process {cause.process} began only {phrases.start(cause)}"
-                yield Finding("G1c-realtime", sentence, [cause, op])
+                sentence = f"process {op.process} polled {phrases.at_end(op)} what depends on an operation that process {cause.process} began only {phrases.at_start(cause)}"
+                yield KeyAnomaly("G1c-realtime", sentence, [cause, op])
                 moment, begun = op.invoked, place  # what depends on this one is judged as if it had been possible
             earliest[place] = moment, begun
         order.done(*ready)
     if circle:
         names = ", ".join(f"process {work[place].op.process}" for place in circle)
         sentence = f"{len(circle)} operations each polled what another one of them sent, in a circle ({names})"
-        yield Finding("G1c", sentence, [work[place].op for place in circle])
+        yield KeyAnomaly("G1c", sentence, [work[place].op for place in circle])

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from ..history import OK, Op, freeze
-from .base import BuiltIn, State
+from .base import BuiltInModel, State
 
 
-class AppendList(BuiltIn):
+class AppendList(BuiltInModel):
     """A list that grows: append one element, read the whole list (None is the empty list)."""
 
-    name, functions, init, expects = "append", frozenset({"append", "read"}), (), "a list"
+    name, functions, init, expected_init = "append", frozenset({"append", "read"}), (), "a list"
 
     def step(self, state: State, op: Op) -> State | None:
         if op.f == "append":

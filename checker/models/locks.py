@@ -6,13 +6,13 @@ from collections.abc import Hashable, Mapping
 from typing import Any, ClassVar
 
 from ..history import OK, History, Op, freeze
-from .base import BuiltIn, Effect, ModelError, State, is_whole, show
-from .user_model_guard import is_ours
+from .base import BuiltInModel, Effect, ModelError, State, is_integer, show
+from .user_model_guard import is_builtin_model
 
 _ACQUIRES = ("lock", "trylock", "try-lock", "try_lock", "try-acquire", "try_acquire", "tryacquire")
 
 
-class _Lock(BuiltIn):
+class _Lock(BuiltInModel):
     """What is acquired and released; the state () is free."""
 
     functions = frozenset({"acquire", "release"})
@@ -20,10 +20,10 @@ class _Lock(BuiltIn):
     init: State = ()
 
     def identity(self, op: Op) -> Hashable:
-        return holder(op)
+        return lock_holder(op)
 
 
-def holder(op: Op) -> Hashable:
+def lock_holder(op: Op) -> Hashable:
     """Who acquires or releases: the operation's value if it has one, else its process."""
     return op.process if op.value is None else freeze(op.value)
 
@@ -34,16 +34,16 @@ class Mutex(_Lock):
     Whose it is does not matter, as in Knossos: a service that lets two hold it answers two acquires with no release between.
     """
 
-    name, init, expects = "mutex", "free", '"free" or "held"'
+    name, init, expected_init = "mutex", "free", '"free" or "held"'
 
-    def beginning(self, init: Any) -> State | None:
+    def parse_initial_value(self, init: Any) -> State | None:
         return init if init in ("free", "held") else None
 
     def suits(self, history: History) -> bool:
         """Returns false if acquires return fencing tokens. Other locks return 1 and 0, or the process."""
         calls = (op for op in history if op.f in {"acquire", *_ACQUIRES} and op.type == OK)
         taken = [op for op in calls if op.result is not False]
-        numbered = all(op.value is None and is_whole(op.result) for op in taken)
+        numbered = all(op.value is None and is_integer(op.result) for op in taken)
         return not numbered or all(op.result in {0, 1, op.process} for op in taken)
 
     def effect(self, op: Op) -> Effect:
@@ -64,11 +64,11 @@ class OwnerLock(_Lock):
 
     name = "owner-lock"
 
-    def beginning(self, init: Any) -> State | None:
+    def parse_initial_value(self, init: Any) -> State | None:
         return (freeze(init),)
 
     def effect(self, op: Op) -> Effect | None:
-        held = (holder(op),)
+        held = (lock_holder(op),)
         return Effect((), held) if op.f == "acquire" else Effect(held, ())
 
     def describe(self, state: State) -> str:
@@ -80,14 +80,14 @@ class ReentrantLock(OwnerLock):
 
     name = "reentrant-lock"
 
-    def beginning(self, init: Any) -> State | None:
+    def parse_initial_value(self, init: Any) -> State | None:
         return (freeze(init), 1)
 
     def step(self, state: State, op: Op) -> State | None:
         """One deeper or one less deep, in the hands of the same holder."""
-        by, depth = state or (holder(op), 0)
+        by, depth = state or (lock_holder(op), 0)
         depth += 1 if op.f == "acquire" else -1
-        if by != holder(op) or depth < 0:
+        if by != lock_holder(op) or depth < 0:
             return None
         return (by, depth) if depth else ()
 
@@ -106,10 +106,10 @@ class FencingLock(_Lock):
     is the least that it can have been, and whatever is possible after a greater one is possible after that.
     """
 
-    name, init, expects = "fencing-lock", ((), None), "the last token, a whole number"
+    name, init, expected_init = "fencing-lock", ((), None), "the last token, a whole number"
 
-    def beginning(self, init: Any) -> State | None:
-        return ((), init) if is_whole(init) else None
+    def parse_initial_value(self, init: Any) -> State | None:
+        return ((), init) if is_integer(init) else None
 
     def step(self, state: State, op: Op) -> State | None:
         """Acquire needs a free lock and gives a greater token, release needs it in the hands of who releases."""
@@ -131,8 +131,8 @@ class FencingLock(_Lock):
 
     def refuses(self, op: Op) -> str:
         # False is a malformed token in a run, which records refusals as failures, and for a user's subclass.
-        is_refusal = op.result is False and not op.workload and is_ours(self)
-        if op.f == "acquire" and op.type == OK and not is_whole(op.result) and not is_refusal:
+        is_refusal = op.result is False and not op.workload and is_builtin_model(self)
+        if op.f == "acquire" and op.type == OK and not is_integer(op.result) and not is_refusal:
             return f"an acquire must answer with its token, a whole number, this is {op.result!r}"
         return ""
 
@@ -148,13 +148,13 @@ class Semaphore(_Lock):
 
     def __init__(self, init: Any = None, name: str = "semaphore") -> None:
         super().__init__(None, name)
-        if init is not None and not (is_whole(init) and init > 0):
+        if init is not None and not (is_integer(init) and init > 0):
             raise ModelError(f"the initial value of model {name} must be the number of permits, above 0, not {init!r}")
         self.permits: int | None = init
 
     def step(self, state: State, op: Op) -> State | None:
         """Acquire needs a permit that is free, release one that its holder has. The state has a holder once for each permit."""
-        by = holder(op)
+        by = lock_holder(op)
         if op.f == "acquire":
             return None if len(state) == self.permits else tuple(sorted((*state, by), key=repr))
         place = state.index(by) if by in state else None

@@ -6,14 +6,14 @@ from collections.abc import Hashable, Sequence
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..history import FAIL, OK, History, Op, freeze
 from ..verdict import INVALID, UNKNOWN, VALID, Verdict
-from .answers import READS, WRITES, contradiction, no_transaction
-from .base import BuiltIn, show
+from .base import BuiltInModel, show
+from .micro_operations import READS, WRITES, response_mismatch_error, transaction_format_error
 
 
-class LongFork(BuiltIn):
+class LongFork(BuiltInModel):
     """Keys that are written once, and reads of several keys in one transaction.
 
     A long fork is a pair of keys x and y, a read that saw x and not yet y, and one that saw y and not yet x: parallel snapshot
@@ -22,9 +22,9 @@ class LongFork(BuiltIn):
     and y exchanged is write skew, which snapshot isolation allows.
     """
 
-    name, functions, begins = "long-fork", frozenset({"read", "write", "txn"}), "every key begins as nil"
+    name, functions, fixed_init_reason = "long-fork", frozenset({"read", "write", "txn"}), "every key begins as nil"
 
-    def judge(self, history: History, meter: Meter) -> Verdict:
+    def judge(self, history: History, meter: BudgetMeter) -> Verdict:
         """Looks for an order of the writes: exact, since each key is nil until its only write, and that value ever after."""
         values: dict[Hashable, Hashable] = {}
         written: dict[Hashable, Op] = {}
@@ -98,8 +98,10 @@ class LongFork(BuiltIn):
 
     def refuses(self, op: Op) -> str:
         if op.type != OK:
-            return no_transaction(op.value, READS | WRITES, "r or w")
-        return no_transaction(op.result, READS | WRITES, "r or w") or contradiction(op.value, op.result)
+            return transaction_format_error(op.value, READS | WRITES, "r or w")
+        return transaction_format_error(op.result, READS | WRITES, "r or w") or response_mismatch_error(
+            op.value, op.result
+        )
 
 
 def _snapshot(op: Op) -> tuple[dict[Hashable, Hashable], str]:

@@ -17,11 +17,11 @@ import msgspec
 from ..columns import NEVER
 from ..history import FAIL, INFO, OK, Op, freeze
 from ..values import is_list
-from .base import Model, State, is_whole
+from .base import Model, State, is_integer
 from .http_statuses import USUAL_STATUSES, outcome_of_status
 from .locks import FencingLock
 from .strings import KeyValueStrings
-from .unknown_initial import AnyStart
+from .unknown_initial import UnknownInitModel
 
 _SUCCESS_WORDS = frozenset({"ok", "true", "yes", "success", "succeeded", "done", "acquired", "released", "stored"})
 _REFUSAL_WORDS = frozenset({"false", "no", "fail", "failed", "busy", "refused", "rejected", "denied", "mismatch"})
@@ -42,7 +42,7 @@ def success_flag(result: Any) -> bool | None:
 
 def _truth(result: Any) -> bool | None:
     """Like `success_flag`, but also accepts 1 and 0, and HTTP status codes."""
-    if not is_whole(result):
+    if not is_integer(result):
         return success_flag(result)
     if result == 1 or result in _HTTP_SUCCESS:
         return True
@@ -51,7 +51,7 @@ def _truth(result: Any) -> bool | None:
     return None
 
 
-class Sample(NamedTuple):
+class ResultSample(NamedTuple):
     """The successful calls of one function, with the history and the model that they belong to."""
 
     calls: Sequence[Op]
@@ -77,11 +77,11 @@ class Meaning:
     uses_results = False
     checks_state = False
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         """Returns whether the recorded results have the shape that this meaning expects."""
         return False
 
-    def can_read(self, sample: Sample) -> bool:
+    def can_read(self, sample: ResultSample) -> bool:
         """Returns whether `step` can take the results. Unlike `fits`, this does not ask whether the meaning is likely."""
         return True
 
@@ -93,7 +93,7 @@ class Meaning:
         """Returns what the result says about the update: OK (applied), FAIL (not applied) or INFO (either)."""
         return OK
 
-    def excused(self, sample: Sample) -> list[Op]:
+    def excused_refusals(self, sample: ResultSample) -> list[Op]:
         """Returns the refusals that count as plain failures, which say nothing about the state."""
         if self.checks_state:
             return []
@@ -104,17 +104,17 @@ class Meaning:
         raise NotImplementedError
 
 
-class Status(Meaning):
+class OpaqueStatus(Meaning):
     """The results may be status codes, row counts or revisions, which the model cannot predict."""
 
     is_fallback = True
     clause = "the results of {f} are only acknowledgements or revisions"
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         results = sample.results
         if all(result is True for result in results):
             return True
-        if not all(map(is_whole, results)):
+        if not all(map(is_integer, results)):
             return False
         if sample.has_null_result and sample.calls[0].f != "append":
             return False  # Numbers and nulls from a write, a delete or a cas are previous values.
@@ -123,17 +123,17 @@ class Status(Meaning):
         return _is_one_status_code(results) or are_bytes_written or _are_revisions(calls)
 
 
-class ConstantStatus(Status):
+class ConstantStatus(OpaqueStatus):
     """The same for a counter, whose own values grow as revisions do."""
 
     clause = "the results of {f} are only acknowledgements"
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         return _is_one_status_code(sample.results)
 
 
 def _is_one_status_code(results: Sequence[Any]) -> bool:
-    if not all(map(is_whole, results)):
+    if not all(map(is_integer, results)):
         return False
     return set(results) in ({0}, {1}) or _HTTP_SUCCESS.issuperset(results)
 
@@ -158,10 +158,10 @@ class Success(Meaning):
     name, clause = "success", "{f} returns whether it succeeded, and may fail for any reason"
     uses_results = True
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         return all(success_flag(result) is not None for result in sample.results)
 
-    def can_read(self, sample: Sample) -> bool:
+    def can_read(self, sample: ResultSample) -> bool:
         return all(_truth(result) is not None for result in sample.results)
 
     def outcome(self, op: Op) -> str:
@@ -174,33 +174,33 @@ class HttpStatus(Meaning):
     name, clause = "http", "{f} returns an HTTP status"
     uses_results = True
 
-    def fits(self, sample: Sample) -> bool:
-        codes = [op.result for op in sample.calls if is_whole(op.result) and not is_echo(op)]
+    def fits(self, sample: ResultSample) -> bool:
+        codes = [op.result for op in sample.calls if is_integer(op.result) and not is_echo(op)]
         if not USUAL_STATUSES.issuperset(codes) or all(outcome_of_status(code) == OK for code in codes):
             return False
-        if sample.calls[0].f in {"cas", "acquire", "release"} and Condition().fits(sample):
+        if sample.calls[0].f in {"cas", "acquire", "release"} and StrictCondition().fits(sample):
             return False  # That meaning also checks the refusals.
         return self.can_read(sample)
 
-    def can_read(self, sample: Sample) -> bool:
+    def can_read(self, sample: ResultSample) -> bool:
         calls = (op for op in sample.calls if op.result is not None and not is_echo(op))
-        return all(is_whole(op.result) or success_flag(op.result) for op in calls)
+        return all(is_integer(op.result) or success_flag(op.result) for op in calls)
 
     def outcome(self, op: Op) -> str:
-        return outcome_of_status(op.result) if is_whole(op.result) and not is_echo(op) else OK
+        return outcome_of_status(op.result) if is_integer(op.result) and not is_echo(op) else OK
 
 
 def is_echo(op: Op) -> bool:
     return op.result is op.value or freeze(op.result) == freeze(op.value)
 
 
-class Echo(Meaning):
+class EchoedArgument(Meaning):
     """An update whose argument looks like a refusal, such as a write of false, returns that argument."""
 
     name, clause = "echo", "{f} returns its argument or an acknowledgement"
     uses_results = True
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         calls = [op for op in sample.calls if op.result is not None]
         if not any(is_echo(op) and success_flag(op.result) is False for op in calls):
             return False
@@ -210,8 +210,8 @@ class Echo(Meaning):
 class EvidentSuccess(Success):
     """The flags cannot be echoes."""
 
-    def fits(self, sample: Sample) -> bool:
-        return super().fits(sample) and not Echo().fits(sample)
+    def fits(self, sample: ResultSample) -> bool:
+        return super().fits(sample) and not EchoedArgument().fits(sample)
 
 
 class SuccessOrEcho(Success):
@@ -219,8 +219,8 @@ class SuccessOrEcho(Success):
 
     is_fallback = True
 
-    def fits(self, sample: Sample) -> bool:
-        return super().fits(sample) and Echo().fits(sample)
+    def fits(self, sample: ResultSample) -> bool:
+        return super().fits(sample) and EchoedArgument().fits(sample)
 
 
 class AppliedOrUnknown(Success):
@@ -238,7 +238,7 @@ class DeleteSuccess(Success):
 
     is_fallback = True
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         if not all(map(_is_bit, sample.results)):
             return super().fits(sample)
         by_key: dict[Hashable, list[Op]] = {}
@@ -268,7 +268,7 @@ class AddSuccess(Success):
 
     is_fallback = True
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         if not all(map(_is_bit, sample.results)):
             return super().fits(sample)
         adds = (op for op in sample.operations if op.f == "add" and op.type != FAIL)
@@ -280,15 +280,15 @@ def _end(op: Op) -> int:
     return NEVER if op.returned is None else op.returned
 
 
-class Condition(Success):
+class StrictCondition(Success):
     """A cas or a try-lock returns false only if its condition does not hold."""
 
     name, clause = "strict", "{f} is refused only when its condition does not hold"
     checks_state = True
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         results = sample.results
-        if all(map(is_whole, results)) and sample.has_null_result:
+        if all(map(is_integer, results)) and sample.has_null_result:
             return False  # Numbers and nulls are values.
         if all(map(_is_zero, results)) and not _is_cas_with_only_zeros(sample):
             return False  # Zero alone is the usual return code for success.
@@ -298,21 +298,21 @@ class Condition(Success):
         return self.checks_state and self.outcome(op) == FAIL
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        if isinstance(model, AnyStart) and not model.is_known(state):
+        if isinstance(model, UnknownInitModel) and not model.is_known(state):
             return state
         return state if model.step(state, op) is None else None
 
 
 def _is_zero(result: Any) -> bool:
-    return is_whole(result) and result == 0
+    return is_integer(result) and result == 0
 
 
-def _is_cas_with_only_zeros(sample: Sample) -> bool:
+def _is_cas_with_only_zeros(sample: ResultSample) -> bool:
     """Returns whether the results may be refusals, values or return codes, which only the states can tell apart."""
     return bool(sample.calls) and all(op.f == "cas" and _is_zero(op.result) for op in sample.calls)
 
 
-class UncheckedCondition(Condition):
+class UncheckedCondition(StrictCondition):
     """The same flags, but a refusal may have any reason."""
 
     name, clause = Success.name, Success.clause
@@ -324,26 +324,26 @@ class RowCount(UncheckedCondition):
 
     is_fallback = True
 
-    def fits(self, sample: Sample) -> bool:
-        return super().fits(sample) and all(map(is_whole, sample.results))
+    def fits(self, sample: ResultSample) -> bool:
+        return super().fits(sample) and all(map(is_integer, sample.results))
 
 
-class ContendedCondition(Condition):
+class ContendedCondition(StrictCondition):
     """A cas or a try-lock may also lose against a concurrent update, as in Redlock or in Redis' WATCH."""
 
     name, clause = "contended", "{f} may also be refused because another update runs at the same time"
     is_fallback = True
 
-    def fits(self, sample: Sample) -> bool:
-        return super().fits(sample) and bool(self.excused(sample))
+    def fits(self, sample: ResultSample) -> bool:
+        return super().fits(sample) and bool(self.excused_refusals(sample))
 
-    def excused(self, sample: Sample) -> list[Op]:
+    def excused_refusals(self, sample: ResultSample) -> list[Op]:
         refusals = [op for op in sample.calls if self.outcome(op) == FAIL]
         updates = [op for op in sample.operations if op.f not in {"read", "get"}]
-        return contended(refusals, updates)
+        return contended_refusals(refusals, updates)
 
 
-def contended(refusals: Sequence[Op], updates: Sequence[Op]) -> list[Op]:
+def contended_refusals(refusals: Sequence[Op], updates: Sequence[Op]) -> list[Op]:
     """Returns the refusals that overlap another update of their key. `updates` includes the refusals."""
     starts: dict[Hashable, list[int]] = {}
     ends: dict[Hashable, list[int]] = {}
@@ -360,7 +360,7 @@ def contended(refusals: Sequence[Op], updates: Sequence[Op]) -> list[Op]:
     ]
 
 
-class NoPermitLeft(Condition):
+class NoPermitLeft(StrictCondition):
     """A semaphore refuses an acquire. Whatever the number of permits is, one at least must be held."""
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
@@ -371,25 +371,25 @@ class ContendedNoPermitLeft(ContendedCondition, NoPermitLeft):
     """The same if an acquire may also lose against a concurrent update."""
 
 
-class NullIsRefusal(Condition):
+class NullIsRefusal(StrictCondition):
     """A refusal is null, and a success is not, as with Redis' SET NX."""
 
     name, clause = "null-refused", "{f} returns null when its condition does not hold"
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         return sample.has_null_result and all(map(success_flag, sample.results))
 
     def outcome(self, op: Op) -> str:
         return FAIL if op.result is None else OK
 
 
-class TokenOrFalse(Condition):
+class TokenOrFalse(StrictCondition):
     """A fencing lock returns its token, or false if it is held."""
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         return any(success_flag(result) is False for result in sample.results)
 
-    def can_read(self, sample: Sample) -> bool:
+    def can_read(self, sample: ResultSample) -> bool:
         return True
 
     def outcome(self, op: Op) -> str:
@@ -412,7 +412,7 @@ class ZeroIsSuccess(Meaning):
     def __init__(self, *, uses_results: bool) -> None:
         self.uses_results = uses_results
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         return _has_ambiguous_zero(sample)
 
 
@@ -425,7 +425,7 @@ class ZeroIsRefusal(TokenOrFalse):
     def __init__(self, *, uses_results: bool) -> None:
         self.uses_results = uses_results
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         return _has_ambiguous_zero(sample)
 
     def outcome(self, op: Op) -> str:
@@ -438,14 +438,14 @@ class ContendedZeroIsRefusal(ContendedCondition, ZeroIsRefusal):
     name, clause = "zero-contended", "{f} returns 0 when the lock is held or another update runs at the same time"
 
 
-def _has_ambiguous_zero(sample: Sample) -> bool:
+def _has_ambiguous_zero(sample: ResultSample) -> bool:
     """Returns whether an acquire returned 0, and no other result shows how the lock reports a refusal."""
     results = sample.results
     if not any(_is_zero(op.result) and not op.workload for op in sample.calls):  # a run records refusals as failures
         return False
-    if not all(map(is_whole, results)) or (sample.has_null_result and any(results)):
+    if not all(map(is_integer, results)) or (sample.has_null_result and any(results)):
         return False
-    return isinstance(sample.model, FencingLock) or not Condition().fits(sample)
+    return isinstance(sample.model, FencingLock) or not StrictCondition().fits(sample)
 
 
 def _read(model: Model, state: State | None, op: Op) -> State | None:
@@ -464,7 +464,7 @@ class _ObservedValue(Meaning):
     def __init__(self, *types: type) -> None:
         self._types = types
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         results = sample.results
         if not all(type(result) in self._types for result in results):
             return False
@@ -493,12 +493,12 @@ class OldValue(_ObservedValue):
 class ReplacedValue(OldValue):
     """A put or a delete returns the value that it replaced, and null if there was none."""
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         """Stores return many other things from a write, so the results must be values that the key can have had."""
         if not sample.has_null_result and _is_one_status_code(sample.results) and not _is_cas_with_only_zeros(sample):
             return False
         finds_initial_value = any(_read(sample.model, sample.model.init, op) is not None for op in sample.calls)
-        if not finds_initial_value and sample.calls[0].f != "cas" and Status().fits(sample):
+        if not finds_initial_value and sample.calls[0].f != "cas" and OpaqueStatus().fits(sample):
             return False
         appended_keys = {op.key for op in sample.operations if op.f == "append"}
         written = {(op.key, freeze(_written_value(op))) for op in sample.operations}
@@ -548,7 +548,7 @@ class ValueAfterCas(ReplacedValue):
         return INFO if freeze(op.result) == freeze(op.value[1]) else FAIL
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        if isinstance(model, AnyStart) and not model.is_known(state):
+        if isinstance(model, UnknownInitModel) and not model.is_known(state):
             return _read(model, state, op)
         after = model.step(state, op)
         return _read(model, state if after is None else after, op)
@@ -559,11 +559,11 @@ class _DerivedValue(Meaning):
 
     uses_results = checks_state = True
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         return self.can_read(sample)
 
-    def can_read(self, sample: Sample) -> bool:
-        return not isinstance(sample.model, AnyStart) and all(map(self._has_shape, sample.results))
+    def can_read(self, sample: ResultSample) -> bool:
+        return not isinstance(sample.model, UnknownInitModel) and all(map(self._has_shape, sample.results))
 
     def _has_shape(self, result: Any) -> bool:
         return _is_bit(result)
@@ -573,7 +573,7 @@ class NewLength(_DerivedValue):
     name, clause = "length", "{f} returns the new length"
 
     def _has_shape(self, result: Any) -> bool:
-        return is_whole(result)
+        return is_integer(result)
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
         after = model.step(state, op)
@@ -600,7 +600,7 @@ def _lengths(model: Model, state: State) -> set[int]:
 class Existed(_DerivedValue):
     name, clause = "existed", "{f} returns whether the key existed"
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         # The models do not distinguish an empty value from a missing key.
         empty_values = (None, "") if isinstance(sample.model, KeyValueStrings) else (None,)
         writes = (op for op in sample.operations if op.f in {"write", "put", "cas", "append"})
@@ -615,7 +615,7 @@ class Existed(_DerivedValue):
 class Replaced(Existed):
     """The same for a write. Most stores acknowledge every write with true or 1, so both results have to occur."""
 
-    def fits(self, sample: Sample) -> bool:
+    def fits(self, sample: ResultSample) -> bool:
         return super().fits(sample) and len(set(sample.results)) == 2
 
 

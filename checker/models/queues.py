@@ -10,11 +10,11 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..explain import phrases
 from ..history import FAIL, INFO, OK, History, Op, freeze
-from .base import BuiltIn, Model, State, show
-from .history_checks import Finding, Ruled, Ruling
+from .base import BuiltInModel, Model, State, show
+from .invariants import InvariantModel, KeyAnalysis, KeyAnomaly
 
 _EXHAUSTED = (None, "exhausted", ":exhausted")
 """What Jepsen's clients answer to a drain of which they recorded each dequeue."""
@@ -22,14 +22,14 @@ EMPTY = "empty"
 """The error of a taking that was refused since there was nothing to take."""
 
 
-class Mark(enum.Enum):
+class QueueMarker(enum.Enum):
     """What stands among the elements of a state, and is none itself."""
 
     STUCK = "an element that nobody takes"
     TAKEN = "one of these, or none"
 
 
-class Pile(BuiltIn):
+class ElementContainer(BuiltInModel):
     """What queues and stacks share: the state is the elements in the order in which they would come out.
 
     Taking answers with an element, or with nothing where it found none. A taking that failed with the error "empty" is an
@@ -37,7 +37,7 @@ class Pile(BuiltIn):
     """
 
     init: tuple[Hashable, ...] = ()
-    expects = "a list of elements"
+    expected_init = "a list of elements"
     puts: str
     takes: str
     taken: frozenset[Hashable] | None = None  # the elements that some taking answers with, where this is known
@@ -53,14 +53,14 @@ class Pile(BuiltIn):
             return self.reachable(self.put(state, freeze(op.value)))
         if op.type == INFO:
             return state[1:]
-        if self.is_empty_answer(op):
+        if self.is_empty_response(op):
             return None if state else state
         return state[1:] if state and state[0] == freeze(op.result) else None
 
     def readonly(self, op: Op) -> bool:
-        return self.is_empty_answer(op)
+        return self.is_empty_response(op)
 
-    def is_empty_answer(self, op: Op) -> bool:
+    def is_empty_response(self, op: Op) -> bool:
         """Whether a taking says that nothing was there."""
         return self.observes(op) if op.type == FAIL else op.f == self.takes and op.type == OK and op.result is None
 
@@ -88,7 +88,7 @@ class Pile(BuiltIn):
         if self.taken is not None:
             for place, element in enumerate(state):
                 if element not in self.taken:
-                    return (*state[:place], Mark.STUCK)
+                    return (*state[:place], QueueMarker.STUCK)
         return state
 
     def refuses(self, op: Op) -> str:
@@ -96,7 +96,7 @@ class Pile(BuiltIn):
         return f"{op.f} needs an element" if op.f == self.puts and op.value is None else ""
 
 
-class Drained(Pile):
+class DrainableQueue(ElementContainer):
     """What queues share, whatever their order: names, and `drain`, Jepsen's way to end a test.
 
     A drain stands for one dequeue after the other until one finds nothing.
@@ -128,7 +128,7 @@ class Drained(Pile):
         return [msgspec.structs.replace(taking, result=element) for element in found]
 
 
-class Queue(Drained):
+class Queue(DrainableQueue):
     """A queue: enqueue an element, dequeue the oldest one (answer nothing, or failure with "empty": there was none)."""
 
     name = "queue"
@@ -141,7 +141,7 @@ class Queue(Drained):
         return "drain" not in history.functions()
 
 
-class Stack(Pile):
+class Stack(ElementContainer):
     """A stack: push an element, pop the one pushed last (answer nothing, or failure with "empty": there was none)."""
 
     name, functions = "stack", frozenset({"push", "pop"})
@@ -152,7 +152,7 @@ class Stack(Pile):
         return (element, *state)
 
 
-class UnorderedQueue(Drained):
+class UnorderedQueue(DrainableQueue):
     """A queue without an order: enqueue an element, dequeue any that is inside (answer nothing, or failure with "empty": there was none).
 
     An unanswered dequeue took one of the elements that were inside, or none. Which one is left open until a dequeue finds nothing: the state
@@ -162,7 +162,7 @@ class UnorderedQueue(Drained):
     name = "unordered-queue"
     answered = False  # whether all dequeues are known to be answered
 
-    def beginning(self, init: Any) -> State | None:
+    def parse_initial_value(self, init: Any) -> State | None:
         return _tidy(tuple(map(freeze, init))) if isinstance(init, list | tuple) else None
 
     def step(self, state: State, op: Op) -> State | None:
@@ -170,8 +170,8 @@ class UnorderedQueue(Drained):
         if op.f == self.puts:
             return _tidy((*state, freeze(op.value)))
         if op.type == INFO:
-            return _tidy((*state, Mark.TAKEN))
-        if self.is_empty_answer(op):
+            return _tidy((*state, QueueMarker.TAKEN))
+        if self.is_empty_response(op):
             return () if _may_be_gone(state) else None
         element = freeze(op.result)
         if element not in state:
@@ -182,7 +182,7 @@ class UnorderedQueue(Drained):
 
     def readonly(self, op: Op) -> bool:
         """Dequeues that found nothing, but for those that settle what unanswered ones took."""
-        return self.answered and self.is_empty_answer(op)
+        return self.answered and self.is_empty_response(op)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
         """The same, knowing whether there are unanswered dequeues."""
@@ -192,7 +192,7 @@ class UnorderedQueue(Drained):
 
     def describe(self, state: State) -> str:
         assert isinstance(state, tuple)
-        return "{" + " ".join(show(each) for each in state if each is not Mark.TAKEN) + "}"
+        return "{" + " ".join(show(each) for each in state if each is not QueueMarker.TAKEN) + "}"
 
 
 def _tidy(state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
@@ -201,7 +201,7 @@ def _tidy(state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
     group: list[Hashable] = []
     spare = 0
     for each in state:
-        if each is not Mark.TAKEN:
+        if each is not QueueMarker.TAKEN:
             group.append(each)
             spare += 1
         elif spare:
@@ -215,13 +215,13 @@ def _may_be_gone(state: Sequence[Hashable]) -> bool:
     """Whether there is a mark behind each element, one each."""
     marks = 0
     for each in reversed(state):
-        marks += 1 if each is Mark.TAKEN else -1
+        marks += 1 if each is QueueMarker.TAKEN else -1
         if marks < 0:
             return False
     return True
 
 
-class TotalQueue(Ruled, UnorderedQueue):
+class TotalQueue(InvariantModel, UnorderedQueue):
     """A queue that is drained in the end: all that was acknowledged comes out, and nothing else does (Jepsen's total-queue).
 
     Elements that come out more than once are allowed, as in Jepsen, unless the queue has to be `linearizable`. An element is
@@ -229,47 +229,47 @@ class TotalQueue(Ruled, UnorderedQueue):
     if an unanswered dequeue may have taken the element, the verdict is unknown.
     """
 
-    name, way, waits = "total-queue", "elements in and out", True
+    name, algorithm, waits = "total-queue", "elements in and out", True
     options = frozenset({"linearizable"})
 
     def suits(self, history: History) -> bool:
         """It is drained."""
         return "drain" in history.functions()
 
-    def rule(self, operations: Sequence[Op], meter: Meter) -> Ruling:
+    def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
         """Compares how often each element went in with how often it came out."""
-        puts = [op for op in meter.along(operations) if op.f == self.puts]
+        puts = [op for op in meter.iter_with_budget(operations) if op.f == self.puts]
         takes = [op for op in operations if op.f == self.takes and op.type == OK and op.result is not None]
         tried = Counter([*self.init, *(freeze(op.value) for op in puts if op.type != FAIL)])
         out = Counter(freeze(op.result) for op in takes)
         findings = []
         strange = [op for op in takes if freeze(op.result) not in tried]
         if strange:
-            sentence = f"{phrases.answered(strange[0])}, which was never put in"
-            findings.append(Finding("unexpected", sentence, [strange[0]], len(strange)))
+            sentence = f"{phrases.describe_response(strange[0])}, which was never put in"
+            findings.append(KeyAnomaly("unexpected", sentence, [strange[0]], len(strange)))
         again = {element: count for element, count in out.items() if 0 < tried[element] < count}
         if again:
             name, count = next(iter(again.items()))
-            sentence = (
-                f"{phrases.value(name)} came out {count} times: total-queue allows that, --linearizable forbids it"
-            )
-            findings.append(Finding("duplicated", sentence, (), len(again), forbidden=False))
+            sentence = f"{phrases.format_value(name)} came out {count} times: total-queue allows that, --linearizable forbids it"
+            findings.append(KeyAnomaly("duplicated", sentence, (), len(again), forbidden=False))
         missing = self._missing(puts, out)
         if not missing:
-            return Ruling(findings)
-        emptied = max((op.invoked for op in operations if self.is_empty_answer(op)), default=-1)
+            return KeyAnalysis(findings)
+        emptied = max((op.invoked for op in operations if self.is_empty_response(op)), default=-1)
         lost = [op for op in missing if (op.returned or 0) < emptied]
         unsure = sum(1 for op in operations if op.f == self.takes and op.type == INFO)
-        some = f"{len(missing):,} acknowledged elements never came out, such as {phrases.value(missing[0].value)}"
+        some = (
+            f"{len(missing):,} acknowledged elements never came out, such as {phrases.format_value(missing[0].value)}"
+        )
         if len(lost) > unsure:
             few = f", and only {unsure:,} dequeues were never answered" if unsure else ""
-            sentence = f"{some} ({phrases.named(lost[0])}), and the queue was empty in the end{few}"
-            findings.append(Finding("lost", sentence, [lost[0]], len(lost)))
-            return Ruling(findings)
+            sentence = f"{some} ({phrases.describe_with_end(lost[0])}), and the queue was empty in the end{few}"
+            findings.append(KeyAnomaly("lost", sentence, [lost[0]], len(lost)))
+            return KeyAnalysis(findings)
         why = (
             f"{unsure:,} unanswered dequeues may have taken them" if lost else "nothing shows that the queue was empty"
         )
-        return Ruling(findings, f"{some}, but {why}")
+        return KeyAnalysis(findings, f"{some}, but {why}")
 
     def _missing(self, puts: Sequence[Op], out: Counter[Hashable]) -> list[Op]:
         """The acknowledged puts whose element came out less often than it was put in: of equal ones the last, which may still be inside."""

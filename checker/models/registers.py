@@ -10,13 +10,13 @@ import numpy as np
 from ..columns import FAIL_CODE, OK_CODE, Columns
 from ..history import FAIL, OK, History, Op, freeze
 from ..values import Flags, thaw
-from .answers import APPENDS, READS, WRITES, no_transaction
-from .base import NO_STATE, NOTHING, Assignment, BuiltIn, Effect, State, show
-from .etcd import of_single_keys
-from .user_model_guard import is_ours
+from .base import NO_STATE, NOTHING, Assignment, BuiltInModel, Effect, State, show
+from .etcd import to_register_operations
+from .micro_operations import APPENDS, READS, WRITES, transaction_format_error
+from .user_model_guard import is_builtin_model
 
 
-class Register(BuiltIn):
+class Register(BuiltInModel):
     """One value: read, write, cas (value: [expected, new]) and delete (leaves None).
 
     A cas that was refused with error ["cas-mismatch", actual] is an observation of `actual`. A refusal that names no value
@@ -26,7 +26,7 @@ class Register(BuiltIn):
     name, functions = "register", frozenset({"read", "write", "cas", "delete"})
     init: State = (None,)
 
-    def beginning(self, init: Any) -> State | None:
+    def parse_initial_value(self, init: Any) -> State | None:
         return (freeze(init),)
 
     def readonly(self, op: Op) -> bool:
@@ -53,17 +53,19 @@ class Register(BuiltIn):
     def assignment(self, columns: Columns) -> Assignment | None:
         """The codes of values are the numbers of states."""
         values = columns.values
-        expected, new = values.pairs()
-        read, write, delete, cas = (columns.f == columns.place_of(name) for name in ("read", "write", "delete", "cas"))
+        expected, new = values.element_codes()
+        read, write, delete, cas = (
+            columns.f == columns.function_code(name) for name in ("read", "write", "delete", "cas")
+        )
         failed = columns.type == FAIL_CODE
         marks, met = expected[columns.error], new[columns.error]
-        observed = failed & cas & (marks >= 0) & (marks == (values.find("cas-mismatch") or -2))
+        observed = failed & cas & (marks >= 0) & (marks == (values.find_code("cas-mismatch") or -2))
         asked = np.where(cas, expected[columns.value], columns.result)
         actual = np.where(observed, met, asked)
         contradicts = observed & (actual == asked)
         if contradicts.any() or not (read | write | delete | cas).all():
             return None
-        initial = values.find(thaw(self.init[0]))
+        initial = values.find_code(thaw(self.init[0]))
         produced = np.where(cas, new[columns.value], np.where(write, columns.value, 0))
         return Assignment(
             requires=np.where(write | delete, NO_STATE, actual),
@@ -77,7 +79,11 @@ class Register(BuiltIn):
         """Reads give what was written: not lists, sets or maps where each write brought a single value; and writes are no transactions."""
         gathered = False
         for op in history:
-            if op.value and _holds_more(op.value) and not no_transaction(op.value, READS | WRITES | APPENDS, ""):
+            if (
+                op.value
+                and _holds_more(op.value)
+                and not transaction_format_error(op.value, READS | WRITES | APPENDS, "")
+            ):
                 return False
             brought = op.value[1:] if op.f == "cas" and isinstance(op.value, list | tuple) else [op.value]
             if op.f == "append" or any(map(_holds_more, brought)):
@@ -89,7 +95,7 @@ class Register(BuiltIn):
         return not gathered
 
     def unfolded(self, op: Op, operations: Sequence[Op]) -> Sequence[Op] | None:
-        return of_single_keys(op, self.name)
+        return to_register_operations(op, self.name)
 
     def describe(self, state: State) -> str:
         return show(state[0])
@@ -105,18 +111,18 @@ class Register(BuiltIn):
 
     def doubtful(self, columns: Columns) -> Flags:
         """Selects each cas whose value is not a list of two, or that returned false to a user's subclass."""
-        expected, _ = columns.values.pairs()
+        expected, _ = columns.values.element_codes()
         is_malformed = expected[columns.value] < 0
-        if not is_ours(self):
-            is_malformed |= columns.result == (columns.values.find(False) or -1)
-        wrong: Flags = (columns.f == columns.place_of("cas")) & is_malformed
+        if not is_builtin_model(self):
+            is_malformed |= columns.result == (columns.values.find_code(False) or -1)
+        wrong: Flags = (columns.f == columns.function_code("cas")) & is_malformed
         return wrong
 
     def refuses(self, op: Op) -> str:
         if op.f == "cas" and not (isinstance(op.value, list | tuple) and len(op.value) == 2):
             return f"the value of a cas must be [expected, new], this is {op.value!r}"
         # Only the built-in models get their results interpreted. A subclass would count this cas as a success.
-        if op.f == "cas" and op.type == OK and op.result is False and not is_ours(self):
+        if op.f == "cas" and op.type == OK and op.result is False and not is_builtin_model(self):
             return "it returned false, so it changed nothing: record its type as fail"
         return ""
 

@@ -15,34 +15,34 @@ import msgspec
 import numpy as np
 
 from ..columns import OK_CODE
-from ..history import FAIL, INFO, OK, History, Op, Operations, freeze
+from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op, freeze
 from ..ignored import Ignored
-from ..values import NOTHING_CODE
+from ..values import NONE_CODE
 from . import meanings
 from .bank import Bank
 from .base import Model, ModelError
 from .cockroach import Comments, Sequential
 from .counters import Counter, EventualCounter
-from .interpretation import Choice, Interpretation, ignored_results
-from .keys import KeyValue
+from .interpretation import Interpretation, MeaningChoice, ignored_results
+from .key_value import KeyValue
 from .lists import AppendList
 from .locks import FencingLock, Mutex, OwnerLock, Semaphore
-from .meanings import Meaning, Sample, is_echo, success_flag
-from .queues import Drained, Stack
+from .meanings import Meaning, ResultSample, is_echo, success_flag
+from .queues import DrainableQueue, Stack
 from .registers import Register
-from .result_checking import ResultChecking
+from .result_checking import ResultCheckingModel
 from .sets import FullSet, GrowOnlySet
 from .strings import KeyValueStrings
-from .unknown_initial import AnyStart
-from .user_model_guard import is_ours
+from .unknown_initial import UnknownInitModel
+from .user_model_guard import is_builtin_model
 from .work_queues import WorkQueue
 
-_IGNORED, _SUCCESS, _STATUS = Meaning(), meanings.Success(), meanings.Status()
-_STRICT, _HTTP = meanings.Condition(), meanings.HttpStatus()
+_IGNORED, _SUCCESS, _STATUS = Meaning(), meanings.Success(), meanings.OpaqueStatus()
+_STRICT, _HTTP = meanings.StrictCondition(), meanings.HttpStatus()
 ECHOED_AMOUNTS = "add that repeat the amount"
 _FLAG_NAMES = frozenset({"ok", "success", "succeeded", "applied", "[applied]", "swapped", "acquired"})
 
-_PLAIN = (meanings.EvidentSuccess(), meanings.Echo(), meanings.SuccessOrEcho(), _HTTP)
+_PLAIN = (meanings.EvidentSuccess(), meanings.EchoedArgument(), meanings.SuccessOrEcho(), _HTTP)
 _WRITE = (*_PLAIN, meanings.ReplacedValue(), meanings.Created(), meanings.Replaced(), _STATUS, meanings.RowCount())
 _DELETE = (meanings.Existed(), meanings.ReplacedValue(), meanings.DeleteSuccess(), _STATUS, _HTTP)
 _LOCK = (_STRICT, meanings.NullIsRefusal(), meanings.ContendedCondition(), _HTTP)
@@ -75,7 +75,7 @@ _MEANINGS: Mapping[type[Model], Mapping[str, tuple[Meaning, ...]]] = {
     FullSet: {"add": (meanings.AppliedOrUnknown(),)},
     Comments: {"write": _PLAIN},
     Sequential: {"write": _PLAIN},
-    Drained: {"enqueue": _PLAIN},
+    DrainableQueue: {"enqueue": _PLAIN},
     Stack: {"push": _PLAIN},
     WorkQueue: {"enqueue": _PLAIN},
     Bank: {"transfer": _PLAIN},
@@ -88,11 +88,11 @@ _MEANINGS: Mapping[type[Model], Mapping[str, tuple[Meaning, ...]]] = {
 
 
 def _unwrapped(model: Model) -> Model:
-    return model.model if isinstance(model, AnyStart) else model
+    return model.model if isinstance(model, UnknownInitModel) else model
 
 
 def possible_meanings(model: Model) -> Mapping[str, tuple[Meaning, ...]]:
-    if not is_ours(model):
+    if not is_builtin_model(model):
         return {}
     inner = _unwrapped(model)
     if isinstance(inner, Semaphore) and inner.permits is None:
@@ -142,9 +142,9 @@ def _functions_with_results(recorded: History, model: Model) -> set[str]:
     updates = {f for f, name in names.items() if name in options}
     if not updates:
         return set()
-    if isinstance(recorded.operations, Operations):
+    if isinstance(recorded.operations, ColumnarOperations):
         columns = recorded.columns
-        differs = (columns.type == OK_CODE) & (columns.result != NOTHING_CODE) & (columns.result != columns.value)
+        differs = (columns.type == OK_CODE) & (columns.result != NONE_CODE) & (columns.result != columns.value)
         functions = {columns.names[f] for f in np.unique(columns.f[differs]).tolist()} & updates
     else:
         calls = (op for op in recorded if op.f in updates and op.type == OK and op.result is not None)
@@ -201,16 +201,16 @@ def interpretations(recorded: History, history: History, model: Model) -> list[I
 
 def _fit(
     history: History, model: Model, functions: Sequence[str]
-) -> tuple[dict[str, Sample], dict[str, list[Meaning]]]:
+) -> tuple[dict[str, ResultSample], dict[str, list[Meaning]]]:
     """Returns the sample of each function, and the meanings to try for those whose results add something."""
     operations = list(history)
     samples = {
-        f: Sample([op for op in operations if op.f == f and op.type == OK], operations, model) for f in functions
+        f: ResultSample([op for op in operations if op.f == f and op.type == OK], operations, model) for f in functions
     }
     return samples, {f: options for f, sample in samples.items() if (options := _fitting_meanings(f, sample))}
 
 
-def _evident_refusals(sample: Sample) -> list[Op]:
+def _evident_refusals(sample: ResultSample) -> list[Op]:
     refusals = [op for op in sample.calls if _reports_refusal(op)]
     if refusals or sample.calls[0].f != "acquire":
         return refusals
@@ -262,7 +262,7 @@ def _ignored_echoes(history: History, model: Model, interpreted: Sequence[str]) 
     return ignored_results(ECHOED_AMOUNTS, echoes)
 
 
-def _fitting_meanings(f: str, sample: Sample) -> list[Meaning]:
+def _fitting_meanings(f: str, sample: ResultSample) -> list[Meaning]:
     """Returns the meanings to try for one function, or none if its results add nothing to the check."""
     options = possible_meanings(sample.model)[f]
     informative = [op for op in sample.calls if op.result is not None and not _is_token(sample.model, op)]
@@ -285,11 +285,11 @@ def _interpret(
     history: History,
     model: Model,
     chosen: Mapping[str, Meaning],
-    samples: Mapping[str, Sample],
+    samples: Mapping[str, ResultSample],
     relaxations: dict[Hashable, Interpretation],
 ) -> Interpretation:
     """Builds one interpretation. `relaxations` caches the relaxed ones, which many interpretations share."""
-    choices = [Choice(f, meaning.name, meaning.clause.format(f=f)) for f, meaning in chosen.items()]
+    choices = [MeaningChoice(f, meaning.name, meaning.clause.format(f=f)) for f, meaning in chosen.items()]
     ignored = []
     excused: dict[int, str] = {}
     outcomes: dict[int, str] = {}
@@ -298,7 +298,7 @@ def _interpret(
         calls = samples[f].calls
         if not meaning.uses_results:
             ignored += ignored_results(f, (op for op in calls if op.result is not None))
-        excused |= {op.invoked: FAIL for op in meaning.excused(samples[f])}
+        excused |= {op.invoked: FAIL for op in meaning.excused_refusals(samples[f])}
         outcomes |= {op.invoked: outcome for op in calls if (outcome := meaning.outcome(op)) != OK}
         if not meaning.checks_state:
             excused |= {op.invoked: INFO for op in calls if meaning.outcome(op) == INFO}
@@ -311,7 +311,7 @@ def _interpret(
     if not checking:
         return Interpretation(relaxed.history, model, choices, ignored)
     checked = _with_outcomes(history, excused)
-    return Interpretation(checked, ResultChecking(model, checking), choices, ignored, relaxed=relaxed)
+    return Interpretation(checked, ResultCheckingModel(model, checking), choices, ignored, relaxed=relaxed)
 
 
 def _with_outcomes(history: History, outcomes: Mapping[int, str]) -> History:

@@ -7,22 +7,22 @@ from collections.abc import Hashable, Mapping, Sequence
 from itertools import accumulate
 from typing import Any, ClassVar, NamedTuple
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..explain import phrases
 from ..history import OK, History, Op, freeze
-from .base import NOTHING, BuiltIn, Effect, Model, State, is_whole, show
-from .history_checks import Finding, Ruled, Ruling
+from .base import NOTHING, BuiltInModel, Effect, Model, State, is_integer, show
+from .invariants import InvariantModel, KeyAnalysis, KeyAnomaly
 
 _LISTS = (list, tuple, set, frozenset)
 
 
-class _Elements(BuiltIn):
+class _Elements(BuiltInModel):
     """What sets share: the state is a frozen set of elements."""
 
     init: frozenset[Hashable] = frozenset()
-    expects = "a list of elements"
+    expected_init = "a list of elements"
 
-    def beginning(self, init: Any) -> State | None:
+    def parse_initial_value(self, init: Any) -> State | None:
         return frozenset(freeze(item) for item in init) if isinstance(init, _LISTS) else None
 
     def describe(self, state: State) -> str:
@@ -94,7 +94,7 @@ class GrowOnlySet(_Elements):
         if op.f == "read":
             if op.type != OK:
                 return state
-            got = members(op)
+            got = read_elements(op)
             return state if isinstance(state, frozenset) and len(got) == len(state) and state == set(got) else None
         element = freeze(op.value)
         if state == _UNSEEN or (self.seen is not None and element not in self.seen and element not in self.init):
@@ -105,7 +105,7 @@ class GrowOnlySet(_Elements):
         """Without reads, only the results tell a set from a counter, whose adds return sums."""
         if "read" in history.functions():
             return True
-        return not any(is_whole(op.result) and op.result not in (0, 1, op.value) for op in history)
+        return not any(is_integer(op.result) and op.result not in (0, 1, op.value) for op in history)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
         """The same with all sets as one state that hold what no read does.
@@ -113,7 +113,9 @@ class GrowOnlySet(_Elements):
         Proof: nothing is ever taken out, so once an element is in that no read holds, every read is illegal whatever else is in.
         """
         known = copy.copy(self)
-        known.seen = frozenset(item for op in operations if op.f == "read" and op.type == OK for item in members(op))
+        known.seen = frozenset(
+            item for op in operations if op.f == "read" and op.type == OK for item in read_elements(op)
+        )
         return known
 
     def refuses(self, op: Op) -> str:
@@ -125,7 +127,7 @@ class GrowOnlySet(_Elements):
 _UNSEEN = ("an element that no read holds",)
 
 
-def members(op: Op) -> tuple[Hashable, ...]:
+def read_elements(op: Op) -> tuple[Hashable, ...]:
     """The elements that a read gave, frozen."""
     return tuple(freeze(item) for item in op.result or ())
 
@@ -142,7 +144,7 @@ class _Seen(NamedTuple):
     absent: Op | None
 
 
-class FullSet(Ruled, GrowOnlySet):
+class FullSet(InvariantModel, GrowOnlySet):
     """A set that only grows and is read all along: nothing that was acknowledged may stay lost (Jepsen's set-full).
 
     An element is known once its add or a read that holds it has returned. It is lost if the last read after that lacks it, and stale if
@@ -150,19 +152,19 @@ class FullSet(Ruled, GrowOnlySet):
     the set has to be `linearizable`. If no element is held by the last read, nothing was tested, so the verdict is unknown.
     """
 
-    name, way = "set-full", "lost elements"
+    name, algorithm = "set-full", "lost elements"
     aliases: ClassVar[Mapping[str, str]] = {"broadcast": "add"}  # in Maelstrom
     options = frozenset({"linearizable"})
     waits = any_start = True  # it asks only about what was added
 
-    def rule(self, operations: Sequence[Op], meter: Meter) -> Ruling:
+    def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
         """Looks at the last read that holds an element, and at the last that lacks it; last is the one that began last."""
         adds: dict[Hashable, Op] = {}
         for op in operations:
             # Of several adds of an element the first that succeeded counts: from then on the set has to hold it.
             if op.f == "add" and ((known := adds.get(freeze(op.value))) is None or known.type != OK == op.type):
                 adds[freeze(op.value)] = op
-        reads = [op for op in meter.along(operations) if op.f == "read" and op.type == OK]
+        reads = [op for op in meter.iter_with_budget(operations) if op.f == "read" and op.type == OK]
         findings = self._odd(reads, adds, meter)
         lost, stale, stable = [], [], False
         for element in _elements(adds, reads, meter):
@@ -174,28 +176,28 @@ class FullSet(Ruled, GrowOnlySet):
             elif missed:
                 lost.append(element)
         findings += _found("lost", lost) + _found("stale", stale)
-        return Ruling(findings, "" if stable else "no element was read after its add was known to have succeeded")
+        return KeyAnalysis(findings, "" if stable else "no element was read after its add was known to have succeeded")
 
-    def _odd(self, reads: Sequence[Op], adds: Mapping[Hashable, Op], meter: Meter) -> list[Finding]:
+    def _odd(self, reads: Sequence[Op], adds: Mapping[Hashable, Op], meter: BudgetMeter) -> list[KeyAnomaly]:
         """Reads that hold an element twice, which is forbidden, or one that nobody added, of which Jepsen says nothing."""
         twice, strange = [], []
         known = adds.keys() | self.init
-        for op in meter.along(reads):
-            got = members(op)
+        for op in meter.iter_with_budget(reads):
+            got = read_elements(op)
             twice += [op] if len(set(got)) < len(got) else []
             strange += [] if known.issuperset(got) else [op]
         findings = []
         if twice:
-            sentence = f"{phrases.answered(twice[0])}, which holds an element more than once"
-            findings.append(Finding("duplicated", sentence, [twice[0]], len(twice)))
+            sentence = f"{phrases.describe_response(twice[0])}, which holds an element more than once"
+            findings.append(KeyAnomaly("duplicated", sentence, [twice[0]], len(twice)))
         if strange:
-            element = phrases.value(next(item for item in members(strange[0]) if item not in known))
+            element = phrases.format_value(next(item for item in read_elements(strange[0]) if item not in known))
             sentence = f"a read holds {element}, which nobody added: {_ALLOWED}"
-            findings.append(Finding("unexpected", sentence, [strange[0]], len(strange), forbidden=False))
+            findings.append(KeyAnomaly("unexpected", sentence, [strange[0]], len(strange), forbidden=False))
         return findings
 
 
-def _elements(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: Meter) -> list[_Seen]:
+def _elements(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: BudgetMeter) -> list[_Seen]:
     """What the reads tell of each element that was added, in time linear in the size of the reads.
 
     From the last read back, an element is looked for until a read lacks it: that is the last one. A read that was over before the add
@@ -203,9 +205,9 @@ def _elements(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: Meter) ->
     """
     known = {element: op for element, op in adds.items() if op.type == OK}
     present: dict[Hashable, Op] = {}
-    for op in meter.along(reads):
+    for op in meter.iter_with_budget(reads):
         end = op.returned or 0
-        for element in set(members(op)) & adds.keys():
+        for element in set(read_elements(op)) & adds.keys():
             if end > adds[element].invoked:
                 present[element] = op  # reads come in the order of their invocations
                 if element not in known or end < (known[element].returned or 0):
@@ -213,9 +215,9 @@ def _elements(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: Meter) ->
     absent: dict[Hashable, Op] = {}
     left = set(adds)
     latest = list(accumulate((op.returned or 0 for op in reads), max))
-    for place in meter.along(range(len(reads) - 1, -1, -1)):
+    for place in meter.iter_with_budget(range(len(reads) - 1, -1, -1)):
         op = reads[place]
-        for element in left.difference(members(op)):
+        for element in left.difference(read_elements(op)):
             if (op.returned or 0) > adds[element].invoked:
                 absent[element] = op
             elif latest[place] > adds[element].invoked:
@@ -224,7 +226,7 @@ def _elements(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: Meter) ->
     return [_Seen(op, known.get(each), present.get(each), absent.get(each)) for each, op in adds.items()]
 
 
-def _found(kind: str, elements: Sequence[_Seen]) -> list[Finding]:
+def _found(kind: str, elements: Sequence[_Seen]) -> list[KeyAnomaly]:
     if not elements:
         return []
     acknowledged = [element for element in elements if element.add.type == OK]
@@ -232,18 +234,18 @@ def _found(kind: str, elements: Sequence[_Seen]) -> list[Finding]:
     first = min(examples, key=lambda each: each.absent.invoked if each.absent else 0)
     assert first.known is not None
     assert first.absent is not None
-    name, count = phrases.value(first.add.value), len(elements)
+    name, count = phrases.format_value(first.add.value), len(elements)
     if kind == "stale":
         sentence = f"{_elements_were(count)} missing from reads for a while (stale), such as {name}: {_ALLOWED}"
-        return [Finding(kind, sentence, [first.add, first.absent], count, forbidden=False)]
+        return [KeyAnomaly(kind, sentence, [first.add, first.absent], count, forbidden=False)]
     since = "its add was acknowledged" if first.known is first.add else f"process {first.known.process} had read it"
     sentence = (
-        f"{_describe_losses(len(acknowledged), count - len(acknowledged))}: {since} {phrases.end(first.known)} "
+        f"{_describe_losses(len(acknowledged), count - len(acknowledged))}: {since} {phrases.at_end(first.known)} "
         f"({name}), and the last read of all lacks it, which process {first.absent.process} began "
-        f"{phrases.start(first.absent)}"
+        f"{phrases.at_start(first.absent)}"
     )
     shown = {op.invoked: op for op in (first.add, first.known, first.absent)}
-    return [Finding(kind, sentence, list(shown.values()), count)]
+    return [KeyAnomaly(kind, sentence, list(shown.values()), count)]
 
 
 def _describe_losses(acknowledged: int, unacknowledged: int) -> str:

@@ -8,23 +8,23 @@ from itertools import islice
 from typing import Any
 
 from ..history import OK, History, Op
-from .base import BuiltIn, Model, State
+from .base import BuiltInModel, Model, State
 
 _FIRST = 100
 """So many values show whether a store holds strings."""
 
 
-class KeyValueStrings(BuiltIn):
+class KeyValueStrings(BuiltInModel):
     """One key of a map of strings: get, put, append, delete, cas (Porcupine's kv logs); an absent key is the empty string.
 
     A refused cas is a failure: nothing is concluded from it.
     """
 
-    name, expects = "kv", "a string"
+    name, expected_init = "kv", "a string"
     init: State = ""
     functions = frozenset({"get", "put", "append", "delete", "cas"})
 
-    def beginning(self, init: Any) -> State | None:
+    def parse_initial_value(self, init: Any) -> State | None:
         return init if isinstance(init, str) else None
 
     def step(self, state: State, op: Op) -> State | None:
@@ -67,7 +67,7 @@ class KeyValueStrings(BuiltIn):
         return ""
 
 
-class SeenOnly(BuiltIn):
+class SeenOnly(BuiltInModel):
     """A narrowed model of values that grow: all that no get and no cas can come to see are one state, as they behave alike."""
 
     unseen: State = ("a value", "that nobody sees")

@@ -7,12 +7,12 @@ from collections.abc import Hashable, Mapping
 from itertools import islice
 from typing import Any
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..history import OK, History, Op, freeze
-from ..values import by_keys, is_list
+from ..values import is_list, match_to_keys
 from ..verdict import Verdict
-from .answers import APPENDS, READS, WRITES, contradiction, no_transaction
-from .base import BuiltIn, Model, ModelError, Start, State, show
+from .base import BuiltInModel, Model, ModelError, Start, State, show
+from .micro_operations import APPENDS, READS, WRITES, response_mismatch_error, transaction_format_error
 
 _NOTHING_YET = (None, ())
 """What a read gives of a key that nobody wrote: nil or the empty list, as the store likes."""
@@ -21,7 +21,7 @@ _FIRST = 10_000
 """So many transactions show of which kind they are."""
 
 
-class Dependencies(BuiltIn):
+class Dependencies(BuiltInModel):
     """Transactions whose values are unique, judged by the cycles of their dependencies, as in Elle.
 
     `consistency` is the model that must hold, by the names of Elle (`checker.transactions.consistency`). `linearizable_keys` takes each
@@ -32,13 +32,13 @@ class Dependencies(BuiltIn):
     functions = frozenset({"txn", "read", "write"})
     updates: frozenset[str]  # what its transactions do beside reading
     options = frozenset({"consistency", "linearizable_keys"})
-    begins = "every key begins as nil, or as the empty list"
+    fixed_init_reason = "every key begins as nil, or as the empty list"
 
     def __init__(
         self, init: Any = None, name: str = "", consistency: str = STRICT, *, linearizable_keys: bool = False
     ) -> None:
         super().__init__(init, name)
-        self.consistency = _judge().consistency.canonical(consistency)
+        self.consistency = _judge().consistency.canonical_name(consistency)
         self.linearizable_keys = linearizable_keys
 
     def suits(self, history: History) -> bool:
@@ -59,11 +59,11 @@ class Dependencies(BuiltIn):
                     brought.add(version)
         return True
 
-    def judge(self, history: History, meter: Meter) -> Verdict:
+    def judge(self, history: History, meter: BudgetMeter) -> Verdict:
         """The verdict for the consistency model, by Elle's way. Raises `HistoryError` where an operation is no such transaction."""
         of_lists = isinstance(self, ListAppend)
-        analysis = _judge().analyse(history, meter, of_lists=of_lists, linearizable_keys=self.linearizable_keys)
-        verdict: Verdict = _judge().verdict(analysis, self.name, self.consistency, meter)
+        analysis = _judge().analyze_history(history, meter, of_lists=of_lists, linearizable_keys=self.linearizable_keys)
+        verdict: Verdict = _judge().build_verdict(analysis, self.name, self.consistency, meter)
         return verdict
 
 
@@ -121,7 +121,7 @@ class Transactions(Model):
                 parents[root(key)] = root(keys[0])
         numbers: dict[Hashable, int] = {}
         objects = {key: numbers.setdefault(root(key), len(numbers)) for key in parents}
-        init = Start.UNKNOWN if self._unknown else by_keys(self._init or {}, parents)
+        init = Start.UNKNOWN if self._unknown else match_to_keys(self._init or {}, parents)
         return Transactions(init, self.name, objects)
 
     def remarks(self, history: History) -> list[str]:
@@ -165,8 +165,8 @@ class Transactions(Model):
     def refuses(self, op: Op) -> str:
         for what, asked in (("value", op.value), ("answer", op.result if op.type == OK else [])):
             known = READS | WRITES | APPENDS
-            if wrong := no_transaction(asked, known, "r, w or append", f"the {what} of a transaction"):
+            if wrong := transaction_format_error(asked, known, "r, w or append", f"the {what} of a transaction"):
                 return wrong
         if self._unknown and any(function in APPENDS for function, _, _ in op.value):
             return "an append needs a list, so the first values must not be unknown"
-        return contradiction(op.value, op.result) if op.type == OK else ""
+        return response_mismatch_error(op.value, op.result) if op.type == OK else ""

@@ -11,12 +11,12 @@ import msgspec
 from ..history import FAIL, INFO, Op, freeze
 from .base import NOTHING, Effect, Model, ModelError, State
 from .counters import Counter
-from .history_checks import Ruled
-from .keys import KeyValue
+from .invariants import InvariantModel
+from .key_value import KeyValue
 from .lists import AppendList
 from .locks import Mutex, OwnerLock, ReentrantLock
 from .registers import Register
-from .sets import ElementSet, GrowOnlySet, members
+from .sets import ElementSet, GrowOnlySet, read_elements
 from .strings import KeyValueStrings
 
 
@@ -35,7 +35,7 @@ def _list(updates: State, op: Op) -> State | None:
 
 
 def _set(updates: State, op: Op) -> State | None:
-    found = members(op)
+    found = read_elements(op)
     return frozenset(found) if len(set(found)) == len(found) and updates.issubset(found) else None
 
 
@@ -58,7 +58,7 @@ _MET: Mapping[type[Model], Callable[[State, Op], State | None]] = {
 """Of models whose updates add something: the state that a read or a cas met, if some first value and the updates lead there."""
 
 
-class AnyStart(Model):
+class UnknownInitModel(Model):
     """A model that begins in any state.
 
     Where each operation asks for one state and leaves one, the first that asks for one tells which it was. Where updates add to a value,
@@ -68,7 +68,7 @@ class AnyStart(Model):
     def __init__(self, model: Model) -> None:
         self._met = next((met for kind, met in _MET.items() if isinstance(model, kind)), None)
         single = isinstance(model, Register | Mutex | ElementSet | OwnerLock) and not isinstance(model, ReentrantLock)
-        if isinstance(model, Ruled) and not model.linearizable:
+        if isinstance(model, InvariantModel) and not model.linearizable:
             raise ModelError(f"model {model.name} can begin with an unknown value only with --linearizable")
         if self._met is None and not single:
             raise ModelError(f"model {model.name} can't begin with an unknown value")

@@ -7,7 +7,7 @@ from itertools import islice
 
 import msgspec
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..history import FAIL, OK, History, Op, freeze
 from ..ignored import Ignored
 from .base import Model, State
@@ -20,7 +20,7 @@ _BUDGET_SHARE = 20
 """Probing takes at most this fraction of the remaining time, because a user's `step` may be slow."""
 
 
-def unused_results(history: History, model: Model, meter: Meter) -> list[Ignored]:
+def find_unused_results(history: History, model: Model, meter: BudgetMeter) -> list[Ignored]:
     if type(model).step is Model.step:
         return []  # the model checks whole histories in its own way
     ignored = []
@@ -39,16 +39,16 @@ def _has_result(op: Op) -> bool:
     return not (isinstance(op.result, str) and success_flag(op.result))
 
 
-def _functions_that_ignore_results(history: History, model: Model, meter: Meter) -> set[str]:
+def _functions_that_ignore_results(history: History, model: Model, meter: BudgetMeter) -> set[str]:
     """Replays the first operations, and returns the functions for which `step` never looked at the result."""
     operations = [with_declared_fields(model, op) for op in islice(history, _PROBED_OPERATIONS)]
     undecided = {op.f for op in operations if _has_result(op)}
     ignoring: set[str] = set()
     seconds_left = meter.seconds_left()
-    share = meter.within(seconds=None if seconds_left is None else seconds_left / _BUDGET_SHARE)
+    share = meter.make_share(seconds=None if seconds_left is None else seconds_left / _BUDGET_SHARE)
     states: dict[object, State] = {}
     try:
-        for op in share.along(operations):
+        for op in share.iter_with_budget(operations):
             if not undecided:
                 break
             if op.type == FAIL:

@@ -13,10 +13,10 @@ from typing import Any
 
 import msgspec
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..history import FAIL, Op, freeze
-from ..values import Truth, short
-from .base import NOTHING, Model, ModelError, State, looks_at_whole_histories
+from ..values import Truth, short_repr
+from .base import NOTHING, Model, ModelError, State, needs_whole_history
 
 _PACKAGE = __file__.removesuffix("models/user_model_guard.py")
 _TWICE = 16
@@ -26,7 +26,7 @@ _TRIED, _SHARE = 256, 20
 slow: no more than the second's part of the seconds that are left goes into that."""
 
 
-def is_ours(model: Model) -> bool:
+def is_builtin_model(model: Model) -> bool:
     """Whether the model is one of this package, not a user's own."""
     return type(model).__module__.partition(".")[0] == __name__.partition(".")[0]
 
@@ -39,14 +39,14 @@ def require_model(model: Any) -> None:
         raise ModelError(f"expected a model, this is {model!r}: make_model({model!r}) makes one of this name")
     if not isinstance(model, Model):
         raise ModelError(f"expected a model, such as make_model('register') makes, this is {_kind(model)}")
-    if is_ours(model):
+    if is_builtin_model(model):
         return
     kind, name = type(model), _name(model)
     if not isinstance(model.functions, frozenset | set):
         raise ModelError(
             f"the functions of {name} must be a set of names, such as frozenset({{'read', 'write'}}), this is {_kind(model.functions)}"
         )
-    if looks_at_whole_histories(kind):
+    if needs_whole_history(kind):
         return
     if kind.step is Model.step:
         raise ModelError(
@@ -60,7 +60,7 @@ def require_model(model: Any) -> None:
     _require_hashable(model.init, f"the init of {name}")
 
 
-def object_of(model: Model, op: Op) -> Hashable:
+def partition_key(model: Model, op: Op) -> Hashable:
     """The object that an operation acts on, as the model says. Raises `ModelError` where it can't say."""
     try:
         key = model.partition(op)
@@ -75,7 +75,7 @@ def object_of(model: Model, op: Op) -> Hashable:
     return key
 
 
-def mistake(error: Exception) -> str:
+def describe_exception(error: Exception) -> str:
     """What went wrong in a model, or in a way of ours: the user's own line, where one of these was under way."""
     places = traceback.extract_tb(error.__traceback__)
     own = [place for place in places if not place.filename.startswith(_PACKAGE)]
@@ -85,7 +85,7 @@ def mistake(error: Exception) -> str:
     return f"{'the model' if own else 'the check'} failed with {type(error).__name__}: {error} ({where}){notes}"
 
 
-def signature(model: Model, op: Op) -> Hashable:
+def operation_signature(model: Model, op: Op) -> Hashable:
     """Returns everything about an operation that `step` may depend on. Searches treat equal signatures alike."""
     error = freeze(op.error) if op.type == FAIL else None
     parts = (op.f, freeze(op.value), freeze(op.result), op.type, error, model.identity(op))
@@ -106,31 +106,31 @@ def _declared(model: Model, fields: Mapping[str, Any] | None) -> dict[str, Any] 
 
 def with_declared_fields(model: Model, op: Op) -> Op:
     """Hides the fields that a model does not declare: the verdict lists them as ignored, so they must not affect it."""
-    if (op.fields is None and op.result_fields is None) or is_ours(model):
+    if (op.fields is None and op.result_fields is None) or is_builtin_model(model):
         return op
     fields, result_fields = _declared(model, op.fields), _declared(model, op.result_fields)
     return msgspec.structs.replace(op, fields=fields, result_fields=result_fields)
 
 
-def asking(model: Model) -> Callable[[State, Op], State | None]:
+def guarded_step(model: Model) -> Callable[[State, Op], State | None]:
     """The model's `step`; of a user's own model one that raises `ModelError` where the model breaks a promise."""
-    return model.step if is_ours(model) else _Asked(model).step
+    return model.step if is_builtin_model(model) else _Asked(model).step
 
 
-def try_out(model: Model, operations: Sequence[Op], meter: Meter) -> None:
+def probe_model(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> None:
     """Asks a user's own model about the first operations, one after the other. Raises `ModelError` for a promise that it breaks.
 
     No more than a small part of the seconds that are left goes into it. An exception is left to the search, which may never
     come to that state.
     """
-    if is_ours(model):
+    if is_builtin_model(model):
         return
-    step = asking(model)
+    step = guarded_step(model)
     state = model.init
     left = meter.seconds_left()
-    own = meter.within(seconds=None if left is None else left / _SHARE)
+    own = meter.make_share(seconds=None if left is None else left / _SHARE)
     try:
-        for op in own.along(operations[:_TRIED]):
+        for op in own.iter_with_budget(operations[:_TRIED]):
             if op.type != FAIL or model.observes(op):
                 after = step(state, op)
                 state = state if after is None else after
@@ -157,7 +157,7 @@ class _Asked:
         try:
             after = model.step(state, op)
         except Exception as error:
-            error.add_note(f"at {_named(op)} in the state {short(state)}")
+            error.add_note(f"at {_named(op)} in the state {short_repr(state)}")
             hidden = {*(recorded.fields or ()), *(recorded.result_fields or ())} - declared_fields(model)
             if hidden and isinstance(error, TypeError | KeyError | AttributeError):
                 names = ", ".join(map(repr, sorted(hidden | declared_fields(model))))
@@ -178,8 +178,8 @@ class _Asked:
             again = model.step(state, op)
             if again != after:
                 raise ModelError(
-                    f"step of {self._name} gave {short(after)} and then {short(again)} for {_named(op)} in the state "
-                    f"{short(state)}: it must depend on the state and the operation alone"
+                    f"step of {self._name} gave {short_repr(after)} and then {short_repr(again)} for {_named(op)} in the state "
+                    f"{short_repr(state)}: it must depend on the state and the operation alone"
                 )
         self._hold_to_declarations(state, op, after)
         return after
@@ -190,7 +190,7 @@ class _Asked:
         if kind.readonly is not Model.readonly and model.readonly(op) and after is not None and after != state:
             said = "readonly"
         if kind.blind is not Model.blind and model.blind(op):
-            name = signature(model, op)
+            name = operation_signature(model, op)
             if name not in self._blind:
                 self._blind[name] = model.step(model.init, op)
             known = self._blind[name]
@@ -201,7 +201,7 @@ class _Asked:
             said = "effect" if after != promised else said
         if said:
             raise ModelError(
-                f"{said} of {self._name} contradicts step for {_named(op)}: step makes {short(after)} of the state {short(state)}"
+                f"{said} of {self._name} contradicts step for {_named(op)}: step makes {short_repr(after)} of the state {short_repr(state)}"
             )
 
 
@@ -235,8 +235,8 @@ def _name(model: Model) -> str:
 
 
 def _named(op: Op) -> str:
-    value = "" if op.value is None else f" {short(op.value)}"
-    answer = "" if op.result is None or op.result == op.value else f" -> {short(op.result)}"
+    value = "" if op.value is None else f" {short_repr(op.value)}"
+    answer = "" if op.result is None or op.result == op.value else f" -> {short_repr(op.result)}"
     return f"{op.f}{value}{answer} of process {op.process}"
 
 

@@ -14,7 +14,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from ..history import FAIL, INFO, OK, Op, freeze
-from .base import is_whole
+from .base import is_integer
 from .http_statuses import USUAL_STATUSES
 from .meanings import success_flag
 
@@ -62,7 +62,7 @@ FIELDS = frozenset({"value", *(spelling for spelling, name in _CANONICAL_NAMES.i
 """The extra fields that a `Layout` reads. "value" is the value of a failed operation's completion."""
 
 
-class Outcome(enum.StrEnum):
+class CallOutcome(enum.StrEnum):
     """What a response says. The model stores it in `Op.error` when it changes the type of an operation to `fail`."""
 
     APPLIED = "applied"  # for a read: the store returned the key's state
@@ -73,7 +73,7 @@ class Outcome(enum.StrEnum):
     UNKNOWN = "unknown"
 
 
-class Test(enum.Enum):
+class ConditionKind(enum.Enum):
     EQUALS = "has"
     DIFFERS = "does not have"
     PRECEDES = "is just before"  # the client proposes the new version
@@ -81,34 +81,34 @@ class Test(enum.Enum):
     ABSENT = "does not exist"
 
 
-class Condition(NamedTuple):
-    test: Test
+class VersionCondition(NamedTuple):
+    test: ConditionKind
     version: Hashable = None
 
 
-class Call(NamedTuple):
+class VersionedCall(NamedTuple):
     """An operation in the model's terms. `value` was written or read, and `version` is the one in the response."""
 
-    conditions: tuple[Condition, ...]
-    outcome: Outcome
+    conditions: tuple[VersionCondition, ...]
+    outcome: CallOutcome
     value: Hashable = None
     version: Hashable = None
 
 
 _OUTCOME_PATTERNS = (
-    (Outcome.UNKNOWN, re.compile(r"maybe|indeterminate")),
+    (CallOutcome.UNKNOWN, re.compile(r"maybe|indeterminate")),
     # S3 reports a race with another request in this way. The condition may have held.
-    (Outcome.FAILED, re.compile(r"conditionalrequestconflict|transactionconflict|unsupported")),
-    (Outcome.MISSING, re.compile(r"nosuch(key|object)|(key|object)(notfound|doesnotexist)|#404")),
-    (Outcome.REFUSED, re.compile(r"condition(al)?(check)?failed|#(304|409|412)")),
+    (CallOutcome.FAILED, re.compile(r"conditionalrequestconflict|transactionconflict|unsupported")),
+    (CallOutcome.MISSING, re.compile(r"nosuch(key|object)|(key|object)(notfound|doesnotexist)|#404")),
+    (CallOutcome.REFUSED, re.compile(r"condition(al)?(check)?failed|#(304|409|412)")),
     # Errors such as "leader not found" or "stale leader" contain the words below, but say nothing about the key.
-    (Outcome.UNKNOWN, re.compile(r"leader|quorum|host|region|shard|replica|route|session|available|connection")),
-    (Outcome.UNKNOWN, re.compile(r"protocol|checksum|certificate|credential|#(40[138]|429|5\d\d)")),
-    (Outcome.MISSING, re.compile(r"no(such)?(key|node|object)|notfound|notexist|missing")),
-    (Outcome.REFUSED, re.compile(r"version|revision|etag|condition|conflict|mismatch|exists|stale|notmodified")),
-    (Outcome.REFUSED, re.compile(r"wronglastseq|cas(failed|refused)")),
-    (Outcome.APPLIED, re.compile(r"#20[014]|^(ok|success|created|stored|deleted)$")),
-    (Outcome.UNKNOWN, re.compile(r"timeout|timedout|unknown|#4\d\d")),
+    (CallOutcome.UNKNOWN, re.compile(r"leader|quorum|host|region|shard|replica|route|session|available|connection")),
+    (CallOutcome.UNKNOWN, re.compile(r"protocol|checksum|certificate|credential|#(40[138]|429|5\d\d)")),
+    (CallOutcome.MISSING, re.compile(r"no(such)?(key|node|object)|notfound|notexist|missing")),
+    (CallOutcome.REFUSED, re.compile(r"version|revision|etag|condition|conflict|mismatch|exists|stale|notmodified")),
+    (CallOutcome.REFUSED, re.compile(r"wronglastseq|cas(failed|refused)")),
+    (CallOutcome.APPLIED, re.compile(r"#20[014]|^(ok|success|created|stored|deleted)$")),
+    (CallOutcome.UNKNOWN, re.compile(r"timeout|timedout|unknown|#4\d\d")),
 )
 """Matched against the letters and digits of a text, which end with `#` and its HTTP status code if it has one."""
 _HTTP_CODE = re.compile(r"\W*(?:http[\W_]*)?(\d{3})(?![a-z0-9]|-[0-9a-f]{4})", re.IGNORECASE)
@@ -117,7 +117,7 @@ _STATUS_WORD = re.compile(r"OK|Err[A-Z]\w*")
 
 
 @lru_cache(maxsize=1024)
-def _outcome_of_text(text: str) -> Outcome | None:
+def _outcome_of_text(text: str) -> CallOutcome | None:
     letters = re.sub(r"[^a-z0-9]", "", text.lower())
     if code := _HTTP_CODE.match(text):
         letters += f"#{code[1]}"
@@ -159,10 +159,10 @@ def ends_with_status(result: Any) -> bool:
 
 
 def _is_versioned_pair(value: Any) -> bool:
-    return isinstance(value, list | tuple) and len(value) == 2 and is_whole(_token(value[1]))
+    return isinstance(value, list | tuple) and len(value) == 2 and is_integer(_token(value[1]))
 
 
-class Message(NamedTuple):
+class ParsedPayload(NamedTuple):
     """A request or a response, split into the stored value and the parts that belong to the protocol."""
 
     value: Any
@@ -170,7 +170,7 @@ class Message(NamedTuple):
     unused: Sequence[Any] = ()  # the names of other entries beside the value
 
 
-class Layout:
+class VersionLayout:
     """Reads the operations of one history.
 
     A version beside a written value is usually the one that the client expects to replace. But in a table, where one row
@@ -197,8 +197,8 @@ class Layout:
         self._has_pairs = outer_names.isdisjoint((*VERSION_NAMES, *_MATCH_NAMES)) and all(
             _is_versioned_pair(op.value) for op in updates
         )
-        requests = [self.request(op).parts for op in operations]
-        responses = [self.response(op).parts for op in operations]
+        requests = [self.parse_request(op).parts for op in operations]
+        responses = [self.parse_response(op).parts for op in operations]
         self.names = {name for parts in (*requests, *responses) for name in parts}
         self.version_name = _version_name(self.names)
         self.has_match_conditions = not self.names.isdisjoint(_MATCH_NAMES)
@@ -213,9 +213,9 @@ class Layout:
     def _classify_results(self, operations: Sequence[Op]) -> None:
         """Decides whether the plain results of updates are versions, row counts, HTTP statuses or stored values."""
         results = {_token(result) for op in operations if (result := self.plain_result(op)) is not None}
-        calls = [self.call(op) for op in operations]
+        calls = [self.parse_call(op) for op in operations]
         versions = {call.version for call in calls} | {test.version for call in calls for test in call.conditions}
-        values = {_token(self.request(op).value) for op in operations if op.f in WRITES}
+        values = {_token(self.parse_request(op).value) for op in operations if op.f in WRITES}
         self._results_are_counts = bool(results) and results <= {0, 1}
         if not self._results_are_counts:
             self._results_are_versions = not results.isdisjoint(versions) and not results <= values
@@ -227,36 +227,36 @@ class Layout:
         """Returns the result of a successful update unless it is empty, an echo or a status."""
         if op.f in READS or op.type != OK:
             return None
-        result = self.response(op).value
-        if result == "" or success_flag(result) is not None or freeze(result) == freeze(self.request(op).value):
+        result = self.parse_response(op).value
+        if result == "" or success_flag(result) is not None or freeze(result) == freeze(self.parse_request(op).value):
             return None
         return None if _is_word(result) and _outcome_of_text(result) else result
 
     def uses_plain_results(self) -> bool:
         return self._results_are_versions or self._results_are_counts or self._results_are_statuses
 
-    def request(self, op: Op) -> Message:
-        message = Message(op.value, {})
+    def parse_request(self, op: Op) -> ParsedPayload:
+        message = ParsedPayload(op.value, {})
         if op.f in WRITES and self._has_pairs:
-            message = Message(op.value[0], {"version": op.value[1]})
-        elif op.f in DELETES and self._has_pairs and is_whole(_token(op.value)) and freeze(op.value) != op.key:
-            message = Message(None, {"version": op.value})
+            message = ParsedPayload(op.value[0], {"version": op.value[1]})
+        elif op.f in DELETES and self._has_pairs and is_integer(_token(op.value)) and freeze(op.value) != op.key:
+            message = ParsedPayload(None, {"version": op.value})
         elif self._has_inline_conditions:
             message = _unpack(op.value)
         return message._replace(parts=_named_parts(op.fields) | message.parts)
 
-    def response(self, op: Op) -> Message:
+    def parse_response(self, op: Op) -> ParsedPayload:
         outer = _named_parts(op.result_fields)
         result = op.result if op.type == OK else outer.pop("value", None)
-        message = Message(result, {})
+        message = ParsedPayload(result, {})
         if op.f not in READS and freeze(result) == freeze(op.value):
-            message = Message(None, {})  # an echo
+            message = ParsedPayload(None, {})  # an echo
         elif ends_with_status(result) and len(result) == 1:
-            message = Message(None, {"status": result[0]})
+            message = ParsedPayload(None, {"status": result[0]})
         elif ends_with_status(result):
-            message = Message(result[0], {"version": result[1], "status": result[2]})
+            message = ParsedPayload(result[0], {"version": result[1], "status": result[2]})
         elif op.f in READS and self._has_pairs and _is_versioned_pair(result):
-            message = Message(result[0], {"version": result[1]})
+            message = ParsedPayload(result[0], {"version": result[1]})
         elif self.has_inline_versions or op.f not in READS:
             message = _unpack(result)
         return message._replace(parts=outer | message.parts)
@@ -265,10 +265,10 @@ class Layout:
         """Returns the version that an update's request names without saying whether it is expected or new."""
         if op.f in READS or self.has_match_conditions:
             return None
-        return _token(self.request(op).parts.get(self.version_name))
+        return _token(self.parse_request(op).parts.get(self.version_name))
 
-    def call(self, op: Op) -> Call:
-        request, response = self.request(op), self.response(op)
+    def parse_call(self, op: Op) -> VersionedCall:
+        request, response = self.parse_request(op), self.parse_response(op)
         outcome = self._outcome(op, request, response)
         conditions = _conditions(op, request.parts)
         version = _token(response.parts.get(self.version_name))
@@ -276,35 +276,37 @@ class Layout:
         if op.f in READS or self.has_match_conditions or self.versions_are_new:
             if version is None:
                 version = requested
-            if outcome is Outcome.REFUSED and op.f in WRITES and not conditions and requested is not None:
-                conditions.append(Condition(Test.PRECEDES, requested))
+            if outcome is CallOutcome.REFUSED and op.f in WRITES and not conditions and requested is not None:
+                conditions.append(VersionCondition(ConditionKind.PRECEDES, requested))
         elif requested is not None and requested != -1:  # ZooKeeper's -1 matches any version
-            conditions.append(Condition(Test.EQUALS, requested))
+            conditions.append(VersionCondition(ConditionKind.EQUALS, requested))
             if version == requested:
                 version = None  # an echo
         if version is None and self._results_are_versions:
             version = _token(self.plain_result(op))
         if self.drops_version(op):
             version = None
-        if outcome is not Outcome.APPLIED:
-            return Call(tuple(conditions), outcome, freeze(request.value) if op.f in WRITES else None)
+        if outcome is not CallOutcome.APPLIED:
+            return VersionedCall(tuple(conditions), outcome, freeze(request.value) if op.f in WRITES else None)
         if op.f in DELETES:
-            return Call(tuple(conditions), outcome, None, version)
+            return VersionedCall(tuple(conditions), outcome, None, version)
         if op.f == "head" and self._reports_existence(op, request, response):
-            return Call((*conditions, Condition(Test.EXISTS)), outcome, None, version)
-        return Call(tuple(conditions), outcome, freeze(response.value if op.f in READS else request.value), version)
+            return VersionedCall((*conditions, VersionCondition(ConditionKind.EXISTS)), outcome, None, version)
+        return VersionedCall(
+            tuple(conditions), outcome, freeze(response.value if op.f in READS else request.value), version
+        )
 
     def drops_version(self, op: Op) -> bool:
         return self.reads_have_store_revision and op.f in READS and op.f != "head"
 
-    def _reports_existence(self, op: Op, request: Message, response: Message) -> bool:
+    def _reports_existence(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> bool:
         """Returns whether a successful HEAD request returned true or a status, and no value."""
         return response.value is True or (response.value is None and bool(self._statuses(op, request, response)))
 
     def reported_version(self, op: Op) -> Hashable:
-        return _token(self.response(op).parts.get(self.version_name))
+        return _token(self.parse_response(op).parts.get(self.version_name))
 
-    def _statuses(self, op: Op, request: Message, response: Message) -> list[Any]:
+    def _statuses(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> list[Any]:
         statuses = [op.error, _first(response.parts, _STATUS_NAMES), _first(request.parts, _STATUS_NAMES)]
         is_word = _is_word(response.value)
         is_code = self._results_are_statuses and self.plain_result(op) is not None
@@ -318,32 +320,32 @@ class Layout:
             return op.f == "setnx" and self._setnx_acknowledges and not op.result_fields
         return self._results_are_values and self.plain_result(op) is not None
 
-    def _outcome(self, op: Op, request: Message, response: Message) -> Outcome:
+    def _outcome(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> CallOutcome:
         if op.type == INFO:
-            return Outcome.UNKNOWN
-        if isinstance(op.error, Outcome):
+            return CallOutcome.UNKNOWN
+        if isinstance(op.error, CallOutcome):
             return op.error
         texts = [str(status) for status in self._statuses(op, request, response)]
         stated = next(filter(None, map(_outcome_of_text, texts)), None)
         if op.type == FAIL:
             # The recorder says that nothing happened. Only an error that explicitly says "maybe" overrules that.
             if any(_OUTCOME_PATTERNS[0][1].search(text.lower()) for text in texts):
-                return Outcome.UNKNOWN
-            return stated if stated in {Outcome.REFUSED, Outcome.MISSING} else Outcome.FAILED
+                return CallOutcome.UNKNOWN
+            return stated if stated in {CallOutcome.REFUSED, CallOutcome.MISSING} else CallOutcome.FAILED
         if stated is not None:
             return stated
         if any(text != "OK" and _STATUS_WORD.fullmatch(text) for text in texts):
-            return Outcome.UNKNOWN
+            return CallOutcome.UNKNOWN
         if any(is_error(error) for error in (op.error, _first(response.parts | request.parts, _ERROR_NAMES))):
-            return Outcome.UNKNOWN
+            return CallOutcome.UNKNOWN
         if op.f == "head" and response.value is False:
-            return Outcome.MISSING
+            return CallOutcome.MISSING
         if self._found_existing_key(op):
-            return Outcome.REFUSED
-        is_zero_rows = self._results_are_counts and is_whole(response.value) and response.value == 0
+            return CallOutcome.REFUSED
+        is_zero_rows = self._results_are_counts and is_integer(response.value) and response.value == 0
         if op.f in READS or not (is_zero_rows or success_flag(response.value) is False):
-            return Outcome.APPLIED
-        return Outcome.DECLINED if op.f in DELETES else Outcome.REFUSED
+            return CallOutcome.APPLIED
+        return CallOutcome.DECLINED if op.f in DELETES else CallOutcome.REFUSED
 
 
 def _version_name(names: set[str]) -> str:
@@ -352,23 +354,23 @@ def _version_name(names: set[str]) -> str:
     return next((name for name in (*named_by_conditions, *VERSION_NAMES) if name in names), "")
 
 
-def _unpack(content: Any) -> Message:
+def _unpack(content: Any) -> ParsedPayload:
     """Splits a map such as {"value": "a", "version": 3}. Without an entry for the value, the rest is the value."""
     if not isinstance(content, Mapping):
-        return Message(content, {})
+        return ParsedPayload(content, {})
     parts = {name: part for name, part in _named_parts(content).items() if name in _PROTOCOL_NAMES}
     rest = {name: part for name, part in content.items() if _CANONICAL_NAMES.get(name) not in _PROTOCOL_NAMES}
     value_name = next((name for name in rest if _CANONICAL_NAMES.get(name) in _VALUE_NAMES), None)
     if value_name is not None and (len(rest) < len(content) or len(rest) == 1):
         unused = [name for name in rest if name != value_name and _CANONICAL_NAMES.get(name) != "key"]
-        return Message(rest[value_name], parts, unused)
+        return ParsedPayload(rest[value_name], parts, unused)
     if parts.keys() <= set(_STATUS_NAMES) and rest:
-        return Message(content, {})  # a document that happens to have an entry such as "status"
+        return ParsedPayload(content, {})  # a document that happens to have an entry such as "status"
     for name, part in content.items():
         if _CANONICAL_NAMES.get(name) in {"status", "code"} and part is not None and not _is_status(part):
             rest[name] = part  # a document's own status, such as "paid"
             parts.pop(_CANONICAL_NAMES[name], None)
-    return Message(rest or None, parts)
+    return ParsedPayload(rest or None, parts)
 
 
 def _is_word(result: Any) -> bool:
@@ -381,17 +383,17 @@ def _is_status(content: Any) -> bool:
     return content == 0 or _outcome_of_text(text) is not None or _STATUS_WORD.fullmatch(text) is not None
 
 
-def _conditions(op: Op, parts: Mapping[str, Any]) -> list[Condition]:
+def _conditions(op: Op, parts: Mapping[str, Any]) -> list[VersionCondition]:
     """Returns the conditions that the function or the names of the request's parts state explicitly."""
     conditions = []
     match = _token(_first(parts, _MATCH_NAMES))
     if match == _ANY:
-        conditions.append(Condition(Test.EXISTS))
+        conditions.append(VersionCondition(ConditionKind.EXISTS))
     elif match is not None and match != -1:
-        conditions.append(Condition(Test.EQUALS, match))
+        conditions.append(VersionCondition(ConditionKind.EQUALS, match))
     none_match = _first(parts, _NONE_MATCH_NAMES)
     if op.f in CREATES or none_match == _ANY or success_flag(none_match):
-        conditions.append(Condition(Test.ABSENT))
+        conditions.append(VersionCondition(ConditionKind.ABSENT))
     elif none_match not in (None, "") and success_flag(none_match) is None:
-        conditions.append(Condition(Test.DIFFERS, _token(none_match)))
+        conditions.append(VersionCondition(ConditionKind.DIFFERS, _token(none_match)))
     return conditions

@@ -16,12 +16,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ..history import FAIL, INFO, OK, History, Op, Operations, freeze
+from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op, freeze
 from ..ignored import Ignored, IgnoredKind
 from ..values import thaw
-from .base import Model, ModelError, Start, State, is_whole, show
-from .interpretation import Choice, Interpretation, ignored_results
-from .meanings import contended
+from .base import Model, ModelError, Start, State, is_integer, show
+from .interpretation import Interpretation, MeaningChoice, ignored_results
+from .meanings import contended_refusals
 from .registers import Register
 from .version_layout import (
     CREATES,
@@ -30,11 +30,11 @@ from .version_layout import (
     READS,
     VERSION_NAMES,
     WRITES,
-    Call,
-    Condition,
-    Layout,
-    Outcome,
-    Test,
+    CallOutcome,
+    ConditionKind,
+    VersionCondition,
+    VersionedCall,
+    VersionLayout,
     ends_with_status,
 )
 
@@ -44,7 +44,7 @@ _RELAXED_FROM = 500
 """Smaller histories are searched quickly enough, and their violations are better explained in terms of versions."""
 _NO_VERSION = (0, "")
 """The versions that stand for a missing key."""
-_REFUSALS = frozenset({Outcome.REFUSED, Outcome.MISSING, Outcome.DECLINED})
+_REFUSALS = frozenset({CallOutcome.REFUSED, CallOutcome.MISSING, CallOutcome.DECLINED})
 
 
 class Numbering(enum.StrEnum):
@@ -96,7 +96,7 @@ class HiddenVersion(msgspec.Struct, frozen=True):
         return version not in self.excluded
 
 
-class Entry(NamedTuple):
+class VersionedEntry(NamedTuple):
     """The state of a key."""
 
     value: Hashable
@@ -120,7 +120,7 @@ class Versioned(Model):
     def __init__(self, init: Any = None, name: str = "versioned") -> None:
         self.name = name
         self.init = _initial_entry(init)
-        self.layout = Layout()
+        self.layout = VersionLayout()
         self.numbering = Numbering.OPAQUE
         self.first_version = 1
         self.versions_are_known = False
@@ -128,7 +128,7 @@ class Versioned(Model):
         self.tombstones: set[Hashable] = set()
         self.unseen_values: set[Hashable] = set()
         self.unversioned_values: set[Hashable] = set()
-        self.calls: dict[int, tuple[Op, Call]] = {}
+        self.calls: dict[int, tuple[Op, VersionedCall]] = {}
 
     def suits(self, history: History) -> bool:
         """Returns whether the history evidently has versions or conditions, so that a plain register would drop them."""
@@ -136,22 +136,22 @@ class Versioned(Model):
         if not functions <= self.functions or not _may_have_versions(history):
             return False
         operations = list(history)
-        layout = Layout(operations)
+        layout = VersionLayout(operations)
         if layout.has_conditions:
             return True
         if not functions.isdisjoint(CREATES):
             return not _reads_return_collections(layout, operations)
         if any(ends_with_status(op.result) for op in operations if op.f in READS) and layout.version_name:
             return True
-        calls = [layout.call(op) for op in operations]
-        if any(call.outcome is Outcome.REFUSED and call.conditions for call in calls):
+        calls = [layout.parse_call(op) for op in operations]
+        if any(call.outcome is CallOutcome.REFUSED and call.conditions for call in calls):
             return True
         versions = _versions(calls)
         # Other fields of these names are metadata: the version of a schema or of the server, or the store's revision.
         if layout.version_name not in {"etag", "version"} or not versions:
             return False
         is_constant = len(versions) == 1 and versions != {0}
-        if layout.version_name == "version" and (is_constant or not all(map(is_whole, versions))):
+        if layout.version_name == "version" and (is_constant or not all(map(is_integer, versions))):
             return False
         return not (layout.has_inline_versions and _reads_return_what_was_written(operations))
 
@@ -164,7 +164,7 @@ class Versioned(Model):
         operations = list(history)
         readings = []
         for layout, layout_choices, is_unusual_layout in self._layouts(operations):
-            calls = [layout.call(op) for op in operations]
+            calls = [layout.parse_call(op) for op in operations]
             typed = [_with_type(op, call) for op, call in zip(operations, calls, strict=True)]
             ignored = _ignored(layout, operations, calls)
             models = [
@@ -179,28 +179,30 @@ class Versioned(Model):
                     readings.append(Interpretation(History(checked), model, choices, ignored, is_fallback, relaxed))
         return sorted(readings, key=lambda reading: reading.is_fallback)
 
-    def _layouts(self, operations: Sequence[Op]) -> Iterator[tuple[Layout, list[Choice], bool]]:
+    def _layouts(self, operations: Sequence[Op]) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
         """Yields each layout that fits, with the choices that it makes and whether it is a fallback."""
         for layout, choices, is_fallback in self._layouts_of_writes(operations):
-            revisions = (layout.call(op).version for op in operations if op.f in READS)
-            if layout.version_name != "revision" or not any(map(is_whole, revisions)):
+            revisions = (layout.parse_call(op).version for op in operations if op.f in READS)
+            if layout.version_name != "revision" or not any(map(is_integer, revisions)):
                 yield layout, choices, is_fallback
                 continue
             chosen = self.meanings.get("read-revision")
             if chosen != "store":
                 yield layout, [*choices, _choice("read-revision", "key")], is_fallback
             if chosen != "key":
-                of_store = Layout(operations, versions_are_new=layout.versions_are_new, reads_have_store_revision=True)
+                of_store = VersionLayout(
+                    operations, versions_are_new=layout.versions_are_new, reads_have_store_revision=True
+                )
                 yield of_store, [*choices, _choice("read-revision", "store")], is_fallback or chosen is None
 
-    def _layouts_of_writes(self, operations: Sequence[Op]) -> Iterator[tuple[Layout, list[Choice], bool]]:
+    def _layouts_of_writes(self, operations: Sequence[Op]) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
         """Yields a layout for each meaning that a plain version in a write can have."""
-        layout = Layout(operations)
+        layout = VersionLayout(operations)
         ambiguous = [op for op in operations if layout.written_version(op) is not None]
         if not ambiguous:
             yield layout, [], False
             return
-        calls = [layout.call(op) for op in ambiguous]
+        calls = [layout.parse_call(op) for op in ambiguous]
         if "written-version" in self.meanings:
             names = [self.meanings["written-version"]]
         elif any(call.version is not None for call in calls):
@@ -212,10 +214,10 @@ class Versioned(Model):
         for name in names:
             choice = _choice("written-version", name)._replace(is_guess=len(names) > 1 and are_equally_likely)
             is_fallback = name != names[0] and not are_equally_likely
-            yield Layout(operations, versions_are_new=name == "new"), [choice], is_fallback
+            yield VersionLayout(operations, versions_are_new=name == "new"), [choice], is_fallback
 
-    def _numberings(self, layout: Layout, calls: Sequence[Call]) -> list[Numbering]:
-        are_numbers = all(map(is_whole, _versions(calls) - {""}))
+    def _numberings(self, layout: VersionLayout, calls: Sequence[VersionedCall]) -> list[Numbering]:
+        are_numbers = all(map(is_integer, _versions(calls) - {""}))
         if "version" in self.meanings:
             numbering = Numbering(self.meanings["version"])
             if numbering is not Numbering.OPAQUE and not are_numbers:
@@ -231,7 +233,7 @@ class Versioned(Model):
         return [Numbering.GROWING]
 
     def _configured(
-        self, layout: Layout, numbering: Numbering, operations: Sequence[Op], calls: Sequence[Call]
+        self, layout: VersionLayout, numbering: Numbering, operations: Sequence[Op], calls: Sequence[VersionedCall]
     ) -> Versioned:
         model = copy.copy(self)
         model.layout, model.numbering = layout, numbering
@@ -247,7 +249,7 @@ class Versioned(Model):
             if call.value is None and op.key in deleted_keys and call.version not in _NO_VERSION:
                 tombstones.add((op.key, call.version))
             # Numbers may start again after a delete, so there the same version can belong to any value.
-            if call.value is not None and not (is_whole(call.version) and op.key in deleted_keys):
+            if call.value is not None and not (is_integer(call.version) and op.key in deleted_keys):
                 values_by_version.setdefault((op.key, call.version), set()).add(call.value)
         model.first_version = first_version
         model.values_by_version = values_by_version
@@ -272,8 +274,10 @@ class Versioned(Model):
             call = self.calls[id(op)][1]
             if _only_shows_existence(op, call):
                 continue
-            is_missing = call.outcome is Outcome.MISSING or (call.value in {None, ""} and call.version in {None, 0, ""})
-            if op.f in READS and (call.outcome is Outcome.MISSING or (op.type == OK and is_missing)):
+            is_missing = call.outcome is CallOutcome.MISSING or (
+                call.value in {None, ""} and call.version in {None, 0, ""}
+            )
+            if op.f in READS and (call.outcome is CallOutcome.MISSING or (op.type == OK and is_missing)):
                 translated.append(msgspec.structs.replace(op, f="read", type=OK, value=None, result=None, error=None))
             elif op.f in READS and op.type == OK and call.value is not None:
                 translated.append(msgspec.structs.replace(op, f="read", value=None, result=thaw(call.value)))
@@ -287,18 +291,18 @@ class Versioned(Model):
                 translated.append(msgspec.structs.replace(op, f=f, value=value, result=None, error=None))
         return Interpretation(History(translated), Register(name=self.name))
 
-    def _expected_values(self, key: Hashable, call: Call) -> list[Hashable]:
+    def _expected_values(self, key: Hashable, call: VersionedCall) -> list[Hashable]:
         """Returns the values, or None for a missing key, that can meet a write's condition; none if that is unknown."""
         for test, version in call.conditions:
-            if test is Test.ABSENT or (test is Test.EQUALS and self._means_missing(version)):
+            if test is ConditionKind.ABSENT or (test is ConditionKind.EQUALS and self._means_missing(version)):
                 return [None]
-            if test is Test.EQUALS and (key, version) not in self.tombstones:
+            if test is ConditionKind.EQUALS and (key, version) not in self.tombstones:
                 return list(self.values_by_version.get((key, version), ()))
         return []
 
     def with_unknown_start(self) -> Versioned:
         model = copy.copy(self)
-        model.init = Entry(Special.ANYTHING)
+        model.init = VersionedEntry(Special.ANYTHING)
         return model
 
     def _refusal_variants(self, model: Versioned, operations: list[Op]) -> Iterator[tuple[str, list[Op]]]:
@@ -310,15 +314,15 @@ class Versioned(Model):
             yield "strict", operations
         if chosen == "strict":
             return
-        excused = {op.invoked for op in (refusals if chosen == "ignored" else contended(refusals, updates))}
+        excused = {op.invoked for op in (refusals if chosen == "ignored" else contended_refusals(refusals, updates))}
         if excused or chosen:
             yield chosen or "contended", [_as_plain_failure(op) if op.invoked in excused else op for op in operations]
 
-    def _call(self, op: Op) -> Call:
+    def _call(self, op: Op) -> VersionedCall:
         """Returns the operation as a call, in which all values that nobody can tell apart are the same."""
         cached = self.calls.get(id(op))
-        call = cached[1] if cached is not None and cached[0] is op else self.layout.call(op)
-        if call.outcome is Outcome.UNKNOWN and (op.key, call.value) in self.unseen_values:
+        call = cached[1] if cached is not None and cached[0] is op else self.layout.parse_call(op)
+        if call.outcome is CallOutcome.UNKNOWN and (op.key, call.value) in self.unseen_values:
             return call._replace(value=Special.UNSEEN)
         return call
 
@@ -328,23 +332,23 @@ class Versioned(Model):
 
     def step(self, state: State, op: Op) -> State | None:
         call = self._call(op)
-        if call.outcome is Outcome.UNKNOWN and op.f in READS:
+        if call.outcome is CallOutcome.UNKNOWN and op.f in READS:
             return state
         if state.value is not Special.ANYTHING:
             after = self._step(state, op, call)
             if after is not None and self._only_observes(op, call) and not self._may_reveal(op, call):
                 return state
             return after
-        if_missing = self._step(Entry(Special.DELETED), op, call)
-        if_present = self._step(Entry(Special.ANY_VALUE, HiddenVersion()), op, call)
+        if_missing = self._step(VersionedEntry(Special.DELETED), op, call)
+        if_present = self._step(VersionedEntry(Special.ANY_VALUE, HiddenVersion()), op, call)
         if if_missing is None or if_present is None:
             return if_missing or if_present
         return if_missing if if_missing == if_present or not self._only_observes(op, call) else state
 
-    def _step(self, entry: Entry, op: Op, call: Call) -> Entry | None:
-        if call.outcome is Outcome.MISSING:
+    def _step(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
+        if call.outcome is CallOutcome.MISSING:
             return None if entry.exists else entry
-        if call.outcome is Outcome.DECLINED and not entry.exists:
+        if call.outcome is CallOutcome.DECLINED and not entry.exists:
             return entry
         if call.outcome in _REFUSALS or _is_not_modified(op, call):
             return self._refuse(entry, op, call)
@@ -356,10 +360,10 @@ class Versioned(Model):
         if op.f in READS:
             return self._read(entry, op, call)
         if op.f in DELETES:
-            return Entry(Special.DELETED)
+            return VersionedEntry(Special.DELETED)
         return self._write(entry, call)
 
-    def _refuse(self, entry: Entry, op: Op, call: Call) -> Entry | None:
+    def _refuse(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
         """Requires that one of the conditions does not hold."""
         refuting = [self._assume(entry, op.key, condition, holds=False) for condition in call.conditions]
         possible = [state for state in refuting if state is not None]
@@ -367,14 +371,16 @@ class Versioned(Model):
             return entry
         return possible[0] if possible else None
 
-    def _assume(self, entry: Entry, key: Hashable, condition: Condition, *, holds: bool) -> Entry | None:
+    def _assume(
+        self, entry: VersionedEntry, key: Hashable, condition: VersionCondition, *, holds: bool
+    ) -> VersionedEntry | None:
         """Returns the entry with what follows if the condition holds or does not, or None if that is impossible."""
         test, version = condition
-        if test in {Test.EXISTS, Test.ABSENT}:
-            return entry if (entry.exists == (test is Test.EXISTS)) == holds else None
-        if test is Test.PRECEDES:
+        if test in {ConditionKind.EXISTS, ConditionKind.ABSENT}:
+            return entry if (entry.exists == (test is ConditionKind.EXISTS)) == holds else None
+        if test is ConditionKind.PRECEDES:
             return None if self._is_next_version(entry, version) else entry
-        wants_equal = (test is Test.EQUALS) == holds
+        wants_equal = (test is ConditionKind.EQUALS) == holds
         if not entry.exists:
             return entry if self._can_match_missing_key(entry, key, version, wants_equal=wants_equal) else None
         if self._means_missing(version):
@@ -384,25 +390,27 @@ class Versioned(Model):
         values = self.values_by_version.get((key, version), {entry.value})
         can_be_equal = entry.version.can_be(version) and (entry.value in values or entry.value is Special.ANY_VALUE)
         if wants_equal:
-            return Entry(entry.value, version) if can_be_equal else None
+            return VersionedEntry(entry.value, version) if can_be_equal else None
         if not can_be_equal:
             return entry
-        return Entry(entry.value, HiddenVersion(entry.version.at_least, entry.version.excluded | {version}))
+        return VersionedEntry(entry.value, HiddenVersion(entry.version.at_least, entry.version.excluded | {version}))
 
-    def _can_match_missing_key(self, entry: Entry, key: Hashable, version: Hashable, *, wants_equal: bool) -> bool:
+    def _can_match_missing_key(
+        self, entry: VersionedEntry, key: Hashable, version: Hashable, *, wants_equal: bool
+    ) -> bool:
         if entry.value is Special.DELETED and self.tombstones:
             # Some stores give a delete a version, and expect that version or 0 from the write that follows it.
             return not wants_equal or self._means_missing(version) or (key, version) in self.tombstones
         return self._means_missing(version) == wants_equal
 
-    def is_exclusive(self, condition: Condition) -> bool:
+    def is_exclusive(self, condition: VersionCondition) -> bool:
         """Returns whether a write that meets this condition also makes it false."""
-        return condition.test in {Test.EQUALS, Test.ABSENT}
+        return condition.test in {ConditionKind.EQUALS, ConditionKind.ABSENT}
 
     def _means_missing(self, version: Hashable) -> bool:
         return version == "" or (version == 0 and self.first_version != 0)
 
-    def _is_next_version(self, entry: Entry, version: Hashable) -> bool:
+    def _is_next_version(self, entry: VersionedEntry, version: Hashable) -> bool:
         """Returns whether a store would certainly accept this as the key's next version."""
         if self.numbering is Numbering.OPAQUE or not isinstance(version, int):
             return False
@@ -410,7 +418,7 @@ class Versioned(Model):
             return version == self.first_version
         return isinstance(entry.version, int) and version == entry.version + 1
 
-    def _read(self, entry: Entry, op: Op, call: Call) -> Entry | None:
+    def _read(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
         is_empty = call.value is None or (call.value == "" and call.version in _NO_VERSION)
         has_no_version = call.version is None or call.version in _NO_VERSION
         if not entry.exists:
@@ -425,20 +433,20 @@ class Versioned(Model):
         if has_value and value != call.value:
             return None
         if call.version is None:
-            return Entry(value, entry.version)
+            return VersionedEntry(value, entry.version)
         if isinstance(entry.version, HiddenVersion):
-            return Entry(value, call.version) if entry.version.can_be(call.version) else None
-        return Entry(value, call.version) if entry.version == call.version else None
+            return VersionedEntry(value, call.version) if entry.version.can_be(call.version) else None
+        return VersionedEntry(value, call.version) if entry.version == call.version else None
 
-    def _write(self, entry: Entry, call: Call) -> Entry | None:
+    def _write(self, entry: VersionedEntry, call: VersionedCall) -> VersionedEntry | None:
         is_same_value = entry.value in {call.value, Special.ANY_VALUE} and entry.value is not Special.UNSEEN
         version = self._next_version(entry, is_same_value=is_same_value)
         if call.version is None:
-            return Entry(call.value, version)
+            return VersionedEntry(call.value, version)
         fits = version.can_be(call.version) if isinstance(version, HiddenVersion) else version == call.version
-        return Entry(call.value, call.version) if fits else None
+        return VersionedEntry(call.value, call.version) if fits else None
 
-    def _next_version(self, entry: Entry, *, is_same_value: bool) -> Hashable:
+    def _next_version(self, entry: VersionedEntry, *, is_same_value: bool) -> Hashable:
         """Returns the version after a write. A tag may be a hash of the value, and a no-op may keep its revision."""
         current = entry.version
         if self.numbering is Numbering.OPAQUE:
@@ -456,10 +464,10 @@ class Versioned(Model):
         return HiddenVersion(lowest if is_same_value and not is_counter else lowest + 1)
 
     @staticmethod
-    def _only_observes(op: Op, call: Call) -> bool:
+    def _only_observes(op: Op, call: VersionedCall) -> bool:
         return op.f in READS or call.outcome in _REFUSALS
 
-    def _may_reveal(self, op: Op, call: Call) -> bool:
+    def _may_reveal(self, op: Op, call: VersionedCall) -> bool:
         """Returns whether a read or a refusal can say something about a hidden version, and so change the state."""
         if self.init.value in {Special.ANYTHING, Special.ANY_VALUE} or isinstance(self.init.version, HiddenVersion):
             return True
@@ -513,24 +521,24 @@ class Versioned(Model):
 def versions_may_be_metadata(history: History) -> bool:
     """Returns whether only an extra field named `version` suggests versions. It may be a schema's or a client's."""
     operations = list(history)
-    layout = Layout(operations)
+    layout = VersionLayout(operations)
     if layout.version_name != "version" or layout.has_conditions or layout.has_inline_versions:
         return False
-    return not any(layout.call(op).outcome is Outcome.REFUSED for op in operations)
+    return not any(layout.parse_call(op).outcome is CallOutcome.REFUSED for op in operations)
 
 
-def _initial_entry(init: Any) -> Entry:
+def _initial_entry(init: Any) -> VersionedEntry:
     if init is None:
-        return Entry(Special.NEVER_WRITTEN)
+        return VersionedEntry(Special.NEVER_WRITTEN)
     if init is Start.UNKNOWN:
-        return Entry(Special.ANYTHING)
+        return VersionedEntry(Special.ANYTHING)
     read = Op(process=0, f="get", type=OK, result=init, invoked=0)
-    call = Layout([read]).call(read)
+    call = VersionLayout([read]).parse_call(read)
     value = Special.ANY_VALUE if call.value is None else call.value
-    return Entry(value, HiddenVersion() if call.version is None else call.version)
+    return VersionedEntry(value, HiddenVersion() if call.version is None else call.version)
 
 
-def _unseen_values(operations: Sequence[Op], calls: Sequence[Call]) -> set[Hashable]:
+def _unseen_values(operations: Sequence[Op], calls: Sequence[VersionedCall]) -> set[Hashable]:
     """Returns, with their keys, the values that one timed-out write has and no other operation."""
     pairs = list(zip(operations, calls, strict=True))
     counts = Counter((op.key, call.value) for op, call in pairs)
@@ -538,15 +546,15 @@ def _unseen_values(operations: Sequence[Op], calls: Sequence[Call]) -> set[Hasha
     return {value for value in timed_out if counts[value] == 1}
 
 
-def _choice(subject: str, meaning: str) -> Choice:
-    return Choice(subject, meaning, _CLAUSES[subject][meaning])
+def _choice(subject: str, meaning: str) -> MeaningChoice:
+    return MeaningChoice(subject, meaning, _CLAUSES[subject][meaning])
 
 
 def _may_have_versions(history: History) -> bool:
     """Rules out most histories without looking at all their operations."""
     if not CREATES.isdisjoint(history.functions()):
         return True
-    if isinstance(history.operations, Operations):
+    if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
         codes = {
             code
@@ -573,51 +581,51 @@ def _reads_return_what_was_written(operations: Sequence[Op]) -> bool:
     return bool(returned) and returned <= written
 
 
-def _reads_return_collections(layout: Layout, operations: Sequence[Op]) -> bool:
+def _reads_return_collections(layout: VersionLayout, operations: Sequence[Op]) -> bool:
     """Returns whether a read returned a list that nobody wrote: then `insert` adds an element, and creates no key."""
-    written = {layout.call(op).value for op in operations if op.f in WRITES}
-    values = (layout.response(op).value for op in operations if op.f in READS)
+    written = {layout.parse_call(op).value for op in operations if op.f in WRITES}
+    values = (layout.parse_response(op).value for op in operations if op.f in READS)
     return any(isinstance(value, list | tuple | set | frozenset) and freeze(value) not in written for value in values)
 
 
-def _versions(calls: Sequence[Call]) -> set[Hashable]:
+def _versions(calls: Sequence[VersionedCall]) -> set[Hashable]:
     versions = {call.version for call in calls} | {test.version for call in calls for test in call.conditions}
     return versions - {None}
 
 
-def _is_not_modified(op: Op, call: Call) -> bool:
+def _is_not_modified(op: Op, call: VersionedCall) -> bool:
     """Returns whether this is a conditional read that got an empty response, like HTTP's 304."""
     return (
         op.f in READS - {"head"}
         and call.value is None
         and call.version is not None
-        and (Condition(Test.DIFFERS, call.version) in call.conditions)
+        and (VersionCondition(ConditionKind.DIFFERS, call.version) in call.conditions)
     )
 
 
-def _only_shows_existence(op: Op, call: Call) -> bool:
-    return op.f == "head" and call.value is None and Condition(Test.EXISTS) in call.conditions
+def _only_shows_existence(op: Op, call: VersionedCall) -> bool:
+    return op.f == "head" and call.value is None and VersionCondition(ConditionKind.EXISTS) in call.conditions
 
 
-def _is_unexplained(call: Call) -> bool:
+def _is_unexplained(call: VersionedCall) -> bool:
     """Returns whether the operation was refused although it has no condition."""
-    return call.outcome is Outcome.REFUSED and not call.conditions
+    return call.outcome is CallOutcome.REFUSED and not call.conditions
 
 
-def _with_type(op: Op, call: Call) -> Op:
+def _with_type(op: Op, call: VersionedCall) -> Op:
     """Returns the operation with the type that its response implies, such as `info` for the result "ErrMaybe"."""
-    if call.outcome is Outcome.UNKNOWN:
+    if call.outcome is CallOutcome.UNKNOWN:
         return msgspec.structs.replace(op, type=INFO, result=None, returned=None)
-    if call.outcome is Outcome.APPLIED or op.type == FAIL:
+    if call.outcome is CallOutcome.APPLIED or op.type == FAIL:
         return op
     return msgspec.structs.replace(op, type=FAIL, error=call.outcome)
 
 
 def _as_plain_failure(op: Op) -> Op:
-    return msgspec.structs.replace(op, error=Outcome.FAILED)
+    return msgspec.structs.replace(op, error=CallOutcome.FAILED)
 
 
-def _ignored(layout: Layout, operations: Sequence[Op], calls: Sequence[Call]) -> list[Ignored]:
+def _ignored(layout: VersionLayout, operations: Sequence[Op], calls: Sequence[VersionedCall]) -> list[Ignored]:
     ignored = []
     if not layout.uses_plain_results():
         for f in sorted({op.f for op in operations}):
@@ -626,18 +634,21 @@ def _ignored(layout: Layout, operations: Sequence[Op], calls: Sequence[Call]) ->
             )
     pairs = list(zip(operations, calls, strict=True))
     unclear = (
-        op for op, call in pairs if _is_unexplained(call) or (call.outcome is Outcome.FAILED and call.conditions)
+        op for op, call in pairs if _is_unexplained(call) or (call.outcome is CallOutcome.FAILED and call.conditions)
     )
     ignored += ignored_results("failed operations that name no broken condition", unclear)
-    doubtful = (op for op, call in pairs if op.type == OK and op.f in READS and call.outcome is Outcome.UNKNOWN)
+    doubtful = (op for op, call in pairs if op.type == OK and op.f in READS and call.outcome is CallOutcome.UNKNOWN)
     ignored += ignored_results("reads that report an error", doubtful)
     lines_by_field: dict[str, list[int | None]] = {}
     for op, call in pairs:
-        request, response = layout.request(op), layout.response(op)
+        request, response = layout.parse_request(op), layout.parse_response(op)
         names = {*map(str, request.unused), *map(str, response.unused)}
         names |= (request.parts.keys() | response.parts.keys()) & set(VERSION_NAMES) - {layout.version_name}
         reported = layout.reported_version(op)
-        if call.outcome is not Outcome.APPLIED and reported not in {None, *(test.version for test in call.conditions)}:
+        if call.outcome is not CallOutcome.APPLIED and reported not in {
+            None,
+            *(test.version for test in call.conditions),
+        }:
             names.add(layout.version_name)
         if layout.drops_version(op) and layout.version_name in request.parts | response.parts:
             names.add(layout.version_name)

@@ -9,10 +9,10 @@ from typing import Any
 import numpy as np
 
 from ..columns import OK_CODE
-from ..history import FAIL, INFO, OK, History, Op, Operations
-from ..values import freeze, looks, thaw
-from .answers import READS
+from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op
+from ..values import freeze, thaw, untyped_text
 from .base import Model, show
+from .micro_operations import READS
 
 _READS = frozenset({"read", "get"})
 _OBSERVATIONS = _READS | {"head", "contains", "range", "dequeue", "pop", "poll", "receive", "drain", "release"}
@@ -21,28 +21,28 @@ _BATCH = 64
 """So many values are taken apart at once: few enough that they are gone before the garbage collector looks at them."""
 
 
-def remarks(history: History, model: Model) -> list[str]:
+def history_warnings(history: History, model: Model) -> list[str]:
     """The remarks on a history that was judged by this model, those of the model itself last."""
     return [*_untested(history, model), *_twins_of_keys(history), *model.remarks(history)]
 
 
-def twins(history: History) -> list[str]:
+def type_mismatch_warnings(history: History) -> list[str]:
     """A value that was answered and never asked, where the same was asked in another type: often all that is wrong."""
     asked = _all_leaves(chain(_field(history, "key"), _field(history, "value")))
     unasked = _all_leaves(_field(history, "result")) - asked
-    texts = {looks(leaf): leaf for leaf in asked} if unasked else {}
-    alike = {leaf for leaf in unasked if looks(leaf) in texts}
+    texts = {untyped_text(leaf): leaf for leaf in asked} if unasked else {}
+    alike = {leaf for leaf in unasked if untyped_text(leaf) in texts}
     if not alike:
         return []
-    first = next(leaf for op in history for leaf in leaves(op.result) if leaf in alike)
+    first = next(leaf for op in history for leaf in scalar_leaves(op.result) if leaf in alike)
     return [
-        f"the answer {show(first)} and the value {show(texts[looks(first)])} are different: types are never converted"
+        f"the answer {show(first)} and the value {show(texts[untyped_text(first)])} are different: types are never converted"
     ]
 
 
 def _field(history: History, name: str) -> Iterator[Any]:
     """Each key, value or result of the operations at least once. If the history has columns, no operation is made."""
-    if isinstance(history.operations, Operations):
+    if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
         return map(columns.values.__getitem__, np.flatnonzero(np.bincount(getattr(columns, name))).tolist())
     return (thaw(op.key) if name == "key" else getattr(op, name) for op in history)
@@ -62,7 +62,7 @@ def _all_leaves(values: Iterator[Any]) -> set[Hashable]:
                     elif kind is list or kind is tuple:
                         nested.append(item)
                     else:
-                        found.update(leaves(item))
+                        found.update(scalar_leaves(item))
                 level = nested
             level = list(chain.from_iterable(level))
         found.update(level)
@@ -71,7 +71,7 @@ def _all_leaves(values: Iterator[Any]) -> set[Hashable]:
 
 def _untested(history: History, model: Model) -> list[str]:
     """Warns if no operation, no read or no update succeeded: a valid verdict then says little about the store."""
-    if isinstance(history.operations, Operations):
+    if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
         succeeded = {columns.names[f] for f in np.unique(columns.f[columns.type == OK_CODE]).tolist()}
     else:
@@ -100,26 +100,26 @@ def _writes(transaction: Op) -> bool:
 
 def _twins_of_keys(history: History) -> list[str]:
     """Two keys that are one to the eye: a client that mixes them asks two objects."""
-    if isinstance(history.operations, Operations):
+    if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
-        keys: Iterable[Hashable] = (columns.values.frozen(code) for code in np.unique(columns.key).tolist())
+        keys: Iterable[Hashable] = (columns.values.frozen_value(code) for code in np.unique(columns.key).tolist())
     else:
         keys = {op.key: None for op in history}
     seen: dict[str, Hashable] = {}
     for key in keys:
         if isinstance(key, int | float | str):
-            other = seen.setdefault(looks(key), key)
+            other = seen.setdefault(untyped_text(key), key)
             if other != key:
                 return [f"keys {show(other)} and {show(key)} are different keys: types are never converted"]
     return []
 
 
-def leaves(value: Any) -> Iterator[Hashable]:
+def scalar_leaves(value: Any) -> Iterator[Hashable]:
     """The numbers, strings and booleans in a value, frozen."""
     if isinstance(value, Mapping):
         value = [*value, *value.values()]
     if isinstance(value, list | tuple | set | frozenset):
         for item in value:
-            yield from leaves(item)
+            yield from scalar_leaves(item)
     elif isinstance(value, int | float | str):
         yield freeze(value)

@@ -8,16 +8,16 @@ from itertools import accumulate
 from operator import itemgetter
 from typing import Any
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..explain import phrases
 from ..history import FAIL, OK, Op, freeze
-from .history_checks import Finding, Ruled, Ruling
+from .invariants import InvariantModel, KeyAnalysis, KeyAnomaly
 
 UNACKNOWLEDGED = "unacknowledged"
 NEVER = 2**63
 
 
-class WorkQueue(Ruled):
+class WorkQueue(InvariantModel):
     """A queue that delivers at least once: enqueue an element, receive the oldest one, and acknowledge it.
 
     A receive answers with the element, with {"unacknowledged": element} if its acknowledgement may be lost, or with nothing, which
@@ -30,18 +30,20 @@ class WorkQueue(Ruled):
     """
 
     name, functions, waits = "work-queue", frozenset({"enqueue", "receive", "drain"}), True
-    begins = "it is empty at first"
+    fixed_init_reason = "it is empty at first"
     ordered = True
 
-    def rule(self, operations: Sequence[Op], meter: Meter) -> Ruling:
+    def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
         """Follows each element from its enqueue to its last delivery."""
         puts: dict[Hashable, Op] = {}
         came: dict[Hashable, list[Op]] = {}
         vain, emptied = list[int](), -1
-        for op in meter.along(sorted(operations, key=_end)):
+        for op in meter.iter_with_budget(sorted(operations, key=_end)):
             if op.f == "enqueue":
                 if op.type != FAIL and puts.setdefault(freeze(op.value), op) is not op:
-                    return Ruling((), f"{phrases.value(op.value)} was put in twice: which one came out is not known")
+                    return KeyAnalysis(
+                        (), f"{phrases.format_value(op.value)} was put in twice: which one came out is not known"
+                    )
             elif op.type == OK and op.result is not None:
                 came.setdefault(freeze(_element(op)), []).append(op)
             elif op.type == OK and op.f == "drain":
@@ -52,12 +54,14 @@ class WorkQueue(Ruled):
         lost = [op for op in missing if _end(op) < emptied]
         findings = [*_wrong(puts, came)]
         if lost:
-            sentence = f"{phrases.value(lost[0].value)} never came out, and the queue was empty in the end"
-            findings.append(Finding("lost", f"{sentence}: {phrases.named(lost[0])}", lost[:1], len(lost)))
+            sentence = f"{phrases.format_value(lost[0].value)} never came out, and the queue was empty in the end"
+            findings.append(
+                KeyAnomaly("lost", f"{sentence}: {phrases.describe_with_end(lost[0])}", lost[:1], len(lost))
+            )
         if self.ordered and not findings:
             findings += _overtaken(puts, came, sorted(vain))
         some = f"{len(missing):,} acknowledged elements never came out, and nothing shows that the queue was empty"
-        return Ruling(findings, some if missing else "")
+        return KeyAnalysis(findings, some if missing else "")
 
 
 class UnorderedWorkQueue(WorkQueue):
@@ -80,25 +84,25 @@ def _sooner(one: Op, other: Op) -> Op:
 
 
 def _came(op: Op) -> str:
-    return f"{phrases.value(_element(op))} came out {phrases.end(op)} (process {op.process})"
+    return f"{phrases.format_value(_element(op))} came out {phrases.at_end(op)} (process {op.process})"
 
 
-def _wrong(puts: Mapping[Hashable, Op], came: Mapping[Hashable, Sequence[Op]]) -> Iterator[Finding]:
+def _wrong(puts: Mapping[Hashable, Op], came: Mapping[Hashable, Sequence[Op]]) -> Iterator[KeyAnomaly]:
     """Elements that came out before they were put in, or after they had been acknowledged."""
     for element, (first, *others) in came.items():
         if element not in puts or _end(first) < puts[element].invoked:
-            yield Finding("unexpected", f"{_came(first)}, and nobody had put it in", [first])
+            yield KeyAnomaly("unexpected", f"{_came(first)}, and nobody had put it in", [first])
         done = next((op for op in (first, *others) if _element(op) is op.result), None)
         if done and (again := [op for op in others if op.invoked > _end(done)]):
             sentence = (
-                f"{_came(again[0])} again, although process {done.process} had acknowledged it {phrases.end(done)}"
+                f"{_came(again[0])} again, although process {done.process} had acknowledged it {phrases.at_end(done)}"
             )
-            yield Finding("repeated", sentence, [done, again[0]], len(again))
+            yield KeyAnomaly("repeated", sentence, [done, again[0]], len(again))
 
 
 def _overtaken(
     puts: Mapping[Hashable, Op], came: Mapping[Hashable, Sequence[Op]], vain: Sequence[int]
-) -> Iterator[Finding]:
+) -> Iterator[KeyAnomaly]:
     """The first element that came too late, if more did than receives in vain excuse."""
     firsts = sorted((first for first, *_ in came.values()), key=lambda op: puts[freeze(_element(op))].invoked)
     begun = [puts[freeze(_element(op))].invoked for op in firsts]
@@ -111,8 +115,6 @@ def _overtaken(
             late.append((_end(soonest[behind]), put, soonest[behind]))
     for number, (end, put, first) in enumerate(sorted(late, key=itemgetter(0))):
         if bisect_left(vain, end) <= number:
-            sentence = (
-                f"{_came(first)} before {phrases.value(put.value)}, which had been put in earlier: {phrases.named(put)}"
-            )
-            yield Finding("reordered", sentence, [put, puts[freeze(_element(first))], first])
+            sentence = f"{_came(first)} before {phrases.format_value(put.value)}, which had been put in earlier: {phrases.describe_with_end(put)}"
+            yield KeyAnomaly("reordered", sentence, [put, puts[freeze(_element(first))], first])
             return

@@ -12,17 +12,17 @@ import msgspec
 import numpy as np
 
 from .. import algorithms
-from ..budget import Meter, OutOfBudgetError
-from ..by_key import Selected
+from ..budget import BudgetMeter, OutOfBudgetError
+from ..by_key import SelectedOperations
 from ..history import Op
 from ..models.base import Model, ModelError
-from ..models.user_model_guard import mistake, try_out
+from ..models.user_model_guard import describe_exception, probe_model
 from ..search.problem import NEVER
 from ..values import Integers
 from ..verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Outcome, Valid
 
 
-class Finding(msgspec.Struct):
+class KeyResult(msgspec.Struct):
     """What a try came to: the outcome (of a valid one without its witness), its way, and what it cost.
 
     `of_memory`: a way stopped for want of memory, so a try with more of it may decide. `reached`: the furthest event.
@@ -30,90 +30,96 @@ class Finding(msgspec.Struct):
     """
 
     outcome: Outcome
-    way: str = ""
+    algorithm: str = ""
     seconds: float = 0.0
     steps: int = 0
     of_memory: bool = False
-    reached: int = 0
-    mistaken: bool = False
-    refused: str = ""
+    furthest_position: int = 0
+    raised_exception: bool = False
+    model_error: str = ""
 
 
-class Part(msgspec.Struct):
+class KeyCheck(msgspec.Struct):
     """One object of the history, and what is known about it so far; `window` is what resisted, once somebody asked."""
 
     key: Hashable
     operations: Sequence[Op]
-    finding: Finding
+    result: KeyResult
     seconds: float = 0.0
     window: str | None = None
 
     @property
     def verdict(self) -> str:
         """The outcome as a word."""
-        if isinstance(self.finding.outcome, GaveUp):
+        if isinstance(self.result.outcome, GaveUp):
             return UNKNOWN
-        return INVALID if isinstance(self.finding.outcome, Invalid) else VALID
+        return INVALID if isinstance(self.result.outcome, Invalid) else VALID
 
     @property
     def reason(self) -> str:
         """Why it is unknown, and what resisted; empty if it is not."""
-        if not isinstance(self.finding.outcome, GaveUp):
+        if not isinstance(self.result.outcome, GaveUp):
             return ""
-        if self.finding.mistaken:
-            return self.finding.outcome.reason
+        if self.result.raised_exception:
+            return self.result.outcome.reason
         if self.window is None:
-            self.window = resisting(self.operations, self.finding.reached) if self.finding.reached else ""
-        return f"{self.finding.outcome.reason}; {self.window}" if self.window else self.finding.outcome.reason
+            self.window = (
+                describe_hardest_window(self.operations, self.result.furthest_position)
+                if self.result.furthest_position
+                else ""
+            )
+        return f"{self.result.outcome.reason}; {self.window}" if self.window else self.result.outcome.reason
 
-    def take(self, finding: Finding) -> None:
+    def record_result(self, finding: KeyResult) -> None:
         """Notes what a further try came to. Raises `ModelError` where it came to a model that breaks its promises."""
-        if finding.refused:
-            raise ModelError(finding.refused)
-        finding.reached = max(finding.reached, self.finding.reached)
-        self.finding = finding
+        if finding.model_error:
+            raise ModelError(finding.model_error)
+        finding.furthest_position = max(finding.furthest_position, self.result.furthest_position)
+        self.result = finding
         self.window = None
         self.seconds += finding.seconds
 
-    def row(self) -> dict[str, object]:
+    def summary_row(self) -> dict[str, object]:
         """The line of this object in the verdict's statistics."""
         return {
             "key": self.key,
             "verdict": self.verdict,
             "operations": len(self.operations),
             "unanswered": int(np.count_nonzero(_returned(self.operations) == NEVER)),
-            "way": self.finding.way,
+            "way": self.result.algorithm,
             "seconds": round(self.seconds, 6),
             "reason": self.reason,
         }
 
 
-def attempt(model: Model, operations: Sequence[Op], meter: Meter, *, hard: bool) -> Finding:
+def check_key(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, hard: bool) -> KeyResult:
     """Tries one object by the quick algorithms, or by the thorough ones."""
-    seconds, steps = meter.elapsed(), meter.steps
-    meter.furthest = (0, 0)
+    seconds, steps = meter.elapsed_seconds(), meter.steps
+    meter.furthest_progress = (0, 0)
     mistaken = False
     try:
-        meter.look_at_clock()  # of many objects the last ones may have nothing left
+        meter.check_deadline()  # of many objects the last ones may have nothing left
         if not hard:
-            try_out(model, operations, meter)
-        problem = algorithms.pose(model, operations, meter)
-        tried = (algorithms.thorough if hard else algorithms.quick)(problem, meter, witness=False)
-        answer = algorithms.attempt(tried, meter)
+            probe_model(model, operations, meter)
+        problem = algorithms.build_problem(model, operations, meter)
+        tried = (algorithms.thorough_algorithms if hard else algorithms.quick_algorithms)(problem, meter, witness=False)
+        answer = algorithms.run_algorithms(tried, meter)
     except OutOfBudgetError as error:
-        answer = algorithms.Answer(GaveUp(f"{error} before any algorithm could start"), "", of_memory=error.of_memory)
+        answer = algorithms.AlgorithmResult(
+            GaveUp(f"{error} before any algorithm could start"), "", of_memory=error.of_memory
+        )
     except MemoryError:
-        answer = algorithms.Answer(GaveUp("the machine has no more memory"), "", of_memory=True)
+        answer = algorithms.AlgorithmResult(GaveUp("the machine has no more memory"), "", of_memory=True)
     except ModelError as error:
-        return Finding(GaveUp(str(error)), refused=str(error))
+        return KeyResult(GaveUp(str(error)), model_error=str(error))
     except Exception as error:  # noqa: BLE001 - of a model, or of our own: the other objects are judged all the same
-        answer, mistaken = algorithms.Answer(GaveUp(mistake(error)), ""), True
+        answer, mistaken = algorithms.AlgorithmResult(GaveUp(describe_exception(error)), ""), True
     outcome = Valid(()) if isinstance(answer.outcome, Valid) else answer.outcome
-    spent = meter.elapsed() - seconds, meter.steps - steps
-    return Finding(outcome, answer.way, *spent, answer.of_memory, meter.furthest[0], mistaken)
+    spent = meter.elapsed_seconds() - seconds, meter.steps - steps
+    return KeyResult(outcome, answer.algorithm, *spent, answer.of_memory, meter.furthest_progress[0], mistaken)
 
 
-def resisting(operations: Sequence[Op], place: int) -> str:
+def describe_hardest_window(operations: Sequence[Op], place: int) -> str:
     """The window that held a search up, in words: of those up to the event at `place`, the one with most at once.
 
     A window lasts from one moment without an open operation to the next: nothing but the states that are possible there
@@ -121,7 +127,7 @@ def resisting(operations: Sequence[Op], place: int) -> str:
     their invocations.
     """
     returned = _returned(operations)
-    if isinstance(operations, Selected):
+    if isinstance(operations, SelectedOperations):
         invoked = operations.columns.invoked
     else:
         invoked = np.array([op.invoked for op in operations], np.int64)
@@ -147,6 +153,6 @@ def resisting(operations: Sequence[Op], place: int) -> str:
 
 def _returned(operations: Sequence[Op]) -> Integers:
     """Where operations returned."""
-    if isinstance(operations, Selected):
+    if isinstance(operations, SelectedOperations):
         return operations.returned
     return np.array([NEVER if op.returned is None else op.returned for op in operations], np.int64)

@@ -24,14 +24,14 @@ from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
 from typing import Any, NamedTuple
 
-from ..budget import Budget, Meter
+from ..budget import Budget, BudgetMeter
 from ..history import Op
 from ..models.base import Model
 from ..verdict import GaveUp
 from . import key_check
-from .key_check import Finding, Part
+from .key_check import KeyCheck, KeyResult
 
-ALONE_SECONDS = 0.1
+IN_PROCESS_SECONDS = 0.1
 """What is decided by then is decided without workers: to start them costs as much."""
 _DEATH_SIGNAL = 1  # PR_SET_PDEATHSIG
 _SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
@@ -62,17 +62,17 @@ class _Work(NamedTuple):
     groups: list[Sequence[Op]]
 
 
-def cores() -> int:
+def count_available_cores() -> int:
     """How many processors this process may use."""
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
-def may_fork() -> bool:
+def can_fork() -> bool:
     """Whether a fork is safe here and now."""
     return sys.platform == "linux" and threading.active_count() == 1
 
 
-def may_help(model: Model, *, asked: bool) -> bool:
+def can_use_workers(model: Model, *, asked: bool) -> bool:
     """Whether there can be workers at all; without a fork only where somebody asked for them.
 
     A process that is started anew imports the main program again: one that is a script without `if __name__ == "__main__"`
@@ -80,7 +80,7 @@ def may_help(model: Model, *, asked: bool) -> bool:
     """
     if multiprocessing.current_process().daemon:
         return False  # it may have no children: this is a worker itself
-    if may_fork():
+    if can_fork():
         return True
     try:
         pickle.dumps(model)
@@ -89,21 +89,21 @@ def may_help(model: Model, *, asked: bool) -> bool:
     return asked
 
 
-class Crew:
+class KeyWorkerPool:
     """So many workers for some parts of a history; `run` returns when each part was tried."""
 
-    def __init__(self, model: Model, todo: Sequence[Part], *, workers: int, hard: bool, meter: Meter) -> None:
+    def __init__(self, model: Model, todo: Sequence[KeyCheck], *, workers: int, hard: bool, meter: BudgetMeter) -> None:
         self._todo, self._meter, self._size = todo, meter, min(workers, len(todo))
         whole = meter.budget.bytes
         self._bytes = None if whole is None else whole // self._size
-        self._forked = may_fork()
+        self._forked = can_fork()
         self._context: Any = multiprocessing.get_context("fork" if self._forked else "spawn")
         groups = [part.operations for part in todo] if self._forked else []
         self._work = _Work(model, hard, self._bytes, os.getpid(), groups)
         self._processes: dict[Connection, BaseProcess] = {}
         self._busy: dict[Connection, tuple[int, float | None]] = {}
 
-    def run(self, share: Callable[[int], Meter], told: Callable[[Part], None]) -> None:
+    def run(self, share: Callable[[int], BudgetMeter], told: Callable[[KeyCheck], None]) -> None:
         """Tries every part, and tells of each when it was tried. `share`: the meter of one, from how many are not decided yet."""
         waiting = list(range(len(self._todo) - 1, -1, -1))
         try:
@@ -114,20 +114,20 @@ class Crew:
                     assert isinstance(connection, Connection)
                     self._take(connection, told)
                 self._end_overdue(told)
-                if self._meter.watch is not None:
-                    self._meter.watch()
+                if self._meter.on_progress is not None:
+                    self._meter.on_progress()
         finally:
             self._dismiss()
 
-    def _send(self, place: int, meter: Meter, told: Callable[[Part], None]) -> None:
+    def _send(self, place: int, meter: BudgetMeter, told: Callable[[KeyCheck], None]) -> None:
         connection = next((each for each in self._processes if each not in self._busy), None) or self._hire()
         if connection is None:
             part = self._todo[place]
-            part.take(key_check.attempt(self._work.model, part.operations, meter, hard=self._work.hard))
+            part.record_result(key_check.check_key(self._work.model, part.operations, meter, hard=self._work.hard))
             told(part)
             return
         budget = Budget(steps=meter.budget.steps, seconds=meter.budget.seconds, bytes=self._bytes)
-        due = None if budget.seconds is None else self._meter.elapsed() + _PATIENCE * budget.seconds + _GRACE
+        due = None if budget.seconds is None else self._meter.elapsed_seconds() + _PATIENCE * budget.seconds + _GRACE
         self._busy[connection] = (place, due)
         operations = None if self._forked else list(self._todo[place].operations)
         with contextlib.suppress(OSError):  # it is dead: reading from it says so, too
@@ -150,17 +150,17 @@ class Crew:
             theirs.close()
         return ours  # type: ignore[no-any-return]
 
-    def _take(self, connection: Connection, told: Callable[[Part], None]) -> None:
+    def _take(self, connection: Connection, told: Callable[[KeyCheck], None]) -> None:
         place, _ = self._busy.pop(connection)
         try:
-            finding: Finding = connection.recv()
+            finding: KeyResult = connection.recv()
         except (EOFError, OSError):
             finding = self._bury(connection)
-        self._meter.count(finding.steps)
-        self._todo[place].take(finding)
+        self._meter.add_steps(finding.steps)
+        self._todo[place].record_result(finding)
         told(self._todo[place])
 
-    def _bury(self, connection: Connection) -> Finding:
+    def _bury(self, connection: Connection) -> KeyResult:
         """What is left of a worker that died: a reason."""
         process = self._processes.pop(connection)
         connection.close()
@@ -168,18 +168,20 @@ class Crew:
         code = process.exitcode or 0
         how = f"by {signal.Signals(-code).name}" if code < 0 else f"with exit status {code}"
         hint = ", as the system does when memory runs out" if code == -signal.SIGKILL else ""
-        return Finding(GaveUp(f"its worker process was ended {how}{hint}"), of_memory=bool(hint))
+        return KeyResult(GaveUp(f"its worker process was ended {how}{hint}"), of_memory=bool(hint))
 
-    def _end_overdue(self, told: Callable[[Part], None]) -> None:
+    def _end_overdue(self, told: Callable[[KeyCheck], None]) -> None:
         """Kills workers that did not look at the clock for too long."""
-        now = self._meter.elapsed()
+        now = self._meter.elapsed_seconds()
         for connection, (place, due) in list(self._busy.items()):
             if due is None or now < due:
                 continue
             self._busy.pop(connection)
             self._processes[connection].kill()
             self._bury(connection)
-            self._todo[place].take(Finding(GaveUp("its share of the budget was used up in a single long step")))
+            self._todo[place].record_result(
+                KeyResult(GaveUp("its share of the budget was used up in a single long step"))
+            )
             told(self._todo[place])
 
     def _dismiss(self) -> None:
@@ -212,7 +214,9 @@ def _serve(connection: Connection, inherited: Sequence[Connection], work: _Work)
             return
         operations = work.groups[order.place] if order.operations is None else order.operations
         connection.send(
-            key_check.attempt(work.model, operations, Meter(order.budget, "its share of the budget"), hard=work.hard)
+            key_check.check_key(
+                work.model, operations, BudgetMeter(order.budget, "its share of the budget"), hard=work.hard
+            )
         )
 
 

@@ -15,11 +15,11 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from ..budget import Meter
-from ..by_key import Selected, joined
+from ..budget import BudgetMeter
+from ..by_key import SelectedOperations, concatenate_objects
 from ..models.base import Model
 from . import compiled_depth, resolve_info_ops
-from .arrays import NONE, Arrays, Ordered, Refuted, assigned, of_columns, renumber
+from .arrays import NONE, OrderFound, ProblemArrays, Refuted, from_assignment_form, from_columns, renumber_states
 from .problem import NEVER
 
 _PATIENCE = 1 << 10
@@ -28,7 +28,7 @@ _STUCK = 4
 """A train in which more than every so manieth object has to be left out is given up: it would cost more than it spares."""
 
 
-def ordered(model: Model, objects: Sequence[Selected], meter: Meter) -> list[bool] | None:
+def find_valid_objects(model: Model, objects: Sequence[SelectedOperations], meter: BudgetMeter) -> list[bool] | None:
     """Which of the objects were shown to have an order; None for models that are no registers. Raises `OutOfBudgetError`."""
     found = np.zeros(len(objects), np.bool_)
     coupled = _coupled(model, objects)
@@ -37,38 +37,40 @@ def ordered(model: Model, objects: Sequence[Selected], meter: Meter) -> list[boo
     train, span = coupled
     begin, stuck = 0, 0
     while len(train.invoked) and stuck <= _STUCK + begin // _STUCK:
-        settled, owner = resolve_info_ops.settle(train), train.invoked // span
+        settled, owner = resolve_info_ops.resolve(train), train.invoked // span
         if isinstance(settled, Refuted):
             odd = int(train.invoked[settled.evidence[0]]) // span
             left = owner != odd
         else:
-            own = meter.within()
+            own = meter.make_share()
             said = compiled_depth.search(settled, None, own, 1 << 62, patience=_PATIENCE)
-            odd = len(objects) if isinstance(said, Ordered) else own.progress[0] // span
+            odd = len(objects) if isinstance(said, OrderFound) else own.progress[0] // span
             passed = np.unique(owner)
             found[passed[passed < odd]] = True
             begin, left = odd, owner > odd
-        train = train.keep(np.flatnonzero(left), train.returned)
+        train = train.select(np.flatnonzero(left), train.returned)
         stuck += 1
     return found.tolist()
 
 
-def _coupled(model: Model, objects: Sequence[Selected]) -> tuple[Arrays, int] | None:
+def _coupled(model: Model, objects: Sequence[SelectedOperations]) -> tuple[ProblemArrays, int] | None:
     """The train of these objects, and how many places in the order of events each of them has; None for other models."""
-    columns, owner = joined(objects)
-    form = of_columns(model, columns)
+    columns, owner = concatenate_objects(objects)
+    form = from_columns(model, columns)
     if form is None:
         return None
     owner, own = owner[form.rows], np.arange(len(objects))
     span = 3 + int(max(form.invoked.max(initial=0), form.returned[form.returned != NEVER].max(initial=0)))
     requires, produces = (
-        np.where(states == NONE, NONE, owner * form.states + states) for states in (form.requires, form.produces)
+        np.where(states == NONE, NONE, owner * form.state_count + states) for states in (form.requires, form.produces)
     )
     requires = np.concatenate([np.full(len(own), NONE), requires])
-    produces = np.concatenate([own * form.states + form.initial, produces])
-    initial, states = renumber(requires, produces, len(own) * form.states)
+    produces = np.concatenate([own * form.state_count + form.initial_state, produces])
+    initial, states = renumber_states(requires, produces, len(own) * form.state_count)
     invoked = np.concatenate([own * span, owner * span + 2 + form.invoked])
     returned = np.where(form.returned == NEVER, NEVER, owner * span + 2 + form.returned)
     ends = np.concatenate([own * span + 1, returned])
-    train = assigned(requires, produces, invoked, ends, initial=initial, states=states, rows=np.arange(len(invoked)))
-    return train.keep(np.argsort(invoked, kind="stable"), train.returned), span
+    train = from_assignment_form(
+        requires, produces, invoked, ends, initial=initial, states=states, rows=np.arange(len(invoked))
+    )
+    return train.select(np.argsort(invoked, kind="stable"), train.returned), span

@@ -12,13 +12,26 @@ from typing import NamedTuple
 import numpy as np
 from numba import int64
 
-from ..budget import Meter, Pace
+from ..budget import BudgetMeter, KernelPacer
 from ..verdict import GaveUp
-from .arrays import NONE, SLOTS, UNKNOWN, Arrays, Int32, Int64, Ordered, Refuted, Steps, Table, events_of, steps_of
-from .kernels import DEAD, DONE, FULL, MISSING, PAUSED, kernel, lowest, mixed, step
-from .problem import NEVER, Kind
+from .arrays import (
+    NONE,
+    SLOT_COUNT,
+    UNKNOWN,
+    Int32Array,
+    Int64Array,
+    OrderFound,
+    ProblemArrays,
+    Refuted,
+    StepArrays,
+    TransitionTable,
+    encode_events,
+    make_step_arrays,
+)
+from .kernels import DEAD, DONE, FULL, MISSING, PAUSED, hash_int, kernel, lowest_set_bit, step
+from .problem import NEVER, OpKind
 
-_READER, _BLIND = int(Kind.READER), int(Kind.BLIND)
+_READER, _BLIND = int(OpKind.READER), int(OpKind.BLIND)
 _COMPARISONS = 64
 """How many nodes one is compared with before it is visited: any limit is sound."""
 _FIRST_STEPS, _MOST_STEPS = 1 << 12, 1 << 17
@@ -41,33 +54,33 @@ _EVENT, _STATE, _DONE, _OPEN, _READERS, _BLINDS, _UPDATES = range(7)
 _TOP, _NODES, _BEST, _SINCE, _PATIENCE, _STEPS, _PAUSE, _MISSING = range(7, 15)
 """The end of the path, how many nodes there are, the furthest event, how many nodes there were when it was reached, and how many more may
 be tried without getting further; steps that were taken, and until when; the cell that the table lacks."""
-_OPENED, _UPDATED = 15, 15 + SLOTS
+_OPENED, _UPDATED = 15, 15 + SLOT_COUNT
 """Then the operation in each slot, and then the open updates, oldest first."""
 
 
 class Memory(NamedTuple):
     """Nodes that were visited, and the path to the present one."""
 
-    nodes: Int64  # event, state, done, then uses in lanes
-    heads: Int32  # hash table: the newest node of each (event, state, done); -1: none
-    chain: Int32  # the next older node of the same, or -1
-    path: Int32
+    nodes: Int64Array  # event, state, done, then uses in lanes
+    heads: Int32Array  # hash table: the newest node of each (event, state, done); -1: none
+    chain: Int32Array  # the next older node of the same, or -1
+    path: Int32Array
 
 
 class Layout(NamedTuple):
     """The operations and the events in order."""
 
-    operations: Int32
-    events: Int32  # operation * 2, + 1 for its return
-    members: Int64  # unanswered operations by group, oldest first
-    starts: Int64  # where each group begins in `members`
+    operations: Int32Array
+    events: Int32Array  # operation * 2, + 1 for its return
+    members: Int64Array  # unanswered operations by group, oldest first
+    starts: Int64Array  # where each group begins in `members`
 
 
 @kernel
-def _lay_out(events: Int32, operations: Int32) -> bool:
+def _lay_out(events: Int32Array, operations: Int32Array) -> bool:
     """Gives each answered operation the lowest free bit; False if more are open at once than a word has."""
     taken = int64(0)
-    every = (int64(1) << SLOTS) - 1
+    every = (int64(1) << SLOT_COUNT) - 1
     for place in range(len(events)):
         number = events[place] >> 1
         if operations[number, _GROUP] >= 0:
@@ -78,13 +91,13 @@ def _lay_out(events: Int32, operations: Int32) -> bool:
         else:
             if taken == every:
                 return False
-            operations[number, _SLOT] = lowest(int(~taken))
+            operations[number, _SLOT] = lowest_set_bit(int(~taken))
             taken |= int64(1) << operations[number, _SLOT]
     return True
 
 
 @kernel
-def _turn(operations: Int32, code: int, groups: Int64, cursor: Int64, way: int) -> None:
+def _turn(operations: Int32Array, code: int, groups: Int64Array, cursor: Int64Array, way: int) -> None:
     """Opens (way 1) or closes (-1) the operation of an event, whichever way the event is passed."""
     number = code >> 1
     if operations[number, _GROUP] >= 0:
@@ -118,7 +131,7 @@ def _turn(operations: Int32, code: int, groups: Int64, cursor: Int64, way: int) 
 
 
 @kernel
-def _go_to(operations: Int32, events: Int32, groups: Int64, cursor: Int64, event: int) -> None:
+def _go_to(operations: Int32Array, events: Int32Array, groups: Int64Array, cursor: Int64Array, event: int) -> None:
     """Walks to an event."""
     while cursor[_EVENT] > event:
         cursor[_EVENT] -= 1
@@ -132,7 +145,13 @@ def _go_to(operations: Int32, events: Int32, groups: Int64, cursor: Int64, event
 
 @kernel
 def _advance(
-    operations: Int32, events: Int32, steps: Steps, groups: Int64, cursor: Int64, order: Int64, ordered: int
+    operations: Int32Array,
+    events: Int32Array,
+    steps: StepArrays,
+    groups: Int64Array,
+    cursor: Int64Array,
+    order: Int64Array,
+    ordered: int,
 ) -> int:
     """Linearizes open readers that are legal now (reduction 1), and passes the returns whose operations are done.
 
@@ -144,7 +163,7 @@ def _advance(
             cursor[_EVENT] += 1
         left = cursor[_READERS] & ~cursor[_DONE]
         while left:
-            slot = lowest(left)
+            slot = lowest_set_bit(left)
             left &= left - 1
             number = cursor[_OPENED + slot]
             after = _step(steps, cursor, cursor[_STATE], operations[number, _CLASS])
@@ -167,7 +186,7 @@ def _advance(
 
 
 @kernel
-def _step(steps: Steps, cursor: Int64, state: int, klass: int) -> int:
+def _step(steps: StepArrays, cursor: Int64Array, state: int, klass: int) -> int:
     """The state after an operation of a class; notes the cell that the table lacks."""
     after = step(steps, state, klass)
     if after == UNKNOWN:
@@ -176,11 +195,11 @@ def _step(steps: Steps, cursor: Int64, state: int, klass: int) -> int:
 
 
 @kernel
-def _place_of(nodes: Int64, heads: Int32, node: int) -> int:
+def _place_of(nodes: Int64Array, heads: Int32Array, node: int) -> int:
     """Where in the hash table the newest node stands that differs from this one in its uses alone, or may stand."""
     size = len(heads)
     event, state, done = nodes[node, 0], nodes[node, 1], nodes[node, 2]
-    place = mixed(mixed(mixed(event) + state) + done) & (size - 1)
+    place = hash_int(hash_int(hash_int(event) + state) + done) & (size - 1)
     head = heads[place]
     while head >= 0 and not (nodes[head, 0] == event and nodes[head, 1] == state and nodes[head, 2] == done):
         place = (place + 1) & (size - 1)
@@ -189,7 +208,7 @@ def _place_of(nodes: Int64, heads: Int32, node: int) -> int:
 
 
 @kernel
-def _remember(memory: Memory, groups: Int64, cursor: Int64) -> bool:
+def _remember(memory: Memory, groups: Int64Array, cursor: Int64Array) -> bool:
     """Notes the present node; False if one was visited that differs from it by having used no more of any class."""
     nodes, new = memory.nodes, cursor[_NODES]
     nodes[new, 0], nodes[new, 1], nodes[new, 2] = cursor[_EVENT], cursor[_STATE], cursor[_DONE]
@@ -215,11 +234,11 @@ def _remember(memory: Memory, groups: Int64, cursor: Int64) -> bool:
 
 
 @kernel
-def _is_awaited(operations: Int32, steps: Steps, groups: Int64, cursor: Int64, state: int) -> int:
+def _is_awaited(operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, state: int) -> int:
     """Whether an operation that looks at the state could be next; -2 where a cell of the table is missing."""
     left = cursor[_OPEN] & ~cursor[_DONE] & ~cursor[_BLINDS]
     while left:
-        number = cursor[_OPENED + lowest(left)]
+        number = cursor[_OPENED + lowest_set_bit(left)]
         left &= left - 1
         after = _step(steps, cursor, state, operations[number, _CLASS])
         if after != NONE:
@@ -233,7 +252,7 @@ def _is_awaited(operations: Int32, steps: Steps, groups: Int64, cursor: Int64, s
 
 
 @kernel
-def _candidate(operations: Int32, steps: Steps, groups: Int64, cursor: Int64, place: int) -> int:
+def _candidate(operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, place: int) -> int:
     """The state after the candidate in this place, if it is worth trying: open updates by age, then unanswered operations."""
     state = cursor[_STATE]
     group = place - cursor[_UPDATES]
@@ -263,7 +282,7 @@ def _candidate(operations: Int32, steps: Steps, groups: Int64, cursor: Int64, pl
 
 
 @kernel
-def _passes(operations: Int32, waiting: int, steps: Steps, cursor: Int64, after: int, move: int) -> int:
+def _passes(operations: Int32Array, waiting: int, steps: StepArrays, cursor: Int64Array, after: int, move: int) -> int:
     """Whether the return that waits is passed if this move leads to this state; -2 where a cell is missing."""
     if operations[waiting, _KIND] != _READER:
         return 1 if move == waiting else 0
@@ -272,7 +291,7 @@ def _passes(operations: Int32, waiting: int, steps: Steps, cursor: Int64, after:
 
 
 @kernel
-def _make(operations: Int32, groups: Int64, cursor: Int64, after: int, move: int) -> None:
+def _make(operations: Int32Array, groups: Int64Array, cursor: Int64Array, after: int, move: int) -> None:
     cursor[_STATE] = after
     if move >= 0:
         cursor[_DONE] |= int64(1) << operations[move, _SLOT]
@@ -282,7 +301,13 @@ def _make(operations: Int32, groups: Int64, cursor: Int64, after: int, move: int
 
 @kernel
 def _descend(
-    layout: Layout, steps: Steps, groups: Int64, cursor: Int64, memory: Memory, order: Int64, passing_first: int
+    layout: Layout,
+    steps: StepArrays,
+    groups: Int64Array,
+    cursor: Int64Array,
+    memory: Memory,
+    order: Int64Array,
+    passing_first: int,
 ) -> int:
     """Goes on to the first new node that a candidate of the present one leads to; DEAD if there is none."""
     operations, events, path = layout.operations, layout.events, memory.path
@@ -320,7 +345,13 @@ def _descend(
 
 @kernel
 def _search(
-    layout: Layout, steps: Steps, groups: Int64, cursor: Int64, memory: Memory, order: Int64, passing_first: int
+    layout: Layout,
+    steps: StepArrays,
+    groups: Int64Array,
+    cursor: Int64Array,
+    memory: Memory,
+    order: Int64Array,
+    passing_first: int,
 ) -> int:
     """Goes on until there is an order, or none, or something is missing; then it may be called again."""
     nodes, path = memory.nodes, memory.path
@@ -355,7 +386,15 @@ def _search(
 
 
 @kernel
-def _replay(layout: Layout, steps: Steps, groups: Int64, cursor: Int64, path: Int32, top: int, order: Int64) -> int:
+def _replay(
+    layout: Layout,
+    steps: StepArrays,
+    groups: Int64Array,
+    cursor: Int64Array,
+    path: Int32Array,
+    top: int,
+    order: Int64Array,
+) -> int:
     """Walks the path that was found once more, from the first event on; notes the order and returns its length."""
     operations, events = layout.operations, layout.events
     ordered = _advance(operations, events, steps, groups, cursor, order, 0)
@@ -370,7 +409,7 @@ def _replay(layout: Layout, steps: Steps, groups: Int64, cursor: Int64, path: In
 
 
 @kernel
-def _rehash(nodes: Int64, heads: Int32, chain: Int32, begin: int, end: int) -> None:
+def _rehash(nodes: Int64Array, heads: Int32Array, chain: Int32Array, begin: int, end: int) -> None:
     """Puts these nodes into the hash table, which holds those before them."""
     for node in range(begin, end):
         place = _place_of(nodes, heads, node)
@@ -379,37 +418,37 @@ def _rehash(nodes: Int64, heads: Int32, chain: Int32, begin: int, end: int) -> N
 
 
 def search(
-    arrays: Arrays,
-    table: Table | None,
-    meter: Meter,
+    arrays: ProblemArrays,
+    table: TransitionTable | None,
+    meter: BudgetMeter,
     limit: int,
     *,
     oldest_first: bool = False,
     patience: int | None = None,
     witness: bool = False,
-) -> Ordered | Refuted | GaveUp:
+) -> OrderFound | Refuted | GaveUp:
     """Decides the problem, or gives up after `limit` nodes, or after `patience` of them that led no further than before.
 
     Operations are in the order of their invocations. Raises `OutOfBudgetError`.
     """
     layout, groups = _layout_of(arrays)
     if layout is None:
-        return GaveUp(f"more than {SLOTS} operations were open at once")
+        return GaveUp(f"more than {SLOT_COUNT} operations were open at once")
     words = 3 + -(-len(groups) // _LANES)
     depth = len(arrays.invoked) + 1
     memory = _memory(min(limit, 1 << 12) + 1, words, np.zeros((depth, 3), np.int32))
     cursor, steps, nothing = (
         _cursor(arrays),
-        steps_of(arrays, table, layout.operations[:, _CLASS]),
+        make_step_arrays(arrays, table, layout.operations[:, _CLASS]),
         np.zeros(0, np.int64),
     )
     cursor[_PATIENCE] = limit if patience is None else patience
-    pace = Pace(meter, _FIRST_STEPS, _MOST_STEPS)
+    pace = KernelPacer(meter, _FIRST_STEPS, _MOST_STEPS)
     while True:
         before = int(cursor[_STEPS])
         cursor[_PAUSE] = before + pace.steps
         status = _search(layout, steps, groups, cursor, memory, nothing, int(not oldest_first))
-        held = sum(each.nbytes for each in (*layout, *memory)) + (table.held if table else 0)
+        held = sum(each.nbytes for each in (*layout, *memory)) + (table.size_bytes if table else 0)
         meter.progress = (
             _place_in_history(arrays, layout, max(0, cursor[_BEST] - 1)),
             _place_in_history(arrays, layout, -1),
@@ -418,7 +457,7 @@ def search(
         if status == MISSING:
             assert table is not None
             table.fill(*divmod(int(cursor[_MISSING]), table.width))
-            steps = steps_of(arrays, table, layout.operations[:, _CLASS])
+            steps = make_step_arrays(arrays, table, layout.operations[:, _CLASS])
         elif status == FULL:
             stalled = cursor[_NODES] - cursor[_SINCE] > cursor[_PATIENCE]
             if stalled or cursor[_NODES] > limit:
@@ -431,11 +470,11 @@ def search(
             return Refuted(_not_passed(layout, int(cursor[_BEST])))
         elif status == DONE:
             if not witness:
-                return Ordered()
+                return OrderFound()
             groups[:, _AVAILABLE:] = 0
             order = np.zeros(len(arrays.invoked), np.int64)
             length = _replay(layout, steps, groups, _cursor(arrays), memory.path, cursor[_TOP], order)
-            return Ordered(order[:length])
+            return OrderFound(order[:length])
 
 
 def _not_passed(layout: Layout, best: int) -> tuple[int, ...]:
@@ -444,14 +483,14 @@ def _not_passed(layout: Layout, best: int) -> tuple[int, ...]:
     return (number,) if end else ()
 
 
-def _place_in_history(arrays: Arrays, layout: Layout, event: int) -> int:
+def _place_in_history(arrays: ProblemArrays, layout: Layout, event: int) -> int:
     if not len(layout.events):
         return 0
     number, end = divmod(int(layout.events[event]), 2)
     return int((arrays.returned if end else arrays.invoked)[number])
 
 
-def _layout_of(arrays: Arrays) -> tuple[Layout | None, Int64]:
+def _layout_of(arrays: ProblemArrays) -> tuple[Layout | None, Int64Array]:
     """The layout (None: too many operations are open at once), and the groups of unanswered operations."""
     count = len(arrays.invoked)
     classes, unanswered = arrays.classes, np.flatnonzero(arrays.returned == NEVER)
@@ -463,20 +502,20 @@ def _layout_of(arrays: Arrays) -> tuple[Layout | None, Int64]:
     operations[:, _CLASS] = classes
     operations[:, _KIND] = arrays.kinds
     operations[unanswered, _GROUP] = places
-    events = events_of(arrays)
+    events = encode_events(arrays)
     by_group = np.argsort(places, kind="stable")
     starts = np.searchsorted(places[by_group], np.arange(len(counted)))
     fits = _lay_out(events, operations)
     return Layout(operations, events, unanswered[by_group], starts) if fits else None, groups
 
 
-def _cursor(arrays: Arrays) -> Int64:
-    cursor = np.zeros(_UPDATED + SLOTS + 1, np.int64)
-    cursor[_STATE] = arrays.initial
+def _cursor(arrays: ProblemArrays) -> Int64Array:
+    cursor = np.zeros(_UPDATED + SLOT_COUNT + 1, np.int64)
+    cursor[_STATE] = arrays.initial_state
     return cursor
 
 
-def _memory(size: int, words: int, path: Int32) -> Memory:
+def _memory(size: int, words: int, path: Int32Array) -> Memory:
     """Memory for so many nodes."""
     return Memory(
         nodes=np.empty((size, words), np.int64),
@@ -486,7 +525,7 @@ def _memory(size: int, words: int, path: Int32) -> Memory:
     )
 
 
-def _enlarged(before: Memory, size: int, meter: Meter) -> Memory:
+def _enlarged(before: Memory, size: int, meter: BudgetMeter) -> Memory:
     """Memory for so many nodes, with those that are there. Raises `OutOfBudgetError`."""
     count = len(before.nodes)
     memory = _memory(size, before.nodes.shape[1], before.path)
@@ -494,5 +533,5 @@ def _enlarged(before: Memory, size: int, meter: Meter) -> Memory:
         end = min(count, begin + _NODES_BETWEEN_LOOKS)
         memory.nodes[begin:end] = before.nodes[begin:end]
         _rehash(memory.nodes, memory.heads, memory.chain, begin, end)
-        meter.look()
+        meter.check_limits()
     return memory

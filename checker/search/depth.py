@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from operator import le
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .problem import ILLEGAL, NEVER, Kind, Problem
+from .problem import ILLEGAL, NEVER, OpKind, Problem
 
 NODE_BYTES = 300
 """What a remembered node costs: a tuple of four, its integers and its place in a set, measured on CPython 3.11."""
@@ -33,23 +33,23 @@ class _Layout:
     first; `readers` has (operation, its bit, its class), `lookers` (bit, class) of all that are not blind.
     """
 
-    def __init__(self, problem: Problem, meter: Meter) -> None:
+    def __init__(self, problem: Problem, meter: BudgetMeter) -> None:
         self.held = 0
         self.bits = [0] * len(problem)
         self.targets: list[int] = []
         self.updates: list[list[tuple[int, int, int, int]]] = []
         self.readers: list[list[tuple[int, int, int]]] = []
         self.available: list[tuple[int, ...]] = []
-        self.unanswered = list(problem.unanswered.items())
+        self.unanswered = list(problem.info_ops_by_class.items())
         self.unanswered_lookers = [
             (place, klass)
             for place, (klass, numbers) in enumerate(self.unanswered)
-            if problem.kinds[numbers[0]] != Kind.BLIND
+            if problem.kinds[numbers[0]] != OpKind.BLIND
         ]
         self.lookers: list[list[tuple[int, int]]] = []
         free: list[int] = []
         opened: dict[int, None] = {}
-        counts = dict.fromkeys(problem.unanswered, 0)
+        counts = dict.fromkeys(problem.info_ops_by_class, 0)
         for _, end, number in problem.events:
             if problem.returned[number] == NEVER:
                 counts[problem.classes[number]] += 1
@@ -69,12 +69,12 @@ class _Layout:
         """Notes the open operations at a return."""
         bits, kinds, returned = self.bits, problem.kinds, problem.returned
         rows = [(number, bits[number], problem.classes[number]) for number in opened]
-        updates = [row for row in rows if kinds[row[0]] != Kind.READER]
+        updates = [row for row in rows if kinds[row[0]] != OpKind.READER]
         twins: dict[int, list[int]] = {}
         for number, _, klass in updates:
             twins.setdefault(klass, []).append(number)
-        self.readers.append([row for row in rows if kinds[row[0]] == Kind.READER])
-        self.lookers.append([(bit, klass) for number, bit, klass in rows if kinds[number] != Kind.BLIND])
+        self.readers.append([row for row in rows if kinds[row[0]] == OpKind.READER])
+        self.lookers.append([(bit, klass) for number, bit, klass in rows if kinds[number] != OpKind.BLIND])
         self.updates.append(
             [
                 (number, bit, klass, sum(bits[other] for other in twins[klass] if returned[other] < returned[number]))
@@ -84,7 +84,7 @@ class _Layout:
 
 
 def search(
-    problem: Problem, meter: Meter, limit: int, *, oldest_first: bool = False, patience: int = 1 << 62
+    problem: Problem, meter: BudgetMeter, limit: int, *, oldest_first: bool = False, patience: int = 1 << 62
 ) -> Outcome:
     """Decides the problem, or gives up after `limit` nodes, or after `patience` of them that led no further. Raises `OutOfBudgetError`.
 
@@ -104,19 +104,19 @@ def search(
         if move is None:
             path.pop()
             if not path:
-                return Invalid(problem.named([layout.targets[best]]))  # no path passed its return
+                return Invalid(problem.operations_at([layout.targets[best]]))  # no path passed its return
             continue
         node, order = move
         if not memo.add(node):
             continue
         meter.progress = (problem.returned[layout.targets[best]], problem.events[-1][0])
-        meter.spend(1, layout.held + problem.transitions.held + memo.nodes * NODE_BYTES)
+        meter.spend(1, layout.held + problem.transitions.size_bytes + memo.nodes * NODE_BYTES)
         if memo.nodes > limit or memo.nodes - since > patience:
             return GaveUp(f"a depth-first search of {memo.nodes:,} nodes got past {best:,} of {goal:,} returns")
         if node[0] > best:
             best, since = node[0], memo.nodes
         path.append((moves(problem, layout, node), order))
-    return Valid(problem.named([number for _, numbers in path for number in numbers]))
+    return Valid(problem.operations_at([number for _, numbers in path for number in numbers]))
 
 
 class _Memo:

@@ -13,12 +13,12 @@ from typing import Any
 
 import numpy as np
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..fast import zones
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 from . import depth, resolve_info_ops
-from .arrays import SLOTS, Ordered, Refuted, Table, events_of, posed
-from .infer_model import learn
+from .arrays import SLOT_COUNT, OrderFound, Refuted, TransitionTable, encode_events, encode_problem
+from .infer_model import infer_declarations
 from .problem import NEVER, Problem
 from .sweep import Sweep
 
@@ -26,21 +26,21 @@ _RELAXED = 1 << 9
 """Appends that never run out make states without end, each of which is asked of the model."""
 
 
-class Search:
+class ObjectSearch:
     """The algorithms on the operations of a problem that are left when the unanswered ones are settled.
 
     With `witness` what is valid comes with its order.
     """
 
-    def __init__(self, problem: Problem, meter: Meter, *, witness: bool = True, large: bool = False) -> None:
+    def __init__(self, problem: Problem, meter: BudgetMeter, *, witness: bool = True, large: bool = False) -> None:
         self._problem, self._witness, self._large = problem, witness, large
-        form, transitions, self._named = posed(problem, large=large)
+        form, transitions, self._named = encode_problem(problem, large=large)
         if large and transitions is not None:
-            form = learn(form, transitions, meter)
-        self._table: Table | None = None
-        if large and transitions is not None and not form.assignment:
-            self._table = Table(transitions, int(form.classes.max(initial=0)) + 1)
-        settled = resolve_info_ops.settle(form) if form.assignment else form
+            form = infer_declarations(form, transitions, meter)
+        self._table: TransitionTable | None = None
+        if large and transitions is not None and not form.has_assignment_form:
+            self._table = TransitionTable(transitions, int(form.classes.max(initial=0)) + 1)
+        settled = resolve_info_ops.resolve(form) if form.has_assignment_form else form
         self._is_whole = settled is form
         self.arrays = form if isinstance(settled, Refuted) else settled
         self._refuted = self._told(settled) if isinstance(settled, Refuted) else None
@@ -65,44 +65,46 @@ class Search:
         return plain
 
     @property
-    def has_unanswered(self) -> bool:
+    def has_info_ops(self) -> bool:
         """Whether some operation never returned and could not be settled."""
         return bool((self.arrays.returned == NEVER).any())
 
     @property
-    def is_crowded(self) -> bool:
+    def has_too_many_open_ops(self) -> bool:
         """Whether more operations are open at once than a word has bits: then no compiled search can decide."""
-        codes = events_of(self.arrays)
+        codes = encode_events(self.arrays)
         answered = self.arrays.returned[codes >> 1] != NEVER
-        return bool(np.cumsum(np.where(codes & 1, -1, 1) * answered).max(initial=0) > SLOTS)
+        return bool(np.cumsum(np.where(codes & 1, -1, 1) * answered).max(initial=0) > SLOT_COUNT)
 
-    def settled(self) -> Outcome:
+    def check_info_ops(self) -> Outcome:
         """Whether an answer came from an operation that was not invoked yet."""
         return self._refuted or GaveUp("every answer may come from operations that had been invoked")
 
-    def zones(self) -> Outcome:
+    def check_zones(self) -> Outcome:
         """Near linear, if each value that an operation requires has one producer."""
         return self._told(zones.decide(self.arrays, witness=self._witness))
 
-    def depth_first(self, meter: Meter, limit: int, *, oldest_first: bool = False, patience: int = 1 << 62) -> Outcome:
+    def run_depth_first(
+        self, meter: BudgetMeter, limit: int, *, oldest_first: bool = False, patience: int = 1 << 62
+    ) -> Outcome:
         """Exact, up to so many nodes, or to so many that led no further than before."""
         if self.compiled is None:
             return depth.search(self._plain, meter, limit, oldest_first=oldest_first, patience=patience)
         options = {"oldest_first": oldest_first, "patience": patience, "witness": self._witness}
         return self._told(self.compiled[0].search(self.arrays, self._table, meter, limit, **options))
 
-    def sweep(self, meter: Meter, limit: int, *, width: int = 0, relaxed: bool = False) -> Outcome:
+    def run_sweep(self, meter: BudgetMeter, limit: int, *, width: int = 0, relaxed: bool = False) -> Outcome:
         """Exact, up to so many configurations at one event; see `sweep.Sweep`."""
-        if relaxed and not (self.compiled and self.arrays.assignment):
+        if relaxed and not (self.compiled and self.arrays.has_assignment_form):
             limit = min(limit, _RELAXED)
         if self.compiled is not None:
             options = {"width": width, "relaxed": relaxed}
             said = self.compiled[1].CompiledSweep(self.arrays, self._table, meter, limit, **options).decide()
-            if not (self._witness and isinstance(said, Ordered)):
+            if not (self._witness and isinstance(said, OrderFound)):
                 return self._told(said)
         return Sweep(self._plain, meter, limit, width=width, relaxed=relaxed).decide()
 
-    def _told(self, said: Ordered | Refuted | GaveUp) -> Outcome:
+    def _told(self, said: OrderFound | Refuted | GaveUp) -> Outcome:
         if isinstance(said, GaveUp):
             return said
         if isinstance(said, Refuted):

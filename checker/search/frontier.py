@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 from numba import uint64
 
-from .arrays import NONE, SLOTS, UNKNOWN, Int8, Int32, Int64, Steps
-from .kernels import SOURCES, kernel, lowest, mixed, part, step
-from .problem import NEVER, Kind
+from .arrays import NONE, SLOT_COUNT, UNKNOWN, Int8Array, Int32Array, Int64Array, StepArrays
+from .kernels import SOURCES, hash_int, inner_kernel, kernel, lowest_set_bit, step
+from .problem import NEVER, OpKind
 
 GOING, FINISHED, IMPOSSIBLE, MISSING, PAUSED, CROWDED, FULL, NARROW, OVERFLOWN = range(9)
 """GOING: nothing stands in the way. FINISHED: the events asked for were passed. IMPOSSIBLE: nothing explains the return of an operation;
@@ -26,7 +26,7 @@ unanswered operations. OVERFLOWN: more uses of one class than can be counted."""
 TWINS, COLUMN = range(2)
 """Rows of `by_class`: the slots of open updates of the class; the column of its unanswered operations in `moves`."""
 
-_READER, _BLIND = int(Kind.READER), int(Kind.BLIND)
+_READER, _BLIND = int(OpKind.READER), int(OpKind.BLIND)
 
 STATE, DONE, MARKED, UNSEEN, NEXT, USED = range(6)
 """Columns of a configuration: its state, which open operations are linearized, which may be discharged for free; on its way to
@@ -67,23 +67,23 @@ class Memory(NamedTuple):
     generation in which it was entered; entries of other generations are free.
     """
 
-    numbers: Int64
-    rows: Int64
-    tables: Int64
-    moves: Int64
-    states: Int64
-    steps: Steps
+    numbers: Int64Array
+    rows: Int64Array
+    tables: Int64Array
+    moves: Int64Array
+    states: Int64Array
+    steps: StepArrays
 
 
 class Input(NamedTuple):
     """What only the passing of events reads, and where it notes what is open."""
 
-    events: Int32  # of `arrays.events_of`
-    classes: Int64
-    kinds: Int8
-    returned: Int64
-    slot_of: Int8  # by operation, while it is open
-    by_class: Int64
+    events: Int32Array  # of `arrays.events_of`
+    classes: Int64Array
+    kinds: Int8Array
+    returned: Int64Array
+    slot_of: Int8Array  # by operation, while it is open
+    by_class: Int64Array
 
 
 @kernel
@@ -114,12 +114,12 @@ def run(given: Input, memory: Memory, stop: int, pause: int, sources: int = SOUR
 # ---- Events
 
 
-@part
+@inner_kernel
 def _invoke(given: Input, memory: Memory, operation: int) -> int:
     numbers, moves = memory.numbers, memory.moves
-    if numbers[OPEN] == (1 << SLOTS) - 1:
+    if numbers[OPEN] == (1 << SLOT_COUNT) - 1:
         return CROWDED
-    slot = lowest(~numbers[OPEN])
+    slot = lowest_set_bit(~numbers[OPEN])
     bit = 1 << slot
     klass = given.classes[operation]
     moves[CLASS, slot], moves[RETURN, slot], moves[EARLIER, slot] = klass, given.returned[operation], 0
@@ -144,7 +144,7 @@ def _invoke(given: Input, memory: Memory, operation: int) -> int:
     return GOING
 
 
-@part
+@inner_kernel
 def _read_at_once(memory: Memory, slot: int) -> bool:
     """Reduction 1: a reader that is legal now goes now; in any continuation it can be moved to the front. False if the table lacks a cell."""
     numbers, rows = memory.numbers, memory.rows
@@ -159,13 +159,13 @@ def _read_at_once(memory: Memory, slot: int) -> bool:
     return True
 
 
-@part
-def _note_twins(by_class: Int64, moves: Int64, klass: int, slot: int) -> None:
+@inner_kernel
+def _note_twins(by_class: Int64Array, moves: Int64Array, klass: int, slot: int) -> None:
     """Who returns first among open updates of one class (reduction 4); unanswered ones of the class come last."""
     bit = 1 << slot
     rest = by_class[TWINS, klass]
     while rest:
-        other = lowest(rest)
+        other = lowest_set_bit(rest)
         rest &= rest - 1
         if moves[RETURN, other] < moves[RETURN, slot]:
             moves[EARLIER, slot] |= 1 << other
@@ -176,7 +176,7 @@ def _note_twins(by_class: Int64, moves: Int64, klass: int, slot: int) -> None:
         moves[EARLIER, by_class[COLUMN, klass]] = by_class[TWINS, klass]
 
 
-@part
+@inner_kernel
 def _forget(given: Input, memory: Memory, operation: int) -> None:
     """Closes the slot of an operation that returned."""
     numbers, moves, by_class = memory.numbers, memory.moves, given.by_class
@@ -186,7 +186,7 @@ def _forget(given: Input, memory: Memory, operation: int) -> None:
     by_class[TWINS, klass] &= keep
     rest = by_class[TWINS, klass]
     while rest:
-        moves[EARLIER, lowest(rest)] &= keep
+        moves[EARLIER, lowest_set_bit(rest)] &= keep
         rest &= rest - 1
     if by_class[COLUMN, klass] != NONE:
         moves[EARLIER, by_class[COLUMN, klass]] &= keep
@@ -198,14 +198,14 @@ def _forget(given: Input, memory: Memory, operation: int) -> None:
         memory.states[ASKING, memory.steps.requires[klass]] &= keep
 
 
-@part
+@inner_kernel
 def _count_in(given: Input, memory: Memory, operation: int) -> int:
     """Reduction 2: an operation without an answer is counted with those of its class, and has no slot."""
     moves, requires = memory.moves, memory.steps.requires
     klass = given.classes[operation]
     column = given.by_class[COLUMN, klass]
     if column == NONE:
-        column = SLOTS
+        column = SLOT_COUNT
         while column < moves.shape[1] and moves[CLASS, column] != NONE:
             column += 1
         if column == moves.shape[1]:
@@ -220,7 +220,7 @@ def _count_in(given: Input, memory: Memory, operation: int) -> int:
     return GOING
 
 
-@part
+@inner_kernel
 def _return(given: Input, memory: Memory, operation: int, pause: int) -> int:
     """The configurations after the return of an operation: those in which it is linearized.
 
@@ -247,18 +247,18 @@ def _return(given: Input, memory: Memory, operation: int, pause: int) -> int:
     if numbers[REACHED] == 0:
         return IMPOSSIBLE
     if numbers[WIDTH] and numbers[REACHED] > numbers[WIDTH]:
-        keep_fewest(numbers, rows, memory.moves.shape[1] - SLOTS)
+        keep_fewest(numbers, rows, memory.moves.shape[1] - SLOT_COUNT)
     _forget(given, memory, operation)
     for row in range(numbers[REACHED]):
         copy(rows, numbers[CAPACITY] + row, row)
     numbers[CONFIGURATIONS] = numbers[REACHED]
-    if memory.moves.shape[1] > SLOTS:
+    if memory.moves.shape[1] > SLOT_COUNT:
         _settle_uses(memory, given.by_class)
     return GOING
 
 
-@part
-def _all_have(numbers: Int64, rows: Int64, slot: int) -> bool:
+@inner_kernel
+def _all_have(numbers: Int64Array, rows: Int64Array, slot: int) -> bool:
     """Whether the operation is linearized everywhere: then no configuration changes. If so its bit is cleared in each."""
     for row in range(numbers[CONFIGURATIONS]):
         if not rows[row, DONE] >> slot & 1:
@@ -268,21 +268,21 @@ def _all_have(numbers: Int64, rows: Int64, slot: int) -> bool:
     return True
 
 
-@part
-def _settle_uses(memory: Memory, by_class: Int64) -> None:
+@inner_kernel
+def _settle_uses(memory: Memory, by_class: Int64Array) -> None:
     """Forgets the unanswered operations that every configuration has used; a column without any left is free again."""
     numbers, rows, moves = memory.numbers, memory.rows, memory.moves
-    for move in range(SLOTS, moves.shape[1]):
+    for move in range(SLOT_COUNT, moves.shape[1]):
         fewest = moves[AVAILABLE, move]
         row = 0
         while fewest and row < numbers[CONFIGURATIONS]:
-            used = count_used(rows, row, move - SLOTS)
+            used = count_used(rows, row, move - SLOT_COUNT)
             fewest = used if used < fewest else fewest
             row += 1
         if fewest == 0:
             continue
         for row in range(numbers[CONFIGURATIONS]):
-            add_uses(rows, row, move - SLOTS, -fewest)
+            add_uses(rows, row, move - SLOT_COUNT, -fewest)
         moves[AVAILABLE, move] -= fewest
         klass = moves[CLASS, move]
         if numbers[ASSIGNMENT] and memory.steps.requires[klass] != NONE:
@@ -295,7 +295,7 @@ def _settle_uses(memory: Memory, by_class: Int64) -> None:
 # ---- The closure of a return
 
 
-@part
+@inner_kernel
 def _begin(memory: Memory, target: int) -> bool:
     """The frontier as the first paths of the closure; False if there is no room."""
     numbers, rows = memory.numbers, memory.rows
@@ -317,7 +317,7 @@ def _begin(memory: Memory, target: int) -> bool:
     return True
 
 
-@part
+@inner_kernel
 def _close(memory: Memory, target: int, pause: int) -> int:
     """Extends the paths of the queue, which grows meanwhile, until all were looked at."""
     numbers = memory.numbers
@@ -337,7 +337,7 @@ def _close(memory: Memory, target: int, pause: int) -> int:
     return GOING
 
 
-@part
+@inner_kernel
 def _extend(memory: Memory, row: int, target: int) -> int:
     """Extends a path by each open update that is legal, and by one unanswered operation of each class."""
     numbers, rows, moves = memory.numbers, memory.rows, memory.moves
@@ -348,16 +348,16 @@ def _extend(memory: Memory, row: int, target: int) -> int:
     rest = _legal(memory, rows[row, STATE], among)
     if rest == UNKNOWN:
         return MISSING
-    move = SLOTS - 1
+    move = SLOT_COUNT - 1
     while True:
         if rest:
-            chosen = lowest(rest)
+            chosen = lowest_set_bit(rest)
             rest &= rest - 1
         else:
             move += 1
             if move == moves.shape[1]:
                 return GOING
-            if count_used(rows, row, move - SLOTS) >= moves[AVAILABLE, move]:
+            if count_used(rows, row, move - SLOT_COUNT) >= moves[AVAILABLE, move]:
                 continue
             if rows[row, UNSEEN] and numbers[HIDING] and moves[SORT, move] == _BLIND:
                 continue
@@ -367,12 +367,12 @@ def _extend(memory: Memory, row: int, target: int) -> int:
             return status
 
 
-@part
+@inner_kernel
 def _take(memory: Memory, row: int, move: int, target: int) -> int:
     """Extends a path by one move if that is legal and worth it, lets open readers read, and notes what was reached."""
     numbers, rows, moves = memory.numbers, memory.rows, memory.moves
     state, done, marked = rows[row, STATE], rows[row, DONE], rows[row, MARKED]
-    answered = move < SLOTS
+    answered = move < SLOT_COUNT
     bit = 1 << move if answered else 0
     # Reduction 4: an open twin that returns earlier goes first, as one that does not return can wait for ever. The two are
     # swapped in any continuation; that needs the other to be able to take this one's place: if it is marked and this one
@@ -394,7 +394,7 @@ def _take(memory: Memory, row: int, move: int, target: int) -> int:
         awaited = _is_awaited(memory, after, done)
         if awaited != 1:
             return MISSING if awaited == UNKNOWN else GOING
-    if not answered and count_used(rows, row, move - SLOTS) == MOST_USED:
+    if not answered and count_used(rows, row, move - SLOT_COUNT) == MOST_USED:
         return OVERFLOWN
     reading = _legal(memory, after, numbers[READERS] & ~now)  # reduction 1
     if reading == UNKNOWN:
@@ -407,7 +407,7 @@ def _take(memory: Memory, row: int, move: int, target: int) -> int:
     return GOING if there else FULL
 
 
-@part
+@inner_kernel
 def _is_awaited(memory: Memory, state: int, done: int) -> int:
     """1 if an open operation that looks at the state could be next in this one, else 0; UNKNOWN if the table does not say.
 
@@ -420,7 +420,7 @@ def _is_awaited(memory: Memory, state: int, done: int) -> int:
         return UNKNOWN if looking == UNKNOWN else 1
     if numbers[ASSIGNMENT] and memory.states[WAITING, state] == 0:
         return 0
-    for move in range(SLOTS, moves.shape[1]):
+    for move in range(SLOT_COUNT, moves.shape[1]):
         if moves[AVAILABLE, move] and moves[SORT, move] != _BLIND:
             after = _step(memory, state, moves[CLASS, move])
             if after != NONE:
@@ -428,7 +428,7 @@ def _is_awaited(memory: Memory, state: int, done: int) -> int:
     return 0
 
 
-@part
+@inner_kernel
 def _step(memory: Memory, state: int, klass: int) -> int:
     """The state after an operation of the class, NONE, or UNKNOWN, which is noted."""
     after = step(memory.steps, state, klass)
@@ -437,14 +437,14 @@ def _step(memory: Memory, state: int, klass: int) -> int:
     return after
 
 
-@part
+@inner_kernel
 def _legal(memory: Memory, state: int, among: int) -> int:
     """Which of these open operations are legal in the state; UNKNOWN if the table does not say."""
     if memory.numbers[ASSIGNMENT]:
         return int(among & (memory.states[ASKING, state] | memory.numbers[UNCONDITIONAL]))
     legal = 0
     while among:
-        after = _step(memory, state, memory.moves[CLASS, lowest(among)])
+        after = _step(memory, state, memory.moves[CLASS, lowest_set_bit(among)])
         if after == UNKNOWN:
             return UNKNOWN
         if after != NONE:
@@ -456,7 +456,7 @@ def _legal(memory: Memory, state: int, among: int) -> int:
 # ---- Sets of configurations: what they used, and which one dominates another
 
 
-@part
+@inner_kernel
 def reach(memory: Memory, state: int, done: int, marked: int, bit: int, parent: int, move: int) -> bool:
     """Notes a configuration after the return, unless an equal one is there; False if there is no room."""
     numbers, rows, tables = memory.numbers, memory.rows, memory.tables
@@ -472,13 +472,13 @@ def reach(memory: Memory, state: int, done: int, marked: int, bit: int, parent: 
     return True
 
 
-@part
-def _will_be_asked_for(states: Int64, state: int, done: int) -> bool:
+@inner_kernel
+def _will_be_asked_for(states: Int64Array, state: int, done: int) -> bool:
     """If not, the state behaves like all others of which that is true (reduction 7): only "requires" looks at one in assignment form."""
     return bool(states[TO_COME, state] or states[WAITING, state] or states[ASKING, state] & ~done)
 
 
-@part
+@inner_kernel
 def enqueue(memory: Memory, state: int, done: int, marked: int, unseen: int, parent: int, move: int) -> bool:
     """Queues a path unless an equal one used no more unanswered operations; else two of them could walk in circles.
 
@@ -501,8 +501,8 @@ def enqueue(memory: Memory, state: int, done: int, marked: int, unseen: int, par
     return True
 
 
-@part
-def _is_rivalled(numbers: Int64, rows: Int64, rival: int, row: int) -> bool:
+@inner_kernel
+def _is_rivalled(numbers: Int64Array, rows: Int64Array, rival: int, row: int) -> bool:
     """Whether one of a list used no more; with reduction 2 switched off, whether one is equal."""
     while rival != NONE:
         if numbers[FEWEST]:
@@ -514,14 +514,14 @@ def _is_rivalled(numbers: Int64, rows: Int64, rival: int, row: int) -> bool:
     return False
 
 
-@part
-def _find(numbers: Int64, rows: Int64, tables: Int64, which: int, row: int, end: int) -> int:
+@inner_kernel
+def _find(numbers: Int64Array, rows: Int64Array, tables: Int64Array, which: int, row: int, end: int) -> int:
     """The row in a hash table that equals this one up to column `end`; if there is none, this one is entered, and it is NONE."""
-    number = mixed(rows[row, STATE] + 2 * rows[row, UNSEEN])
-    number = mixed(number ^ rows[row, DONE])
-    number = mixed(number ^ rows[row, MARKED])
+    number = hash_int(rows[row, STATE] + 2 * rows[row, UNSEEN])
+    number = hash_int(number ^ rows[row, DONE])
+    number = hash_int(number ^ rows[row, MARKED])
     for word in range(USED, end):
-        number = mixed(number ^ rows[row, word])
+        number = hash_int(number ^ rows[row, word])
     mask = tables.shape[1] - 1
     place = number & mask
     while tables[which, place] >> 32 == numbers[GENERATION]:
@@ -533,27 +533,35 @@ def _find(numbers: Int64, rows: Int64, tables: Int64, which: int, row: int, end:
     return NONE
 
 
-@part
+@inner_kernel
 def _write(
-    numbers: Int64, rows: Int64, row: int, state: int, done: int, marked: int, unseen: int, parent: int, move: int
+    numbers: Int64Array,
+    rows: Int64Array,
+    row: int,
+    state: int,
+    done: int,
+    marked: int,
+    unseen: int,
+    parent: int,
+    move: int,
 ) -> None:
     """Writes a configuration; its counts of uses are those of its parent, and one more if the move says so."""
     rows[row, STATE], rows[row, DONE], rows[row, MARKED], rows[row, UNSEEN] = state, done, marked, unseen
     for word in range(USED, rows.shape[1]):
         rows[row, word] = rows[parent, word]
-    if move >= SLOTS and not numbers[RELAXED]:
-        add_uses(rows, row, move - SLOTS, 1)
+    if move >= SLOT_COUNT and not numbers[RELAXED]:
+        add_uses(rows, row, move - SLOT_COUNT, 1)
 
 
-@part
-def copy(rows: Int64, row: int, to: int) -> None:
+@inner_kernel
+def copy(rows: Int64Array, row: int, to: int) -> None:
     """Overwrites a row by another one."""
     for column in range(rows.shape[1]):
         rows[to, column] = rows[row, column]
 
 
-@part
-def _same(rows: Int64, one: int, other: int, end: int) -> bool:
+@inner_kernel
+def _same(rows: Int64Array, one: int, other: int, end: int) -> bool:
     """Whether two are equal in what makes a configuration, up to column `end`."""
     for column in range(UNSEEN + 1):
         if rows[one, column] != rows[other, column]:
@@ -564,20 +572,20 @@ def _same(rows: Int64, one: int, other: int, end: int) -> bool:
     return True
 
 
-@part
-def count_used(rows: Int64, row: int, column: int) -> int:
+@inner_kernel
+def count_used(rows: Int64Array, row: int, column: int) -> int:
     """How many unanswered operations of a column are used."""
     return int((rows[row, USED + column // LANES] >> (column % LANES * _BITS)) & MOST_USED)
 
 
-@part
-def add_uses(rows: Int64, row: int, column: int, count: int) -> None:
+@inner_kernel
+def add_uses(rows: Int64Array, row: int, column: int, count: int) -> None:
     """Adds to the count of a column; the caller sees to it that it fits."""
     rows[row, USED + column // LANES] += count << (column % LANES * _BITS)
 
 
-@part
-def _no_more_used(rows: Int64, one: int, other: int) -> bool:
+@inner_kernel
+def _no_more_used(rows: Int64Array, one: int, other: int) -> bool:
     """Whether `one` used no more unanswered operations of any class: all counts of a word are compared at once.
 
     With the spare bit of each count set in the minuend no borrow leaves its count, and the bit stays where there was none.
@@ -589,8 +597,8 @@ def _no_more_used(rows: Int64, one: int, other: int) -> bool:
     return True
 
 
-@part
-def _dominates(numbers: Int64, rows: Int64, strong: int, weak: int) -> bool:
+@inner_kernel
+def _dominates(numbers: Int64Array, rows: Int64Array, strong: int, weak: int) -> bool:
     """Whether every continuation of `weak` is one of `strong`, too; their states are the same.
 
     Open operations that differ must be readers that `strong` has done, or blind writes that it may discharge for free and
@@ -605,8 +613,8 @@ def _dominates(numbers: Int64, rows: Int64, strong: int, weak: int) -> bool:
     return _no_more_used(rows, strong, weak)
 
 
-@part
-def drop_dominated(numbers: Int64, rows: Int64, tables: Int64, pause: int) -> bool:
+@inner_kernel
+def drop_dominated(numbers: Int64Array, rows: Int64Array, tables: Int64Array, pause: int) -> bool:
     """Takes out configurations after the return that another one dominates; they are found in a list for each state.
 
     POSITION is how many were compared; False if it is time to look at the budget before the next one.
@@ -619,7 +627,7 @@ def drop_dominated(numbers: Int64, rows: Int64, tables: Int64, pause: int) -> bo
         if numbers[STEPS] >= pause:
             return False
         row = begin + numbers[POSITION]
-        place = mixed(rows[row, STATE]) & mask
+        place = hash_int(rows[row, STATE]) & mask
         first = NONE
         while tables[0, place] >> 32 == generation:
             if rows[tables[0, place] & 0xFFFFFFFF, STATE] == rows[row, STATE]:
@@ -641,8 +649,8 @@ def drop_dominated(numbers: Int64, rows: Int64, tables: Int64, pause: int) -> bo
     return True
 
 
-@part
-def _is_dominated(numbers: Int64, rows: Int64, row: int, rival: int) -> bool:
+@inner_kernel
+def _is_dominated(numbers: Int64Array, rows: Int64Array, row: int, rival: int) -> bool:
     """Compares a configuration with those of a list; UNSEEN becomes 1 where one is dominated."""
     compared = 0
     while rival != NONE and compared < _COMPARISONS:
@@ -657,8 +665,8 @@ def _is_dominated(numbers: Int64, rows: Int64, row: int, rival: int) -> bool:
     return False
 
 
-@part
-def keep_fewest(numbers: Int64, rows: Int64, columns: int) -> None:
+@inner_kernel
+def keep_fewest(numbers: Int64Array, rows: Int64Array, columns: int) -> None:
     """Of a beam: those that used the fewest unanswered operations, and of equals the first. NEXT is free by now."""
     first, end = numbers[CAPACITY], numbers[CAPACITY] + numbers[REACHED]
     for row in range(first, end):
@@ -678,8 +686,8 @@ def keep_fewest(numbers: Int64, rows: Int64, columns: int) -> None:
     numbers[REACHED] = kept - first
 
 
-@part
-def _count_up_to(rows: Int64, first: int, end: int, uses: int) -> int:
+@inner_kernel
+def _count_up_to(rows: Int64Array, first: int, end: int, uses: int) -> int:
     count = 0
     for row in range(first, end):
         count += int(rows[row, NEXT] <= uses)

@@ -7,18 +7,18 @@ from __future__ import annotations
 
 import numpy as np
 
-from ..budget import Meter, OutOfBudgetError
-from .arrays import NONE, Arrays
-from .problem import ILLEGAL, Kind, Transitions
+from ..budget import BudgetMeter, OutOfBudgetError
+from .arrays import NONE, ProblemArrays
+from .problem import ILLEGAL, OpKind, Transitions
 
-CALLS = 1 << 14
+MAX_STEP_CALLS = 1 << 14
 """How often `step` may be called for this: some hundredths of a second. Less often for small problems (`_FEW`, `_EACH`)."""
 _FEW, _EACH = 256, 4
 _SHARE = 20
 """A step may be slow: no more than this part of the seconds that are left goes into learning."""
 
 
-def learn(form: Arrays, transitions: Transitions, meter: Meter) -> Arrays:
+def infer_declarations(form: ProblemArrays, transitions: Transitions, meter: BudgetMeter) -> ProblemArrays:
     """The arrays with kinds, and with the assignment form where all operations have it; as they are if the states are too many.
 
     All states that operations of these classes can reach from the initial one, in any order and number, are tried: no search
@@ -26,15 +26,15 @@ def learn(form: Arrays, transitions: Transitions, meter: Meter) -> Arrays:
     search went along could not say so: it has holes.)
     """
     classes = int(form.classes.max(initial=-1)) + 1
-    calls = min(CALLS, _FEW + _EACH * len(form.rows))
+    calls = min(MAX_STEP_CALLS, _FEW + _EACH * len(form.rows))
     left = meter.seconds_left()
-    own = meter.within(seconds=None if left is None else left / _SHARE)
+    own = meter.make_share(seconds=None if left is None else left / _SHARE)
     found: list[list[int]] = []
     while len(found) < len(transitions.states):
         if len(transitions.states) * classes > calls:
             return form
         try:
-            found.append([transitions.step(len(found), klass) for klass in own.along(range(classes))])
+            found.append([transitions.step(len(found), klass) for klass in own.iter_with_budget(range(classes))])
         except OutOfBudgetError:
             return form
     after = np.array(found, np.int64)
@@ -45,7 +45,7 @@ def learn(form: Arrays, transitions: Transitions, meter: Meter) -> Arrays:
     constant = (~legal | (after == result)).all(axis=0)
     times = legal.sum(axis=0)
     blind = constant & (times == states) & ~reads
-    kinds = np.where(reads, Kind.READER, np.where(blind, Kind.BLIND, Kind.OTHER)).astype(np.int8)[form.classes]
+    kinds = np.where(reads, OpKind.READER, np.where(blind, OpKind.BLIND, OpKind.OTHER)).astype(np.int8)[form.classes]
     if not ((reads | constant) & ((times <= 1) | (times == states))).all():
         return form._replace(kinds=kinds)
     # What is legal nowhere requires a state that there is not.
@@ -55,6 +55,6 @@ def learn(form: Arrays, transitions: Transitions, meter: Meter) -> Arrays:
         kinds=kinds,
         requires=required[form.classes],
         produces=produced[form.classes],
-        states=states + 1,
+        state_count=states + 1,
         table_classes=None,
     )

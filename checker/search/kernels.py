@@ -23,7 +23,7 @@ from numba.core.options import DefaultOptions
 from numba.extending import register_jitable
 
 from ..budget import CLOCK
-from .arrays import NONE, UNKNOWN, Steps
+from .arrays import NONE, UNKNOWN, StepArrays
 
 DONE, DEAD, MISSING, FULL, PAUSED = range(5)
 """Why a kernel came back: an order was found; there is none; a cell of the table is unknown (named; nothing was changed);
@@ -56,13 +56,13 @@ class _Teller(event.Listener):
     told = not _KEPT  # else a warning says it already
 
     def on_start(self, event: object) -> None:
-        CLOCK.stop()
+        CLOCK.pause()
         if not self.told:
             self.told = True
             logging.getLogger(__name__).warning("compiling the checker's search, once; this takes some ten seconds")
 
     def on_end(self, event: object) -> None:
-        CLOCK.go_on()
+        CLOCK.resume()
 
 
 event.register("numba:compile", _Teller())  # type: ignore[no-untyped-call]
@@ -74,7 +74,7 @@ def kernel(function: _Function) -> _Function:
 
 
 @functools.cache
-def compiled(loop: FunctionType) -> Callable[..., int]:
+def compile_loop(loop: FunctionType) -> Callable[..., int]:
     """A loop that is plain Python elsewhere (`transactions/kernels.py`), with the functions of its module that it calls."""
     for name in loop.__code__.co_names:
         called = loop.__globals__.get(name)
@@ -91,7 +91,7 @@ _PART = {
 """Options that numba has for its own use; without them the code is the same, but takes five times as long."""
 
 
-def part(function: _Function) -> _Function:
+def inner_kernel(function: _Function) -> _Function:
     """Compiles a function that is called by kernels alone, with the kernel that calls it, and makes no arrays.
 
     References to arrays are not counted in it, which costs more than what small functions do: the kernel's caller holds them.
@@ -110,20 +110,20 @@ for _place in range(64):
 
 
 @njit(cache=_KEPT, inline="always")
-def lowest(mask: int) -> int:
+def lowest_set_bit(mask: int) -> int:
     """The place of the lowest bit that is set, by a de Bruijn sequence (Leiserson, Prokop & Randall 1998)."""
     return int(_PLACES[int64((uint64(mask & -mask) * uint64(0x03F79D71B4CB0A89)) >> uint64(58))])
 
 
 @njit(cache=_KEPT, inline="always")
-def mixed(number: int) -> int:
+def hash_int(number: int) -> int:
     """A number whose low bits depend on all bits of the given one (Fibonacci hashing)."""
     spread = int64(number) * int64(-7046029254386353131)
     return int(spread ^ int64(uint64(spread) >> uint64(32)))
 
 
 @kernel
-def step(steps: Steps, state: int, klass: int) -> int:
+def step(steps: StepArrays, state: int, klass: int) -> int:
     """The state after an operation of the class; -1 if it is illegal, -2 if the model was not asked yet."""
     if len(steps.cells) == 0:
         requires, produces = steps.requires[klass], steps.produces[klass]
@@ -134,7 +134,7 @@ def step(steps: Steps, state: int, klass: int) -> int:
     size = len(steps.keys)
     if size == 0:
         return int(steps.cells[key]) if key < len(steps.cells) else UNKNOWN
-    place = mixed(key) & (size - 1)
+    place = hash_int(key) & (size - 1)
     while steps.keys[place] != key:
         if steps.keys[place] == -1:
             return UNKNOWN

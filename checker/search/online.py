@@ -18,28 +18,28 @@ from __future__ import annotations
 import heapq
 from typing import Any
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..history import Op
 from ..models.base import Model, State
 from ..models.results import has_informative_result
-from .problem import NEVER, Problem, kind_of, matters
+from .problem import NEVER, Problem, can_affect_verdict, kind_of
 from .sweep import Sweep
 
-_FORGET_AFTER = 512
+_RENUMBER_AFTER_OPS = 512
 """After so many operations the numbers of states and operations are given anew, to those that are still needed."""
 
-_PATIENCE = 1024
+_MAX_WAITING_EVENTS = 1024
 """When so many events wait for an operation that does not end, it is taken for one that will never be answered."""
 
 
-class Outgrown(Exception):
+class CannotCheckOnlineError(Exception):
     """The frontier outgrew its limit, or was followed on a wrong guess: this object can't be followed as it grows."""
 
 
 def require_plain_result(model: Model, op: Op) -> None:
     """Raises `Outgrown` for a result that only a check of the whole history can interpret."""
     if has_informative_result(model, op):
-        raise Outgrown(f"the meaning of the results of {op.f} depends on the whole history")
+        raise CannotCheckOnlineError(f"the meaning of the results of {op.f} depends on the whole history")
 
 
 class _GrowingProblem(Problem):
@@ -49,7 +49,7 @@ class _GrowingProblem(Problem):
         super().__init__(model, ())
         columns = self.operations, self.effects, self.invoked, self.returned, self.kinds, self.classes
         self._columns: tuple[list[Any], ...] = columns
-        self.unanswered: dict[int, list[int]] = {}
+        self.info_ops_by_class: dict[int, list[int]] = {}
 
     def add(self, op: Op) -> int:
         """The number of one more operation."""
@@ -64,7 +64,7 @@ class _GrowingProblem(Problem):
 class OnlineSweep:
     """One object: `invoke` and `complete` as its operations do, then `advance`."""
 
-    def __init__(self, model: Model, meter: Meter, limit: int) -> None:
+    def __init__(self, model: Model, meter: BudgetMeter, limit: int) -> None:
         self._model, self._meter, self._limit = model, meter, limit
         self._open: dict[int, Op] = {}
         self._presumed: set[int] = set()
@@ -73,12 +73,12 @@ class OnlineSweep:
         self._renew()
 
     @property
-    def reached(self) -> int:
+    def processed_until(self) -> int:
         """The place up to which every event is taken: that of the oldest open invocation."""
         return next(iter(self._open), NEVER)
 
     @property
-    def possible(self) -> list[State]:
+    def possible_states(self) -> list[State]:
         """The states of the frontier."""
         states = self._problem.transitions.states
         return [states[number] for number in dict.fromkeys(state for state, *_ in self._sweep.frontier)]
@@ -93,13 +93,15 @@ class OnlineSweep:
         if op.invoked in self._presumed:
             self._presumed.remove(op.invoked)
             if op.returned is not None:
-                raise Outgrown(f"{op.f} of process {op.process} ended so late that it was treated as unanswered")
+                raise CannotCheckOnlineError(
+                    f"{op.f} of process {op.process} ended so late that it was treated as unanswered"
+                )
             return
         del self._open[op.invoked]
         self._await(op)
 
     def _await(self, op: Op) -> None:
-        if matters(self._model, op):
+        if can_affect_verdict(self._model, op):
             heapq.heappush(self._waiting, (op.invoked, 0, op))
             if op.returned is not None:
                 heapq.heappush(self._waiting, (op.returned, 1, op))
@@ -107,10 +109,10 @@ class OnlineSweep:
     def advance(self) -> Op | None:
         """Takes the events that can be taken; the operation whose return nothing explains, if there is one. Raises `Outgrown`."""
         while self._waiting:
-            if self._waiting[0][0] >= self.reached:
-                if len(self._waiting) < _PATIENCE:
+            if self._waiting[0][0] >= self.processed_until:
+                if len(self._waiting) < _MAX_WAITING_EVENTS:
                     break
-                oldest = self._open.pop(self.reached)
+                oldest = self._open.pop(self.processed_until)
                 self._presumed.add(oldest.invoked)
                 self._await(oldest)
                 continue
@@ -128,12 +130,12 @@ class OnlineSweep:
     def _return(self, op: Op) -> bool:
         number = self._numbers.pop(op.invoked)
         stopped = self._sweep.take_return(op.returned or 0, number)
-        if stopped is not None and stopped.reason:
-            raise Outgrown(stopped.reason)
+        if stopped is not None and stopped.give_up_reason:
+            raise CannotCheckOnlineError(stopped.give_up_reason)
         if stopped is not None:
             return True
         self._forget_used()
-        if len(self._problem) >= _FORGET_AFTER + len(self._numbers):
+        if len(self._problem) >= _RENUMBER_AFTER_OPS + len(self._numbers):
             self._renew()
         return False
 
@@ -142,12 +144,12 @@ class OnlineSweep:
         problem, sweep = self._problem, self._sweep
         number = problem.add(op)
         klass = problem.classes[number]
-        if klass not in problem.unanswered:
-            problem.unanswered[klass] = []
+        if klass not in problem.info_ops_by_class:
+            problem.info_ops_by_class[klass] = []
             sweep.info_classes.append(klass)
             sweep.available[klass] = 0
             sweep.frontier = {(state, done, marked, (*used, 0)): None for state, done, marked, used in sweep.frontier}
-        problem.unanswered[klass].append(number)
+        problem.info_ops_by_class[klass].append(number)
         sweep.available[klass] += 1
 
     def _forget_used(self) -> None:
@@ -159,7 +161,7 @@ class OnlineSweep:
             return
         for klass, spent in zip(sweep.info_classes, least, strict=True):
             sweep.available[klass] -= spent
-            del self._problem.unanswered[klass][:spent]
+            del self._problem.info_ops_by_class[klass][:spent]
         sweep.frontier = {
             (state, done, marked, tuple(mine - spent for mine, spent in zip(used, least, strict=True))): None
             for state, done, marked, used in sweep.frontier
@@ -187,14 +189,14 @@ class OnlineSweep:
         columns = [column for column, klass in enumerate(before.info_classes) if before.available[klass]]
         for column in columns:
             klass = before.info_classes[column]
-            numbers = [problem.add(old.operations[number]) for number in old.unanswered[klass]]
+            numbers = [problem.add(old.operations[number]) for number in old.info_ops_by_class[klass]]
             fresh_class = problem.classes[numbers[0]]
-            problem.unanswered[fresh_class] = numbers
+            problem.info_ops_by_class[fresh_class] = numbers
             sweep.info_classes.append(fresh_class)
             sweep.available[fresh_class] = before.available[klass]
         sweep.frontier = {
             (
-                problem.transitions.number(old.transitions.states[state]),
+                problem.transitions.state_number(old.transitions.states[state]),
                 done,
                 marked,
                 tuple(used[column] for column in columns),

@@ -10,13 +10,13 @@ import logging
 import multiprocessing
 import sys
 
-from ..budget import Budget, Meter
+from ..budget import Budget, BudgetMeter
 from ..history import OK, History, Op
 from ..models.registers import Register
-from ..transactions.analyze import analyse
-from ..transactions.jit import compiling_from
+from ..transactions.analyze import analyze_history
+from ..transactions.jit import compile_threshold
 from . import kernels
-from .dispatch import Search
+from .dispatch import ObjectSearch
 from .problem import Problem
 
 _WRITES = 12
@@ -32,48 +32,50 @@ def build() -> bool:
     helper = multiprocessing.get_context("spawn").Process(target=search_in_breadth)
     helper.start()
     search_in_depth()
-    compare_transactions()
+    compile_transaction_loops()
     helper.join()
     return helper.exitcode == 0
 
 
 def search_in_depth() -> None:
     """Zones and the search depth first, which finds an order, and then outgrows its first table of nodes."""
-    search = Search(Problem(Register(), ()), Meter(Budget()), large=True)
-    with compiling_from(0):
-        search.zones()
-    search.depth_first(Meter(Budget()), 1)
+    search = ObjectSearch(Problem(Register(), ()), BudgetMeter(Budget()), large=True)
+    with compile_threshold(0):
+        search.check_zones()
+    search.run_depth_first(BudgetMeter(Budget()), 1)
     # Writes at once and a read of what none of them wrote: it tries each order of each part of them, in some 24,000 nodes.
     ops = [Op(process=n, f="write", value=n, type=OK, invoked=n, returned=_WRITES + n) for n in range(_WRITES)]
     ops.append(Op(process=0, f="read", result=-1, type=OK, invoked=2 * _WRITES, returned=2 * _WRITES + 1))
-    Search(Problem(Register(), ops), Meter(Budget()), witness=False, large=True).depth_first(Meter(Budget()), _NODES)
+    ObjectSearch(Problem(Register(), ops), BudgetMeter(Budget()), witness=False, large=True).run_depth_first(
+        BudgetMeter(Budget()), _NODES
+    )
 
 
 def search_in_breadth() -> None:
     """The sweeps."""
     logging.getLogger(kernels.__name__).disabled = True
-    search = Search(Problem(Register(), ()), Meter(Budget()), large=True)
-    search.sweep(Meter(Budget()), 1)
+    search = ObjectSearch(Problem(Register(), ()), BudgetMeter(Budget()), large=True)
+    search.run_sweep(BudgetMeter(Budget()), 1)
 
 
-def compare_transactions() -> None:
+def compile_transaction_loops() -> None:
     """The loops over transactions: of two that did not see each other, so that each loop has something to do."""
     steps = ([["r", "x", []], ["append", "y", 1]], [["r", "y", []], ["append", "x", 1]])
     ops = [
         Op(process=n, f="txn", value=each, type=OK, result=each, invoked=n, returned=2 + n)
         for n, each in enumerate(steps)
     ]
-    with compiling_from(0):
-        analyse(History(ops), Meter(Budget(seconds=None)), of_lists=True)
+    with compile_threshold(0):
+        analyze_history(History(ops), BudgetMeter(Budget(seconds=None)), of_lists=True)
 
 
 def main() -> int:
     """Compiles, and says how long it took."""
-    meter = Meter(Budget(seconds=None))
+    meter = BudgetMeter(Budget(seconds=None))
     logging.getLogger(kernels.__name__).disabled = True  # this line says it
     print("compiling the search ... ", end="", flush=True)
     went_well = build()
-    print(f"{meter.elapsed():.1f} s")
+    print(f"{meter.elapsed_seconds():.1f} s")
     return 0 if went_well else 1
 
 

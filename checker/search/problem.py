@@ -13,7 +13,7 @@ from functools import cached_property, partial
 from typing import TypeVar
 
 from .. import columns
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..history import FAIL, INFO, Op
 from ..models import user_model_guard
 from ..models.base import Effect, Model, State
@@ -28,7 +28,7 @@ STATE_BYTES = 600
 """What a state costs beside itself: its number, its row of transitions and places in two dictionaries (CPython 3.11)."""
 
 
-class Kind(enum.IntEnum):
+class OpKind(enum.IntEnum):
     """What an operation can do to the state, by the declarations of its model."""
 
     READER = 0
@@ -36,7 +36,7 @@ class Kind(enum.IntEnum):
     OTHER = 2
 
 
-_READER, _BLIND, _OTHER = Kind  # to look one up in the class takes longer than the rest of `kind_of`
+_READER, _BLIND, _OTHER = OpKind  # to look one up in the class takes longer than the rest of `kind_of`
 
 
 class Transitions:
@@ -46,18 +46,18 @@ class Transitions:
     else. `held` is how many bytes the states take, nearly.
     """
 
-    def __init__(self, model: Model, meter: Meter | None = None) -> None:
+    def __init__(self, model: Model, meter: BudgetMeter | None = None) -> None:
         self._model, self._meter = model, meter
-        self._ask = user_model_guard.asking(model)
+        self._ask = user_model_guard.guarded_step(model)
         self._signature = (
-            model.signature if isinstance(model, Versioned) else partial(user_model_guard.signature, model)
+            model.signature if isinstance(model, Versioned) else partial(user_model_guard.operation_signature, model)
         )
         self.states: list[State] = [model.init]
         self._state_numbers: dict[State, int] = {model.init: 0}
         self._samples: list[Op] = []
         self._class_numbers: dict[Hashable, int] = {}
         self._rows: list[dict[int, int]] = [{}]
-        self.held = 0
+        self.size_bytes = 0
 
     def class_of(self, op: Op, effect: Effect | None) -> int:
         """The number of the operation's class."""
@@ -73,11 +73,11 @@ class Transitions:
         after = row.get(klass)
         if after is None:
             if self._meter is not None:
-                self._meter.look_at_clock()  # a step of a user's model may take seconds
-            after = row[klass] = self.number(self._ask(self.states[state], self._samples[klass]))
+                self._meter.check_deadline()  # a step of a user's model may take seconds
+            after = row[klass] = self.state_number(self._ask(self.states[state], self._samples[klass]))
         return after
 
-    def number(self, state: State | None) -> int:
+    def state_number(self, state: State | None) -> int:
         """The number of a state; ILLEGAL for None."""
         if state is None:
             return ILLEGAL
@@ -85,7 +85,7 @@ class Transitions:
         if number == len(self.states):
             self.states.append(state)
             self._rows.append({})
-            self.held += STATE_BYTES + sys.getsizeof(state)
+            self.size_bytes += STATE_BYTES + sys.getsizeof(state)
         return number
 
 
@@ -97,22 +97,22 @@ class Problem:
     is one, and raises `OutOfBudgetError`.
     """
 
-    def __init__(self, model: Model, operations: Sequence[Op], meter: Meter | None = None) -> None:
+    def __init__(self, model: Model, operations: Sequence[Op], meter: BudgetMeter | None = None) -> None:
         self.model = model
-        self.given = operations
+        self.input_operations = operations
         self.meter = meter
 
-    def along(self, items: Iterable[_Item]) -> Iterable[_Item]:
+    def iter_with_budget(self, items: Iterable[_Item]) -> Iterable[_Item]:
         """The items, with looks at the budget while they are passed: for loops over all operations, or all events."""
-        return items if self.meter is None else self.meter.along(items)
+        return items if self.meter is None else self.meter.iter_with_budget(items)
 
     @cached_property
     def operations(self) -> list[Op]:
-        return [op for op in self.along(self.given) if matters(self.model, op)]
+        return [op for op in self.iter_with_budget(self.input_operations) if can_affect_verdict(self.model, op)]
 
     @cached_property
     def effects(self) -> list[Effect | None]:
-        return [self.model.effect(op) for op in self.along(self.operations)]
+        return [self.model.effect(op) for op in self.iter_with_budget(self.operations)]
 
     @cached_property
     def invoked(self) -> list[int]:
@@ -123,8 +123,8 @@ class Problem:
         return [NEVER if op.returned is None else op.returned for op in self.operations]
 
     @cached_property
-    def kinds(self) -> list[Kind]:
-        return [kind_of(self.model, op) for op in self.along(self.operations)]
+    def kinds(self) -> list[OpKind]:
+        return [kind_of(self.model, op) for op in self.iter_with_budget(self.operations)]
 
     @cached_property
     def transitions(self) -> Transitions:
@@ -133,10 +133,10 @@ class Problem:
     @cached_property
     def classes(self) -> list[int]:
         pairs = zip(self.operations, self.effects, strict=True)
-        return [self.transitions.class_of(op, effect) for op, effect in self.along(pairs)]
+        return [self.transitions.class_of(op, effect) for op, effect in self.iter_with_budget(pairs)]
 
     @cached_property
-    def unanswered(self) -> dict[int, list[int]]:
+    def info_ops_by_class(self) -> dict[int, list[int]]:
         """The operations that never returned, by class, oldest first."""
         found: dict[int, list[int]] = {}
         numbers = (number for number, place in enumerate(self.returned) if place == NEVER)
@@ -155,12 +155,12 @@ class Problem:
     def __len__(self) -> int:
         return len(self.operations)
 
-    def named(self, numbers: Sequence[int]) -> tuple[Op, ...]:
+    def operations_at(self, numbers: Sequence[int]) -> tuple[Op, ...]:
         """The operations of these numbers."""
         return tuple(self.operations[number] for number in numbers)
 
 
-def matters(model: Model, op: Op) -> bool:
+def can_affect_verdict(model: Model, op: Op) -> bool:
     """Failed operations are in no order, unless the model says that they observed something.
 
     An operation that is read-only and never returned may be left out of every order: no answer, no change.
@@ -170,7 +170,7 @@ def matters(model: Model, op: Op) -> bool:
     return op.type != INFO or not model.readonly(op)
 
 
-def kind_of(model: Model, op: Op) -> Kind:
+def kind_of(model: Model, op: Op) -> OpKind:
     """What an operation can do, by the declarations of its model."""
     if model.readonly(op):
         return _READER

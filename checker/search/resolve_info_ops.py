@@ -20,19 +20,19 @@ from __future__ import annotations
 
 import numpy as np
 
-from .arrays import Arrays, Flags, Int64, Refuted
+from .arrays import BoolArray, Int64Array, ProblemArrays, Refuted
 from .problem import NEVER
 
 
-def settle(arrays: Arrays) -> Arrays | Refuted:
+def resolve(arrays: ProblemArrays) -> ProblemArrays | Refuted:
     """The problem without the unanswered operations that can be settled; same verdict. Needs the assignment form."""
-    assert arrays.assignment
+    assert arrays.has_assignment_form
     unanswered = np.flatnonzero(arrays.returned == NEVER)
     if not len(unanswered):
         return arrays
     returned = arrays.returned.copy()
     asked_first, first_asker, makers = _askers(arrays)
-    dropped: list[Int64] = []
+    dropped: list[Int64Array] = []
     while len(unanswered):
         wanted = _wanted(arrays, asked_first, unanswered)
         seen = wanted[arrays.produces[unanswered]]
@@ -54,23 +54,25 @@ def settle(arrays: Arrays) -> Arrays | Refuted:
         return arrays._replace(returned=returned)
     kept = np.ones(len(returned), np.bool_)
     kept[np.concatenate(dropped)] = False
-    return arrays.keep(np.flatnonzero(kept), returned)
+    return arrays.select(np.flatnonzero(kept), returned)
 
 
-def _askers(arrays: Arrays) -> tuple[Int64, Int64, Int64]:
+def _askers(arrays: ProblemArrays) -> tuple[Int64Array, Int64Array, Int64Array]:
     """By state, and once more for "none" in the last place: the earliest return of an answered operation that requires it,
     (NEVER: nobody asks), which operation that is, and how many operations produce it, the initial value included.
     """
-    asked_first = np.full(arrays.states + 1, NEVER, np.int64)
-    first_asker = np.full(arrays.states + 1, -1, np.int64)
+    asked_first = np.full(arrays.state_count + 1, NEVER, np.int64)
+    first_asker = np.full(arrays.state_count + 1, -1, np.int64)
     answered = np.flatnonzero((arrays.returned != NEVER) & (arrays.requires >= 0))
     _ask(arrays, arrays.returned, answered, asked_first, first_asker)
-    makers = np.bincount(arrays.produces[arrays.produces >= 0], minlength=arrays.states + 1)
-    makers[arrays.initial] += 1
+    makers = np.bincount(arrays.produces[arrays.produces >= 0], minlength=arrays.state_count + 1)
+    makers[arrays.initial_state] += 1
     return asked_first, first_asker, makers
 
 
-def _ask(arrays: Arrays, returned: Int64, numbers: Int64, asked_first: Int64, first_asker: Int64) -> None:
+def _ask(
+    arrays: ProblemArrays, returned: Int64Array, numbers: Int64Array, asked_first: Int64Array, first_asker: Int64Array
+) -> None:
     """Notes what these operations require, and when they returned."""
     numbers = numbers[arrays.requires[numbers] >= 0]
     required = arrays.requires[numbers]
@@ -79,9 +81,9 @@ def _ask(arrays: Arrays, returned: Int64, numbers: Int64, asked_first: Int64, fi
     first_asker[arrays.requires[first]] = first
 
 
-def _wanted(arrays: Arrays, asked_first: Int64, unanswered: Int64) -> Flags:
+def _wanted(arrays: ProblemArrays, asked_first: Int64Array, unanswered: Int64Array) -> BoolArray:
     """The set A: what answered operations require, and backwards through unanswered ones."""
-    wanted: Flags = asked_first != NEVER
+    wanted: BoolArray = asked_first != NEVER
     conditional = unanswered[arrays.requires[unanswered] >= 0]
     while True:
         more = arrays.requires[conditional[wanted[arrays.produces[conditional]]]]

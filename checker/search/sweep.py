@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .problem import ILLEGAL, NEVER, Kind, Problem
+from .problem import ILLEGAL, NEVER, OpKind, Problem
 
 CONFIGURATION_BYTES = 500
 """What a configuration costs in a frontier with its link and its place in a dictionary, measured on CPython 3.11."""
@@ -40,15 +40,15 @@ class Reductions(NamedTuple):
     merging: bool = True
 
 
-ALL = Reductions()
+ALL_REDUCTIONS = Reductions()
 
 
-class Stopped(NamedTuple):
+class SweepResult(NamedTuple):
     """Where a sweep ended: before which event, the operation whose return nothing explains, or why it gave up."""
 
-    place: int
-    impossible: int | None = None
-    reason: str = ""
+    position: int
+    impossible_op: int | None = None
+    give_up_reason: str = ""
 
 
 class Sweep:
@@ -62,39 +62,39 @@ class Sweep:
     def __init__(
         self,
         problem: Problem,
-        meter: Meter,
+        meter: BudgetMeter,
         limit: int,
         *,
         width: int = 0,
         relaxed: bool = False,
-        reductions: Reductions = ALL,
+        reductions: Reductions = ALL_REDUCTIONS,
         watched_from: int = NEVER,
     ) -> None:
         self.problem, self.meter, self.limit, self.width, self.relaxed = problem, meter, limit, width, relaxed
         self.reductions = reductions
-        self.info_classes = list(problem.unanswered)
+        self.info_classes = list(problem.info_ops_by_class)
         self.available = dict.fromkeys(self.info_classes, 0)
         self.bits: dict[int, int] = {}
         self.readers: dict[int, int] = {}
         self.updates: dict[int, int] = {}
         self.blind = 0
         self.frontier: dict[_Configuration, Link | None] = {(0, 0, 0, (0,) * len(self.info_classes)): None}
-        self.closure: set[int] = set()
+        self.visited_states: set[int] = set()
         self._watched_from = watched_from
 
     def decide(self) -> Outcome:
         """Decides the problem, or gives up when a frontier outgrows the limit. Raises `OutOfBudgetError`."""
         stopped = self.run()
-        if stopped.reason:
-            return GaveUp(stopped.reason)
-        if stopped.impossible is None:
+        if stopped.give_up_reason:
+            return GaveUp(stopped.give_up_reason)
+        if stopped.impossible_op is None:
             order = order_of(self.problem, next(iter(self.frontier.values())))
-            return GaveUp(ONLY_RELAXED) if self.relaxed else Valid(self.problem.named(order))
+            return GaveUp(ONLY_RELAXED) if self.relaxed else Valid(self.problem.operations_at(order))
         if self.width:
             return GaveUp(f"a beam of {self.width} configurations found no order")
-        return Invalid(self.problem.named([stopped.impossible]))
+        return Invalid(self.problem.operations_at([stopped.impossible_op]))
 
-    def run(self) -> Stopped:
+    def run(self) -> SweepResult:
         """Sweeps to the end, or to the first event that nothing explains, or until the frontier outgrows its limit."""
         returned = self.problem.returned
         for place, end, number in self.problem.events:
@@ -107,17 +107,17 @@ class Sweep:
                 self.available[self.problem.classes[number]] += 1
             else:
                 self.invoke(number)
-        return Stopped(len(self.problem.events))
+        return SweepResult(len(self.problem.events))
 
-    def take_return(self, place: int, number: int) -> Stopped | None:
+    def take_return(self, place: int, number: int) -> SweepResult | None:
         """Takes the return of an operation; where it ends if nothing explains that, or if the frontier outgrows its limit."""
         closure = _Closure(self, number)
         if not closure.run():
-            return Stopped(place, reason=f"more than {self.limit:,} configurations at event {place:,}")
-        before = self.closure if self.problem.returned[number] > self._watched_from else set()
-        self.closure = before | closure.states
+            return SweepResult(place, give_up_reason=f"more than {self.limit:,} configurations at event {place:,}")
+        before = self.visited_states if self.problem.returned[number] > self._watched_from else set()
+        self.visited_states = before | closure.states
         if not closure.reached:
-            return Stopped(place, number)
+            return SweepResult(place, number)
         self.blind &= ~self.bits.pop(number)
         self.readers.pop(number, None)
         self.updates.pop(number, None)
@@ -129,9 +129,9 @@ class Sweep:
         taken = sum(self.bits.values())
         bit = self.bits[number] = ~taken & (taken + 1)
         kind = self.problem.kinds[number]
-        if kind != Kind.READER:
+        if kind != OpKind.READER:
             self.updates[number] = bit
-            self.blind |= bit if kind == Kind.BLIND else 0
+            self.blind |= bit if kind == OpKind.BLIND else 0
             return
         self.meter.spend(len(self.frontier) // 16)
         self.readers[number] = bit
@@ -149,7 +149,9 @@ class Sweep:
             kept = {}
             by_state: dict[int, list[_Configuration]] = {}
             for place, candidate in enumerate(sorted(found, key=lambda configuration: sum(configuration[3])), 1):
-                self.meter.spend(place % 16 == 0, 2 * len(found) * CONFIGURATION_BYTES + self.problem.transitions.held)
+                self.meter.spend(
+                    place % 16 == 0, 2 * len(found) * CONFIGURATION_BYTES + self.problem.transitions.size_bytes
+                )
                 rivals = by_state.setdefault(candidate[0], [])
                 if not any(self._dominates(rival, candidate) for rival in rivals[:_COMPARISONS]):
                     rivals.append(candidate)
@@ -220,7 +222,7 @@ class _Closure:
             held = len(self.queue) + len(self.reached)
             if held > sweep.limit:
                 return False
-            sweep.meter.spend(1, held * CONFIGURATION_BYTES + sweep.problem.transitions.held)
+            sweep.meter.spend(1, held * CONFIGURATION_BYTES + sweep.problem.transitions.size_bytes)
             self._extend_answered(path)
             self._extend_unanswered(path)
         return True
@@ -273,8 +275,8 @@ class _Closure:
             if used[place] >= sweep.available[klass]:
                 continue
             after = problem.transitions.step(state, klass)
-            number = problem.unanswered[klass][used[place]]
-            blind = hidden and problem.kinds[number] == Kind.BLIND
+            number = problem.info_ops_by_class[klass][used[place]]
+            blind = hidden and problem.kinds[number] == OpKind.BLIND
             # One that leaves the state as it is may be left out, unless it hides a write: 1; write 2 beside an unanswered
             # write 1 and cas(1, 3); read 3 needs the order write 2, write 1, cas, read.
             hides = blind and bool(sweep.blind & ~(done | marked))
@@ -326,8 +328,8 @@ class _Closure:
                 not bit & (done | sweep.blind) and step(state, problem.classes[number]) != ILLEGAL
                 for number, bit in (*sweep.readers.items(), *sweep.updates.items())
             ) or any(
-                sweep.available[klass] and problem.kinds[numbers[0]] != Kind.BLIND and step(state, klass) != ILLEGAL
-                for klass, numbers in problem.unanswered.items()
+                sweep.available[klass] and problem.kinds[numbers[0]] != OpKind.BLIND and step(state, klass) != ILLEGAL
+                for klass, numbers in problem.info_ops_by_class.items()
             )
         return self._awaited[state, done]
 
@@ -343,6 +345,6 @@ def order_of(problem: Problem, link: Link | None) -> list[int]:
         if number >= 0:
             order.append(number)
             continue
-        behind = next(place for place in range(len(order) - 1, -1, -1) if problem.kinds[order[place]] == Kind.BLIND)
+        behind = next(place for place in range(len(order) - 1, -1, -1) if problem.kinds[order[place]] == OpKind.BLIND)
         order.insert(behind, ~number)
     return order

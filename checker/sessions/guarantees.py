@@ -35,37 +35,37 @@ from ..explain.value_lifetimes import NEVER
 from ..history import Op
 from ..models.base import Model
 from ..models.lists import AppendList
-from ..search.problem import matters
+from ..search.problem import can_affect_verdict
 from . import lists, registers, staleness
-from .answers import GUARANTEES, MONOTONIC_READS, READ_YOUR_WRITES, Answer
-from .staleness import Stale, StaleRead
+from .definitions import GUARANTEES, MONOTONIC_READS, READ_YOUR_WRITES, GuaranteeResult
+from .staleness import StaleRead, StaleReads
 
 SESSIONS = "one process number on one key; after an info a client goes on under a new number, as a new session"
 _KEPT = {READ_YOUR_WRITES: "read its own writes", MONOTONIC_READS: "never went back to an older value"}
 """What a sentence says of guarantees that hold; the other two are mentioned only if they do not."""
 
 
-class Placed(NamedTuple):
+class ObjectGuarantees(NamedTuple):
     """What still held on one object."""
 
-    guarantees: dict[str, Answer]
-    stale: Stale | None
+    guarantees: dict[str, GuaranteeResult]
+    stale: StaleReads | None
 
 
-def placed(model: Model, operations: Sequence[Op], lost: int = NEVER) -> Placed:
+def analyze_object(model: Model, operations: Sequence[Op], lost: int = NEVER) -> ObjectGuarantees:
     """The guarantees and the stale reads of one object; no stale reads (None) where it can't be known which are.
 
     From the place `lost` on, reads lack an update that is gone: no value will overtake theirs, so none of them is called stale.
     """
     if not isinstance(model, AppendList):
-        return Placed(*registers.placed(model, operations, lost))
-    known = [op for op in operations if matters(model, op)]
+        return ObjectGuarantees(*registers.analyze_register(model, operations, lost))
+    known = [op for op in operations if can_affect_verdict(model, op)]
     found = lists.guarantees(model.init, known)
     decided = any(answer.holds is not None for answer in found.values())
-    return Placed(found, staleness.of_list(known, lost) if decided and not model.init else None)
+    return ObjectGuarantees(found, staleness.of_list(known, lost) if decided and not model.init else None)
 
 
-def judge(
+def summarize_guarantees(
     model: Model, broken: Mapping[Hashable, Sequence[Op]], *, undecided_keys: int, lost: Mapping[Hashable, int]
 ) -> dict[str, Any]:
     """The field `promises` of an invalid verdict: what held on the objects that are not linearizable; on the others all do.
@@ -75,20 +75,20 @@ def judge(
     `guarantees` has for each name `holds` (true, false, or null: not decided), `because`, and `operations` that show it if it is broken; `stale_reads` has `count`, `worst`
     (see `StaleRead`) and `events`, the numbers of their invocations, and is null where nothing is known; `sentence` says it all in words, and is empty if nothing is known.
     """
-    found = {key: placed(model, operations, lost.get(key, NEVER)) for key, operations in broken.items()}
+    found = {key: analyze_object(model, operations, lost.get(key, NEVER)) for key, operations in broken.items()}
     answers = {
         name: _together([each.guarantees[name] for each in found.values()], undecided_keys) for name in GUARANTEES
     }
     stale = [each.stale for each in found.values() if each.stale is not None]
     worst = sorted((read for each in stale for read in each.worst), key=staleness.oldest)
-    count = sum(each.reads for each in stale)
+    count = sum(each.read_count for each in stale)
     return {
         "sessions": SESSIONS,
         "guarantees": {
             name: {
                 "holds": answer.holds,
                 "because": answer.because,
-                "operations": [op.as_dict() for op in sorted(answer.shown, key=lambda op: op.invoked)],
+                "operations": [op.as_dict() for op in sorted(answer.evidence, key=lambda op: op.invoked)],
             }
             for name, answer in answers.items()
         },
@@ -103,17 +103,17 @@ def judge(
     }
 
 
-def _together(answers: Sequence[Answer], undecided_keys: int) -> Answer:
+def _together(answers: Sequence[GuaranteeResult], undecided_keys: int) -> GuaranteeResult:
     """Of several objects: one that breaks it decides, then one that is not decided."""
     for answer in sorted(answers, key=lambda each: (each.holds is not False, each.holds is not None)):
         if not answer.holds:
             return answer
     if undecided_keys:
-        return Answer(holds=None, because=f"{undecided_keys} keys are not decided")
-    return Answer(holds=True)
+        return GuaranteeResult(holds=None, because=f"{undecided_keys} keys are not decided")
+    return GuaranteeResult(holds=True)
 
 
-def _sentence(answers: Mapping[str, Answer], worst: Sequence[StaleRead]) -> str:
+def _sentence(answers: Mapping[str, GuaranteeResult], worst: Sequence[StaleRead]) -> str:
     """As an engineer would say it: how stale, what each client still got, and what not."""
     parts = []
     if worst:

@@ -9,13 +9,13 @@ from typing import NamedTuple
 
 from ..explain import phrases
 from ..history import FAIL, OK, Op, freeze
-from .answers import (
+from .definitions import (
     HOLDS,
     MONOTONIC_READS,
     MONOTONIC_WRITES,
     READ_YOUR_WRITES,
     WRITES_FOLLOW_READS,
-    Answer,
+    GuaranteeResult,
     broken,
     by_process,
     undecided,
@@ -41,7 +41,7 @@ class _Read(NamedTuple):
         return at is None or self.places.get(one, at) < at
 
 
-def guarantees(initial: Sequence[Hashable], operations: Sequence[Op]) -> dict[str, Answer]:
+def guarantees(initial: Sequence[Hashable], operations: Sequence[Op]) -> dict[str, GuaranteeResult]:
     """Whether each of the guarantees holds."""
     reads = {op.invoked: read_of(op) for op in operations if op.f == "read" and op.type == OK}
     appended = Counter(initial)
@@ -75,7 +75,7 @@ def telling(operations: Sequence[Op], reads: dict[int, _List]) -> list[Op]:
     return by_size[-1:] if agree else by_size
 
 
-def _own_lost(sessions: Sequence[Sequence[Op]], reads: dict[int, _List]) -> Iterator[Answer]:
+def _own_lost(sessions: Sequence[Sequence[Op]], reads: dict[int, _List]) -> Iterator[GuaranteeResult]:
     """Reads that lack an append of their own session."""
     for session in sessions:
         own: dict[Hashable, Op] = {}
@@ -85,14 +85,14 @@ def _own_lost(sessions: Sequence[Sequence[Op]], reads: dict[int, _List]) -> Iter
             elif own and (lost := own.keys() - set(reads[op.invoked])):
                 first = min((own[item] for item in lost), key=lambda each: each.invoked)
                 yield broken(
-                    f"process {op.process} appended {phrases.value(first.value)} ({phrases.end(first)}) and then read a list "
-                    f"without it ({phrases.end(op)})",
+                    f"process {op.process} appended {phrases.format_value(first.value)} ({phrases.at_end(first)}) and then read a list "
+                    f"without it ({phrases.at_end(op)})",
                     first,
                     op,
                 )
 
 
-def _gone_again(sessions: Sequence[Sequence[Op]], reads: dict[int, _List]) -> Iterator[Answer]:
+def _gone_again(sessions: Sequence[Sequence[Op]], reads: dict[int, _List]) -> Iterator[GuaranteeResult]:
     """Reads that lack what the read before them in their session had."""
     for session in sessions:
         before: _List = ()
@@ -105,26 +105,28 @@ def _gone_again(sessions: Sequence[Sequence[Op]], reads: dict[int, _List]) -> It
                     lost = next((item for item in before if item not in have), None)
                     if lost is not None:
                         yield broken(
-                            f"process {op.process} read a list with {phrases.value(lost)} and then one without it "
-                            f"({phrases.end(op)})",
+                            f"process {op.process} read a list with {phrases.format_value(lost)} and then one without it "
+                            f"({phrases.at_end(op)})",
                             earlier,
                             op,
                         )
                 before, earlier = now, op
 
 
-def _swapped(sessions: Sequence[Sequence[Op]], shown: Sequence[_Read]) -> Iterator[Answer]:
+def _swapped(sessions: Sequence[Sequence[Op]], shown: Sequence[_Read]) -> Iterator[GuaranteeResult]:
     """Reads that have an append of a session without the one before it, or before it. By induction neighbours are enough."""
     for session in sessions:
         appends = [op for op in session if op.f == "append"]
         for one, other in pairwise(appends):
             for read in shown:
                 if not read.has_before(freeze(one.value), freeze(other.value)):
-                    done = f"process {one.process} appended {phrases.value(one.value)} and then {phrases.value(other.value)}"
+                    done = f"process {one.process} appended {phrases.format_value(one.value)} and then {phrases.format_value(other.value)}"
                     yield broken(f"{done}, but {_has(read)}", one, other, read.op)
 
 
-def _before_read(sessions: Sequence[Sequence[Op]], reads: dict[int, _List], shown: Sequence[_Read]) -> Iterator[Answer]:
+def _before_read(
+    sessions: Sequence[Sequence[Op]], reads: dict[int, _List], shown: Sequence[_Read]
+) -> Iterator[GuaranteeResult]:
     """Reads that have an append of a session without what the session had read before it, or before that.
 
     Of what the session had read only that matters which the read in question has last, or not at all.
@@ -140,10 +142,12 @@ def _before_read(sessions: Sequence[Sequence[Op]], reads: dict[int, _List], show
                         if at > latest:
                             last, latest = item, at
                 elif latest >= 0 and not read.has_before(last, freeze(op.value)):
-                    done = f"process {op.process} read a list with {phrases.value(last)} and then appended {phrases.value(op.value)}"
+                    done = f"process {op.process} read a list with {phrases.format_value(last)} and then appended {phrases.format_value(op.value)}"
                     seen = next(each for each in session if each.f == "read" and last in reads[each.invoked])
                     yield broken(f"{done}, but {_has(read)}", seen, op, read.op)
 
 
 def _has(read: _Read) -> str:
-    return f"the read by process {read.op.process} ({phrases.end(read.op)}) has the second without or before the first"
+    return (
+        f"the read by process {read.op.process} ({phrases.at_end(read.op)}) has the second without or before the first"
+    )

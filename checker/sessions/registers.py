@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ..by_key import Selected
+from ..by_key import SelectedOperations
 from ..columns import UNKNOWN
 from ..explain import phrases
 from ..explain.value_lifetimes import BEFORE_ALL
@@ -26,27 +26,27 @@ from ..fast import zones
 from ..history import Op
 from ..models.base import Model
 from ..search import arrays, resolve_info_ops
-from ..search.arrays import NONE, Arrays, Flags, Int64, Refuted
+from ..search.arrays import NONE, BoolArray, Int64Array, ProblemArrays, Refuted
 from ..search.problem import NEVER, Problem
-from .answers import (
+from .definitions import (
     HOLDS,
     MONOTONIC_READS,
     MONOTONIC_WRITES,
     READ_YOUR_WRITES,
     WRITES_FOLLOW_READS,
-    Answer,
+    GuaranteeResult,
     broken,
     undecided,
 )
 from .order import has_order
-from .staleness import MOST_EVENTS, WORST, Stale, StaleRead, oldest, stale_read
+from .staleness import MOST_EVENTS, WORST, StaleRead, StaleReads, oldest, stale_read
 
 
 class _Spans(NamedTuple):
     """Blocks in time: something of each had taken effect at `ends`, not all of it before `starts`."""
 
-    ends: Int64
-    starts: Int64
+    ends: Int64Array
+    starts: Int64Array
 
 
 class _Versions(NamedTuple):
@@ -56,32 +56,32 @@ class _Versions(NamedTuple):
     those of blocks; `in_time`: the updates alone, whatever was read, have an order that respects real time.
     """
 
-    made: Flags
-    block: Int64
-    link: Int64
-    end: Int64
-    of_state: Int64  # the version of each state that was asked for
+    made: BoolArray
+    block: Int64Array
+    link: Int64Array
+    end: Int64Array
+    of_state: Int64Array  # the version of each state that was asked for
     spans: _Spans
-    place: Int64
+    place: Int64Array
     in_time: bool
 
 
 class _Recorded(NamedTuple):
     """What was recorded of each operation; UNKNOWN where it was not."""
 
-    process: Int64
-    invoke_index: Int64
-    invoke_time: Int64
-    return_time: Int64
+    process: Int64Array
+    invoke_index: Int64Array
+    invoke_time: Int64Array
+    return_time: Int64Array
 
 
 class _Register(NamedTuple):
     """The operations as arrays, and as operations for sentences."""
 
     model: Model
-    form: Arrays
+    form: ProblemArrays
     recorded: _Recorded
-    pick: Callable[[Int64], Sequence[Op]]
+    pick: Callable[[Int64Array], Sequence[Op]]
 
     def told(self, number: int, *, wrote: bool) -> tuple[Op, str]:
         """An operation, and the value that it brought, or met."""
@@ -93,12 +93,12 @@ class _Register(NamedTuple):
 
 def _register(model: Model, operations: Sequence[Op]) -> _Register | None:
     """None if some operation does more than to ask for one value and to bring one."""
-    if isinstance(operations, Selected):
+    if isinstance(operations, SelectedOperations):
         columns = operations.columns
-        form = arrays.of_columns(model, columns)
+        form = arrays.from_columns(model, columns)
         if form is not None:
             recorded = (getattr(columns, name)[form.rows] for name in _Recorded._fields)
-            return _Register(model, form, _Recorded(*recorded), operations.pick)
+            return _Register(model, form, _Recorded(*recorded), operations.operations_at)
     problem = Problem(model, operations)
     if None in problem.effects:
         return None
@@ -107,22 +107,26 @@ def _register(model: Model, operations: Sequence[Op]) -> _Register | None:
     others = ([getattr(op, name) for op in problem.operations] for name in _Recorded._fields[1:])
     known = ([UNKNOWN if each is None or not abs(each) < NEVER else int(each) for each in column] for column in others)
     recorded = (np.array(column, np.int64) for column in (processes, *known))
-    return _Register(model, arrays.of_problem(problem), _Recorded(*recorded), lambda rows: problem.named(rows.tolist()))
+    return _Register(
+        model, arrays.from_problem(problem), _Recorded(*recorded), lambda rows: problem.operations_at(rows.tolist())
+    )
 
 
-def placed(model: Model, operations: Sequence[Op], until: int = NEVER) -> tuple[dict[str, Answer], Stale | None]:
+def analyze_register(
+    model: Model, operations: Sequence[Op], until: int = NEVER
+) -> tuple[dict[str, GuaranteeResult], StaleReads | None]:
     """The guarantees, and the stale reads of those that began before the place `until`; None where it can't be known which are."""
     register = _register(model, operations)
     if register is None:
         return undecided("an operation does more than to ask for one value and to bring one"), None
     form = register.form
     # Without their beginnings no operation can contradict another one: an old value is what is asked about.
-    settled = resolve_info_ops.settle(
+    settled = resolve_info_ops.resolve(
         form._replace(rows=np.arange(len(form.rows)), invoked=np.zeros_like(form.invoked))
     )
     assert not isinstance(settled, Refuted)
     why = _repeated(register, settled)
-    blocks = None if why else zones.laid_out(settled)
+    blocks = None if why else zones.build_blocks(settled)
     if not isinstance(blocks, zones.Blocks):
         return undecided(why or "the updates have no order: cas in a ring"), None
     found = _versions(form, settled, blocks)
@@ -130,10 +134,10 @@ def placed(model: Model, operations: Sequence[Op], until: int = NEVER) -> tuple[
     return _Sessions(register, found).guarantees(), stale
 
 
-def _repeated(register: _Register, settled: Arrays) -> str:
+def _repeated(register: _Register, settled: ProblemArrays) -> str:
     """Why some value that was met is no version, or has no single successor; empty if each is one."""
-    makers = np.bincount(settled.produces[settled.produces != NONE], minlength=settled.states)
-    makers[settled.initial] += 1
+    makers = np.bincount(settled.produces[settled.produces != NONE], minlength=settled.state_count)
+    makers[settled.initial_state] += 1
     asks = np.flatnonzero(settled.requires != NONE)
     odd = asks[makers[settled.requires[asks]] != 1]
     if len(odd):
@@ -147,7 +151,7 @@ def _repeated(register: _Register, settled: Arrays) -> str:
     return f"{register.told(int(settled.rows[again[0]]), wrote=False)[1]} was replaced by two cas" if len(again) else ""
 
 
-def _versions(form: Arrays, settled: Arrays, blocks: zones.Blocks) -> _Versions:
+def _versions(form: ProblemArrays, settled: ProblemArrays, blocks: zones.Blocks) -> _Versions:
     count = len(form.rows)
     made = np.zeros(count + 1, np.bool_)
     kept = settled.rows[settled.produces != NONE]
@@ -157,11 +161,11 @@ def _versions(form: Arrays, settled: Arrays, blocks: zones.Blocks) -> _Versions:
     block[roots] = np.arange(1, len(roots) + 1)
     takers = kept[form.requires[kept] != NONE]
     block[takers], link[takers] = blocks.block[form.requires[takers]], blocks.link[form.requires[takers]] + 1
-    of_state = np.full(form.states, count, np.int64)
+    of_state = np.full(form.state_count, count, np.int64)
     of_state[form.produces[kept]] = kept
-    of_state[form.initial] = count
+    of_state[form.initial_state] = count
     asks = np.flatnonzero((form.requires != NONE) & (form.returned != NEVER))
-    first = np.full(form.states, NEVER, np.int64)
+    first = np.full(form.state_count, NEVER, np.int64)
     np.minimum.at(first, form.requires[asks], form.returned[asks])
     end = np.full(count + 1, BEFORE_ALL, np.int64)
     end[kept] = np.minimum(form.returned[kept], first[form.produces[kept]])
@@ -186,7 +190,7 @@ def _versions(form: Arrays, settled: Arrays, blocks: zones.Blocks) -> _Versions:
     return _Versions(made, block, link, end, of_state, spans, place, in_time)
 
 
-def _has_order(spans: _Spans, place: Int64, edges: Int64) -> bool:
+def _has_order(spans: _Spans, place: Int64Array, edges: Int64Array) -> bool:
     """`has_order` of all blocks with these edges between blocks, shape (n, 2)."""
     back = edges[place[edges[:, 0]] > place[edges[:, 1]]]
     order = np.argsort(spans.ends, kind="stable")
@@ -221,7 +225,7 @@ class _Sessions:
         self._op, self._wrote, self._version = op[order], wrote[order], version[order]
         self._session = session[self._op]
 
-    def guarantees(self) -> dict[str, Answer]:
+    def guarantees(self) -> dict[str, GuaranteeResult]:
         """Whether each of the guarantees holds. Neighbours are enough: by time, earlier versions stand before them."""
         reads, writes = np.flatnonzero(~self._wrote), np.flatnonzero(self._wrote)
         last = np.maximum.accumulate(np.where(self._wrote, np.arange(len(self._op)), -1))[reads]
@@ -239,7 +243,7 @@ class _Sessions:
             WRITES_FOLLOW_READS: self._judged(reads, next_write, spans),
         }
 
-    def _judged(self, one: Int64, other: Int64, spans: _Spans) -> Answer:
+    def _judged(self, one: Int64Array, other: Int64Array, spans: _Spans) -> GuaranteeResult:
         """Pairs of steps, those of which one is missing (-1) or that are of two sessions left out."""
         kept = (one >= 0) & (other >= 0)
         kept &= self._session[one] == self._session[other]
@@ -264,11 +268,11 @@ class _Sessions:
         wrote = bool(self._wrote[step])
         op, value = self._register.told(int(self._op[step]), wrote=wrote)
         if wrote:
-            return op, value, f"wrote {value} (invoked {phrases.start(op)})"
-        return op, value, f"{'read' if op.f == 'read' else 'met'} {value} ({phrases.end(op)})"
+            return op, value, f"wrote {value} (invoked {phrases.at_start(op)})"
+        return op, value, f"{'read' if op.f == 'read' else 'met'} {value} ({phrases.at_end(op)})"
 
 
-def _sessions(process: Int64, unanswered: Flags) -> Int64:
+def _sessions(process: Int64Array, unanswered: BoolArray) -> Int64Array:
     """A number for the session of each operation, as `by_process` in `answers.py` has them: one ends with an operation that was not answered."""
     order = np.argsort(process, kind="stable")
     before = np.zeros(len(process), np.int64)  # operations of whomever, by process, that were not answered
@@ -276,7 +280,7 @@ def _sessions(process: Int64, unanswered: Flags) -> Int64:
     return np.unique(process, return_inverse=True)[1] * (len(process) + 1) + before
 
 
-def _stale(register: _Register, found: _Versions, until: int) -> Stale:
+def _stale(register: _Register, found: _Versions, until: int) -> StaleReads:
     """The stale reads that began before the place `until`, and the stalest of them."""
     form, recorded, count = register.form, register.recorded, len(register.form.rows)
     updates = np.flatnonzero(found.made[:count])
@@ -310,10 +314,10 @@ def _stale(register: _Register, found: _Versions, until: int) -> Stale:
         when, what = (None if time == UNKNOWN else time for time in times)
         counted.append(stale_read(op, when, what, sure, int(possible.sum())))
     events = recorded.invoke_index[looks[:MOST_EVENTS]]
-    return Stale(len(looks), sorted(counted, key=oldest), events[events != UNKNOWN].tolist())
+    return StaleReads(len(looks), sorted(counted, key=oldest), events[events != UNKNOWN].tolist())
 
 
-def _last_least(column: Int64) -> Int64:
+def _last_least(column: Int64Array) -> Int64Array:
     """For each place where the least number up to there last stood."""
     least = np.minimum.accumulate(column)
     return np.maximum.accumulate(np.where(column == least, np.arange(len(column)), -1))

@@ -36,10 +36,10 @@ class StaleRead(msgspec.Struct, frozen=True):
     versions_at_most: int
 
 
-class Stale(NamedTuple):
+class StaleReads(NamedTuple):
     """How many reads were stale, the stalest, and the numbers of the events at which they were invoked, as far as these have one."""
 
-    reads: int
+    read_count: int
     worst: list[StaleRead]
     events: list[int]
 
@@ -61,7 +61,7 @@ class _Look(NamedTuple):
     replaced: Update
 
 
-def of_list(operations: Sequence[Op], until: int = NEVER) -> Stale | None:
+def of_list(operations: Sequence[Op], until: int = NEVER) -> StaleReads | None:
     """The stale reads of a list: those without an element whose append had been answered, or been read, before they began.
 
     None where an element was read before it was appended, or where reads do not agree and there are too many to compare. If they do not agree, only
@@ -95,7 +95,7 @@ def of_list(operations: Sequence[Op], until: int = NEVER) -> Stale | None:
     worst = sorted(looks, key=_by_time)[:WORST]
     counted = [_list_read(look.op, look.replaced, ordered, set(lists[look.op.invoked])) for look in worst]
     events = [look.op.invoke_index for look in looks[:MOST_EVENTS] if look.op.invoke_index is not None]
-    return Stale(len(looks), sorted(counted, key=oldest), events)
+    return StaleReads(len(looks), sorted(counted, key=oldest), events)
 
 
 def _continued(lists: Collection[tuple[Hashable, ...]]) -> set[tuple[Hashable, ...]]:

@@ -11,20 +11,20 @@ from __future__ import annotations
 import contextlib
 from typing import Any, NamedTuple
 
-from ..budget import Meter, OutOfBudgetError
+from ..budget import BudgetMeter, OutOfBudgetError
 from ..explain import rules
 from ..history import History
 from ..verdict import INVALID, UNKNOWN, VALID, Verdict
-from . import consistency, cycles, explain, list_append, lost_writes, orders, rw_register, visibility
-from .constraints import ANY_CYCLE, Facts
-from .cycles import Cycle, Cycles
+from . import consistency, cycles, explain, list_append, lost_writes, order_search, rw_register, visibility
+from .constraints import ANY_CYCLE, OrderFacts
+from .cycles import Cycle, CycleReport
 from .explain import Refutation
-from .findings import Anomaly, Example, Findings
-from .graph import Graph
+from .findings import Anomaly, AnomalyExample, Findings
+from .graph import DependencyGraph
 from .kernels import RW
-from .table import Table, table_of
+from .table import TransactionTable, build_table
 
-WAY = "dependency graph"
+ALGORITHM_NAME = "dependency graph"
 _CALLED = {
     rules.LOST_WRITE: ", an acknowledged write that is gone",
     "G-single-realtime": ", a stale read",
@@ -39,17 +39,19 @@ class Analysis:
     `refutation` shows that a model does not hold, although no cycle of certain edges does.
     """
 
-    def __init__(self, findings: Findings, found: Cycles, unknown: str, refutation: Refutation | None = None) -> None:
+    def __init__(
+        self, findings: Findings, found: CycleReport, unknown: str, refutation: Refutation | None = None
+    ) -> None:
         self.findings = findings
         self.cycles = found
         self.unknown = unknown
         self.refutation = refutation
         self.anomalies = dict(findings.anomalies)
         if refutation:
-            example = Example(tuple(refutation.rows), refutation.sentence)
+            example = AnomalyExample(tuple(refutation.rows), refutation.sentence)
             self.anomalies[refutation.kind] = Anomaly(refutation.kind, 1, [example])
 
-    def kinds(self) -> dict[str, int]:
+    def anomaly_counts(self) -> dict[str, int]:
         """Anomalies by kind with their counts, the worst first: cycles by the components that show them, others one by one."""
         counts = {kind: anomaly.count for kind, anomaly in self.anomalies.items()}
         for kind, count in self.cycles.counts.items():
@@ -57,15 +59,17 @@ class Analysis:
         return {kind: counts[kind] for kind in sorted(counts, key=rules.severity)}
 
 
-def analyse(history: History, meter: Meter, *, of_lists: bool, linearizable_keys: bool = False) -> Analysis:
+def analyze_history(
+    history: History, meter: BudgetMeter, *, of_lists: bool, linearizable_keys: bool = False
+) -> Analysis:
     """Infers and searches a history of appends and reads of lists, or of writes and reads of registers.
 
     Raises `HistoryError` on what is none.
     """
-    found = Cycles()
-    findings = Findings(Table(history.operations))
+    found = CycleReport()
+    findings = Findings(TransactionTable(history.operations))
     try:
-        table = table_of(history, meter, of_lists=of_lists)
+        table = build_table(history, meter, of_lists=of_lists)
         # A dozen columns of micro-operations, and as many of edges, are held at once.
         meter.spend(1, 8 * (len(table.elements) + 16 * len(table.kind)))
         findings = Findings(table)
@@ -76,7 +80,7 @@ def analyse(history: History, meter: Meter, *, of_lists: bool, linearizable_keys
         return Analysis(findings, found, findings.unclear)
     try:
         meter.spend(1 + len(table.kind) // 64)
-        cycles.find(Graph(table, findings.edges), findings.committed, found, meter)
+        cycles.find_cycles(DependencyGraph(table, findings.edges), findings.committed, found, meter)
     except OutOfBudgetError as error:
         return Analysis(findings, found, f"{error} while cycles were searched")
     return Analysis(findings, found, "")
@@ -87,12 +91,12 @@ class Decision(NamedTuple):
 
     verdict: str
     reason: str = ""
-    without_order: Facts | None = None
+    without_order: OrderFacts | None = None
 
 
-def decide(analysis: Analysis, asked: str, meter: Meter) -> Decision:
+def decide_consistency(analysis: Analysis, asked: str, meter: BudgetMeter) -> Decision:
     """Whether the consistency model holds, without an explanation."""
-    kinds, findings, question = analysis.kinds(), analysis.findings, consistency.question(asked)
+    kinds, findings, question = analysis.anomaly_counts(), analysis.findings, consistency.order_query(asked)
     if any(consistency.forbids(asked, kind) for kind in kinds):
         return Decision(INVALID)
     # A search that was cut short may have missed the kind that this model forbids: what it did not find is not known.
@@ -109,8 +113,8 @@ def decide(analysis: Analysis, asked: str, meter: Meter) -> Decision:
     if not question.kind or findings.facts is None or serial:
         return Decision(VALID)
     try:
-        left = orders.contradiction(findings.facts(), question.kind, question.suffix, meter)
-    except (OutOfBudgetError, orders.UndecidedError) as error:
+        left = order_search.find_unorderable_subset(findings.facts(), question.kind, question.suffix, meter)
+    except (OutOfBudgetError, order_search.UndecidedError) as error:
         reason = (
             f"the reads do not show the order of all writes, and the search for an order that is {asked} found none: {error}. "
             "Anomalies that do not depend on this order are excluded"
@@ -123,10 +127,10 @@ def decide(analysis: Analysis, asked: str, meter: Meter) -> Decision:
     return Decision(INVALID, "", left)
 
 
-def verdict(analysis: Analysis, model: str, asked: str, meter: Meter) -> Verdict:
+def build_verdict(analysis: Analysis, model: str, asked: str, meter: BudgetMeter) -> Verdict:
     """The verdict for the consistency model that was asked for, with its explanation."""
-    decision = decide(analysis, asked, meter)
-    if decision.verdict == UNKNOWN and consistency.question(asked).instead and not analysis.unknown:
+    decision = decide_consistency(analysis, asked, meter)
+    if decision.verdict == UNKNOWN and consistency.order_query(asked).instead and not analysis.unknown:
         with contextlib.suppress(OutOfBudgetError):
             if anomaly := visibility.find(analysis.findings, analysis.cycles, asked, meter):
                 analysis.anomalies[anomaly.kind] = anomaly
@@ -137,7 +141,7 @@ def verdict(analysis: Analysis, model: str, asked: str, meter: Meter) -> Verdict
     if decision.verdict == INVALID and consistency.forbids(asked, rules.LOST_WRITE):
         lost = lost_writes.find(analysis.findings, meter)
         analysis.anomalies |= {lost.kind: lost} if lost else {}
-    kinds = analysis.kinds()
+    kinds = analysis.anomaly_counts()
     broken = [kind for kind in kinds if consistency.forbids(asked, kind)]
     table = analysis.findings.table
     holds = {VALID: True, INVALID: False}.get(decision.verdict)
@@ -145,10 +149,10 @@ def verdict(analysis: Analysis, model: str, asked: str, meter: Meter) -> Verdict
         verdict=decision.verdict,
         reason=decision.reason,
         model=model,
-        way=WAY,
+        way=ALGORITHM_NAME,
         operations=len(table.operations),
         anomalies=_rows(analysis, broken),
-        consistency={"asked": asked, "holds": holds, **consistency.placed(kinds)},
+        consistency={"asked": asked, "holds": holds, **consistency.summarize_models(kinds)},
     )
     if broken:
         cycle = _shown(analysis, broken)
@@ -191,8 +195,8 @@ def _listed(kinds: dict[str, int]) -> str:
 
 def _explanation(analysis: Analysis, broken: list[str], cycle: Cycle | None, asked: str) -> str:
     """What was found, the first example of each kind without a cycle, the shortest cycle, and what may still hold."""
-    kinds = analysis.kinds()
-    placed = consistency.placed(kinds)
+    kinds = analysis.anomaly_counts()
+    placed = consistency.summarize_models(kinds)
     left = f"; it may still be {', '.join(placed['may_hold'])}" if placed["may_hold"] else ""
     lines = [f"Not {asked}: {_listed({kind: kinds[kind] for kind in broken})}{left}."]
     for kind in broken:
@@ -203,7 +207,7 @@ def _explanation(analysis: Analysis, broken: list[str], cycle: Cycle | None, ask
         lines.append(analysis.refutation.told())
     elif cycle:
         lines.append(f"{cycle.kind}:")
-        lines.append(explain.told(cycle, analysis.findings))
+        lines.append(explain.describe_cycle(cycle, analysis.findings))
     lines += [f"({each})" for each in analysis.cycles.capped]
     return "\n".join(lines)
 
@@ -211,7 +215,7 @@ def _explanation(analysis: Analysis, broken: list[str], cycle: Cycle | None, ask
 def _rows(analysis: Analysis, broken: list[str]) -> dict[str, Any]:
     """Each kind of anomaly as JSON: how many, whether the model forbids it, sentences, and the shortest cycle."""
     rows: dict[str, Any] = {}
-    for kind, count in analysis.kinds().items():
+    for kind, count in analysis.anomaly_counts().items():
         row: dict[str, Any] = {"count": count, "forbidden": kind in broken}
         anomaly = analysis.anomalies.get(kind)
         if anomaly:

@@ -134,7 +134,7 @@ _JUDGED_BY = {
 """Models that forbid more than the anomalies above say, and the next stronger one of which all is said: what has that one has them."""
 
 
-class Question(NamedTuple):
+class OrderQuery(NamedTuple):
     """What has to be shown for a model to hold: that an order of versions closes no cycle up to `kind`, with edges of `suffix`.
 
     `kind` is empty if the order of versions does not matter. `instead` is the stronger model that is shown to hold, if it is not
@@ -146,15 +146,15 @@ class Question(NamedTuple):
     instead: str = ""
 
 
-def question(model: str) -> Question:
+def order_query(model: str) -> OrderQuery:
     instead = _JUDGED_BY.get(model, "")
     forbidden = _forbidden_by(instead or model)
     kind = next((kind for kind in (ANY_CYCLE, NONADJACENT, SINGLE) if kind in forbidden), "")
     suffix = next((suffix for suffix in (REALTIME, PROCESS) if kind + suffix in forbidden), "")
-    return Question(kind, suffix, instead)
+    return OrderQuery(kind, suffix, instead)
 
 
-def canonical(name: str) -> str:
+def canonical_name(name: str) -> str:
     """The usual name of a model. Raises `ModelError` where there is none, naming the nearest known."""
     model = ALIASES.get(name, name)
     if model not in WEAKER:
@@ -170,7 +170,7 @@ def forbids(model: str, anomaly: str) -> bool:
     return not _with_implied(anomaly).isdisjoint(_forbidden_by(model))
 
 
-def placed(anomalies: Iterable[str]) -> Mapping[str, list[str]]:
+def summarize_models(anomalies: Iterable[str]) -> Mapping[str, list[str]]:
     """What these anomalies leave of the models: `not`, the weakest that are ruled out; `all_not`, all of them; `may_hold`, the strongest left."""
     ruled_out, weakest, strongest = _placed(frozenset(anomalies))
     return {"not": list(weakest), "all_not": list(ruled_out), "may_hold": list(strongest)}
@@ -196,7 +196,7 @@ def _forbidden_by(model: str) -> frozenset[str]:
 
 
 def _with_implied(anomaly: str) -> set[str]:
-    kind, suffix = split(anomaly)
+    kind, suffix = split_suffix(anomaly)
     found = {anomaly}
     for implied in _IMPLIED.get(kind, ()):
         found |= _with_implied(implied + suffix)
@@ -205,7 +205,7 @@ def _with_implied(anomaly: str) -> set[str]:
     return found
 
 
-def split(anomaly: str) -> tuple[str, str]:
+def split_suffix(anomaly: str) -> tuple[str, str]:
     """The kind of an anomaly, and what its cycle needs besides."""
     suffix = next((each for each in (PROCESS, REALTIME) if anomaly.endswith(each)), "")
     return anomaly.removesuffix(suffix), suffix

@@ -16,7 +16,7 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from .table import NEVER, Table
+from .table import NEVER, TransactionTable
 
 INITIAL = -1
 """Stands for the writer of the initial versions."""
@@ -25,7 +25,7 @@ SINGLE, NONADJACENT, ANY_CYCLE = "G-single", "G-nonadjacent", "G2-item"
 PROCESS, REALTIME = "-process", "-realtime"
 
 
-class Read(NamedTuple):
+class ExternalRead(NamedTuple):
     """A read of a version that another transaction left (rows of the table), or of the initial one."""
 
     reader: int
@@ -33,7 +33,7 @@ class Read(NamedTuple):
     writer: int
 
 
-class Ordered(NamedTuple):
+class WriteOrder(NamedTuple):
     """Two writers of a key (rows of the table) whose versions are known to be in this order."""
 
     key: int
@@ -41,18 +41,18 @@ class Ordered(NamedTuple):
     later: int
 
 
-class Facts(NamedTuple):
+class OrderFacts(NamedTuple):
     """What is certain: who read whose version, who left a version of which key (key and row), and which versions are ordered."""
 
-    table: Table
-    reads: list[Read]
+    table: TransactionTable
+    reads: list[ExternalRead]
     writes: list[tuple[int, int]]
-    ordered: list[Ordered]
+    ordered: list[WriteOrder]
 
-    def part(self, rows: Collection[int]) -> Facts:
+    def part(self, rows: Collection[int]) -> OrderFacts:
         """What is left if nothing is known of all other transactions: an order that fits the whole fits this as well."""
         kept = set(rows)
-        return Facts(
+        return OrderFacts(
             self.table,
             [each for each in self.reads if each.reader in kept and (each.writer in kept or each.writer == INITIAL)],
             [each for each in self.writes if each[1] in kept],
@@ -64,7 +64,7 @@ class Facts(NamedTuple):
         return sorted({each.reader for each in self.reads} | {row for _, row in self.writes})
 
 
-class Constraints:
+class OrderConstraints:
     """Nodes that need a serial order, and `edges` between them that are certain.
 
     `writers` are, for each key, the nodes that install a version of it; `readers` are those that read the version of a writer:
@@ -73,7 +73,7 @@ class Constraints:
     probably ran.
     """
 
-    def __init__(self, facts: Facts, kind: str, suffix: str) -> None:
+    def __init__(self, facts: OrderFacts, kind: str, suffix: str) -> None:
         table, rows = facts.table, facts.rows()
         self._rows = rows
         self.serial = kind != SINGLE
@@ -120,7 +120,9 @@ class Constraints:
         places = dict.fromkeys(node // self._width for node in nodes)
         return [self._rows[place] for place in places if place < len(self._rows)]
 
-    def _join_sessions(self, table: Table, rows: list[int], begins: dict[int, int], commits: dict[int, int]) -> None:
+    def _join_sessions(
+        self, table: TransactionTable, rows: list[int], begins: dict[int, int], commits: dict[int, int]
+    ) -> None:
         """Each process runs one transaction after the other."""
         latest: dict[int, int] = {}
         for row in rows:
@@ -129,7 +131,9 @@ class Constraints:
                 self.edges.append((commits[latest[process]], begins[row]))
             latest[process] = row
 
-    def _join_in_time(self, table: Table, rows: list[int], begins: dict[int, int], commits: dict[int, int]) -> None:
+    def _join_in_time(
+        self, table: TransactionTable, rows: list[int], begins: dict[int, int], commits: dict[int, int]
+    ) -> None:
         """A transaction that returned precedes those that began later: a chain of moments has the paths of all these pairs."""
         returned = sorted((int(table.returned[row]), row) for row in rows if table.returned[row] < NEVER)
         moment = len(self.ranks) - 1
@@ -145,7 +149,7 @@ class Constraints:
             if passed:
                 self.edges.append((moment, begins[row]))
 
-    def _join_versions_in_time(self, facts: Facts, begins: dict[int, int], commits: dict[int, int]) -> None:
+    def _join_versions_in_time(self, facts: OrderFacts, begins: dict[int, int], commits: dict[int, int]) -> None:
         """A version that was written or read before another one was met for the last time is the earlier one.
 
         That follows from the rest, but a search that has to find it out looks at all transactions in between. A chain for each key has the

@@ -17,10 +17,10 @@ from __future__ import annotations
 import msgspec
 import numpy as np
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from . import kernels
-from .graph import Graph, Rows
-from .jit import parts_of, run
+from .graph import CsrGraph, DependencyGraph
+from .jit import parts_of, run_kernel
 from .kernels import ANY, FREE, NONADJACENT, ONE, PAIR, PROCESS, REALTIME, RW, WR, WW
 from .table import NEVER, Ints
 
@@ -36,7 +36,7 @@ _FEW_STARTS = 64
 """From so many edges cycles are searched in one go; more of them are taken in rounds (`_Component.cycle`)."""
 
 
-class Step(msgspec.Struct, frozen=True):
+class CycleStep(msgspec.Struct, frozen=True):
     """One edge of a cycle between transactions (rows of the table); `note` and `end` are the micro-operations at its two ends.
 
     They are one and the same but where the edge leads through auxiliary nodes.
@@ -53,10 +53,10 @@ class Cycle(msgspec.Struct, frozen=True):
     """A cycle: its kind, and its steps; each begins where the one before it ends, the first where the last one ends."""
 
     kind: str
-    steps: tuple[Step, ...]
+    steps: tuple[CycleStep, ...]
 
 
-class Cycles(msgspec.Struct):
+class CycleReport(msgspec.Struct):
     """What was found: for each kind how many components show it, and the shortest cycle seen; `capped` are searches that were cut short."""
 
     counts: dict[str, int] = {}
@@ -103,7 +103,7 @@ _INSTEAD = {"G1c": ("G0",), "G-nonadjacent": ("G-single",), "G2-item": ("G-singl
 """What makes the search for a kind needless in a component: there the kind is implied by a worse one."""
 
 
-def find(graph: Graph, committed: Ints, found: Cycles, meter: Meter) -> None:
+def find_cycles(graph: DependencyGraph, committed: Ints, found: CycleReport, meter: BudgetMeter) -> None:
     """Finds the kinds of cycles of the graph. Raises `OutOfBudgetError` where the budget ends; what was `found` stays."""
     _spend(meter, graph)
     if graph.components(_ALL)[1] < graph.nodes:
@@ -126,12 +126,12 @@ def find(graph: Graph, committed: Ints, found: Cycles, meter: Meter) -> None:
             _in_real_time(graph, kind, found, meter)
 
 
-def _spend(meter: Meter, graph: Rows) -> None:
+def _spend(meter: BudgetMeter, graph: CsrGraph) -> None:
     """A pass over the graph: 64 edges count as a step, and its columns as held."""
     meter.spend(1 + len(graph.target) // 64, 8 * (8 * graph.nodes + 5 * len(graph.target)))
 
 
-def _closable(graph: Graph, extra: int) -> list[str]:
+def _closable(graph: DependencyGraph, extra: int) -> list[str]:
     """The kinds that have no cycle along edges of the graph, so that more edges may still close one.
 
     Each is decided in linear time by strongly connected components of the edges that the kind may walk: for G-nonadjacent those of the
@@ -148,7 +148,7 @@ def _closable(graph: Graph, extra: int) -> list[str]:
     return kinds
 
 
-def _states(graph: Rows, extra: int) -> Rows:
+def _states(graph: CsrGraph, extra: int) -> CsrGraph:
     """The graph of the states of a walk with no two adjacent rw: v for "at v, any edge may follow", `nodes` + v for "no rw may"."""
     count = graph.nodes
     rw, free = graph.kind == RW, graph.kind == FREE
@@ -160,10 +160,12 @@ def _states(graph: Rows, extra: int) -> Rows:
     ahead = np.where(rw, graph.target + count, graph.target)
     source = np.concatenate([graph.source[every], graph.source[some] + count])
     target = np.concatenate([ahead[every], np.where(free, graph.target + count, graph.target)[some]])
-    return Rows(source, target, np.concatenate([graph.kind[every], graph.kind[some]]), nodes=2 * count, real=graph.real)
+    return CsrGraph(
+        source, target, np.concatenate([graph.kind[every], graph.kind[some]]), nodes=2 * count, real=graph.real
+    )
 
 
-def _late(graph: Graph, closable: list[str]) -> list[str]:
+def _late(graph: DependencyGraph, closable: list[str]) -> list[str]:
     """Those of these kinds that one edge of real time closes: there is a walk of the kind to what had returned before."""
     if not closable or not len(_too_early(graph, closable[-1])[0]):
         return []  # walks of the last kind may be walks of the others as well
@@ -173,9 +175,9 @@ def _late(graph: Graph, closable: list[str]) -> list[str]:
     return [kind for kind in closable if kind in late]
 
 
-def _too_early(graph: Graph, kind: str) -> tuple[Ints, Ints]:
+def _too_early(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints]:
     """The transactions that lead, by walks of this kind, to one that had returned before they began; and when that was."""
-    rows: Rows = graph
+    rows: CsrGraph = graph
     returned = graph.returns()
     base = {"G0": WW, "G1c": _FLOW, "G-single": _FLOW}.get(kind, _ALL)
     if kind == "G-nonadjacent":
@@ -185,13 +187,15 @@ def _too_early(graph: Graph, kind: str) -> tuple[Ints, Ints]:
     plain, once = (np.full(rows.nodes, NEVER, np.int64) for _ in range(2))
     net = kernels.Net(rows.first, rows.target, rows.kind, np.zeros(0, np.int32), returned)
     for _ in range(2 if kind == "G-single" else 1):
-        run(kernels.earliest_returns, net, order, base, plain, once)
+        run_kernel(kernels.earliest_returns, net, order, base, plain, once)
     earliest = (once if kind == "G-single" else plain)[: graph.real]
     late = np.flatnonzero(earliest < graph.table.invoked)
     return late, earliest[late]
 
 
-def _in_components(graph: Graph, kinds: list[str], extra: int, found: Cycles, meter: Meter) -> None:
+def _in_components(
+    graph: DependencyGraph, kinds: list[str], extra: int, found: CycleReport, meter: BudgetMeter
+) -> None:
     """Cycles of these kinds in each strongly connected component; `extra` are edges that they may walk as well."""
     level = max(_SOUGHT[kind].level for kind in kinds) | extra
     component, count = graph.components(level)
@@ -220,7 +224,7 @@ def _in_components(graph: Graph, kinds: list[str], extra: int, found: Cycles, me
 class _Component:
     """One strongly connected component of a graph, and the columns that searches in it use."""
 
-    def __init__(self, graph: Graph, nodes: Ints, extra: int, found: Cycles, meter: Meter) -> None:
+    def __init__(self, graph: DependencyGraph, nodes: Ints, extra: int, found: CycleReport, meter: BudgetMeter) -> None:
         self.graph = graph
         self.part, self.places = graph.part(nodes)
         self.extra = extra
@@ -261,7 +265,7 @@ class _Component:
                 break  # no cycle is shorter than one of two transactions
             if len(starts):
                 kinds[some] = 0
-                rest = Rows(part.source, part.target, kinds, part.nodes, part.real)
+                rest = CsrGraph(part.source, part.target, kinds, part.nodes, part.real)
                 _spend(self.meter, rest)
                 component, starts = self._on_cycles(rest, level, starts)
                 size *= 4
@@ -272,7 +276,7 @@ class _Component:
         return self._closed(best) if best else None
 
     @staticmethod
-    def _on_cycles(rows: Rows, mask: int, edges: Ints) -> tuple[Ints, Ints]:
+    def _on_cycles(rows: CsrGraph, mask: int, edges: Ints) -> tuple[Ints, Ints]:
         """The components over edges of these kinds, and those of the given edges that lie inside one."""
         component, _ = rows.components(mask)
         return component, edges[component[rows.source[edges]] == component[rows.target[edges]]]
@@ -297,13 +301,13 @@ class _Component:
         steps = _steps(self.graph, [int(self.places[edge]) for edge in edges])
         if len({step.source for step in steps}) < len(steps):
             return None
-        return Cycle(name_of(steps), steps)
+        return Cycle(classify_cycle(steps), steps)
 
 
 class _Walk:
     """Searches for shortest paths in one graph, with the columns that they need."""
 
-    def __init__(self, rows: Rows, returned: Ints | None = None) -> None:
+    def __init__(self, rows: CsrGraph, returned: Ints | None = None) -> None:
         self.rows = rows
         self.returned = np.full(rows.real, NEVER, np.int64) if returned is None else returned
         self.looked_at = 0
@@ -318,27 +322,27 @@ class _Walk:
         net = kernels.Net(rows.first, rows.target, rows.kind, component, self.returned)
         ends = [each.astype(np.int64) for each in (starts, goals, limits)]
         how = kernels.Walk(sought.mode, base, sought.entered, sought.accepted)
-        size = run(kernels.shortest, *ends, net, how, kernels.Search(*[*self._columns, work]))
+        size = run_kernel(kernels.shortest, *ends, net, how, kernels.Search(*[*self._columns, work]))
         path = self._columns[-1]
         self.looked_at = most - int(work[0])
         self._stamp = int(work[1])
         return path[:size][::-1].tolist(), int(work[2])
 
 
-def _steps(graph: Graph, edges: list[int]) -> tuple[Step, ...]:
+def _steps(graph: DependencyGraph, edges: list[int]) -> tuple[CycleStep, ...]:
     """Edges as steps between transactions: auxiliary nodes are passed over, and a step is of the kind that led into the first."""
-    steps: list[Step] = []
+    steps: list[CycleStep] = []
     begun = edges[0]
     for edge in edges:
         if graph.source[edge] < graph.real:
             begun = edge
         if graph.target[edge] < graph.real:
             ends = int(graph.source[begun]), int(graph.target[edge])
-            steps.append(Step(*ends, int(graph.kind[begun]), int(graph.note[begun]), int(graph.note[edge])))
+            steps.append(CycleStep(*ends, int(graph.kind[begun]), int(graph.note[begun]), int(graph.note[edge])))
     return tuple(steps)
 
 
-def name_of(steps: tuple[Step, ...]) -> str:
+def classify_cycle(steps: tuple[CycleStep, ...]) -> str:
     """The kind of a cycle by its edges."""
     kinds = [step.kind for step in steps]
     suffix = "-realtime" if REALTIME in kinds else "-process" if PROCESS in kinds else ""
@@ -350,7 +354,7 @@ def name_of(steps: tuple[Step, ...]) -> str:
     return ("G2-item" if adjacent else "G-nonadjacent") + suffix
 
 
-def _in_real_time(graph: Graph, kind: str, found: Cycles, meter: Meter) -> None:
+def _in_real_time(graph: DependencyGraph, kind: str, found: CycleReport, meter: BudgetMeter) -> None:
     """A short cycle of this kind that one edge of real time closes, unless a worse kind says as much."""
     if any(f"{worse}-realtime" in found.counts for worse in _INSTEAD.get(kind, ())):
         return
@@ -366,8 +370,8 @@ def _in_real_time(graph: Graph, kind: str, found: Cycles, meter: Meter) -> None:
     walk = _Walk(graph, graph.table.returned)
     edges, _ = walk.shortest(some, goals, graph.table.invoked[some], component, sought, sought.base, _WORK)
     steps = _steps(graph, edges)
-    closed = (*steps, Step(steps[-1].target, steps[0].source, REALTIME))
-    found.add(Cycle(name_of(closed), closed), _windows(returned, invoked))
+    closed = (*steps, CycleStep(steps[-1].target, steps[0].source, REALTIME))
+    found.add(Cycle(classify_cycle(closed), closed), _windows(returned, invoked))
 
 
 def _windows(begin: Ints, end: Ints) -> int:

@@ -10,16 +10,17 @@ from __future__ import annotations
 import itertools
 from typing import Any, NamedTuple
 
-from ..budget import Budget, Meter
+from ..budget import Budget, BudgetMeter
 from ..explain import phrases
 from ..history import INFO, OK, Op
-from . import consistency, kernels, orders
-from .constraints import INITIAL, Facts, Ordered, Read
-from .cycles import Cycle, Cycles, Step, find
+from . import consistency, kernels
+from . import order_search as orders
+from .constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
+from .cycles import Cycle, CycleReport, CycleStep, find_cycles
 from .findings import Findings
-from .graph import Edges, Graph
+from .graph import DependencyGraph, EdgeList
 from .kernels import PROCESS, REALTIME, RW, WR, WW
-from .table import NIL, READ, WRITE, Table
+from .table import NIL, READ, WRITE, TransactionTable
 
 _SHOWN = 12
 """Micro-operations of one transaction that are told."""
@@ -28,7 +29,7 @@ _TOLD = 16
 _NAMES = {WW: "ww", WR: "wr", RW: "rw", PROCESS: "process", REALTIME: "realtime"}
 
 
-def told(cycle: Cycle, findings: Findings) -> str:
+def describe_cycle(cycle: Cycle, findings: Findings) -> str:
     """The cycle as Elle tells it: the transactions, why each precedes the next one, and why that cannot be."""
     steps, names = _named(cycle)
     left_out = range(_TOLD, len(steps) - 2) if len(steps) > _TOLD + 3 else range(0)
@@ -47,12 +48,12 @@ def told(cycle: Cycle, findings: Findings) -> str:
     return "\n".join(parts)
 
 
-def _named(cycle: Cycle) -> tuple[tuple[Step, ...], dict[int, str]]:
+def _named(cycle: Cycle) -> tuple[tuple[CycleStep, ...], dict[int, str]]:
     steps = closing_last(cycle)
     return steps, {step.source: f"T{number}" for number, step in enumerate(steps, 1)}
 
 
-def closing_last(cycle: Cycle) -> tuple[Step, ...]:
+def closing_last(cycle: Cycle) -> tuple[CycleStep, ...]:
     """The steps, turned so that the one which nobody would expect comes last: that of real time, else an rw."""
     steps = cycle.steps
     for kind in (REALTIME, PROCESS, RW, WR):
@@ -62,7 +63,7 @@ def closing_last(cycle: Cycle) -> tuple[Step, ...]:
     return steps
 
 
-def because(step: Step, findings: Findings, names: dict[int, str]) -> str:
+def because(step: CycleStep, findings: Findings, names: dict[int, str]) -> str:
     table, one, other = findings.table, names[step.source], names[step.target]
     if step.kind == PROCESS:
         return f"process {table.operations[step.source].process} ran {one} before {other}"
@@ -93,7 +94,7 @@ def _last_seen(findings: Findings, row: int, read: int) -> int:
     return next(mop for mop in table.steps(row, WRITE, int(table.key[read])) if table.value[mop] == value)
 
 
-def _overwriting(findings: Findings, step: Step) -> int:
+def _overwriting(findings: Findings, step: CycleStep) -> int:
     """The write at the end of a step, ww or rw: of lists the first one that the read does not hold, else the one behind what was read."""
     table, position = findings.table, findings.position
     if table.kind[step.end] == WRITE and table.owner[step.end] == step.target:
@@ -116,7 +117,7 @@ def _written_before(findings: Findings, row: int, later: int) -> int:
     return max(before, key=lambda mop: int(position[mop]), default=writes[-1])
 
 
-def transaction(table: Table, row: int) -> str:
+def transaction(table: TransactionTable, row: int) -> str:
     """A transaction in words: who asked for what, and what was answered."""
     op = table.operations[row]
     asked = op.result if op.type == OK else op.value
@@ -173,7 +174,7 @@ _MOST = 24
 class Impossible(NamedTuple):
     """An order of two writes that closes a cycle; without an order the cycle is there whatever the order is."""
 
-    order: Ordered | None
+    order: WriteOrder | None
     cycle: Cycle
 
 
@@ -183,13 +184,13 @@ class Refutation:
     The proof is empty if more than two writes have to be moved at once to see that nothing fits.
     """
 
-    def __init__(self, findings: Findings, facts: Facts, asked: str, meter: Meter) -> None:
-        question = consistency.question(asked)
-        core = orders.core(facts, question.kind, question.suffix, meter)
+    def __init__(self, findings: Findings, facts: OrderFacts, asked: str, meter: BudgetMeter) -> None:
+        question = consistency.order_query(asked)
+        core = orders.minimize_unorderable_subset(facts, question.kind, question.suffix, meter)
         self.rows = core.rows()
         self.proof = _proof(findings, core, asked) if len(self.rows) <= _MOST else []
         names = [each.cycle.kind for each in self.proof] or [question.kind + question.suffix]
-        kinds, suffixes = zip(*map(consistency.split, names), strict=True)
+        kinds, suffixes = zip(*map(consistency.split_suffix, names), strict=True)
         self.kind = max(kinds, key=consistency.CYCLES.index) + max(suffixes, key=consistency.SUFFIXES.index)
         self._findings = findings
 
@@ -216,7 +217,7 @@ class Refutation:
             lines.append("  - Each order in which the versions of their keys can be written closes a cycle.")
         return "\n".join(lines)
 
-    def _case(self, order: Ordered | None) -> str:
+    def _case(self, order: WriteOrder | None) -> str:
         if order is None:
             return ""
         table = self._findings.table
@@ -227,22 +228,22 @@ class Refutation:
         return f"If {one} was written to key {table.show_key(order.key)} before {other}: "
 
 
-def _proof(findings: Findings, facts: Facts, asked: str) -> list[Impossible]:
+def _proof(findings: Findings, facts: OrderFacts, asked: str) -> list[Impossible]:
     """Which orders are impossible, each because of those before it; the last two are the two orders of one pair."""
     cycle = _cycle(findings, facts, asked)
     if cycle:
         return [Impossible(None, cycle)]
     known = dict.fromkeys(facts.ordered, ())
-    lemmas: dict[Ordered, Impossible] = {}
+    lemmas: dict[WriteOrder, Impossible] = {}
     pairs = [
         (key, one, other)
         for (key, one), (again, other) in itertools.combinations(facts.writes, 2)
-        if key == again and not {Ordered(key, one, other), Ordered(key, other, one)} & known.keys()
+        if key == again and not {WriteOrder(key, one, other), WriteOrder(key, other, one)} & known.keys()
     ]
     while pairs:
         left = []
         for key, one, other in pairs:
-            orders = Ordered(key, one, other), Ordered(key, other, one)
+            orders = WriteOrder(key, one, other), WriteOrder(key, other, one)
             closed = [
                 Impossible(order, cycle)
                 for order in orders
@@ -262,7 +263,7 @@ def _proof(findings: Findings, facts: Facts, asked: str) -> list[Impossible]:
     return []
 
 
-def _needed(facts: Facts, lemmas: dict[Ordered, Impossible], last: list[Impossible]) -> list[Impossible]:
+def _needed(facts: OrderFacts, lemmas: dict[WriteOrder, Impossible], last: list[Impossible]) -> list[Impossible]:
     """The last two, behind those whose orders their cycles use. Each rests on such as were proved before it, whatever `_used` names."""
     proved = [*lemmas.values(), *last]
     places = {order: place for place, order in enumerate(lemmas)}
@@ -274,7 +275,7 @@ def _needed(facts: Facts, lemmas: dict[Ordered, Impossible], last: list[Impossib
     return [proved[place] for place in sorted(needed)]
 
 
-def _used(facts: Facts, cycle: Cycle) -> set[Ordered]:
+def _used(facts: OrderFacts, cycle: Cycle) -> set[WriteOrder]:
     """The orders of versions that edges of a cycle rest on."""
     table = facts.table
     used = set()
@@ -282,13 +283,13 @@ def _used(facts: Facts, cycle: Cycle) -> set[Ordered]:
         if step.kind in {kernels.WW, kernels.RW}:
             key = int(table.key[step.end])
             earlier = [each.writer for each in facts.reads if (each.reader, each.key) == (step.source, key)]
-            used |= {Ordered(key, writer, step.target) for writer in [*earlier, step.source]}
+            used |= {WriteOrder(key, writer, step.target) for writer in [*earlier, step.source]}
     return used
 
 
-def _cycle(findings: Findings, facts: Facts, asked: str) -> Cycle | None:
+def _cycle(findings: Findings, facts: OrderFacts, asked: str) -> Cycle | None:
     """The shortest cycle that the model forbids, if the versions are in the known order and nothing else is known."""
-    edges = Edges(len(findings.table.operations))
+    edges = EdgeList(len(findings.table.operations))
     followers: dict[tuple[int, int], list[int]] = {}
     for order in facts.ordered:
         followers.setdefault((order.key, order.earlier), []).append(order.later)
@@ -301,10 +302,10 @@ def _cycle(findings: Findings, facts: Facts, asked: str) -> Cycle | None:
             edges.add(read.writer, read.reader, kernels.WR, mop)
         for later in followers.get((read.key, read.writer), ()):
             edges.add(read.reader, later, kernels.RW, mop)
-    found = Cycles()
+    found = CycleReport()
     committed = findings.committed & False
     committed[facts.rows()] = True
-    find(Graph(findings.table, edges), committed, found, Meter(Budget(seconds=None, bytes=None)))
+    find_cycles(DependencyGraph(findings.table, edges), committed, found, BudgetMeter(Budget(seconds=None, bytes=None)))
     shown = [cycle for kind, cycle in found.shortest.items() if consistency.forbids(asked, kind)]
     return min(shown, key=lambda cycle: len(cycle.steps), default=None)
 
@@ -313,7 +314,7 @@ def _last_write(findings: Findings, row: int, key: int) -> int:
     return findings.table.steps(row, WRITE, key)[-1]
 
 
-def _place_of(findings: Findings, read: Read) -> int:
+def _place_of(findings: Findings, read: ExternalRead) -> int:
     table = findings.table
     written = NIL if read.writer == INITIAL else int(table.value[_last_write(findings, read.writer, read.key)])
     versions = table.versions()

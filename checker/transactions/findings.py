@@ -6,36 +6,36 @@ from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
-from .constraints import Facts
-from .graph import Edges
-from .table import Ints, Table
+from .constraints import OrderFacts
+from .graph import EdgeList
+from .table import Ints, TransactionTable
 
-EXAMPLES = 8
+MAX_EXAMPLES = 8
 """How many anomalies of one kind are told in words; all are counted."""
 
 
-class Example(msgspec.Struct, frozen=True):
+class AnomalyExample(msgspec.Struct, frozen=True):
     """One anomaly: the transactions (rows of the table) that show it, and a sentence."""
 
     transactions: tuple[int, ...]
     sentence: str
 
 
-def of_read(table: Table, mop: int, what: str, *others: int) -> Example:
+def of_read(table: TransactionTable, mop: int, what: str, *others: int) -> AnomalyExample:
     """A read with what is wrong with it; `others` are more transactions that show it."""
     row = int(table.owner[mop])
     key, process = table.show_key(int(table.key[mop])), table.operations[row].process
-    return Example(
+    return AnomalyExample(
         (row, *others), f"a transaction of process {process} read key {key} as {table.show_read(mop)}, {what}"
     )
 
 
-def of_updates(table: Table, writes: Sequence[int], read: str, done: str) -> Example:
+def of_updates(table: TransactionTable, writes: Sequence[int], read: str, done: str) -> AnomalyExample:
     """Two writes of the same version that both transactions had read."""
     rows = tuple(int(table.owner[write]) for write in writes)
     processes = " and ".join(str(table.operations[row].process) for row in rows)
     key = table.show_key(int(table.key[writes[0]]))
-    return Example(rows, f"transactions of processes {processes} both read key {key} as {read}, and both {done}")
+    return AnomalyExample(rows, f"transactions of processes {processes} both read key {key} as {read}, and both {done}")
 
 
 class Anomaly(msgspec.Struct):
@@ -43,7 +43,7 @@ class Anomaly(msgspec.Struct):
 
     kind: str
     count: int = 0
-    examples: list[Example] = []
+    examples: list[AnomalyExample] = []
 
 
 class Findings:
@@ -52,14 +52,14 @@ class Findings:
     `facts` gives what every order of versions has to respect, if the edges leave one open that matters.
     """
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: TransactionTable) -> None:
         self.table = table
-        self.edges = Edges(len(table.operations))
+        self.edges = EdgeList(len(table.operations))
         self.anomalies: dict[str, Anomaly] = {}
         self.committed: Ints = table.status == 0
         self.position: Ints | None = None  # of lists: the place of each append among what was read, or -1
         self.unclear = ""
-        self.facts: Callable[[], Facts] | None = None
+        self.facts: Callable[[], OrderFacts] | None = None
 
     def written_twice(self, one: int, other: int, written: str, write: str) -> None:
         """Gives up, as these two writes brought the same value."""
@@ -71,12 +71,12 @@ class Findings:
             f"so reads do not show which {write} they saw"
         )
 
-    def found(self, kind: str, count: int, examples: Iterable[Example]) -> None:
+    def found(self, kind: str, count: int, examples: Iterable[AnomalyExample]) -> None:
         """Notes anomalies of a kind; examples are only made where there are any."""
         if count:
             anomaly = self.anomalies.setdefault(kind, Anomaly(kind))
             anomaly.count += count
             for example in examples:
-                if len(anomaly.examples) >= EXAMPLES:
+                if len(anomaly.examples) >= MAX_EXAMPLES:
                     break
                 anomaly.examples.append(example)

@@ -7,14 +7,14 @@ from collections.abc import Sequence
 import numpy as np
 
 from . import kernels
-from .jit import run
-from .table import NEVER, Ints, Table
+from .jit import run_kernel
+from .table import NEVER, Ints, TransactionTable
 
-HUBS_FROM = 256
+MIN_PAIRS_FOR_AUXILIARY_NODES = 256
 """From so many pairs on, transactions that all precede each other are joined through auxiliary nodes."""
 
 
-class Edges:
+class EdgeList:
     """Edges as they are found. `note` is the micro-operation that shows one: the later write (ww), or the read (wr, rw)."""
 
     def __init__(self, transactions: int) -> None:
@@ -41,7 +41,7 @@ class Edges:
         """
         targets = list(dict(reversed(after)).items())[::-1]
         size = len(targets)
-        if len(before) * size < HUBS_FROM:
+        if len(before) * size < MIN_PAIRS_FOR_AUXILIARY_NODES:
             for source, note in before:
                 for target, later in targets:
                     self.add(source, target, kind, later if kind == kernels.WW else note)
@@ -74,7 +74,7 @@ class Edges:
         return source[order], target[order], kind[order], note[order]
 
 
-class Rows:
+class CsrGraph:
     """A graph in compressed rows: the edges of node v are `first[v]` to `first[v + 1]` of `target` and `kind`.
 
     The first `real` nodes are transactions, the others are auxiliary.
@@ -94,11 +94,11 @@ class Rows:
         if mask not in self._components:
             component, *visits = (np.full(self.nodes, -1, np.int32) for _ in range(6))
             net = kernels.Net(self.first, self.target, self.kind, component, np.zeros(0, np.int64))
-            found = run(kernels.components, net, mask | kernels.FREE, *visits)
+            found = run_kernel(kernels.components, net, mask | kernels.FREE, *visits)
             self._components[mask] = component, found
         return self._components[mask]
 
-    def part(self, nodes: Ints) -> tuple[Rows, Ints]:
+    def part(self, nodes: Ints) -> tuple[CsrGraph, Ints]:
         """The graph of these nodes (ascending) alone, renumbered in their order, and the places of its edges in this one."""
         number = np.full(self.nodes, -1, np.int32)
         number[nodes] = np.arange(len(nodes))
@@ -107,21 +107,21 @@ class Rows:
         places = np.repeat(self.first[nodes] - ends + sizes, sizes) + np.arange(int(sizes.sum()))
         places = places[number[self.target[places]] >= 0]
         real = int(np.searchsorted(nodes, self.real))
-        return Rows(
+        return CsrGraph(
             number[self.source[places]], number[self.target[places]], self.kind[places], len(nodes), real
         ), places
 
 
-class Graph(Rows):
+class DependencyGraph(CsrGraph):
     """The dependency graph of a table; `note` is the micro-operation that shows an edge."""
 
-    def __init__(self, table: Table, edges: Edges) -> None:
+    def __init__(self, table: TransactionTable, edges: EdgeList) -> None:
         source, target, kind, note = edges.columns()
         super().__init__(source, target, kind, edges.nodes, len(table.operations))
         self.table = table
         self.note = note
 
-    def with_processes(self, committed: Ints) -> Graph:
+    def with_processes(self, committed: Ints) -> DependencyGraph:
         """This graph with an edge from each committed transaction to the next one of its process.
 
         One chain a process has the same paths as edges between all pairs.
@@ -131,11 +131,11 @@ class Graph(Rows):
         process = table.process[rows]
         order = np.lexsort((table.invoked[rows], process))
         same = process[order][1:] == process[order][:-1]
-        edges = Edges(self.nodes)
+        edges = EdgeList(self.nodes)
         edges.extend(self.source, self.target, self.kind, self.note)
         before, after = rows[order][:-1][same], rows[order][1:][same]
         edges.extend(before, after, kernels.PROCESS, np.full(len(before), -1, np.int64))
-        return Graph(table, edges)
+        return DependencyGraph(table, edges)
 
     def returns(self) -> Ints:
         """When each node returned; auxiliary ones never do."""

@@ -14,7 +14,7 @@ _WORTH_COMPILING = [20_000]
 
 
 @contextlib.contextmanager
-def compiling_from(entries: int) -> Iterator[None]:
+def compile_threshold(entries: int) -> Iterator[None]:
     """Inside, columns with so many entries together are worth compiled code."""
     _WORTH_COMPILING.append(entries)
     try:
@@ -25,16 +25,16 @@ def compiling_from(entries: int) -> Iterator[None]:
 
 def parts_of(entries: int) -> contextlib.AbstractContextManager[None]:
     """Inside, loops run on parts of columns with so many entries. If the whole was worth compiled code, that is loaded, and they use it."""
-    return compiling_from(0 if entries >= _WORTH_COMPILING[-1] else _WORTH_COMPILING[-1])
+    return compile_threshold(0 if entries >= _WORTH_COMPILING[-1] else _WORTH_COMPILING[-1])
 
 
-def run(loop: Callable[..., int], *arguments: Any) -> int:
+def run_kernel(loop: Callable[..., int], *arguments: Any) -> int:
     """Calls the loop with columns (arrays, alone or in named tuples; filled in place) and numbers; returns what it returns."""
     arrays = [each for argument in arguments for each in _parts(argument) if isinstance(each, np.ndarray)]
     if sum(map(len, arrays)) >= _WORTH_COMPILING[-1]:
         # Imported only here: most histories are short, and numba takes longer to import than they to be decided.
         kernels = importlib.import_module("..search.kernels", __package__)
-        return int(kernels.compiled(loop)(*arguments))
+        return int(kernels.compile_loop(loop)(*arguments))
     plain = [_plain(argument) for argument in arguments]
     result = loop(*plain)
     for argument, columns in zip(arguments, plain, strict=True):

@@ -13,12 +13,12 @@ from functools import partial
 import numpy as np
 import numpy.typing as npt
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from . import kernels, version_order
-from .constraints import INITIAL, Facts, Ordered, Read
-from .findings import Example, Findings, of_read, of_updates
-from .jit import run
-from .table import ABORTED, NEVER, READ, UNKNOWN, WRITE, Ints, Table
+from .constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
+from .findings import AnomalyExample, Findings, of_read, of_updates
+from .jit import run_kernel
+from .table import ABORTED, NEVER, READ, UNKNOWN, WRITE, Ints, TransactionTable
 
 
 class Versions:
@@ -28,11 +28,11 @@ class Versions:
     append in these columns, or -1. A key is `sound` if all its reads are prefixes of the longest one and no element is there twice.
     """
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: TransactionTable) -> None:
         self.table = table
         keys = len(table.keys)
         self.longest = np.full(keys, -1, np.int64)
-        run(kernels.longest_reads, table.kind, table.key, table.length, self.longest)
+        run_kernel(kernels.longest_reads, table.kind, table.key, table.length, self.longest)
         read = self.longest >= 0
         sizes = np.zeros(keys, np.int64)
         sizes[read] = table.length[self.longest[read]]
@@ -45,7 +45,7 @@ class Versions:
         self._slots = np.full(1 << max(4, int(2 * (table.kind == WRITE).sum()).bit_length()), -1, np.int64)
         self.twice = np.full(2, -1, np.int64)
         columns = table.kind, table.key, table.value, table.owner, table.status
-        run(kernels.index_writes, *columns, self._slots, self.twice)
+        run_kernel(kernels.index_writes, *columns, self._slots, self.twice)
         self.writer = self.writes_of(self.key, self.value)
         self.position = np.full(len(table.kind), -1, np.int32)
         known = self.writer >= 0
@@ -57,7 +57,7 @@ class Versions:
         """Which reads are no prefix of the longest one, and which longest reads hold an element twice."""
         table = self.table
         columns = table.kind, table.key, table.start, table.length, table.elements
-        run(kernels.compare_reads, *columns, self.longest, self.mismatch)
+        run_kernel(kernels.compare_reads, *columns, self.longest, self.mismatch)
         self.sound[table.key[self.mismatch >= 0]] = False
         known = np.flatnonzero(self.writer >= 0)
         self.sound[self.key[known[self.position[self.writer[known]] != known]]] = False
@@ -68,11 +68,11 @@ class Versions:
         """The appends of these values to these keys, -1 where there is none."""
         table = self.table
         found = np.full(len(keys), -1, np.int64)
-        run(kernels.find_writes, table.key, table.value, self._slots, keys.astype(np.int32), values, found)
+        run_kernel(kernels.find_writes, table.key, table.value, self._slots, keys.astype(np.int32), values, found)
         return found
 
 
-def infer(findings: Findings, meter: Meter, *, linearizable_keys: bool = False) -> None:
+def infer(findings: Findings, meter: BudgetMeter, *, linearizable_keys: bool = False) -> None:
     """Fills in the dependencies and the anomalies without a cycle of a history of appends. Raises `OutOfBudgetError`."""
     table = findings.table
     versions = Versions(table)
@@ -98,7 +98,7 @@ def infer(findings: Findings, meter: Meter, *, linearizable_keys: bool = False) 
             findings.facts = lambda: _facts(findings, versions, final, pairs)
 
 
-def _given_edges(findings: Findings, versions: Versions, given: version_order.Order) -> list[Ordered]:
+def _given_edges(findings: Findings, versions: Versions, given: version_order.Order) -> list[WriteOrder]:
     """Edges between appends that nobody read, from what the user vouches for; all that was read has its order, which must fit."""
     table = findings.table
     unread: dict[tuple[int, int], int] = {}
@@ -123,7 +123,7 @@ def _given_edges(findings: Findings, versions: Versions, given: version_order.Or
             for later in after:
                 if key not in wrong and (key, earlier) in unread and (key, later) in unread:
                     mops = unread[key, earlier], unread[key, later]
-                    pairs.append(Ordered(key, int(table.owner[mops[0]]), int(table.owner[mops[1]])))
+                    pairs.append(WriteOrder(key, int(table.owner[mops[0]]), int(table.owner[mops[1]])))
                     findings.edges.add(pairs[-1].earlier, pairs[-1].later, kernels.WW, mops[1])
     return [pair for pair in pairs if pair.earlier != pair.later]
 
@@ -143,7 +143,7 @@ def _is_open(findings: Findings, versions: Versions) -> bool:
     return len(np.unique(pairs >> 32)) < len(pairs)
 
 
-def _facts(findings: Findings, versions: Versions, final: Ints, given: list[Ordered]) -> Facts:
+def _facts(findings: Findings, versions: Versions, final: Ints, given: list[WriteOrder]) -> OrderFacts:
     """What any order of versions has to respect; in which order those were appended that nobody read is open."""
     table, committed = findings.table, findings.committed
     writes, ordered = set(), list(given)
@@ -151,22 +151,22 @@ def _facts(findings: Findings, versions: Versions, final: Ints, given: list[Orde
     for key, write in zip(versions.key.tolist(), versions.writer.tolist(), strict=True):
         if versions.sound[key] and committed[row := int(table.owner[write])]:
             if last.get(key, row) != row:
-                ordered.append(Ordered(key, last[key], row))
+                ordered.append(WriteOrder(key, last[key], row))
             last[key] = row
             writes.add((key, row))
     for mop in np.flatnonzero(_unread(findings, versions)).tolist():
         key, row = int(table.key[mop]), int(table.owner[mop])
         if versions.sound[key] and (key, row) not in writes:
             writes.add((key, row))
-            ordered += [Ordered(key, last[key], row)] if key in last else []
+            ordered += [WriteOrder(key, last[key], row)] if key in last else []
     reads = set()
     for mop in np.flatnonzero((table.kind == READ) & versions.sound[table.key]).tolist():
         key, row, size = int(table.key[mop]), int(table.owner[mop]), int(table.length[mop])
         write = int(versions.writer[versions.first[key] + size - 1]) if size else INITIAL
         writer = int(table.owner[write]) if size else INITIAL
         if writer != row and (not size or (committed[writer] and final[write])):
-            reads.add(Read(row, key, writer))
-    return Facts(table, sorted(reads), sorted(writes), ordered)
+            reads.add(ExternalRead(row, key, writer))
+    return OrderFacts(table, sorted(reads), sorted(writes), ordered)
 
 
 def _commit_what_was_read(findings: Findings, versions: Versions, suspects: Ints) -> None:
@@ -190,7 +190,7 @@ def _look_inside(findings: Findings, versions: Versions) -> Ints:
     place[versions.position < 0] = -1
     seen = kernels.Inside(internal, early, final, based_on)
     columns = (table.owner, table.kind, table.key, table.value, table.start, table.length, table.elements)
-    run(kernels.look_inside, kernels.Steps(*columns), place, seen)
+    run_kernel(kernels.look_inside, kernels.Steps(*columns), place, seen)
     told = np.flatnonzero(internal)
     what = "which its own earlier reads and appends contradict"
     findings.found("internal", len(told), (of_read(table, mop, what) for mop in told.tolist()))
@@ -211,15 +211,15 @@ def _look_inside(findings: Findings, versions: Versions) -> Ints:
     return final
 
 
-def _turned(table: Table, mop: int) -> Example:
+def _turned(table: TransactionTable, mop: int) -> AnomalyExample:
     """An append that stands before an earlier one of its own transaction: a cycle of ww from the transaction to itself."""
     row = int(table.owner[mop])
     value, key = table.show_value(int(table.value[mop])), table.show_key(int(table.key[mop]))
     what = f"appended {value} to key {key} after another element, and stands before that one in what was read"
-    return Example((row,), f"a transaction of process {table.operations[row].process} {what}")
+    return AnomalyExample((row,), f"a transaction of process {table.operations[row].process} {what}")
 
 
-def _lost(table: Table, ordered: Ints, again: Ints, based_on: Ints) -> Iterator[Example]:
+def _lost(table: TransactionTable, ordered: Ints, again: Ints, based_on: Ints) -> Iterator[AnomalyExample]:
     last = -2
     for place in again:
         if place != last + 1:
@@ -228,7 +228,7 @@ def _lost(table: Table, ordered: Ints, again: Ints, based_on: Ints) -> Iterator[
         last = int(place)
 
 
-def _elements(findings: Findings, versions: Versions, suspects: Ints, final: Ints, meter: Meter) -> None:
+def _elements(findings: Findings, versions: Versions, suspects: Ints, final: Ints, meter: BudgetMeter) -> None:
     """What reads of unsound keys contain, element by element: incompatible orders, duplicates, garbage, aborted appends."""
     table = findings.table
     torn = np.flatnonzero(versions.mismatch >= 0)
@@ -251,7 +251,7 @@ def _elements(findings: Findings, versions: Versions, suspects: Ints, final: Int
             findings.found("G1b", 1, [_intermediate_read(table, mop, last)])
 
 
-def _torn(versions: Versions, mop: int) -> Example:
+def _torn(versions: Versions, mop: int) -> AnomalyExample:
     table = versions.table
     reads = mop, int(versions.longest[table.key[mop]])
     rows = int(table.owner[reads[0]]), int(table.owner[reads[1]])
@@ -260,7 +260,7 @@ def _torn(versions: Versions, mop: int) -> Example:
         for read, row in zip(reads, rows, strict=True)
     )
     key = table.show_key(int(table.key[mop]))
-    return Example(rows, f"key {key} was read {one} and {other}: no order of appends leaves both")
+    return AnomalyExample(rows, f"key {key} was read {one} and {other}: no order of appends leaves both")
 
 
 def _aborted(findings: Findings, versions: Versions) -> None:
@@ -282,20 +282,20 @@ def _aborted(findings: Findings, versions: Versions) -> None:
     findings.found("dirty-update", int(built.sum()), _dirty(versions, failed[built], after[built]))
 
 
-def _aborted_read(table: Table, mop: int, append: int) -> Example:
+def _aborted_read(table: TransactionTable, mop: int, append: int) -> AnomalyExample:
     value, writer = table.show_value(int(table.value[append])), int(table.owner[append])
     what = f"but the transaction of process {table.operations[writer].process} that appended {value} had failed"
     return of_read(table, mop, what, writer)
 
 
-def _dirty(versions: Versions, failed: Ints, after: Ints) -> Iterator[Example]:
+def _dirty(versions: Versions, failed: Ints, after: Ints) -> Iterator[AnomalyExample]:
     table = versions.table
     for one, other in zip(failed, after, strict=True):
         appends = int(versions.writer[one]), int(versions.writer[other])
         rows = int(table.owner[appends[0]]), int(table.owner[appends[1]])
         earlier, later = (table.show_value(int(table.value[append])) for append in appends)
         what = f"appended {later} to key {table.show_key(int(versions.key[one]))} behind {earlier}, whose transaction had failed"
-        yield Example(rows, f"a transaction of process {table.operations[rows[1]].process} {what}")
+        yield AnomalyExample(rows, f"a transaction of process {table.operations[rows[1]].process} {what}")
 
 
 def _intermediate(findings: Findings, versions: Versions, final: Ints) -> None:
@@ -308,7 +308,7 @@ def _intermediate(findings: Findings, versions: Versions, final: Ints) -> None:
     findings.found("G1b", int(seen.sum()), told)
 
 
-def _intermediate_read(table: Table, mop: int, append: int) -> Example:
+def _intermediate_read(table: TransactionTable, mop: int, append: int) -> AnomalyExample:
     value, writer = table.show_value(int(table.value[append])), int(table.owner[append])
     what = f"but the transaction of process {table.operations[writer].process} that appended {value} appended more to that key"
     return of_read(table, mop, what, writer)

@@ -8,21 +8,21 @@ from __future__ import annotations
 
 import numpy as np
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..explain import phrases, rules
-from ..explain.first_failure import first_break
-from ..explain.severity import worst
+from ..explain.first_failure import find_first_failure
+from ..explain.severity import find_worst_violation
 from ..history import OK, Op
 from ..models.lists import AppendList
 from ..models.registers import Register
-from .findings import EXAMPLES, Anomaly, Example, Findings
-from .table import COMMITTED, NEVER, NIL, WRITE, Ints, Table
+from .findings import MAX_EXAMPLES, Anomaly, AnomalyExample, Findings
+from .table import COMMITTED, NEVER, NIL, WRITE, Ints, TransactionTable
 
 _MOST = 100_000
 """In a history of more transactions, to make the operations of a key may take too long."""
 
 
-def find(findings: Findings, meter: Meter) -> Anomaly | None:
+def find(findings: Findings, meter: BudgetMeter) -> Anomaly | None:
     """For each key a write that is lost; None if no key has one."""
     table = findings.table
     if len(table.operations) > _MOST:
@@ -35,19 +35,19 @@ def find(findings: Findings, meter: Meter) -> Anomaly | None:
     suspects = (_lacking if of_lists else _read_after_all)(table, reads, acknowledged)
     mops = np.sort(np.concatenate([reads, writes]))
     for key, operations in _by_key(table, mops[np.isin(table.key[mops], suspects)], of_lists=of_lists).items():
-        found = worst(model, operations, (), meter)
+        found = find_worst_violation(model, operations, (), meter)
         if found.rule != rules.LOST:
             continue
-        read = first_break(model, None, found.operations, (), meter).impossible
+        read = find_first_failure(model, None, found.operations, (), meter).impossible
         before = [op for op in operations if op.f != "read" and op.type == OK and (op.returned or 0) < read.invoked]
         later = [op.result for op in operations if op.f == "read" and op.invoked >= read.invoked]
         gone = [op for op in before if not any(op.value in (got if of_lists else [got]) for got in later)]
         if gone:
             examples.append(_example(table, key, gone[0] if of_lists else gone[-1], read))
-    return Anomaly(rules.LOST_WRITE, len(examples), examples[:EXAMPLES]) if examples else None
+    return Anomaly(rules.LOST_WRITE, len(examples), examples[:MAX_EXAMPLES]) if examples else None
 
 
-def _seen_from_outside(table: Table, *, of_lists: bool) -> tuple[Ints, Ints]:
+def _seen_from_outside(table: TransactionTable, *, of_lists: bool) -> tuple[Ints, Ints]:
     """The reads of what other transactions wrote, and the writes that transactions left, as places of micro-operations."""
     pairs = table.owner.astype(np.int64) << 32 | table.key
     writes = np.flatnonzero(table.kind == WRITE)
@@ -72,7 +72,7 @@ def _last_of_each(groups: Ints, mops: Ints) -> Ints:
     return last
 
 
-def _lacking(table: Table, reads: Ints, appends: Ints) -> Ints:
+def _lacking(table: TransactionTable, reads: Ints, appends: Ints) -> Ints:
     """The keys whose last two reads both lack one of these appends, which had returned before. `worst` asks at least that of a loss."""
     for _ in range(2):
         last = _last_of_each(table.key, reads)
@@ -88,7 +88,7 @@ def _lacking(table: Table, reads: Ints, appends: Ints) -> Ints:
     return table.key[appends]
 
 
-def _read_after_all(table: Table, reads: Ints, writes: Ints) -> Ints:
+def _read_after_all(table: TransactionTable, reads: Ints, writes: Ints) -> Ints:
     """The keys that were read twice after all these writes had returned. `worst` asks at least that of a loss."""
     over = np.full(len(table.keys), -1, np.int64)
     np.maximum.at(over, table.key[writes], table.returned[table.owner[writes]])
@@ -96,7 +96,7 @@ def _read_after_all(table: Table, reads: Ints, writes: Ints) -> Ints:
     return np.flatnonzero(np.bincount(table.key[late]) > 1)
 
 
-def _by_key(table: Table, mops: Ints, *, of_lists: bool) -> dict[int, list[Op]]:
+def _by_key(table: TransactionTable, mops: Ints, *, of_lists: bool) -> dict[int, list[Op]]:
     """These micro-operations as operations of their own, by key."""
     found: dict[int, list[Op]] = {}
     width = int(np.diff(table.first).max(initial=0)) + 1  # so many places for each event
@@ -119,13 +119,13 @@ def _by_key(table: Table, mops: Ints, *, of_lists: bool) -> dict[int, list[Op]]:
     return found
 
 
-def _example(table: Table, key: int, write: Op, read: Op) -> Example:
+def _example(table: TransactionTable, key: int, write: Op, read: Op) -> AnomalyExample:
     rows = (write.invoke_index or 0, read.invoke_index or 0)
     wrote, saw = (table.operations[row] for row in rows)
     value, name = table.show_value(write.value), table.show_key(key)
     did = "appended" if write.f == "append" else "wrote"
     sentence = (
-        f"process {wrote.process} {did} {value} to key {name}, which was acknowledged {phrases.end(wrote)}; the read by process {saw.process} "
-        f"({phrases.end(saw)}) lacks it, and so does each later one"
+        f"process {wrote.process} {did} {value} to key {name}, which was acknowledged {phrases.at_end(wrote)}; the read by process {saw.process} "
+        f"({phrases.at_end(saw)}) lacks it, and so does each later one"
     )
-    return Example(rows, sentence)
+    return AnomalyExample(rows, sentence)

@@ -11,11 +11,11 @@ from collections.abc import Iterator
 
 import numpy as np
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from . import kernels, version_order
-from .constraints import INITIAL, Facts, Ordered, Read
-from .findings import Example, Findings, of_read, of_updates
-from .table import ABORTED, NIL, READ, UNKNOWN, WRITE, Table
+from .constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
+from .findings import AnomalyExample, Findings, of_read, of_updates
+from .table import ABORTED, NIL, READ, UNKNOWN, WRITE, TransactionTable
 from .version_order import Order
 
 Version = tuple[int, int]
@@ -29,7 +29,7 @@ class _Reading:
     key before its transaction wrote it, `last` the last write of each transaction and key.
     """
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: TransactionTable) -> None:
         self.table = table
         self.owner, self.kind = table.owner.tolist(), table.kind.tolist()
         self.key, self.value = table.key.tolist(), table.value.tolist()
@@ -53,7 +53,7 @@ class _Reading:
         return self.last[self.owner[write], self.key[write]] == write
 
 
-def infer(findings: Findings, meter: Meter, *, linearizable_keys: bool = False) -> None:
+def infer(findings: Findings, meter: BudgetMeter, *, linearizable_keys: bool = False) -> None:
     """Fills in the dependencies and the anomalies without a cycle of a history of registers. Raises `OutOfBudgetError`."""
     table = findings.table
     reading = _Reading(table)
@@ -130,7 +130,7 @@ def _reads(findings: Findings, reading: _Reading) -> None:
             findings.found("G1b", 1, [of_read(table, mop, "which the transaction that wrote it wrote over", writer)])
 
 
-def _lost(reading: _Reading, based: dict[Version, list[int]]) -> Iterator[Example]:
+def _lost(reading: _Reading, based: dict[Version, list[int]]) -> Iterator[AnomalyExample]:
     for (_, value), writes in based.items():
         if len(writes) > 1:
             yield of_updates(reading.table, writes[:2], reading.table.show_value(value), "wrote it")
@@ -179,24 +179,24 @@ def _edges(findings: Findings, reading: _Reading, order: Order, given: Order) ->
         edges.join(readers.get((key, NIL), ()), first, kernels.RW)
 
 
-def _facts(findings: Findings, reading: _Reading, given: Order) -> Facts:
+def _facts(findings: Findings, reading: _Reading, given: Order) -> OrderFacts:
     owner, committed = reading.owner, findings.committed.tolist()
     reads = []
     for mop in reading.reads:
         key, reader = reading.key[mop], owner[mop]
         write = reading.written.get((key, reading.value[mop]))
         if reading.value[mop] == NIL:
-            reads.append(Read(reader, key, INITIAL))
+            reads.append(ExternalRead(reader, key, INITIAL))
         elif write is not None and owner[write] != reader and committed[owner[write]] and reading.is_final(write):
-            reads.append(Read(reader, key, owner[write]))
+            reads.append(ExternalRead(reader, key, owner[write]))
     ordered = [
-        Ordered(key, owner[reading.written[key, earlier]], owner[reading.written[key, later]])
+        WriteOrder(key, owner[reading.written[key, earlier]], owner[reading.written[key, later]])
         for key, following in given.items()
         for earlier, after in following.items()
         for later in after
         if (key, earlier) in reading.written and (key, later) in reading.written
     ]
-    return Facts(
+    return OrderFacts(
         findings.table,
         list(dict.fromkeys(reads)),
         sorted((key, row) for row, key in reading.last if committed[row]),

@@ -12,12 +12,12 @@ from typing import Any, TypeAlias
 import numpy as np
 import numpy.typing as npt
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from ..columns import FAIL_CODE, INFO_CODE, OK_CODE
-from ..history import FAIL, INFO, OK, History, HistoryError, Op, Operations, freeze
-from ..models.answers import APPENDS, READS, WRITES, contradiction
+from ..history import FAIL, INFO, OK, ColumnarOperations, History, HistoryError, Op, freeze
 from ..models.base import show
-from ..values import short
+from ..models.micro_operations import APPENDS, READS, WRITES, response_mismatch_error
+from ..values import short_repr
 
 Ints: TypeAlias = npt.NDArray[np.signedinteger[Any]]
 """A column of whole numbers, as narrow as what it holds."""
@@ -35,7 +35,7 @@ _STATUS = {OK: COMMITTED, INFO: UNKNOWN, FAIL: ABORTED}
 _STATUS_OF_CODE = [code for _, code in sorted({OK_CODE: COMMITTED, INFO_CODE: UNKNOWN, FAIL_CODE: ABORTED}.items())]
 
 
-class Table:
+class TransactionTable:
     """The transactions of a history (rows as in `operations`) and their micro-operations, each as one column.
 
     `status`, `invoked`, `returned` (`NEVER` for all but acknowledged ones) and `process` (numbered as they come) have one entry a
@@ -143,10 +143,10 @@ class _Interned:
         return code
 
 
-def _fill_head(table: Table) -> None:
+def _fill_head(table: TransactionTable) -> None:
     """Notes of each transaction as a whole what is known of it."""
     operations = table.operations
-    if isinstance(operations, Operations):
+    if isinstance(operations, ColumnarOperations):
         columns = operations.columns
         table.status = np.array(_STATUS_OF_CODE, np.int64)[columns.type]
         table.invoked, table.returned, table.process = columns.invoked, columns.returned, columns.process
@@ -178,18 +178,18 @@ def _answers(operations: Sequence[Op]) -> Iterator[Any]:
 
     Raises `HistoryError` on an answer that contradicts what was asked.
     """
-    if isinstance(operations, Operations):
+    if isinstance(operations, ColumnarOperations):
         columns = operations.columns
         answered = np.where(columns.type == OK_CODE, columns.result, columns.value).tolist()
         for row, (code, asked) in enumerate(zip(answered, columns.value.tolist(), strict=True)):
             answer = columns.values[code]
-            problem = "" if asked == code else contradiction(columns.values[asked], answer)
+            problem = "" if asked == code else response_mismatch_error(columns.values[asked], answer)
             if problem:
                 raise _refused(operations[row], problem)
             yield answer
     else:
         for op in operations:
-            problem = contradiction(op.value, op.result) if op.type == OK else ""
+            problem = response_mismatch_error(op.value, op.result) if op.type == OK else ""
             if problem:
                 raise _refused(op, problem)
             yield op.result if op.type == OK else op.value
@@ -212,26 +212,28 @@ class _Column:
         return np.concatenate(self._done)
 
 
-def table_of(history: History, meter: Meter, *, of_lists: bool) -> Table:
+def build_table(history: History, meter: BudgetMeter, *, of_lists: bool) -> TransactionTable:
     """The table of a history of appends to lists and reads of whole lists, or of writes and reads of registers.
 
     Raises `HistoryError` on what is none, `OutOfBudgetError`.
     """
     writes = APPENDS if of_lists else WRITES
     try:
-        return _walked(Table(history.operations), _Numbers(), writes, meter)
+        return _walked(TransactionTable(history.operations), _Numbers(), writes, meter)
     except _NotNumbersError:
-        return _walked(Table(history.operations), _Interned(), writes, meter)
+        return _walked(TransactionTable(history.operations), _Interned(), writes, meter)
 
 
 _Revision = tuple[int, Any, Any, int]
 """A transaction, and what it read or wrote at which revision: key, value, revision."""
 
 
-def _steps(table: Table, row: int, asked: Any, known: frozenset[str], revisions: list[_Revision]) -> Sequence[Any]:
+def _steps(
+    table: TransactionTable, row: int, asked: Any, known: frozenset[str], revisions: list[_Revision]
+) -> Sequence[Any]:
     """The micro-operations of a transaction, without the revisions that some have behind them. Raises `HistoryError` on what is none."""
     if not isinstance(asked, list | tuple):
-        problem = f"a transaction must be a list of micro-operations, this is {short(asked)}"
+        problem = f"a transaction must be a list of micro-operations, this is {short_repr(asked)}"
         raise _refused(table.operations[row], problem)
     longer = False
     for each in asked:
@@ -239,17 +241,17 @@ def _steps(table: Table, row: int, asked: Any, known: frozenset[str], revisions:
             longer = True
             revisions.append((row, *each[1:]))
         elif not isinstance(each, list | tuple) or len(each) != 3:
-            problem = f"a micro-operation must be [function, key, value], perhaps with a revision (a whole number) behind it, this is {short(each)}"
+            problem = f"a micro-operation must be [function, key, value], perhaps with a revision (a whole number) behind it, this is {short_repr(each)}"
             raise _refused(table.operations[row], problem)
         if not isinstance(each[0], str) or each[0] not in known:
             names = ", ".join(sorted(name for name in known if name[0] != ":"))
-            problem = f"unknown micro-operation {short(each[0])}, expected one of {names}"
+            problem = f"unknown micro-operation {short_repr(each[0])}, expected one of {names}"
             raise _refused(table.operations[row], problem)
     return [each[:3] for each in asked] if longer else asked
 
 
 def _note_revisions(
-    table: Table, numbers: dict[Hashable, int], coder: _Numbers | _Interned, revisions: list[_Revision]
+    table: TransactionTable, numbers: dict[Hashable, int], coder: _Numbers | _Interned, revisions: list[_Revision]
 ) -> None:
     """Raises `HistoryError` if a version has two of them."""
     for row, key, value, revision in revisions:
@@ -257,9 +259,7 @@ def _note_revisions(
             value = value[-1] if value else None
         version = numbers[freeze(key)], int(coder.codes([value])[0])
         if version[1] != NIL and table.revisions.setdefault(version, revision) != revision:
-            problem = (
-                f"value {short(value)} of key {short(key)} has the revisions {table.revisions[version]} and {revision}"
-            )
+            problem = f"value {short_repr(value)} of key {short_repr(key)} has the revisions {table.revisions[version]} and {revision}"
             raise _refused(table.operations[row], problem)
 
 
@@ -267,7 +267,9 @@ def _refused(op: Op, problem: str) -> HistoryError:
     return HistoryError(f"{op.f} of process {op.process}: {problem}", op.line)
 
 
-def _walked(table: Table, coder: _Numbers | _Interned, writes: frozenset[str], meter: Meter) -> Table:
+def _walked(
+    table: TransactionTable, coder: _Numbers | _Interned, writes: frozenset[str], meter: BudgetMeter
+) -> TransactionTable:
     """The table, filled with what its operations say."""
     values, elements = _Column(coder), _Column(coder)
     counts, kinds, lengths = [], bytearray(), []
@@ -283,7 +285,7 @@ def _walked(table: Table, coder: _Numbers | _Interned, writes: frozenset[str], m
         for function, key, value in _steps(table, row, asked, known, revisions):
             if function in writes:
                 if value is None and not of_lists:
-                    problem = f"a write of nil to key {short(key)}: it looks like the initial value"
+                    problem = f"a write of nil to key {short_repr(key)}: it looks like the initial value"
                     raise _refused(table.operations[row], problem)
                 kinds.append(WRITE)
                 lengths.append(ABSENT)
@@ -295,7 +297,7 @@ def _walked(table: Table, coder: _Numbers | _Interned, writes: frozenset[str], m
                     if value is None:
                         value = ()
                     elif not isinstance(value, list | tuple):
-                        problem = f"a read of a list must give a list, this is {short(value)}"
+                        problem = f"a read of a list must give a list, this is {short_repr(value)}"
                         raise _refused(table.operations[row], problem)
                     lengths.append(len(value))
                     elements.values.extend(value)

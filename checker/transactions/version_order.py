@@ -12,8 +12,8 @@ from itertools import groupby, pairwise
 from typing import TypeAlias
 
 from . import kernels
-from .findings import Example, Findings
-from .graph import Edges, Graph
+from .findings import AnomalyExample, Findings
+from .graph import DependencyGraph, EdgeList
 from .table import NEVER, NIL, WRITE
 
 Order: TypeAlias = dict[int, dict[int, set[int]]]
@@ -72,14 +72,14 @@ def contradictions(findings: Findings, order: Order) -> set[int]:
     """Keys whose versions precede each other in a circle: an anomaly in itself, and no order to infer anything from."""
     table = findings.table
     numbers: dict[tuple[int, int], int] = {}
-    edges = Edges(0)
+    edges = EdgeList(0)
     for key, following in order.items():
         for earlier, after in following.items():
             one = numbers.setdefault((key, earlier), len(numbers))
             for value in after:
                 edges.add(one, numbers.setdefault((key, value), len(numbers)), kernels.WW, 0)
     edges.nodes = len(numbers)
-    component, _ = Graph(table, edges).components(kernels.WW)
+    component, _ = DependencyGraph(table, edges).components(kernels.WW)
     members: dict[int, list[tuple[int, int]]] = {}
     for version, number in numbers.items():
         members.setdefault(int(component[number]), []).append(version)
@@ -90,14 +90,14 @@ def contradictions(findings: Findings, order: Order) -> set[int]:
     return {versions[0][0] for versions in found}
 
 
-def _told(findings: Findings, found: Iterable[list[tuple[int, int]]]) -> Iterator[Example]:
+def _told(findings: Findings, found: Iterable[list[tuple[int, int]]]) -> Iterator[AnomalyExample]:
     table = findings.table
     for versions in found:
         shown = " and ".join(table.show_value(value) for _, value in versions[:4])
         wanted = set(versions[:4])
         places = zip(table.owner.tolist(), table.kind.tolist(), table.key.tolist(), table.value.tolist(), strict=True)
         rows = {owner for owner, kind, key, value in places if kind == WRITE and (key, value) in wanted}
-        yield Example(
+        yield AnomalyExample(
             tuple(sorted(rows)),
             f"the versions {shown} of key {table.show_key(versions[0][0])} would each have to precede the others",
         )

@@ -23,11 +23,11 @@ from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
 from typing import Any, NamedTuple
 
-from ..budget import Meter
+from ..budget import BudgetMeter
 from . import consistency
-from .cycles import Cycles
-from .findings import Anomaly, Example, Findings, of_read
-from .table import COMMITTED, NIL, READ, WRITE, Table
+from .cycles import CycleReport
+from .findings import Anomaly, AnomalyExample, Findings, of_read
+from .table import COMMITTED, NIL, READ, WRITE, TransactionTable
 
 _MAX_TRANSACTIONS_FOR_CLOSURE = 20_000
 """The transitive closure takes one bit for each pair of transactions."""
@@ -55,7 +55,7 @@ class _Read(NamedTuple):
     source: int | None
 
 
-def find(findings: Findings, cycles: Cycles, asked: str, meter: Meter) -> Anomaly | None:
+def find(findings: Findings, cycles: CycleReport, asked: str, meter: BudgetMeter) -> Anomaly | None:
     """Returns one anomaly that the consistency model forbids, if it finds any. Raises `OutOfBudgetError`."""
     if consistency.forbids(asked, consistency.G_UPDATE) and (example := _update_cycle(findings.table, cycles)):
         return Anomaly(consistency.G_UPDATE, 1, [example])
@@ -68,24 +68,24 @@ def find(findings: Findings, cycles: Cycles, asked: str, meter: Meter) -> Anomal
     return None
 
 
-def _update_cycle(table: Table, cycles: Cycles) -> Example | None:
+def _update_cycle(table: TransactionTable, cycles: CycleReport) -> AnomalyExample | None:
     for kind, cycle in cycles.shortest.items():
         rows = [step.source for step in cycle.steps]
         read_only = [row for row in rows if WRITE not in table.kind[table.first[row] : table.first[row + 1]]]
         if kind in consistency.CYCLES and len(read_only) <= 1:
             sentence = f"{_transactions(table, rows)} form a {kind} cycle, and at most one of them only reads"
-            return Example(tuple(rows), sentence)
+            return AnomalyExample(tuple(rows), sentence)
     return None
 
 
-def _transactions(table: Table, rows: Sequence[int]) -> str:
+def _transactions(table: TransactionTable, rows: Sequence[int]) -> str:
     return f"transactions of processes {', '.join(str(table.operations[row].process) for row in rows)}"
 
 
 class _Dependencies:
     """The reads and writes of the committed transactions, which are numbered by their rows."""
 
-    def __init__(self, findings: Findings, meter: Meter) -> None:
+    def __init__(self, findings: Findings, meter: BudgetMeter) -> None:
         self._table = table = findings.table
         self._meter = meter
         self._are_lists = findings.position is not None
@@ -94,13 +94,13 @@ class _Dependencies:
         self._reads: dict[int, list[_Read]] = {}
         columns = (table.owner, table.kind, table.key, table.value)
         mops = list(zip(*(column.tolist() for column in columns), strict=True))
-        for row, kind, key, value in meter.along(mops):
+        for row, kind, key, value in meter.iter_with_budget(mops):
             if kind == WRITE and findings.committed[row]:
                 self._writer[key, value] = row
                 self._writers.setdefault(key, set()).add(row)
         versions = table.versions().tolist()
         written: set[tuple[int, int]] = set()
-        for mop, (row, kind, key, _) in meter.along(enumerate(mops)):
+        for mop, (row, kind, key, _) in meter.iter_with_budget(enumerate(mops)):
             if kind == WRITE:
                 written.add((row, key))
             elif kind == READ and table.status[row] == COMMITTED and (row, key) not in written:
@@ -116,7 +116,7 @@ class _Dependencies:
         rows = (self._writer.get((read.key, element)) for element in self._table.elements_of(read.mop).tolist())
         return [row for row in rows if row is not None]
 
-    def missed_write(self, rule: _Rule) -> Example | None:
+    def missed_write(self, rule: _Rule) -> AnomalyExample | None:
         """Looks for a read that returned an older version than a transaction wrote which the reader had to see."""
         if rule.is_transitive and len(self._table.operations) > _MAX_TRANSACTIONS_FOR_CLOSURE:
             return None
@@ -136,7 +136,7 @@ class _Dependencies:
     def _obligations(self, rule: _Rule) -> Iterator[tuple[_Read, int]]:
         """Yields each read with each writer of its key that it had to see and did not evidently see."""
         ancestors = self._ancestors() if rule.is_transitive else {}
-        for row, reads in self._meter.along(self._reads.items()):
+        for row, reads in self._meter.iter_with_budget(self._reads.items()):
             for index, read in enumerate(reads):
                 counted = reads if rule.counts_later_reads else reads[:index]
                 seen = {other.source for other in counted if other.source is not None}
@@ -165,14 +165,14 @@ class _Dependencies:
                 ancestors[row] |= ancestors[source] | 1 << source
         return ancestors
 
-    def _example(self, read: _Read, writer: int, rule: _Rule) -> Example:
+    def _example(self, read: _Read, writer: int, rule: _Rule) -> AnomalyExample:
         process = self._table.operations[writer].process
         when = "" if rule.counts_later_reads else " already"
         how = "seen its effects" if rule.is_transitive else "seen one of its writes"
         what = f"which misses the write of a transaction of process {process}, although it had{when} {how}"
         return of_read(self._table, read.mop, what, writer)
 
-    def long_fork(self) -> Example | None:
+    def long_fork(self) -> AnomalyExample | None:
         """Looks for a cycle among commits and snapshots: a snapshot follows what it sees, and precedes what it misses."""
         predecessors: dict[Hashable, list[Hashable]] = {}  # lists, so that the cycle does not depend on hashes
 
@@ -180,7 +180,7 @@ class _Dependencies:
             predecessors.setdefault(later, []).append(earlier)
 
         longest: dict[int, _Read] = {}
-        for row, reads in self._meter.along(self._reads.items()):
+        for row, reads in self._meter.iter_with_budget(self._reads.items()):
             precedes(("snapshot", row), row)
             for read in reads:
                 if read.source is not None:
@@ -206,7 +206,7 @@ class _Dependencies:
         rows = [node if isinstance(node, int) else node[1] for node in nodes if isinstance(node, int) or len(node) == 2]
         rows = list(dict.fromkeys(rows))
         sentence = f"no order of the commits has the snapshots of {_transactions(self._table, rows)} as prefixes"
-        return Example(tuple(rows), sentence)
+        return AnomalyExample(tuple(rows), sentence)
 
 
 def _find_cycle(predecessors: Mapping[Any, Iterable[Any]]) -> list[Any]:

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
-from splitbrain.checker.printable import printable
+from splitbrain.checker.printable import escape_controls
 from splitbrain.harness.campaigns.cells import Cell
 from splitbrain.harness.campaigns.found import KNOWN
 from splitbrain.harness.campaigns.jobs import reasons_of
@@ -101,4 +101,4 @@ def _case(
 
 def _clean(text: str) -> str:
     """Escapes control characters, some of which XML allows, and replaces what XML cannot hold."""
-    return FORBIDDEN.sub("\N{REPLACEMENT CHARACTER}", printable(text))
+    return FORBIDDEN.sub("\N{REPLACEMENT CHARACTER}", escape_controls(text))

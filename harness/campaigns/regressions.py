@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checker.printable import printable_name
+from splitbrain.checker.printable import escape_single_line
 from splitbrain.harness.campaigns.journal import KeptRun, read_facts
 from splitbrain.harness.campaigns.settings import Campaign, Matrix, Repeated, read_campaign
 from splitbrain.harness.failures.replay import SCENARIO, as_file, original_of, renamed
@@ -57,7 +57,7 @@ def keep(run: Path, file: Path) -> str:
         if msgspec.convert(values, TABLES[table]) in getattr(known, table):
             return ""
         # A signature may quote a node, and TOML allows no control characters in comments.
-        heading = f"[[{table}]] # {printable_name(said)}"
+        heading = f"[[{table}]] # {escape_single_line(said)}"
         entry = "\n".join([heading, *(f"{name} = {toml(value)}" for name, value in values.items()), ""])
         write_whole(file, f"{text.rstrip()}\n\n{entry}")
     except OSError as error:

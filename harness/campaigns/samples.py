@@ -12,7 +12,7 @@ from splitbrain.harness.plan import Plan
 from splitbrain.harness.recording import recorded_events
 from splitbrain.harness.results import RunResult
 from splitbrain.workloads.generator import READS
-from splitbrain.workloads.turns import ALONE
+from splitbrain.workloads.turns import LATENCY_PHASE_FRACTION
 
 MILLISECOND, SECOND = 1e6, 1e9  # in nanoseconds
 KIBIBYTE = 1024
@@ -75,7 +75,7 @@ def sample_of(record: RunResult, plan: Plan) -> Sample:
     calm = operations[answered & operations["start"].between(since, until)]
     if not len(calm):
         return Sample(record, figures)
-    alone = ALONE * until if plan.side else until
+    alone = LATENCY_PHASE_FRACTION * until if plan.side else until
     together = calm[calm["start"] >= alone] if plan.side else calm
     figures["throughput"] = len(together) / (_under_way(together) if plan.side else until) * SECOND
     ok = calm[(calm["type"] == "ok") & (calm["start"] <= alone)]

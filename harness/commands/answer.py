@@ -30,7 +30,7 @@ def as_json(value: Any) -> None:
     """Writes one JSON object, and nothing else, to standard output."""
     try:
         text = msgspec.json.format(msgspec.json.encode(value), indent=2).decode()
-        text = printable.printable_json(text).replace("##[", "#\\u0023[")  # else a command for GitHub Actions
+        text = printable.escape_json_controls(text).replace("##[", "#\\u0023[")  # else a command for GitHub Actions
         sys.stdout.write(f"{text}\n")
     except BrokenPipeError:  # whoever read it has seen enough; the exit status still counts
         write_to_nobody(1)
@@ -38,7 +38,7 @@ def as_json(value: Any) -> None:
 
 def say(sentence: str) -> None:
     """Writes a sentence about the command to standard error."""
-    printable.say(escape_for_terminal(f"splitbrain: {sentence}"))
+    printable.print_to_stderr(escape_for_terminal(f"splitbrain: {sentence}"))
 
 
 def console() -> Console:

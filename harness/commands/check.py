@@ -22,20 +22,20 @@ from splitbrain.checker import MODELS, Budget, History, HistoryError, Interrupte
 from splitbrain.checker import Progress as Checked
 from splitbrain.checker.command import (
     ORDERS,
-    bytes_of,
     check_file,
-    initial_value,
-    model_of,
-    of_whole_file,
+    parse_initial_value,
+    parse_memory_size,
     read_history,
+    recheck_whole_file,
     relate_to_original,
+    resolve_model,
 )
 from splitbrain.checker.formats.convert import rename_run_fields
 from splitbrain.checker.formats.files import FORMATS
 from splitbrain.checker.formats.folders import ignored_files
-from splitbrain.checker.printable import printable_name
-from splitbrain.checker.tail import Followed, Following, follow
-from splitbrain.checker.user_models import is_own
+from splitbrain.checker.printable import escape_single_line
+from splitbrain.checker.tail import FollowOptions, FollowProgress, follow_file
+from splitbrain.checker.user_models import is_file_reference
 from splitbrain.harness.commands.answer import COLOURS, Json, as_json, console, say
 from splitbrain.harness.files import as_text
 from splitbrain.harness.judging.consistency import LINEARIZABLE, judge_history, promised
@@ -102,7 +102,7 @@ class Options(msgspec.Struct, frozen=True):
 
     def initial(self) -> object:
         """The initial value; None: the model's own."""
-        return self._of_workload().get("init") if self.init is None else initial_value(self.init)
+        return self._of_workload().get("init") if self.init is None else parse_initial_value(self.init)
 
     def model_options(self) -> dict[str, Any]:
         """Those that were given, and those with which the workload is judged in a run."""
@@ -129,7 +129,7 @@ class Shown:
             progress.operations_done, progress.operations, f"of {counted(progress.operations, 'operation')}{keys}"
         )
 
-    def followed(self, followed: Followed) -> None:
+    def followed(self, followed: FollowProgress) -> None:
         """So many operations were read."""
         waiting = counted(followed.lag, "event waits", "events wait")
         self._show(followed.operations, None, f"operations, {waiting} for older operations to end")
@@ -268,7 +268,7 @@ def command(
                 negative_balances=negative_balances,
             ),
             format_,
-            Budget(steps=steps, seconds=seconds, bytes=bytes_of(memory)),
+            Budget(steps=steps, seconds=seconds, bytes=parse_memory_size(memory)),
             workers,
             witness,
             allow_torn_tail,
@@ -304,7 +304,7 @@ def _require_positive(**numbers: float | None) -> None:
 def _require_sense(options: Options, files: list[Path]) -> None:
     """Raises UsageError for what no check can be made with; ModelError for an initial value or an option that the model can't have."""
     for name, value, table in (
-        ("model", None if is_own(options.model or "") else options.model, MODELS),
+        ("model", None if is_file_reference(options.model or "") else options.model, MODELS),
         ("workload", options.workload, WORKLOADS),
         ("format", options.format, FORMATS),
         ("order", options.order, ORDERS),
@@ -315,7 +315,7 @@ def _require_sense(options: Options, files: list[Path]) -> None:
         raise UsageError("--report draws a whole history: leave --follow out, or check again when the file has its end")
     initial = options.initial()
     if (model := options.model_name()) is not None:
-        model_of(model, initial, options.model_options())
+        resolve_model(model, initial, options.model_options())
     if len(files) > 1 and (which := _of_one(options)):
         raise UsageError(f"{which} takes one file, not {len(files)}")
 
@@ -420,7 +420,7 @@ def _drawn(file: Path, options: Options, out: Path) -> tuple[Verdict, bool, str]
             for warning in original.warnings:
                 if warning not in verdict.warnings:
                     verdict.warnings.append(warning)
-                    say(f"{printable_name(file)}: {warning}")
+                    say(f"{escape_single_line(file)}: {warning}")
     except UsageError:
         shutil.rmtree(folder.path, ignore_errors=True)
         raise
@@ -477,10 +477,10 @@ def _verdict_on(history: Path, options: Options, file: Path | None = None) -> tu
     if file.name == HISTORY and file.parent in options.folders:
         verdict.ignored = [*verdict.ignored, *ignored_files(file.parent, [file])]
     for warning in verdict.warnings:
-        say(f"{printable_name(file)}: {warning}")
+        say(f"{escape_single_line(file)}: {warning}")
     if options.model_name() is None and verdict.model:
         say(
-            f"{printable_name(file)}: using model {verdict.model}, chosen by the functions of this history; --model names another"
+            f"{escape_single_line(file)}: using model {verdict.model}, chosen by the functions of this history; --model names another"
         )
     if other := _other_violation(file):
         verdict.warnings = [*verdict.warnings, other]  # in --json; people read it behind the verdict
@@ -494,12 +494,16 @@ def _refusing(file: Path, options: Options) -> Iterator[None]:
         yield
     except OSError as error:
         written = options.witness is not None and error.filename == str(options.witness)
-        what = f"write the witness {printable_name(options.witness)}" if written else f"read {printable_name(file)}"
+        what = (
+            f"write the witness {escape_single_line(options.witness)}"
+            if written
+            else f"read {escape_single_line(file)}"
+        )
         failure = StoreError if error.errno in FULL else UsageError
         raise failure(f"cannot {what}: {error.strerror}") from error
     except (HistoryError, ModelError, msgspec.DecodeError) as error:
         other = _other_violation(file)
-        raise UsageError(f"{printable_name(file)}: {error}{other and f'; {other}'}") from error
+        raise UsageError(f"{escape_single_line(file)}: {error}{other and f'; {other}'}") from error
 
 
 class _Planned(msgspec.Struct, frozen=True):
@@ -533,7 +537,7 @@ def _other_violation(history: Path) -> str:
     if not broken or any(each.check == "history" for each in broken):
         return ""
     page = history.with_name("report.html")
-    place = printable_name(page if page.is_file() else history.parent)
+    place = escape_single_line(page if page.is_file() else history.parent)
     return f"the run was a violation for another reason than its history: {reason(broken[0])} (see {place})"
 
 
@@ -593,16 +597,18 @@ def _checked(file: Path, options: Options, shown: Shown) -> Verdict:
 
 def _followed(file: Path, options: Options, shown: Shown) -> Verdict:
     name = options.model_name()
-    model: Model | None = None if name is None else model_of(name, options.initial(), options.model_options())
-    following = Following(file, model, options.workload, options.idle or 0.0, allow_torn_tail=options.allow_torn_tail)
-    verdict = follow(following, options.budget, shown.followed)
-    return of_whole_file(file, verdict, model, options.workload, options.budget)
+    model: Model | None = None if name is None else resolve_model(name, options.initial(), options.model_options())
+    following = FollowOptions(
+        file, model, options.workload, options.idle or 0.0, allow_torn_tail=options.allow_torn_tail
+    )
+    verdict = follow_file(following, options.budget, shown.followed)
+    return recheck_whole_file(file, verdict, model, options.workload, options.budget)
 
 
 def _tell(verdict: Verdict, file: str) -> None:
     screen = console()
     if file:
-        screen.print(escape(printable_name(file)))
+        screen.print(escape(escape_single_line(file)))
     screen.print(
         f"[{COLOURS[verdict.verdict]}]{verdict.verdict}[/]  {escape(verdict.explanation or verdict.reason or '')}"
     )
@@ -614,7 +620,7 @@ def _tell(verdict: Verdict, file: str) -> None:
                 are = counted(len(keys), "key is", "keys are")
                 screen.print(f"    {are} {word}: {escape(', '.join(keys[:8]))}{more}")
     for ignored in verdict.ignored_lines():
-        screen.print(f"ignored  {escape(printable_name(ignored))}", soft_wrap=True)
+        screen.print(f"ignored  {escape(escape_single_line(ignored))}", soft_wrap=True)
     model = f", model {verdict.model}" if verdict.model else ""
     way = f", algorithm {verdict.way}" if verdict.way else ""
     screen.print(f"{counted(verdict.operations, 'operation')}{model}{way}, {verdict.took()}")

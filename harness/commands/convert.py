@@ -10,9 +10,9 @@ import typer
 from rich.markup import escape
 
 from splitbrain.checker import HistoryError
-from splitbrain.checker.formats.convert import convert, writable
+from splitbrain.checker.formats.convert import convert, writable_formats
 from splitbrain.checker.formats.files import FORMATS
-from splitbrain.checker.printable import printable_name
+from splitbrain.checker.printable import escape_single_line
 from splitbrain.harness.commands.answer import Json, as_json, console, say
 from splitbrain.harness.files import as_text
 from splitbrain.harness.phrases import counted
@@ -25,7 +25,7 @@ HELP = f"""Convert a recorded history into another format.
 The content of SOURCE and the name of TARGET show their formats. If the target's format cannot hold something that the verdict depends on, the conversion is refused
 and leaves no file; other losses are listed on standard error. With {{key}} in its name, TARGET becomes one file per key, for checkers that judge one object at a time.
 
-Formats: {"; ".join(f"{name} ({each.says}, {each.suffix}{READ_ONLY[each.write is None]})" for name, each in FORMATS.items())}.
+Formats: {"; ".join(f"{name} ({each.description}, {each.suffix}{READ_ONLY[each.write is None]})" for name, each in FORMATS.items())}.
 
 Exit status: 0 converted, 2 wrong usage, or a file that cannot be read or converted, 4 the disk is full.
 
@@ -55,24 +55,24 @@ def command(
     ] = False,
     json: Json = False,
 ) -> None:
-    for name, formats in ((from_, FORMATS), (to, writable())):
+    for name, formats in ((from_, FORMATS), (to, writable_formats())):
         if name is not None:
             known("format", name, formats)
     try:
         done = convert(source, target, from_, to, allow_torn_tail=allow_torn_tail)
     except OSError as error:
         failure = StoreError if error.errno in FULL else UsageError
-        what = f"cannot convert {printable_name(source)} to {printable_name(target)}"
-        raise failure(f"{what}: {printable_name(error.filename or target)}: {error.strerror}") from error
+        what = f"cannot convert {escape_single_line(source)} to {escape_single_line(target)}"
+        raise failure(f"{what}: {escape_single_line(error.filename or target)}: {error.strerror}") from error
     except HistoryError as error:
-        raise UsageError(f"{printable_name(source)}: {error}") from error
+        raise UsageError(f"{escape_single_line(source)}: {error}") from error
     for warning in (*done.warnings, *done.lost):
-        say(f"{printable_name(source)}: {warning}")
+        say(f"{escape_single_line(source)}: {warning}")
     if json:
         files = [as_text(file) for file in done.files]
         as_json({"source": as_text(source), "target": as_text(target), **msgspec.structs.asdict(done), "files": files})
     else:
-        operations, where = counted(done.operations, "operation"), printable_name(target)
+        operations, where = counted(done.operations, "operation"), escape_single_line(target)
         if len(done.files) != 1:
             where = f"{len(done.files):,} files, one per key, as {where}"
         console().print(f"{operations} from {done.source_format} to {done.target_format}: {escape(where)}")

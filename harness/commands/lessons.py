@@ -22,7 +22,7 @@ from splitbrain.harness.simulation.scenario import Scenario, scenario_of
 from splitbrain.harness.simulation.withdrawals import ACCOUNT, BANK, KEY, LEADS, MISTAKE, WANTED, withdrawals
 from splitbrain.harness.store import must_be_writable
 from splitbrain.harness.world.conditions import MILLISECOND, Conditions, NetworkConditions
-from splitbrain.workloads.scripted import Planned
+from splitbrain.workloads.scripted import PlannedOp
 
 HELP = """Write a page that shows how Raft works, in eight short lessons.
 
@@ -62,7 +62,9 @@ def _world(
 
 def _bank(seed: int, *, build: str) -> Scenario:
     """Two withdrawals at once, after a transfer of 0 that writes the balance to the log, so that its entries name it."""
-    begin = Planned(NANOSECONDS // 2, len(WANTED), BANK, "transfer", KEY, {"from": ACCOUNT, "to": ACCOUNT, "amount": 0})
+    begin = PlannedOp(
+        NANOSECONDS // 2, len(WANTED), BANK, "transfer", KEY, {"from": ACCOUNT, "to": ACCOUNT, "amount": 0}
+    )
     scenario = withdrawals(build, seed)
     return msgspec.structs.replace(scenario, operations=(*(scenario.operations or ()), begin))
 
@@ -72,9 +74,9 @@ def _stale_read(seed: int) -> Scenario:
     plan = Plan(cluster="sim", nodes=3, concurrency=3, workloads=("register",), seed=seed, build=STALE_READS)
     cut = Fault("cut", "partition", "isolate", ("n1",), {"order": plan.node_ids}, NANOSECONDS, 4 * NANOSECONDS)
     asked = (
-        Planned(NANOSECONDS // 2, 0, "register", "write", "X", 50),
-        Planned(2 * NANOSECONDS, 1, "register", "write", "X", 90),
-        Planned(3 * NANOSECONDS, 0, "register", "read", "X"),
+        PlannedOp(NANOSECONDS // 2, 0, "register", "write", "X", 50),
+        PlannedOp(2 * NANOSECONDS, 1, "register", "write", "X", 90),
+        PlannedOp(3 * NANOSECONDS, 0, "register", "read", "X"),
     )
     return Scenario(plan, Conditions(), (cut,), asked, by_lines=True)
 

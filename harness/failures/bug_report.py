@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from splitbrain.checker.printable import printable
+from splitbrain.checker.printable import escape_controls
 from splitbrain.harness.failures.real import cause_of
 from splitbrain.harness.failures.reductions import replaced
 from splitbrain.harness.failures.replay import SCENARIO, as_file, page_of, renamed
@@ -63,7 +63,7 @@ def write_bug_report(scenario: Scenario, run: Path, folder: Path | None) -> Path
     (folder / SCENARIO).write_bytes(as_file(scenario, folder))
     page = LINK.sub(r"\1", page_of(run).read_text(encoding="utf-8"))
     (folder / PAGE).write_text(page, encoding="utf-8")
-    title = " ".join(printable(named(f"{store}: {signature(cause)}")).split())
+    title = " ".join(escape_controls(named(f"{store}: {signature(cause)}")).split())
     failed, tried = scenario.recurs
     times = runs_to_show(failed, tried) if failed else UNMEASURED
     rate = "It failed, and nobody knows how often it does."
@@ -71,7 +71,7 @@ def write_bug_report(scenario: Scenario, run: Path, folder: Path | None) -> Path
         rate = f"It failed in {failed} of {counted(tried, 'run')}, so that {times} show it in 99 % of all cases."
     command = f"{NAME} replay {SCENARIO} --cluster {plan.cluster} --times {times}"
     name = re.sub(r"\W+", "_", folder.resolve().name)
-    story = "".join(f"    # {' '.join(printable(line).split())}\n" for line in scenario.story)
+    story = "".join(f"    # {' '.join(escape_controls(line).split())}\n" for line in scenario.story)
     test = TEST.format(title=title, command=command, name=name, story=story, rate=rate, times=times, scenario=SCENARIO)
     (folder / f"test_{name}.py").write_text(test, encoding="utf-8")
     adapter = f"; its adapter is {renamed(plan.system, Path(), folder)}" if ".py" in plan.system else ""

@@ -47,7 +47,7 @@ from splitbrain.harness.reports.reading import RunFiles, read_run
 from splitbrain.harness.run import run_scenario
 from splitbrain.harness.simulation.scenario import Scenario
 from splitbrain.harness.usage import UsageError
-from splitbrain.workloads.scripted import operations_of
+from splitbrain.workloads.scripted import planned_ops_from_events
 
 MILLISECOND = 1_000_000
 LEAD, TAIL = 1_500 * MILLISECOND, 1_000 * MILLISECOND  # of load before the first fault, and after the last one
@@ -329,7 +329,7 @@ class _Search:
         """
         if self.best.operations is None and not has_scripts(self.best):
             key = (read_run(self.shown).violated or {}).get("key")
-            asked = operations_of(recorded_events(self.shown / "history.jsonl"))
+            asked = planned_ops_from_events(recorded_events(self.shown / "history.jsonl"))
             if alone := tuple(each for each in asked if each.key == key):
                 yield replace(self.best, operations=alone)
             yield replaced(self.best, rate=self.best.plan.rate / 4)

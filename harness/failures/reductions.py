@@ -17,7 +17,7 @@ from splitbrain.harness.cluster import Fault, Moment, Trigger
 from splitbrain.harness.plan import Plan
 from splitbrain.harness.simulation.scenario import Scenario
 from splitbrain.harness.world.conditions import MILLISECOND, Conditions
-from splitbrain.workloads.scripted import Planned
+from splitbrain.workloads.scripted import PlannedOp
 
 Edit = Callable[[Scenario], Scenario]
 Change = Callable[[Fault], Fault]
@@ -41,7 +41,7 @@ OPTIONAL = ("effects", "stagger_ns", "hold", "room")  # parameters of faults tha
 SYMBOLS = {"one": ("minority", "majority", "all", "followers"), "leader": ("minority", "majority", "all", "followers")}
 
 
-def operations(scenario: Scenario) -> tuple[Planned, ...]:
+def operations(scenario: Scenario) -> tuple[PlannedOp, ...]:
     return scenario.operations or ()
 
 

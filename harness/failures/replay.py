@@ -46,7 +46,7 @@ from splitbrain.harness.store import find_run, from_here
 from splitbrain.harness.systems.variation import option_names
 from splitbrain.harness.usage import UsageError
 from splitbrain.harness.world.conditions import Conditions
-from splitbrain.workloads.scripted import operations_of
+from splitbrain.workloads.scripted import planned_ops_from_events
 
 FOLDER = "replays"  # below --out
 SCENARIO = "scenario.json"
@@ -180,7 +180,9 @@ def _as_scenario(folder: Path, facts: dict[str, Any]) -> Scenario:
     except (KeyError, msgspec.DecodeError) as error:
         raise UsageError(f"{folder} cannot be replayed: {error}") from error
     faults = _read(folder / "schedule.json", tuple[Fault, ...])
-    scenario = require_sense(Scenario(plan, Conditions(), faults, operations_of(events), failure=failure), str(folder))
+    scenario = require_sense(
+        Scenario(plan, Conditions(), faults, planned_ops_from_events(events), failure=failure), str(folder)
+    )
     # The plan alone decides on the limits of the built-in nodes, such as the short logs for snapshot faults.
     return replaced(scenario, conditions=scenario_of(plan).conditions)
 

@@ -29,7 +29,7 @@ from splitbrain.harness.systems.results import ACCOUNTS
 from splitbrain.harness.systems.splitbrain_builds import is_build
 from splitbrain.harness.usage import UsageError
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.scripted import Planned
+from splitbrain.workloads.scripted import PlannedOp
 
 EVENTS = TIMELINE | OF_CLIENTS | set(MOMENTS) | {"durable"}
 SYMBOLS = frozenset({"leader", "followers", "one", "minority", "majority", "all", "actor"})
@@ -264,7 +264,7 @@ def _of_moment(
     yield from _between(f"{where}.within", moment.within, 0, NANOSECONDS_OF_A_DAY)
 
 
-def _of_operation(where: str, operation: Planned, plan: Plan) -> Iterator[Problem]:
+def _of_operation(where: str, operation: PlannedOp, plan: Plan) -> Iterator[Problem]:
     yield from _between(f"{where}.at", operation.at, 0, NANOSECONDS_OF_A_DAY)
     yield from _between(f"{where}.worker", operation.worker, 0, plan.concurrency - 1)
     yield from _one_of(f"{where}.workload", operation.workload, plan.workloads)

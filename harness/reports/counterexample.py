@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checker.formats.porcupine import Mark, Partition, Shown, visualisation
+from splitbrain.checker.formats.porcupine import PageAnnotation, PageOperation, PagePartition, build_visualization
 from splitbrain.harness.reports.nodelogs import LogLine, log_lines
 from splitbrain.harness.reports.reading import NEVER, FaultSpan, Operation, RunFiles, elections, leader_at, shorten
 from splitbrain.harness.reports.timeline import FAMILY_COLOURS, OTHER_FAMILY, label, question, returned, text_of, who
@@ -229,7 +229,7 @@ def porcupine(run: RunFiles) -> dict[str, Any]:
     moments = [event.t for event in run.events]
     places = {event.i: 2 * place + 1 for place, event in enumerate(run.events)}
     operations = [
-        Shown(
+        PageOperation(
             client=int(each.asked.process) if str(each.asked.process).lstrip("-").isdigit() else 0,
             start=places[each.asked.i],
             end=_returned(each, places),
@@ -241,10 +241,11 @@ def porcupine(run: RunFiles) -> dict[str, Any]:
         for each in shown
     ]
     between = [
-        Mark(2 * bisect_right(moments, start), 2 * bisect_right(moments, end), more) for start, end, more in marks
+        PageAnnotation(2 * bisect_right(moments, start), 2 * bisect_right(moments, end), more)
+        for start, end, more in marks
     ]
     partial = _partial(prefix, shown)
-    return visualisation([Partition(operations, [partial] if partial else [])], between)
+    return build_visualization([PagePartition(operations, [partial] if partial else [])], between)
 
 
 def _prefix(verdict: dict[str, Any]) -> list[tuple[Any, str]]:

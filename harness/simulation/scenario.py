@@ -28,7 +28,7 @@ from splitbrain.harness.world.conditions import Conditions, HostConditions
 from splitbrain.raftnode.bodies import KEY_LIMIT
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.messages import Limits
-from splitbrain.workloads.scripted import Planned, operations_of
+from splitbrain.workloads.scripted import PlannedOp, planned_ops_from_events
 
 
 class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -37,7 +37,7 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     plan: Plan
     conditions: Conditions
     faults: tuple[Fault, ...]
-    operations: tuple[Planned, ...] | None = None
+    operations: tuple[PlannedOp, ...] | None = None
     strategy: str = ""  # of chaos; "" elsewhere
     salt: int = 0  # another one is another world (delays, disks, clocks, timeouts) for the same operations and faults
     by_lines: bool = False  # judged as on real clusters, by histories and what nodes tell, and not step by step
@@ -103,7 +103,7 @@ def resolved(scenario: Scenario, log: RunLog, failure: Failure | None) -> Scenar
     """
     operations = scenario.operations
     if operations is None:
-        operations = operations_of(log.history)
+        operations = planned_ops_from_events(log.history)
     if log.extended or log.held or log.crash_visits:  # the schedule has changed during the run
         scenario = msgspec.structs.replace(scenario, faults=schedule_as_run(log))
     if log.extended:

@@ -24,7 +24,7 @@ from splitbrain.harness.world.host import Host, Watching
 from splitbrain.raftnode.machine import KEY_VALUE, State, apply
 from splitbrain.raftnode.messages import Entry, Put, Txn
 from splitbrain.raftnode.replica import LEADER
-from splitbrain.workloads.scripted import Planned
+from splitbrain.workloads.scripted import PlannedOp
 
 BANK = "bank"
 KEY, ACCOUNT = "bank0", ACCOUNTS[0]
@@ -82,7 +82,7 @@ def withdrawals(build: str, seed: int) -> Scenario:
         opens_session = {"from": pocket, "to": pocket, "amount": 0}  # else one of the two would be late
         withdraws = {"from": ACCOUNT, "to": pocket, "amount": amount}
         for at, order in ((0, opens_session), (NANOSECONDS, withdraws)):
-            asked.append(Planned(at, worker, BANK, "transfer", KEY, order))
+            asked.append(PlannedOp(at, worker, BANK, "transfer", KEY, order))
     plan = Plan(cluster="sim", nodes=3, concurrency=3, seconds=2, workloads=(BANK,), faults=(), seed=seed, build=build)
     return Scenario(plan, SLOW, (), tuple(asked), by_lines=True)
 

@@ -17,7 +17,7 @@ from splitbrain.checker.models.etcd import Etcd
 from splitbrain.checker.models.locks import FencingLock
 from splitbrain.checker.models.transactions import Transactions
 
-Asked = tuple[str, Any]
+Request = tuple[str, Any]
 """What a client asks: function and argument."""
 
 
@@ -30,7 +30,7 @@ class Machine(NamedTuple):
     """
 
     model: Model
-    ask: Callable[[Random, int], Asked]
+    ask: Callable[[Random, int], Request]
     answer: Callable[[Any, str, Any], Any]
     judge: Model
     rename: bool = True
@@ -38,10 +38,10 @@ class Machine(NamedTuple):
     swap: Callable[[Random, Op, Op], Op | None] | None = None
 
 
-def one_of(*weighted: tuple[float, str, Callable[[Random, int], Any] | None]) -> Callable[[Random, int], Asked]:
+def one_of(*weighted: tuple[float, str, Callable[[Random, int], Any] | None]) -> Callable[[Random, int], Request]:
     """Asks one of these functions, with its argument made of the draw and a value."""
 
-    def ask(draw: Random, value: int) -> Asked:
+    def ask(draw: Random, value: int) -> Request:
         number = draw.random()
         for weight, f, argument in weighted:
             number -= weight
@@ -60,13 +60,13 @@ def _cas(draw: Random, value: int) -> list[Any]:
     return [draw.choice([None, *range(4)]), value]
 
 
-def thawed(frozen: Any) -> Any:
+def thaw(frozen: Any) -> Any:
     """A frozen list as it stands in JSON."""
-    return [thawed(item) for item in frozen] if isinstance(frozen, tuple) else frozen
+    return [thaw(item) for item in frozen] if isinstance(frozen, tuple) else frozen
 
 
 def _of_a_value(state: Any, f: str, value: Any) -> Any:
-    return thawed(state[0]) if f in {"read", "get"} else None
+    return thaw(state[0]) if f in {"read", "get"} else None
 
 
 def _of_elements(state: Any, f: str, value: Any) -> Any:
@@ -121,7 +121,7 @@ def _of_steps(state: Any, f: str, value: list[list[Any]]) -> list[list[Any]]:
             values[key] = (*values.get(key, ()), argument)
         elif function == "w":
             values[key] = argument
-        answered.append([function, key, thawed(values.get(key)) if function == "r" else argument])
+        answered.append([function, key, thaw(values.get(key)) if function == "r" else argument])
     return answered
 
 
@@ -171,10 +171,10 @@ def _of_etcd(state: Any, f: str, value: Any) -> Any:
 
 
 def _machine(
-    name: str, ask: Callable[[Random, int], Asked], answer: Any = None, *, init: Any = None, **more: Any
+    name: str, ask: Callable[[Random, int], Request], answer: Any = None, *, init: Any = None, **more: Any
 ) -> Machine:
     """The machine of a model; what has to be asked for an order is."""
-    model = families.searched(name) if init is None else make_model(name, init)
+    model = families.make_linearizable_model(name) if init is None else make_model(name, init)
     return Machine(model, ask, answer or (lambda state, f, value: None), model, **more)
 
 
@@ -263,11 +263,11 @@ MACHINES: dict[str, Machine] = {
     ),
 }
 """The machines by the names of their models."""
-BY_DEPENDENCIES = {"list-append", "rw-register"}
+DEPENDENCY_GRAPH_MODELS = {"list-append", "rw-register"}
 """Those that are judged by what can be inferred: an invalid verdict is certain, and no order is looked for."""
 
 
-class Size(NamedTuple):
+class HistorySize(NamedTuple):
     """How large a history is, and how hard: `values` is how many there are, 0: each is used once; `ticks` is the clock's grain."""
 
     operations: int = 40
@@ -278,8 +278,8 @@ class Size(NamedTuple):
     ticks: int = 4
 
 
-def history(
-    draw: Random, machine: Machine, size: Size, start: Mapping[Hashable, State] | None = None, begin: int = 0
+def generate_history(
+    draw: Random, machine: Machine, size: HistorySize, start: Mapping[Hashable, State] | None = None, begin: int = 0
 ) -> list[Op]:
     """Operations of always busy clients on atomic objects, in whole ticks of a coarse clock, so that many stamps are equal.
 
@@ -316,7 +316,7 @@ def history(
         if op.type == OK or luck < 0.5:
             states[place] = after
         done.append(op if op.type == INFO else answered)
-    return ordered(done)
+    return order_by_time(done)
 
 
 def _carry_out(machine: Machine, state: State, op: Op) -> tuple[State, Op]:
@@ -328,12 +328,12 @@ def _carry_out(machine: Machine, state: State, op: Op) -> tuple[State, Op]:
     return after, answered
 
 
-def ordered(operations: list[Op]) -> list[Op]:
+def order_by_time(operations: list[Op]) -> list[Op]:
     """The operations with the places that their times give them: closed intervals."""
     return list(History.from_intervals(operations))
 
 
-def spoilt(draw: Random, operations: list[Op], times: int, machine: Machine | None = None) -> list[Op]:
+def corrupt_responses(draw: Random, operations: list[Op], times: int, machine: Machine | None = None) -> list[Op]:
     """The operations with some answers taken from others of the same function, or given where there were refusals: often invalid."""
     changed = list(operations)
     for _ in range(times):
@@ -357,8 +357,8 @@ def spoilt(draw: Random, operations: list[Op], times: int, machine: Machine | No
     return changed
 
 
-def renamed(value: Any, names: Callable[[int], Any]) -> Any:
+def rename_integers(value: Any, names: Callable[[int], Any]) -> Any:
     """The value with every whole number in it renamed; booleans, strings and nil stay as they are."""
     if isinstance(value, int) and not isinstance(value, bool):
         return names(value)
-    return [renamed(item, names) for item in value] if isinstance(value, list | tuple) else value
+    return [rename_integers(item, names) for item in value] if isinstance(value, list | tuple) else value

@@ -23,7 +23,7 @@ import test_verdicts
 from transactions import test_against_orders
 
 from splitbrain.checker import History, Op, check
-from splitbrain.checker.budget import Budget, Meter
+from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.fast import zones
 from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.lists import AppendList
@@ -31,7 +31,7 @@ from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.strings import KeyValueStrings
 from splitbrain.checker.search import arrays, compiled_depth, depth, resolve_info_ops
-from splitbrain.checker.search.arrays import Ordered, Refuted
+from splitbrain.checker.search.arrays import OrderFound, Refuted
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.search.sweep import Sweep
 from splitbrain.checker.verdict import GaveUp, Valid
@@ -46,20 +46,20 @@ def _agreement(model: Model, histories: Iterator[list[Op]]) -> Iterator[str]:
 def _uncompiled(model: Model, operations: list[Op]) -> Iterator[str]:
     """The compiled depth-first search, settling and zones, as plain Python: the checks of `test_compiled.py` that are quick so."""
     problem = Problem(model, operations)
-    expected = referee.linearizable(model, operations)
-    form = arrays.of_problem(problem)
-    said: dict[str, Ordered | Refuted | GaveUp] = {}
-    if form.assignment:
-        settled = resolve_info_ops.settle(form)
+    expected = referee.is_linearizable(model, operations)
+    form = arrays.from_problem(problem)
+    said: dict[str, OrderFound | Refuted | GaveUp] = {}
+    if form.has_assignment_form:
+        settled = resolve_info_ops.resolve(form)
         if isinstance(settled, Refuted):
             said["settling"] = settled
         else:
-            said["settled, compiled depth first"] = compiled_depth.search(settled, None, Meter(Budget()), 1 << 12)
+            said["settled, compiled depth first"] = compiled_depth.search(settled, None, BudgetMeter(Budget()), 1 << 12)
             said["settled, zones"] = zones.decide(settled, witness=True)
-    table = None if form.assignment else arrays.Table(problem.transitions, len(set(problem.classes)))
-    said["compiled depth first"] = compiled_depth.search(form, table, Meter(Budget()), 1 << 12)
+    table = None if form.has_assignment_form else arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
+    said["compiled depth first"] = compiled_depth.search(form, table, BudgetMeter(Budget()), 1 << 12)
     for way, outcome in said.items():
-        if isinstance(outcome, Ordered | Refuted) and isinstance(outcome, Ordered) != expected:
+        if isinstance(outcome, OrderFound | Refuted) and isinstance(outcome, OrderFound) != expected:
             yield f"{way}: {outcome}, expected {expected}"
 
 
@@ -70,7 +70,7 @@ def _random(model: Model, count: int) -> Iterator[str]:
 def registers() -> Iterator[str]:
     """Random registers with repeated values, then crowded ones."""
     yield from _random(Register(), 150)
-    yield from _agreement(Register(), (crowded(Random(seed)) for seed in range(400)))
+    yield from _agreement(Register(), (highly_concurrent_history(Random(seed)) for seed in range(400)))
 
 
 def traps() -> Iterator[str]:
@@ -78,7 +78,7 @@ def traps() -> Iterator[str]:
     yield from _agreement(Register(), map(test_traps.placed, test_traps.TRAPS.values()))
 
 
-def crowded(draw: Random) -> list[Op]:
+def highly_concurrent_history(draw: Random) -> list[Op]:
     """Most operations open at once, of two values: where hidden writes, twins and unanswered operations meet."""
     operations = []
     for number in range(draw.randint(4, 8)):
@@ -112,15 +112,15 @@ def unique() -> Iterator[str]:
     yield from _small(Register(), shapes, 2)
     for seed in range(250):
         draw = Random(seed)
-        yield from _agreement(Register(), iter([unique_values(draw)]))
+        yield from _agreement(Register(), iter([unique_value_history(draw)]))
 
 
-def unique_values(draw: Random) -> list[Op]:
+def unique_value_history(draw: Random) -> list[Op]:
     """A valid history of unique values whose answers are then swapped or narrowed a little."""
     operations = list(
         simulate.register_history(draw, operations=9, clients=draw.randint(2, 4), unanswered=0.1 * draw.randint(0, 2))
     )
-    return atomic.spoilt(draw, operations, draw.randint(0, 3))
+    return atomic.corrupt_responses(draw, operations, draw.randint(0, 3))
 
 
 def lists() -> Iterator[str]:
@@ -138,15 +138,15 @@ def locks() -> Iterator[str]:
 def tables() -> Iterator[str]:
     """Random models of users, with what they declare and through the door, where it is learned from columns; then ways by themselves."""
     for seed in range(250):
-        model, operations = random_tables.drawn(Random(seed))
-        yield from forced.disagreements(model, operations)
+        model, operations = random_tables.random_model_and_history(Random(seed))
+        yield from forced.find_disagreements(model, operations)
         yield from _agreement(model, iter([operations]))
 
 
 def _small(model: Model, shapes: list[simulate.Shape], count: int) -> Iterator[str]:
     for spans in simulate.interleavings(count):
         for chosen in itertools.product(shapes, repeat=count):
-            operations = simulate.placed(chosen, spans)
+            operations = simulate.build_operations(chosen, spans)
             yield from test_agreement.disagreements(model, operations)
             yield from _uncompiled(model, operations)
 
@@ -163,18 +163,20 @@ def limits() -> Iterator[str]:
     for seed in range(200):
         model = Register()
         operations = simulate.small_history(Random(seed), model)
-        expected = referee.linearizable(model, operations)
+        expected = referee.is_linearizable(model, operations)
         problem = Problem(model, operations)
-        meter = Meter(Budget(seconds=None))
-        form = arrays.of_problem(problem)
-        table = None if form.assignment else arrays.Table(problem.transitions, len(set(problem.classes)))
+        meter = BudgetMeter(Budget(seconds=None))
+        form = arrays.from_problem(problem)
+        table = (
+            None if form.has_assignment_form else arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
+        )
         for outcome in (
             depth.search(problem, meter, 2),
             Sweep(problem, meter, 2).decide(),
             Sweep(problem, meter, 1 << 20, width=1).decide(),
             compiled_depth.search(form, table, meter, 2),
         ):
-            if not isinstance(outcome, GaveUp) and isinstance(outcome, Valid | Ordered) != expected:
+            if not isinstance(outcome, GaveUp) and isinstance(outcome, Valid | OrderFound) != expected:
                 yield f"with room for two nodes seed {seed} is {outcome}"
 
 

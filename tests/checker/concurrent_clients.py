@@ -9,7 +9,7 @@ from typing import Any
 Event = dict[str, Any]
 
 
-def record(
+def record_history(
     rng: Random,
     request: Callable[[], Event],
     execute: Callable[[Event], Event],
@@ -41,7 +41,7 @@ def record(
     return events
 
 
-def sequential(*calls: tuple[Event, Event]) -> list[Event]:
+def sequential_events(*calls: tuple[Event, Event]) -> list[Event]:
     """Returns the events of requests and responses that follow each other, each by a process of its own."""
     events = []
     for process, (request, response) in enumerate(calls):

@@ -24,7 +24,7 @@ SET_SHAPES: list[Shape] = [
     *(("remove", 1, answer) for answer in (True, False)),
     *(("contains", 1, answer) for answer in (True, False)),
 ]
-GROWING_SHAPES: list[Shape] = [
+GROW_ONLY_SET_SHAPES: list[Shape] = [
     ("add", 1, None),
     ("add", 2, None),
     ("read", None, []),
@@ -64,13 +64,13 @@ STRING_SHAPES: list[Shape] = [
 
 SHAPES: dict[str, list[Shape]] = {
     "set": SET_SHAPES,
-    "grow-only-set": GROWING_SHAPES,
-    "set-full": GROWING_SHAPES,
+    "grow-only-set": GROW_ONLY_SET_SHAPES,
+    "set-full": GROW_ONLY_SET_SHAPES,
     "counter": COUNTER_SHAPES,
     "queue": QUEUE_SHAPES,
     "unordered-queue": QUEUE_SHAPES,
     "semaphore": LOCK_SHAPES,
-    "comments": [("write" if f == "add" else f, *rest) for f, *rest in GROWING_SHAPES],
+    "comments": [("write" if f == "add" else f, *rest) for f, *rest in GROW_ONLY_SET_SHAPES],
     "stack": [(f.replace("enqueue", "push").replace("dequeue", "pop"), *rest) for f, *rest in QUEUE_SHAPES],
     "owner-lock": LOCK_SHAPES,
     "reentrant-lock": LOCK_SHAPES,
@@ -82,7 +82,7 @@ SHAPES: dict[str, list[Shape]] = {
 """A few operations of each model, by its name."""
 
 
-def searched(name: str) -> Model:
+def make_linearizable_model(name: str) -> Model:
     """The model of this name, which has to be linearizable where it can be asked to be."""
     return make_model(name, **({"linearizable": True} if "linearizable" in MODELS[name].options else {}))
 

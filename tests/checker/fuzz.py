@@ -42,7 +42,7 @@ from splitbrain.checker.models.registers import Register
 COMPILED, TWINS, FORCED = "compiled", "twins", "forced"
 TABLE = "table"
 """The name under which random tables of steps are counted."""
-RULED = {f"{name} (answers)": each for name, each in plainly.DEFINED.items()}
+RULED = {f"{name} (answers)": each for name, each in plainly.REFERENCE_CHECKERS.items()}
 """Models that ask what answers hold; some can also be asked for an order, by their own names."""
 NAMES = (*sorted(atomic.MACHINES), TABLE, *RULED)
 DOOR_MODULE = sys.modules["splitbrain.checker.check"]  # the package has a function of that name
@@ -62,15 +62,15 @@ class Case(NamedTuple):
     operations: list[Op]
 
 
-def drawn(seed: int, only: str | None) -> Case:
+def generate_case(seed: int, only: str | None) -> Case:
     """The model and the operations of a seed."""
     draw = Random(seed)
     name = only or NAMES[seed % len(NAMES)]
     if name in RULED:
         model = make_model(RULED[name].model)
-        return Case(name, model, model, RULED[name].drawn(draw))
+        return Case(name, model, model, RULED[name].generate_operations(draw))
     if name == TABLE:
-        model, operations = tables.drawn(draw)
+        model, operations = tables.random_model_and_history(draw)
         return Case(name, model, model, operations)
     machine = atomic.MACHINES[name]
     return Case(name, machine.model, machine.judge, _of_machine(draw, name, machine))
@@ -79,17 +79,19 @@ def drawn(seed: int, only: str | None) -> Case:
 def _of_machine(draw: Random, name: str, machine: atomic.Machine) -> list[Op]:
     kind = draw.random()
     if isinstance(machine.model, Register) and kind < 0.4:
-        return battery.crowded(draw) if kind < 0.2 else battery.unique_values(draw)
+        return battery.highly_concurrent_history(draw) if kind < 0.2 else battery.unique_value_history(draw)
     if kind < 0.6 and (name in families.SHAPES or name in {"register", "append", "mutex"}):
         return simulate.small_history(draw, machine.model)
-    size = atomic.Size(
+    size = atomic.HistorySize(
         operations=draw.randint(1, 8),
         clients=draw.randint(1, 6),
         values=draw.choice([0, 1, 2, 3]),
         unanswered=draw.choice([0.0, 0.2, 0.5]),
         ticks=draw.choice([1, 3, 8]),
     )
-    return atomic.spoilt(draw, atomic.history(draw, machine, size), draw.choice([0, 1, 2, 4]), machine)
+    return atomic.corrupt_responses(
+        draw, atomic.generate_history(draw, machine, size), draw.choice([0, 1, 2, 4]), machine
+    )
 
 
 def judged(seed: int, only: str | None, share: int) -> tuple[str, str, list[str]]:
@@ -98,9 +100,9 @@ def judged(seed: int, only: str | None, share: int) -> tuple[str, str, list[str]
     The door judges each history. The compiled ways, their readable twins, and the door with all that is for large histories
     (`forced.py`) each judge one in so many (`share`).
     """
-    name, model, judge, operations = drawn(seed, only)
+    name, model, judge, operations = generate_case(seed, only)
     if name in RULED:
-        expected, found = RULED[name].plainly(operations), check(History(operations), judge, workers=1)
+        expected, found = RULED[name].expected_verdict(operations), check(History(operations), judge, workers=1)
         return name, expected, [] if found.verdict == expected else [f"check: {found.verdict} {found.explanation}"]
     draw = Random(~seed)
     parts: dict[object, list[Op]] = {}
@@ -115,7 +117,7 @@ def judged(seed: int, only: str | None, share: int) -> tuple[str, str, list[str]
         else contextlib.nullcontext()
     )
     for part in parts.values():
-        valid &= referee.linearizable(model, part)
+        valid &= referee.is_linearizable(model, part)
         wrong += test_compiled.disagreements(model, part) if COMPILED in judges else []
         wrong += test_agreement.disagreements(model, part) if TWINS in judges else []
     with unexplained:
@@ -131,9 +133,9 @@ def _of_the_door(judges: set[str], model: Model, judge: Model, operations: list[
     """What the door says that is not so."""
     wrong = []
     if FORCED in judges:
-        wrong += forced.contradictions(judge, operations, expected=valid, witness=model is judge)
+        wrong += forced.find_contradictions(judge, operations, expected=valid, witness=model is judge)
     verdict = check(History(operations), judge, Budget(seconds=None, steps=1 << 20), workers=1)
-    if not forced.agrees(verdict, expected=valid):
+    if not forced.verdict_matches(verdict, expected=valid):
         wrong.append(f"check: {verdict.verdict} by {verdict.way}")
     return wrong
 
@@ -175,7 +177,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 model = f" --model {given.model}" if given.model else ""
                 again = f"fuzz.py {seed}..{seed + 1} --share 1{model}"
                 print(f"DISAGREEMENT at seed {seed} ({again}): {'; '.join(complaints)}", flush=True)
-                for op in drawn(seed, given.model).operations:
+                for op in generate_case(seed, given.model).operations:
                     print(
                         f"    {op.f} {op.value!r} -> {op.result!r} {op.type} [{op.invoked}, {op.returned}]", flush=True
                     )

@@ -373,29 +373,29 @@ def _small(name: str) -> Callable[[Random], list[Op]]:
 
 def _counted(draw: Random) -> list[Op]:
     """Operations of a counter by few processes, so that some ask more than once."""
-    return simulate.with_processes(simulate.small_history(draw, make_model("counter")))
+    return simulate.assign_processes(simulate.small_history(draw, make_model("counter")))
 
 
-class Defined(NamedTuple):
+class ReferenceChecker(NamedTuple):
     """A model with its definition: the verdict on operations, and random ones."""
 
     model: str
-    plainly: Callable[[Sequence[Op]], str]
-    drawn: Callable[[Random], list[Op]]
+    expected_verdict: Callable[[Sequence[Op]], str]
+    generate_operations: Callable[[Random], list[Op]]
 
 
-DEFINED = {
+REFERENCE_CHECKERS = {
     each.model: each
     for each in (
-        Defined("set-full", set_full, _small("set-full")),
-        Defined("comments", comments, _small("comments")),
-        Defined("total-queue", total_queue, _small("queue")),
-        Defined("work-queue", work_queue, _deliveries),
-        Defined("unordered-work-queue", partial(work_queue, ordered=False), _deliveries),
-        Defined("g-counter", g_counter, _counted),
-        Defined("sequential", sequential, _rows),
-        Defined("long-fork", long_fork, _forks),
-        Defined("kafka", kafka, _logs),
+        ReferenceChecker("set-full", set_full, _small("set-full")),
+        ReferenceChecker("comments", comments, _small("comments")),
+        ReferenceChecker("total-queue", total_queue, _small("queue")),
+        ReferenceChecker("work-queue", work_queue, _deliveries),
+        ReferenceChecker("unordered-work-queue", partial(work_queue, ordered=False), _deliveries),
+        ReferenceChecker("g-counter", g_counter, _counted),
+        ReferenceChecker("sequential", sequential, _rows),
+        ReferenceChecker("long-fork", long_fork, _forks),
+        ReferenceChecker("kafka", kafka, _logs),
     )
 }
 """By the names of the models."""

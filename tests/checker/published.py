@@ -35,7 +35,7 @@ MODEL_OF = {
 REFUSED = "refused"
 
 
-class Row(NamedTuple):
+class PublishedResult(NamedTuple):
     """One history of the folder. `label` is valid, invalid, or empty where nobody knows; `seconds` include loading."""
 
     file: str
@@ -45,7 +45,7 @@ class Row(NamedTuple):
     way: str
     operations: int
     seconds: float
-    checking: float
+    check_seconds: float
     reason: str
 
     @property
@@ -54,7 +54,7 @@ class Row(NamedTuple):
         return self.verdict in {UNKNOWN, REFUSED} or not self.label or self.verdict == self.label
 
 
-def rows(folder: Path, budget: Budget) -> Iterator[Row]:
+def check_folder(folder: Path, budget: Budget) -> Iterator[PublishedResult]:
     """Checks all histories that `verdicts.csv` of the folder names."""
     with (folder / "verdicts.csv").open(encoding="utf-8", newline="") as file:
         for line in csv.DictReader(file):
@@ -68,7 +68,7 @@ def label_of(words: str) -> str:
     return {"true": "valid", "false": "invalid"}.get(words.split(maxsplit=1)[0], "")
 
 
-def row(path: Path, name: str, model: str, label: str, budget: Budget) -> Row:
+def row(path: Path, name: str, model: str, label: str, budget: Budget) -> PublishedResult:
     """Checks one history; a file or a model that is refused is a row like any other."""
     gc.collect()
     began = time.process_time()
@@ -77,9 +77,9 @@ def row(path: Path, name: str, model: str, label: str, budget: Budget) -> Row:
         history = files.load(path)
         verdict = check_file(path, model, budget=budget) if len(history) else check(history, make_model(model))
     except (HistoryError, ModelError) as error:
-        return Row(name, model, label, REFUSED, "", 0, time.process_time() - began, 0.0, str(error))
+        return PublishedResult(name, model, label, REFUSED, "", 0, time.process_time() - began, 0.0, str(error))
     took = time.process_time() - began
-    return Row(
+    return PublishedResult(
         name, model, label, verdict.verdict, verdict.way, verdict.operations, took, verdict.seconds, verdict.reason
     )
 
@@ -90,23 +90,23 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("folder", type=Path)
     parser.add_argument("--seconds", type=float, default=60.0, help="the budget of each history")
     given = parser.parse_args(arguments)
-    found: list[Row] = []
+    found: list[PublishedResult] = []
     print(
         "| history | model | label | verdict | way | operations | with loading | checking |\n|---|---|---|---|---|---|---|---|"
     )
-    for each in rows(given.folder, Budget(seconds=given.seconds)):
+    for each in check_folder(given.folder, Budget(seconds=given.seconds)):
         found.append(each)
         mark = "" if each.agrees else " **WRONG**"
         print(
             f"| {each.file} | {each.model} | {each.label} | {each.verdict}{mark} | {each.way} | {each.operations:,} "
-            f"| {each.seconds:.3f} s | {each.checking:.4f} s |",
+            f"| {each.seconds:.3f} s | {each.check_seconds:.4f} s |",
             flush=True,
         )
     print("\n" + summary(found))
     return 0 if all(each.agrees for each in found) else 1
 
 
-def summary(found: list[Row]) -> str:
+def summary(found: list[PublishedResult]) -> str:
     """How many agree, which do not, which are unknown and why."""
     labelled = [each for each in found if each.label]
     agreeing = sum(each.verdict == each.label for each in labelled)
@@ -114,8 +114,8 @@ def summary(found: list[Row]) -> str:
     first = (
         f"{len(found)} histories, {len(labelled)} labelled: {agreeing} agree, "
         f"{sum(not each.agrees for each in found)} contradict, {len(undecided)} without a verdict; median "
-        f"{statistics.median(each.checking for each in found) * 1e3:.2f} ms, most "
-        f"{max(each.checking for each in found):.3f} s of checking."
+        f"{statistics.median(each.check_seconds for each in found) * 1e3:.2f} ms, most "
+        f"{max(each.check_seconds for each in found):.3f} s of checking."
     )
     lines = [first]
     lines += [f"wrong: {each.file}: {each.verdict}, not {each.label}" for each in found if not each.agrees]

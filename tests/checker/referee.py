@@ -15,14 +15,14 @@ from splitbrain.checker.models.base import Model, State
 NEVER = 1 << 62
 
 
-def relevant(model: Model, operations: Sequence[Op]) -> list[Op]:
+def effective_operations(model: Model, operations: Sequence[Op]) -> list[Op]:
     """Failed operations did not happen; what one of them observed did."""
     return [op for op in operations if op.type != FAIL or model.observes(op)]
 
 
-def linearizable(model: Model, operations: Sequence[Op]) -> bool:
+def is_linearizable(model: Model, operations: Sequence[Op]) -> bool:
     """Whether the operations of one object have an order. For about ten operations."""
-    ops = relevant(model, operations)
+    ops = effective_operations(model, operations)
     must = sum(1 << number for number, op in enumerate(ops) if op.returned is not None)
 
     @cache
@@ -41,9 +41,9 @@ def linearizable(model: Model, operations: Sequence[Op]) -> bool:
     return search(0, model.init)
 
 
-def paths(model: Model, operations: Sequence[Op]) -> Iterator[list[State]]:
+def state_sequences(model: Model, operations: Sequence[Op]) -> Iterator[list[State]]:
     """The states that each order of the operations passes through, for about eight operations."""
-    ops = relevant(model, operations)
+    ops = effective_operations(model, operations)
 
     def grow(left: tuple[int, ...], states: list[State]) -> Iterator[list[State]]:
         ends = [returned for number in left if (returned := ops[number].returned) is not None]
@@ -64,7 +64,7 @@ def possible_states(model: Model, operations: Sequence[Op], impossible: Op) -> s
     In each order of the others it could stand after all that returned before it began, and before all that began after
     it returned; of the latter there are none in a prefix that ends with it.
     """
-    ops = relevant(model, [op for op in operations if op.invoked != impossible.invoked])
+    ops = effective_operations(model, [op for op in operations if op.invoked != impossible.invoked])
     before = sum(1 << number for number, op in enumerate(ops) if (op.returned or NEVER) < impossible.invoked)
     must = sum(1 << number for number, op in enumerate(ops) if op.returned is not None)
 
@@ -91,12 +91,12 @@ def possible_states(model: Model, operations: Sequence[Op], impossible: Op) -> s
     return found
 
 
-def replay(model: Model, operations: Sequence[Op], order: Sequence[Op]) -> str:
+def find_witness_error(model: Model, operations: Sequence[Op], order: Sequence[Op]) -> str:
     """What is wrong with an order that should show that the operations are linearizable; empty if nothing is."""
     places = [op.invoked for op in order]
     if len(set(places)) < len(places):
         return "an operation stands in it twice"
-    if {op.invoked for op in relevant(model, operations) if op.returned is not None} - set(places):
+    if {op.invoked for op in effective_operations(model, operations) if op.returned is not None} - set(places):
         return "an answered operation is missing"
     state: State | None = model.init
     latest = -1

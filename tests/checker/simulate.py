@@ -111,7 +111,7 @@ def list_history(draw: Random, *, operations: int, clients: int, unanswered: flo
     return History.from_intervals(ops)
 
 
-def stale_read(draw: Random, history: History) -> History | None:
+def plant_stale_read(draw: Random, history: History) -> History | None:
     """The history with one read that certainly returned an overwritten value, or None where there is none to plant."""
     ops = list(history.operations)
     reads = [number for number, op in enumerate(ops) if op.f == "read" and op.type == OK]
@@ -160,7 +160,7 @@ def interleavings(count: int) -> Iterator[list[tuple[int, int | None]]]:
         yield [(spans[number][0], spans[number][1]) for number in range(count)]
 
 
-def placed(shapes: Sequence[Shape], spans: Sequence[tuple[int, int | None]]) -> list[Op]:
+def build_operations(shapes: Sequence[Shape], spans: Sequence[tuple[int, int | None]]) -> list[Op]:
     """Operations of these shapes in these places; a shape without a return is an unanswered operation."""
     return [
         Op(
@@ -220,10 +220,10 @@ def small_history(draw: Random, model: Model, most: int = 9) -> list[Op]:
             )
         )
     operations = list(History.from_intervals(ops))
-    return with_processes(operations) if "lock" in model.name else operations
+    return assign_processes(operations) if "lock" in model.name else operations
 
 
-def with_processes(operations: Sequence[Op]) -> list[Op]:
+def assign_processes(operations: Sequence[Op]) -> list[Op]:
     """As few processes as can be: one that was answered asks again, and one that was not never does."""
     free: list[tuple[int, int]] = []
     found: list[Op] = []
@@ -238,7 +238,7 @@ def with_processes(operations: Sequence[Op]) -> list[Op]:
     return found
 
 
-def stamped(op: Op) -> Op:
+def with_timestamps(op: Op) -> Op:
     """The operation with the places of its events as their indices and as their times in seconds."""
     end = None if op.returned is None else op.returned * 10**9
     return msgspec.structs.replace(

@@ -13,7 +13,7 @@ MicroOperation = list[Any]
 _STEP = re.compile(r"(?P<function>[arw])(?P<key>[a-z])(?P<values>[\d,]*)")
 
 
-def steps(text: str) -> list[MicroOperation]:
+def parse_list_mops(text: str) -> list[MicroOperation]:
     """`ax1 rx12 ry` is: append 1 to x, read x as [1 2], read y as []. Numbers of more digits stand between commas."""
     found = []
     for each in text.split():
@@ -28,7 +28,7 @@ def steps(text: str) -> list[MicroOperation]:
     return found
 
 
-def registers(text: str) -> list[MicroOperation]:
+def parse_register_mops(text: str) -> list[MicroOperation]:
     """`wx1 rx1 ry` is: write 1 to x, read x as 1, read y as nil."""
     found = []
     for each in text.split():
@@ -39,19 +39,19 @@ def registers(text: str) -> list[MicroOperation]:
     return found
 
 
-def asked(answered: Sequence[MicroOperation]) -> list[MicroOperation]:
+def as_invocation(answered: Sequence[MicroOperation]) -> list[MicroOperation]:
     """What was asked where this was answered: reads without their values, nothing with its revision."""
     return [[function, key, None if function == "r" else value] for function, key, value, *_ in answered]
 
 
-def op(
+def make_transaction(
     answered: list[MicroOperation], invoked: int, returned: int | None, type_: str = OK, process: int | None = None
 ) -> Op:
     """One transaction; without a process it has one of its own."""
     return Op(
         process=1_000 + invoked if process is None else process,
         f="txn",
-        value=asked(answered),
+        value=as_invocation(answered),
         type=type_,
         result=answered if type_ == OK else None,
         invoked=invoked,
@@ -59,20 +59,20 @@ def op(
     )
 
 
-def serial(*texts: str, read: Callable[[str], list[MicroOperation]] = steps) -> History:
+def serial_history(*texts: str, read: Callable[[str], list[MicroOperation]] = parse_list_mops) -> History:
     """Transactions one after the other, each of a process of its own; `!` before one: it failed, `?`: it was never answered."""
     types = {"!": FAIL, "?": INFO}
     return History(
-        op(read(text.lstrip("!?")), 2 * place, 2 * place + 1, types.get(text[0], OK))
+        make_transaction(read(text.lstrip("!?")), 2 * place, 2 * place + 1, types.get(text[0], OK))
         for place, text in enumerate(texts)
     )
 
 
-def at_once(*texts: str, read: Callable[[str], list[MicroOperation]] = steps) -> History:
+def concurrent_history(*texts: str, read: Callable[[str], list[MicroOperation]] = parse_list_mops) -> History:
     """Transactions that all ran at the same time."""
     types = {"!": FAIL, "?": INFO}
     return History(
-        op(read(text.lstrip("!?")), place, len(texts) + place, types.get(text[0], OK))
+        make_transaction(read(text.lstrip("!?")), place, len(texts) + place, types.get(text[0], OK))
         for place, text in enumerate(texts)
     )
 
@@ -85,11 +85,11 @@ def as_registers(history: History) -> History:
             ["w", key, value] if function == "append" else ["r", key, value[-1] if value else None]
             for function, key, value in each.result or each.value
         ]
-        operations.append(op(answered, each.invoked, each.returned, each.type, int(each.process)))
+        operations.append(make_transaction(answered, each.invoked, each.returned, each.type, int(each.process)))
     return History(operations)
 
 
-class Machine:
+class VersionedListStore:
     """A store of lists with versions: reads see what was committed by a moment, writes wait for the commit."""
 
     def __init__(self) -> None:
@@ -108,7 +108,7 @@ class Machine:
         return any(when > moment for when, _ in self.log.get(key, ()))
 
 
-class Session:
+class OpenTransaction:
     """A transaction that runs: its answers so far, and what it will write."""
 
     def __init__(self, process: int, invoked: int, todo: list[tuple[str, Any]], snapshot: int) -> None:
@@ -117,7 +117,7 @@ class Session:
         self.writes: list[tuple[Any, int]] = []
 
 
-def run(
+def simulate_store(
     random: Random,
     level: str,
     transactions: int = 30,
@@ -132,14 +132,14 @@ def run(
     isolation: reads of the moment of the beginning, the first committer of a key wins), `committed` (each read sees what is committed
     just then, writes are never refused).
     """
-    machine, sessions, done = Machine(), {}, []
+    machine, sessions, done = VersionedListStore(), {}, []
     free, values, place, begun = list(range(clients)), 0, 0, 0
     while begun < transactions or sessions:
         place += 1
         if begun < transactions and free and (not sessions or random.random() < 0.4):
             process = free.pop(random.randrange(len(free)))
             todo = [(random.choice("ar"), f"k{random.randrange(keys)}") for _ in range(random.randint(1, longest))]
-            sessions[process] = Session(process, place, todo, machine.clock)
+            sessions[process] = OpenTransaction(process, place, todo, machine.clock)
             begun += 1
             continue
         process = random.choice(sorted(sessions))
@@ -170,6 +170,6 @@ def run(
         if not refused and not (lost and random.random() < 0.5):
             machine.commit(session.writes)
         kind = INFO if lost else FAIL if refused else OK
-        done.append(op(session.answered, session.invoked, place, kind, process))
+        done.append(make_transaction(session.answered, session.invoked, place, kind, process))
         free.append(process + 100 if lost else process)
     return History(done)

@@ -118,7 +118,7 @@ def history(draw: Random, model: Table, most: int = 9) -> list[Op]:
     return list(History.from_intervals(operations))
 
 
-def drawn(draw: Random) -> tuple[Table, list[Op]]:
+def random_model_and_history(draw: Random) -> tuple[Table, list[Op]]:
     """A model and a history of it."""
     model = random_model(draw)
     return model, history(draw, model)

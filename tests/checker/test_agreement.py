@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from share import drawn, seeds
 
 from splitbrain.checker import algorithms
-from splitbrain.checker.budget import Budget, Meter
+from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.fast import append_only
 from splitbrain.checker.history import Op
 from splitbrain.checker.models.base import Model
@@ -23,7 +23,7 @@ from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.strings import KeyValueStrings
 from splitbrain.checker.search import depth
-from splitbrain.checker.search.dispatch import Search
+from splitbrain.checker.search.dispatch import ObjectSearch
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.search.sweep import Reductions, Sweep
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome, Valid
@@ -59,8 +59,8 @@ STRING_SHAPES: list[simulate.Shape] = [
 LOCK_SHAPES: list[simulate.Shape] = [("acquire", None, None), ("release", None, None)]
 
 
-def meter() -> Meter:
-    return Meter(Budget(seconds=None))
+def meter() -> BudgetMeter:
+    return BudgetMeter(Budget(seconds=None))
 
 
 def outcomes(model: Model, operations: Sequence[Op]) -> dict[str, Outcome]:
@@ -75,25 +75,25 @@ def outcomes(model: Model, operations: Sequence[Op]) -> dict[str, Outcome]:
         "beam": Sweep(problem, meter(), 1 << 20, width=2).decide(),
         "portfolio": algorithms.decide(model, operations, meter()),
     }
-    narrowed = algorithms.pose(model, operations)
+    narrowed = algorithms.build_problem(model, operations)
     if narrowed.model is not model:
         said["narrowed, depth"] = depth.search(narrowed, meter(), 1 << 16)
         said["narrowed, sweep"] = Sweep(narrowed, meter(), 1 << 16).decide()
-    search = Search(problem, meter())
-    said["settling"] = search.settled()
-    said["settled, zones"] = search.zones()
-    said["settled, depth"] = search.depth_first(meter(), 1 << 16)
-    said["settled, sweep"] = search.sweep(meter(), 1 << 16)
+    search = ObjectSearch(problem, meter())
+    said["settling"] = search.check_info_ops()
+    said["settled, zones"] = search.check_zones()
+    said["settled, depth"] = search.run_depth_first(meter(), 1 << 16)
+    said["settled, sweep"] = search.run_sweep(meter(), 1 << 16)
     return said
 
 
-def disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
+def find_disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
     """The ways that contradict the referee, or that prove validity by an order that is none."""
-    expected = referee.linearizable(model, operations)
+    expected = referee.is_linearizable(model, operations)
     wrong = []
     for way, outcome in outcomes(model, operations).items():
         if isinstance(outcome, Valid):
-            fault = referee.replay(model, operations, outcome.witness)
+            fault = referee.find_witness_error(model, operations, outcome.witness)
             if not expected or fault:
                 wrong.append(f"{way}: valid, {fault or 'but there is no order'}")
         elif isinstance(outcome, Invalid) and expected:
@@ -121,8 +121,8 @@ def test_all_small_histories_are_judged_as_by_the_definition(
     """Fast path, search and brute force agree on every history of so many operations."""
     for spans in simulate.interleavings(count):
         for chosen in itertools.product(shapes, repeat=count):
-            operations = simulate.placed(chosen, spans)
-            assert disagreements(model, operations) == [], operations
+            operations = simulate.build_operations(chosen, spans)
+            assert find_disagreements(model, operations) == [], operations
 
 
 @pytest.mark.thorough("checker")
@@ -142,8 +142,8 @@ def test_larger_small_histories_are_judged_as_by_the_definition(
     """The same with three operations, and one in so many (a prime) with four."""
     every = itertools.product(simulate.interleavings(count), itertools.product(shapes, repeat=count))
     for spans, chosen in drawn(itertools.islice(every, 0, None, one_in)):
-        operations = simulate.placed(chosen, spans)
-        assert disagreements(model, operations) == [], operations
+        operations = simulate.build_operations(chosen, spans)
+        assert find_disagreements(model, operations) == [], operations
 
 
 @settings(max_examples=400, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
@@ -151,7 +151,7 @@ def test_larger_small_histories_are_judged_as_by_the_definition(
 def test_random_histories_are_judged_as_by_the_definition(seed: int, model: Model) -> None:
     """Up to nine operations with equal stamps, repeated values, unanswered operations and refused cas."""
     operations = simulate.small_history(Random(seed), model)
-    assert disagreements(model, operations) == []
+    assert find_disagreements(model, operations) == []
 
 
 @pytest.mark.parametrize("switch", Reductions._fields[:-1])
@@ -162,9 +162,9 @@ def test_a_reduction_switched_off_changes_no_verdict(switch: str) -> None:
         model: Model = Register() if seed % 3 else AppendList()
         operations = simulate.small_history(Random(seed), model)
         outcome = Sweep(Problem(model, operations), meter(), 1 << 16, reductions=without).decide()
-        assert isinstance(outcome, Valid) == referee.linearizable(model, operations), seed
+        assert isinstance(outcome, Valid) == referee.is_linearizable(model, operations), seed
         if isinstance(outcome, Valid):
-            assert referee.replay(model, operations, outcome.witness) == "", seed
+            assert referee.find_witness_error(model, operations, outcome.witness) == "", seed
 
 
 def test_each_reduction_saves_work_somewhere() -> None:
@@ -188,11 +188,13 @@ def test_the_others_answer_alike_when_a_way_is_starved(way: str) -> None:
         model = Register()
         operations = simulate.small_history(Random(seed), model)
         problem = Problem(model, operations)
-        both = itertools.chain(algorithms.quick(problem, meter()), algorithms.thorough(problem, meter()))
+        both = itertools.chain(
+            algorithms.quick_algorithms(problem, meter()), algorithms.thorough_algorithms(problem, meter())
+        )
         rest = ((name, tried) for name, tried in both if name != way)
-        outcome = algorithms.attempt(rest, meter()).outcome
+        outcome = algorithms.run_algorithms(rest, meter()).outcome
         if not isinstance(outcome, GaveUp):
-            assert isinstance(outcome, Valid) == referee.linearizable(model, operations), seed
+            assert isinstance(outcome, Valid) == referee.is_linearizable(model, operations), seed
 
 
 def test_an_unanswered_write_of_the_present_value_may_hide_another_write() -> None:
@@ -207,15 +209,17 @@ def test_an_unanswered_write_of_the_present_value_may_hide_another_write() -> No
         Op(process=3, f="cas", value=[1, 3], type="ok", invoked=4, returned=5),
         Op(process=4, f="read", result=3, type="ok", invoked=7, returned=8),
     ]
-    assert referee.linearizable(Register(), operations)
-    assert disagreements(Register(), operations) == []
+    assert referee.is_linearizable(Register(), operations)
+    assert find_disagreements(Register(), operations) == []
 
 
 def test_a_beam_never_says_invalid_and_a_relaxed_search_never_says_valid() -> None:
     """The prototype did, for one revision."""
     valid, invalid = Random(1), Random(2)
     good = simulate.register_history(valid, operations=40, clients=4, unanswered=0.1, values=3)
-    bad = simulate.stale_read(invalid, simulate.register_history(invalid, operations=80, clients=3, unanswered=0.1))
+    bad = simulate.plant_stale_read(
+        invalid, simulate.register_history(invalid, operations=80, clients=3, unanswered=0.1)
+    )
     assert bad is not None
     assert isinstance(Sweep(Problem(Register(), good.operations), meter(), 1 << 20, width=64).decide(), Valid)
     assert isinstance(Sweep(Problem(Register(), good.operations), meter(), 1 << 12, relaxed=True).decide(), GaveUp)
@@ -231,7 +235,7 @@ def test_large_valid_histories_are_valid_by_a_witness(seed: int) -> None:
     for way in (lambda p: depth.search(p, meter(), 1 << 18), lambda p: Sweep(p, meter(), 1 << 20, width=256).decide()):
         outcome = way(Problem(Register(), history.operations))
         if isinstance(outcome, Valid):
-            assert referee.replay(Register(), history.operations, outcome.witness) == ""
+            assert referee.find_witness_error(Register(), history.operations, outcome.witness) == ""
     assert isinstance(algorithms.decide(Register(), history.operations, meter()), Valid)
 
 
@@ -241,7 +245,7 @@ def test_concurrent_appends_to_a_string_have_few_states() -> None:
     appends = [Op(process=n, f="append", value=c, type="ok", invoked=n, returned=20 + n) for n, c in enumerate(letters)]
     for answer, expected in ((letters[::-1], Valid), (letters[:-1], Invalid)):
         get = Op(process=50, f="get", result=answer, type="ok", invoked=60, returned=61)
-        outcome = algorithms.decide(KeyValueStrings(), [*appends, get], Meter(Budget(steps=60_000, seconds=None)))
+        outcome = algorithms.decide(KeyValueStrings(), [*appends, get], BudgetMeter(Budget(steps=60_000, seconds=None)))
         assert isinstance(outcome, expected)
 
 
@@ -258,7 +262,7 @@ def test_unanswered_operations_cost_depth_first_few_nodes() -> None:
                 spent = meter() if oldest_first else counted
                 outcome = depth.search(problem, spent, 1 << 16, oldest_first=oldest_first)
                 assert isinstance(outcome, Valid)
-                assert referee.replay(Register(), history.operations, outcome.witness) == ""
+                assert referee.find_witness_error(Register(), history.operations, outcome.witness) == ""
     assert counted.steps < 18_000
 
 
@@ -267,4 +271,4 @@ def test_large_lists_are_decided_by_their_prefixes(seed: int) -> None:
     history = simulate.list_history(Random(seed), operations=300, clients=6, unanswered=0.05)
     outcome = append_only.decide(Problem(AppendList(), history.operations))
     assert isinstance(outcome, Valid)
-    assert referee.replay(AppendList(), history.operations, outcome.witness) == ""
+    assert referee.find_witness_error(AppendList(), history.operations, outcome.witness) == ""

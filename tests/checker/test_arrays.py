@@ -10,11 +10,11 @@ import simulate
 from share import seeds, some
 
 from splitbrain.checker.history import History, HistoryBuilder, HistoryError, Op
-from splitbrain.checker.models.base import Effect, Model, State, require_known
+from splitbrain.checker.models.base import Effect, Model, State, validate_operations
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.strings import KeyValueStrings
 from splitbrain.checker.search import arrays
-from splitbrain.checker.search.arrays import Table, steps_of
+from splitbrain.checker.search.arrays import TransitionTable, make_step_arrays
 from splitbrain.checker.search.kernels import step
 from splitbrain.checker.search.problem import Problem
 
@@ -32,9 +32,9 @@ class _Plain(Model):
         return self._register.step(state, op)
 
 
-def _stepped(form: arrays.Arrays, table: Table | None, state: int, klass: int) -> int:
+def _stepped(form: arrays.ProblemArrays, table: TransitionTable | None, state: int, klass: int) -> int:
     while True:
-        after = int(step(steps_of(form, table, form.classes), state, klass))
+        after = int(step(make_step_arrays(form, table, form.classes), state, klass))
         if after != arrays.UNKNOWN:
             return after
         assert table is not None
@@ -46,14 +46,14 @@ def _stepped(form: arrays.Arrays, table: Table | None, state: int, klass: int) -
 def test_the_table_says_what_the_model_says_dense_and_as_a_hash_table(
     monkeypatch: pytest.MonkeyPatch, model: Model, cells: int
 ) -> None:
-    monkeypatch.setattr(arrays, "DENSE_CELLS", cells)
+    monkeypatch.setattr(arrays, "MAX_DENSE_CELLS", cells)
     for seed in range(20):
         problem = Problem(model, simulate.small_history(Random(seed), model, 30))
         if not len(problem):
             continue
-        form = arrays.of_problem(problem)
-        assert not form.assignment
-        table = Table(problem.transitions, len(set(problem.classes)))
+        form = arrays.from_problem(problem)
+        assert not form.has_assignment_form
+        table = TransitionTable(problem.transitions, len(set(problem.classes)))
         for _ in range(3):  # the states that three steps reach
             for state in range(len(problem.transitions.states)):
                 for klass in set(problem.classes):
@@ -64,8 +64,8 @@ def test_requires_and_produces_say_what_the_model_says() -> None:
     for seed in seeds(100):
         model = Register()
         problem = Problem(model, simulate.small_history(Random(seed), model))
-        form = arrays.of_problem(problem)
-        if not form.assignment:
+        form = arrays.from_problem(problem)
+        if not form.has_assignment_form:
             continue
         states = {0: model.init}
         for effect, requires, produces in zip(problem.effects, form.requires, form.produces, strict=True):
@@ -81,9 +81,9 @@ def test_requires_and_produces_say_what_the_model_says() -> None:
 
 def test_what_is_kept_keeps_its_states_and_gets_dense_classes() -> None:
     problem = Problem(Register(), simulate.small_history(Random(3), Register()))
-    form = arrays.of_problem(problem)
+    form = arrays.from_problem(problem)
     numbers = np.arange(0, len(form.rows), 2)
-    kept = form.keep(numbers, form.returned)
+    kept = form.select(numbers, form.returned)
     assert kept.rows.tolist() == numbers.tolist()
     assert kept.requires.tolist() == form.requires[numbers].tolist()
     assert sorted(set(kept.classes.tolist())) == list(range(len(set(form.classes[numbers].tolist()))))
@@ -95,20 +95,20 @@ def test_columns_give_the_arrays_that_their_operations_give() -> None:
     for seed in seeds(300):
         history = History(simulate.small_history(Random(seed), Register(), 30))
         problem = Problem(Register(), history.operations)
-        one, other = arrays.of_columns(Register(), history.columns), arrays.of_problem(problem)
-        assert (one is not None) == other.assignment
+        one, other = arrays.from_columns(Register(), history.columns), arrays.from_problem(problem)
+        assert (one is not None) == other.has_assignment_form
         if one is None:
             continue
         seen += 1
         assert [history.operations[row] for row in one.rows.tolist()] == problem.operations
         for name in ("kinds", "invoked", "returned"):
             assert getattr(one, name).tolist() == getattr(other, name).tolist()
-        states = {-1: -1, one.initial: other.initial}
+        states = {-1: -1, one.initial_state: other.initial_state}
         for name in ("requires", "produces"):
             for mine, theirs in zip(getattr(one, name).tolist(), getattr(other, name).tolist(), strict=True):
                 assert states.setdefault(mine, theirs) == theirs
         assert len(set(states.values())) == len(states)
-        assert max(states) < one.states
+        assert max(states) < one.state_count
         pairs = set(zip(one.classes.tolist(), one.requires.tolist(), one.produces.tolist(), strict=True))
         assert (
             len({klass for klass, _, _ in pairs}) == len({(needs, leaves) for _, needs, leaves in pairs}) == len(pairs)
@@ -126,7 +126,7 @@ class _Odd(Register):
 
 def test_a_model_that_changes_its_effects_alone_is_not_asked_for_columns() -> None:
     history = History(simulate.small_history(Random(1), Register(), 30))
-    assert arrays.of_columns(_Odd(), history.columns) is None
+    assert arrays.from_columns(_Odd(), history.columns) is None
 
 
 def test_what_a_model_refuses_is_found_in_columns_as_in_operations() -> None:
@@ -139,7 +139,7 @@ def test_what_a_model_refuses_is_found_in_columns_as_in_operations() -> None:
         errors = []
         for history in (History(operations), builder.finish()):
             try:
-                require_known(history, Register())
+                validate_operations(history, Register())
                 errors.append("")
             except HistoryError as error:
                 errors.append(str(error))

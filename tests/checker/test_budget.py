@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 
 from splitbrain.checker import History, Model, Op, algorithms, budget, check
-from splitbrain.checker.budget import Budget, Clock, Meter, OutOfBudgetError, Pace
+from splitbrain.checker.budget import Budget, BudgetClock, BudgetMeter, KernelPacer, OutOfBudgetError
 from splitbrain.checker.fast import append_only, counters, identifiers, queues, stacks
 from splitbrain.checker.models.base import State
 from splitbrain.checker.models.catalog import make_model
 from splitbrain.checker.scheduling import pool
-from splitbrain.checker.scheduling.key_check import resisting
+from splitbrain.checker.scheduling.key_check import describe_hardest_window
 from splitbrain.checker.search import compiled_depth, depth
-from splitbrain.checker.search.arrays import of_problem
+from splitbrain.checker.search.arrays import from_problem
 from splitbrain.checker.search.compiled_sweep import CompiledSweep
-from splitbrain.checker.search.dispatch import Search
+from splitbrain.checker.search.dispatch import ObjectSearch
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.search.sweep import Sweep
 
@@ -90,9 +90,9 @@ def test_memory_is_kept_under_a_hard_limit(keys: int) -> None:
 def test_what_was_really_taken_counts_as_well(monkeypatch: pytest.MonkeyPatch) -> None:
     """An estimate may be wrong: the process itself is measured, with a quarter of slack."""
     held = [1000]
-    monkeypatch.setattr(budget, "resident", lambda: held[0])
-    monkeypatch.setattr(budget, "_SECONDS_BETWEEN_MEASURES", 0.0)
-    meter = Meter(Budget(seconds=None, bytes=400))
+    monkeypatch.setattr(budget, "resident_bytes", lambda: held[0])
+    monkeypatch.setattr(budget, "_MEASURE_INTERVAL_SECONDS", 0.0)
+    meter = BudgetMeter(Budget(seconds=None, bytes=400))
     held[0] = 1500
     meter.spend(2000)
     held[0] = 1501
@@ -102,13 +102,13 @@ def test_what_was_really_taken_counts_as_well(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_a_part_of_a_budget_is_never_more_than_what_is_left() -> None:
-    whole = Meter(Budget(seconds=None, steps=100))
-    part = whole.within(steps=60)
+    whole = BudgetMeter(Budget(seconds=None, steps=100))
+    part = whole.make_share(steps=60)
     part.spend(50)
     assert (whole.steps_left(), part.steps_left()) == (50, 10)
-    assert whole.within(steps=60).budget.steps == 50
-    whole.count(80)
-    assert whole.within(steps=60).budget.steps == 0
+    assert whole.make_share(steps=60).budget.steps == 50
+    whole.add_steps(80)
+    assert whole.make_share(steps=60).budget.steps == 0
     with pytest.raises(OutOfBudgetError, match="its share of the budget of 60 steps was used up"):
         part.spend(11)
 
@@ -128,12 +128,15 @@ def test_the_window_that_resisted_lasts_between_two_moments_without_an_open_oper
     """An unknown verdict says how far the check got and which window resisted."""
     ops = [op(0, 3), op(1, 2), op(4, None), op(5, 8), op(6, 10), op(7, 9), op(11, 12), op(13, 16), op(14, 15)]
     told = "the hardest part is the window of events 5 to 10: 3 operations, up to 3 at once, and 1 more that were never answered"
-    assert resisting(ops, 7) == resisting(ops, 12) == told
-    assert resisting(ops, 3) == "the hardest part is the window of events 0 to 3: 2 operations, up to 2 at once"
-    assert resisting([op(0, None)], 3) == ""
+    assert describe_hardest_window(ops, 7) == describe_hardest_window(ops, 12) == told
+    assert (
+        describe_hardest_window(ops, 3)
+        == "the hardest part is the window of events 0 to 3: 2 operations, up to 2 at once"
+    )
+    assert describe_hardest_window([op(0, None)], 3) == ""
 
 
-class _Counted(Clock):
+class _Counted(BudgetClock):
     """A clock that goes on only when it is told to."""
 
     def __init__(self) -> None:
@@ -215,7 +218,7 @@ def test_neither_many_open_operations_nor_reasons_take_a_slow_model_past_its_bud
 
 def test_a_slow_model_keeps_its_share_in_worker_processes(clock: _Counted, monkeypatch: pytest.MonkeyPatch) -> None:
     """A worker has a clock of its own here, which only its model moves: each object has two turns of two seconds at most."""
-    monkeypatch.setattr(pool, "ALONE_SECONDS", -1.0)
+    monkeypatch.setattr(pool, "IN_PROCESS_SECONDS", -1.0)
     history = History(op for key in range(4) for op in _at_once(40, -1, key))
     verdict = check(history, _Slow(clock), Budget(seconds=2.0), workers=2)
     assert verdict.verdict == "unknown"
@@ -250,7 +253,7 @@ def _hard_register() -> Problem:
                 returned=ending,
             )
         )
-    return algorithms.pose(make_model("register"), ops)
+    return algorithms.build_problem(make_model("register"), ops)
 
 
 SEARCHES = {
@@ -258,11 +261,13 @@ SEARCHES = {
     "exact": lambda problem, meter: Sweep(problem, meter, 1 << 30).decide(),
     "beam": lambda problem, meter: Sweep(problem, meter, 1 << 20, width=32).decide(),
     "relaxed": lambda problem, meter: Sweep(problem, meter, 1 << 30, relaxed=True).decide(),
-    "compiled depth": lambda problem, meter: compiled_depth.search(of_problem(problem), None, meter, 1 << 30),
-    "compiled exact": lambda problem, meter: CompiledSweep(of_problem(problem), None, meter, 1 << 30).decide(),
-    "compiled beam": lambda problem, meter: CompiledSweep(of_problem(problem), None, meter, 1 << 20, width=32).decide(),
+    "compiled depth": lambda problem, meter: compiled_depth.search(from_problem(problem), None, meter, 1 << 30),
+    "compiled exact": lambda problem, meter: CompiledSweep(from_problem(problem), None, meter, 1 << 30).decide(),
+    "compiled beam": lambda problem, meter: CompiledSweep(
+        from_problem(problem), None, meter, 1 << 20, width=32
+    ).decide(),
     "compiled relaxed": lambda problem, meter: CompiledSweep(
-        of_problem(problem), None, meter, 1 << 30, relaxed=True
+        from_problem(problem), None, meter, 1 << 30, relaxed=True
     ).decide(),
 }
 
@@ -270,7 +275,7 @@ SEARCHES = {
 @pytest.mark.parametrize("name", SEARCHES)
 def test_a_search_whose_budget_is_used_up_ends_after_few_steps(clock: _Counted, name: str) -> None:
     """No search goes on without a look at the clock."""
-    meter = Meter(Budget(seconds=1.0))
+    meter = BudgetMeter(Budget(seconds=1.0))
     clock.seconds = 2.0
     with pytest.raises(OutOfBudgetError, match="the budget of 1 seconds was used up"):
         SEARCHES[name](_hard_register(), meter)
@@ -280,7 +285,7 @@ def test_a_search_whose_budget_is_used_up_ends_after_few_steps(clock: _Counted, 
 def _many(model: str, shape: object) -> Problem:
     assert callable(shape)
     ops = [shape(number) for number in range(5000)]
-    return Problem(make_model(model), ops, Meter(Budget(seconds=1.0)))
+    return Problem(make_model(model), ops, BudgetMeter(Budget(seconds=1.0)))
 
 
 def _ok(number: int, f: str, value: object = None, result: object = None) -> Op:
@@ -296,7 +301,7 @@ NEAR_LINEAR = {
     "queue": ("queue", queues.decide, lambda n: _ok(n, "enqueue", n)),
     "stack": ("stack", stacks.decide, lambda n: _ok(n, "push", n)),
     "identifiers": ("unique-ids", identifiers.decide, lambda n: _ok(n, "generate", None, n)),
-    "settling": ("register", lambda problem: Search(problem, problem.meter), lambda n: _ok(n, "write", n)),
+    "settling": ("register", lambda problem: ObjectSearch(problem, problem.meter), lambda n: _ok(n, "write", n)),
 }
 
 
@@ -314,22 +319,22 @@ def test_what_is_compiled_meanwhile_is_not_paid_for_by_the_budget(monkeypatch: p
     """Code is compiled once on a machine; that says nothing about the history, and the command says that it does so."""
     now = [100.0]
     monkeypatch.setattr(budget.time, "monotonic", lambda: now[0])
-    monkeypatch.setattr(budget, "CLOCK", Clock())
-    meter = Meter(Budget(seconds=1.0))
+    monkeypatch.setattr(budget, "CLOCK", BudgetClock())
+    meter = BudgetMeter(Budget(seconds=1.0))
     now[0] += 0.5
-    budget.CLOCK.stop()
-    budget.CLOCK.stop()  # a kernel that another one calls
+    budget.CLOCK.pause()
+    budget.CLOCK.pause()  # a kernel that another one calls
     now[0] += 20
-    budget.CLOCK.go_on()
-    assert meter.elapsed() == pytest.approx(0.5)
-    budget.CLOCK.go_on()
+    budget.CLOCK.resume()
+    assert meter.elapsed_seconds() == pytest.approx(0.5)
+    budget.CLOCK.resume()
     now[0] += 0.25
-    assert meter.elapsed() == pytest.approx(0.75)
+    assert meter.elapsed_seconds() == pytest.approx(0.75)
 
 
 def test_a_kernel_comes_back_after_some_hundredths_of_a_second(clock: _Counted) -> None:
     """Steps of a nanosecond and of a millisecond are both followed."""
-    pace = Pace(Meter(Budget(seconds=None)), 1 << 12, 1 << 17)
+    pace = KernelPacer(BudgetMeter(Budget(seconds=None)), 1 << 12, 1 << 17)
     for _ in range(10):
         clock.seconds += pace.steps * 1e-9
         pace.spend(pace.steps, 0)

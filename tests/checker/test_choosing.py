@@ -11,7 +11,7 @@ import pytest
 from splitbrain.checker import MODELS, Checker, History, HistoryError, Model, ModelError, Op, check, make_model
 from splitbrain.checker.command import check_file
 from splitbrain.checker.formats.files import loads
-from splitbrain.checker.models.catalog import fitting_model
+from splitbrain.checker.models.catalog import infer_model_name
 from splitbrain.harness.__main__ import run_command_line
 
 ASKED = "asked"
@@ -263,7 +263,7 @@ def test_a_value_under_an_unknown_name_is_not_taken_for_nil(form: str, tmp_path:
 def test_all_models_that_know_the_functions_are_named() -> None:
     told = History.from_events(events([(0, "add", 0.5, None), (1, "read", None, 0.5)]))
     with pytest.raises(ModelError, match="expected --model with one of grow-only-set, counter"):
-        fitting_model(told)
+        infer_model_name(told)
 
 
 def test_values_that_hold_keys_have_a_witness(tmp_path: Path) -> None:

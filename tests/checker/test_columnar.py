@@ -27,7 +27,7 @@ def faulty(draw: Random, operations: int) -> History | None:
     history = simulate.register_history(draw, operations=operations, clients=clients, unanswered=unanswered)
     kind = draw.randrange(3)
     if kind == 0:
-        return simulate.stale_read(draw, history)
+        return simulate.plant_stale_read(draw, history)
     ops = list(history.operations)
     wrong = draw.choice([number for number, op in enumerate(ops) if op.f == "read" and op.type == OK])
     if kind == 1:
@@ -68,7 +68,7 @@ def ways(monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Counter[bool]]:
     monkeypatch.setattr(explanation, "_explain_nearby", noted)
 
     def judged(history: History, model: Model, *, arrays: bool) -> Verdict:
-        monkeypatch.setattr(explanation, "_on_arrays", lambda *_: arrays)
+        monkeypatch.setattr(explanation, "_should_use_arrays", lambda *_: arrays)
         return check(history, model, Budget(seconds=None))  # on a busy machine one way would find less than the other
 
     return judged, used
@@ -125,11 +125,11 @@ def test_the_prefix_ends_in_an_order_that_can_be_replayed(ways: tuple[Any, Count
         for place, step in enumerate(verdict.prefix):
             op = step["op"]
             if op["f"] == "read":
-                assert phrases.value(op["result"]) == step["state"]
+                assert phrases.format_value(op["result"]) == step["state"]
             elif op["type"] != FAIL:
-                assert phrases.value(op["value"] if op["f"] == "write" else op["value"][1]) == step["state"]
+                assert phrases.format_value(op["value"] if op["f"] == "write" else op["value"][1]) == step["state"]
             if op["f"] == "cas" and op["type"] != FAIL and (place or verdict.prefix_length <= 200):
-                assert phrases.value(op["value"][0]) == (value or "nil")
+                assert phrases.format_value(op["value"][0]) == (value or "nil")
             value = step["state"]
     assert used[True] >= some(25)
 
@@ -139,7 +139,7 @@ def faulty_often(draw: Random) -> History:
     operations = draw.randrange(5, 120)
     clients, unanswered = draw.choice([2, 4, 8]), draw.choice([0.0, 0.1])
     history = simulate.register_history(draw, operations=operations, clients=clients, unanswered=unanswered)
-    ops = [simulate.stamped(op) for op in history]
+    ops = [simulate.with_timestamps(op) for op in history]
     written = [op.value if op.f == "write" else op.value[1] for op in ops if op.f != "read"]
     reads = [number for number, op in enumerate(ops) if op.f == "read" and op.type == OK]
     for wrong in draw.sample(reads, min(len(reads), draw.randrange(4))):
@@ -157,10 +157,13 @@ def test_promises_of_columns_are_those_of_operations() -> None:
     stale = 0
     for seed in seeds(600):
         history = in_columns(faulty_often(Random(seed)))
-        found = guarantees.placed(Register(), list(history))
-        assert guarantees.placed(Register(), by_key.Selected(history.columns, history.kept, None)) == found, seed
+        found = guarantees.analyze_object(Register(), list(history))
+        assert (
+            guarantees.analyze_object(Register(), by_key.SelectedOperations(history.columns, history.kept, None))
+            == found
+        ), seed
         holds.update((name, answer.holds) for name, answer in found.guarantees.items())
-        stale += found.stale is not None and found.stale.reads > 1
+        stale += found.stale is not None and found.stale.read_count > 1
     assert holds["read your writes", True] >= some(200)
     assert holds["read your writes", False] >= some(20)
     assert holds["monotonic reads", False] >= some(20)

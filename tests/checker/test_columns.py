@@ -13,7 +13,7 @@ from simulate import register_history
 
 from splitbrain.checker.columns import NEVER, OK_CODE, UNKNOWN
 from splitbrain.checker.history import History, HistoryBuilder, Op, freeze
-from splitbrain.checker.values import Values, thaw
+from splitbrain.checker.values import ValueTable, thaw
 
 SCALARS = st.one_of(st.none(), st.booleans(), st.integers(-3, 3), st.sampled_from(["", "1", "nil", "map"]))
 VALUES: st.SearchStrategy[Any] = st.recursive(
@@ -68,15 +68,15 @@ def test_columns_give_back_the_operations_that_they_were_made_of(operations: lis
 @settings(deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])  # machines are slow at times
 @given(st.lists(st.one_of(VALUES, NUMERIC), max_size=8))
 def test_values_share_a_code_if_and_only_if_they_are_the_same(values: list[Any]) -> None:
-    table = Values()
-    codes = [table.code(value) for value in values]
+    table = ValueTable()
+    codes = [table.intern(value) for value in values]
     for value, code in zip(values, codes, strict=True):
         assert freeze(thaw(freeze(value))) == freeze(value)
-        assert freeze(table[code]) == freeze(value) == table.frozen(code)
-        assert table.find(value) == code
+        assert freeze(table[code]) == freeze(value) == table.frozen_value(code)
+        assert table.find_code(value) == code
         for other, its in zip(values, codes, strict=True):
             assert (freeze(value) == freeze(other)) == (code == its)
-    first, second = table.pairs()
+    first, second = table.element_codes()
     assert len(first) == len(second) == len(table)
     for code in range(len(table)):
         value = table[code]
@@ -93,9 +93,9 @@ ALIKE += [([[-1]], [[-2]]), ([["append", "x", -1]], [["append", "x", -2]])]
 
 @pytest.mark.parametrize("one,other", ALIKE)
 def test_what_only_looks_alike_has_codes_of_its_own(one: Any, other: Any) -> None:
-    table = Values()
-    assert table.code(one) != table.code(other)
-    assert (table.code(one), table.code(other)) == (table.find(one), table.find(other))
+    table = ValueTable()
+    assert table.intern(one) != table.intern(other)
+    assert (table.intern(one), table.intern(other)) == (table.find_code(one), table.find_code(other))
     assert freeze(one) != freeze(other)
 
 
@@ -116,8 +116,8 @@ def test_the_columns_say_what_the_operations_say() -> None:
     assert {column.dtype for name, column in columns.arrays().items() if column is not None and name != "type"} == {
         np.dtype(np.int64)
     }
-    assert columns.place_of("write") != columns.place_of("read")
-    assert columns.place_of("append") == -1
+    assert columns.function_code("write") != columns.function_code("read")
+    assert columns.function_code("append") == -1
 
 
 def test_an_operation_is_asked_for_by_its_place() -> None:

@@ -19,9 +19,9 @@ import simulate
 from splitbrain import checker
 from splitbrain.checker import Interrupted, Op, Verdict, make_model
 from splitbrain.checker.__main__ import main
-from splitbrain.checker.command import bytes_of
+from splitbrain.checker.command import parse_memory_size
 from splitbrain.checker.formats import files
-from splitbrain.checker.verify_witness import replay
+from splitbrain.checker.verify_witness import find_witness_error
 from splitbrain.harness.__main__ import run_command_line
 
 INVOKE = '{"i":0,"t":5,"type":"invoke","process":0,"f":"write","key":"k","value":1}\n'
@@ -267,7 +267,7 @@ def test_a_history_without_an_operation_is_refused(
     ],
 )
 def test_an_amount_of_memory_has_a_unit(text: str, amount: int) -> None:
-    assert bytes_of(text) == amount
+    assert parse_memory_size(text) == amount
 
 
 @pytest.mark.parametrize("text", ["", "GiB", "-1GB", "0", "1XB", "nan", "1e3"])
@@ -523,7 +523,7 @@ def test_a_wrong_order_is_no_witness() -> None:
     failed = Op(process=3, f="write", value=3, type="fail", invoked=6, returned=7)
     ops = [write, late, read, failed]
     model = make_model("register")
-    assert replay(model, ops, [write, late, read]) == ""
+    assert find_witness_error(model, ops, [write, late, read]) == ""
     for order, wrong in (
         ([late, write, read], "write of process 0 returned before an earlier one was invoked"),
         ([write, read, late], "read of process 2 is illegal"),
@@ -531,9 +531,10 @@ def test_a_wrong_order_is_no_witness() -> None:
         ([write, late, read, read], "an operation stands in it twice"),
         ([write, late, read, failed], "an operation is in it that did not happen"),
     ):
-        assert replay(model, ops, order).startswith(wrong)
+        assert find_witness_error(model, ops, order).startswith(wrong)
     assert (
-        replay(model, [write, late], [late, write]) == "write of process 0 returned before an earlier one was invoked"
+        find_witness_error(model, [write, late], [late, write])
+        == "write of process 0 returned before an earlier one was invoked"
     )
 
 

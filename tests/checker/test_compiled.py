@@ -21,7 +21,7 @@ from share import seeds, some
 from test_agreement import LIST_SHAPES, LOCK_SHAPES, REGISTER_SHAPES, STRING_SHAPES
 
 from splitbrain.checker import algorithms, by_key, check
-from splitbrain.checker.budget import Budget, Meter
+from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.fast import zones
 from splitbrain.checker.history import FAIL, OK, History, HistoryBuilder, Op
 from splitbrain.checker.models.base import Model, State
@@ -31,28 +31,28 @@ from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.strings import KeyValueStrings
 from splitbrain.checker.models.unused_results import _PROBED_OPERATIONS
 from splitbrain.checker.search import arrays, compiled_depth, infer_model, resolve_info_ops
-from splitbrain.checker.search.arrays import Arrays, Ordered, Refuted
+from splitbrain.checker.search.arrays import OrderFound, ProblemArrays, Refuted
 from splitbrain.checker.search.compiled_sweep import CompiledSweep
-from splitbrain.checker.search.dispatch import Search
+from splitbrain.checker.search.dispatch import ObjectSearch
 from splitbrain.checker.search.problem import Problem
-from splitbrain.checker.transactions.jit import compiling_from
+from splitbrain.checker.transactions.jit import compile_threshold
 from splitbrain.checker.verdict import GaveUp, Invalid, Valid
 
 
-def meter() -> Meter:
-    return Meter(Budget(seconds=None))
+def meter() -> BudgetMeter:
+    return BudgetMeter(Budget(seconds=None))
 
 
 ROOM = 1 << 16
 """Nodes and configurations enough for ten operations of which none was answered: a way that gives up is a disagreement."""
 
 
-def _said(problem: Problem) -> dict[str, Ordered | Refuted | GaveUp]:
+def _said(problem: Problem) -> dict[str, OrderFound | Refuted | GaveUp]:
     """What each compiled way says."""
-    form = arrays.of_problem(problem)
+    form = arrays.from_problem(problem)
     said = _searched(form, problem, "")
-    if form.assignment:
-        settled = resolve_info_ops.settle(form)
+    if form.has_assignment_form:
+        settled = resolve_info_ops.resolve(form)
         if isinstance(settled, Refuted):
             return {**said, "settling": settled}
         said |= _searched(settled, problem, "settled, ")
@@ -60,38 +60,38 @@ def _said(problem: Problem) -> dict[str, Ordered | Refuted | GaveUp]:
     return said
 
 
-def _searched(form: Arrays, problem: Problem, name: str) -> dict[str, Ordered | Refuted | GaveUp]:
-    table = None if form.assignment else arrays.Table(problem.transitions, len(set(problem.classes)))
-    said: dict[str, Ordered | Refuted | GaveUp] = {}
+def _searched(form: ProblemArrays, problem: Problem, name: str) -> dict[str, OrderFound | Refuted | GaveUp]:
+    table = None if form.has_assignment_form else arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
+    said: dict[str, OrderFound | Refuted | GaveUp] = {}
     for oldest_first in (False, True):
         way = f"{name}depth first, oldest first: {oldest_first}"
         said[way] = compiled_depth.search(form, table, meter(), ROOM, oldest_first=oldest_first, witness=True)
     said[f"{name}sweep"] = CompiledSweep(form, table, meter(), ROOM).decide()
     said[f"{name}impatient"] = compiled_depth.search(form, table, meter(), 1 << 12, patience=1, witness=True)
-    if form.assignment:
+    if form.has_assignment_form:
         said |= {way: _of_all(outcome, form) for way, outcome in said.items()}
     return said
 
 
-def _of_all(outcome: Ordered | Refuted | GaveUp, form: Arrays) -> Ordered | Refuted | GaveUp:
+def _of_all(outcome: OrderFound | Refuted | GaveUp, form: ProblemArrays) -> OrderFound | Refuted | GaveUp:
     """With the numbers that the operations have in the problem that nothing was settled in."""
-    if isinstance(outcome, Ordered) and outcome.order is not None:
-        return Ordered(form.rows[outcome.order])
+    if isinstance(outcome, OrderFound) and outcome.order is not None:
+        return OrderFound(form.rows[outcome.order])
     return outcome
 
 
-def disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
+def find_disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
     problem = Problem(model, operations)
-    expected = referee.linearizable(model, operations)
+    expected = referee.is_linearizable(model, operations)
     wrong = []
     for way, outcome in _said(problem).items():
         if isinstance(outcome, GaveUp):
             if "zones" not in way and "impatient" not in way:
                 wrong.append(f"{way}: {outcome.reason}")
-        elif isinstance(outcome, Ordered) != expected:
+        elif isinstance(outcome, OrderFound) != expected:
             wrong.append(f"{way}: {outcome}, expected {expected}")
-        elif isinstance(outcome, Ordered) and outcome.order is not None:
-            fault = referee.replay(model, operations, problem.named(outcome.order.tolist()))
+        elif isinstance(outcome, OrderFound) and outcome.order is not None:
+            fault = referee.find_witness_error(model, operations, problem.operations_at(outcome.order.tolist()))
             wrong += [f"{way}: {fault}"] if fault else []
     return wrong
 
@@ -112,8 +112,8 @@ def test_small_histories_are_judged_as_by_the_definition(
 ) -> None:
     every = itertools.product(simulate.interleavings(count), itertools.product(shapes, repeat=count))
     for spans, chosen in itertools.islice(every, 0, None, one_in):
-        operations = simulate.placed(chosen, spans)
-        assert disagreements(model, operations) == [], operations
+        operations = simulate.build_operations(chosen, spans)
+        assert find_disagreements(model, operations) == [], operations
 
 
 @pytest.mark.parametrize("model", [Register(), AppendList(), KeyValueStrings(), Mutex()])
@@ -121,7 +121,7 @@ def test_random_histories_are_judged_as_by_the_definition(model: Model) -> None:
     """Up to nine operations with equal stamps, repeated values, unanswered operations and refused cas."""
     for seed in seeds(400):
         operations = simulate.small_history(Random(seed), model)
-        assert disagreements(model, operations) == [], seed
+        assert find_disagreements(model, operations) == [], seed
 
 
 @pytest.mark.parametrize("model", [Register(), AppendList(), KeyValueStrings(), Mutex()])
@@ -129,20 +129,26 @@ def test_the_portfolio_of_compiled_ways_judges_as_by_the_definition(
     monkeypatch: pytest.MonkeyPatch, model: Model
 ) -> None:
     """With each of its algorithms starved in turn, so that the next one in line is exercised."""
-    monkeypatch.setattr(algorithms, "COMPILED_FROM", 0)
+    monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
     answered = set()
     for seed in seeds(200):
         operations = simulate.small_history(Random(seed), model)
-        problem = algorithms.pose(model, operations)
-        tried = [*algorithms.quick(problem, meter()), *algorithms.thorough(problem, meter())]
+        problem = algorithms.build_problem(model, operations)
+        tried = [*algorithms.quick_algorithms(problem, meter()), *algorithms.thorough_algorithms(problem, meter())]
         for starved in ["", *{name for name, _ in tried}]:
-            answer = algorithms.attempt((way for way in tried if way[0] != starved), meter())
+            answer = algorithms.run_algorithms((way for way in tried if way[0] != starved), meter())
             if isinstance(answer.outcome, GaveUp):
                 continue
-            answered.add(answer.way)
-            assert isinstance(answer.outcome, Valid) == referee.linearizable(model, operations), (seed, answer.way)
+            answered.add(answer.algorithm)
+            assert isinstance(answer.outcome, Valid) == referee.is_linearizable(model, operations), (
+                seed,
+                answer.algorithm,
+            )
             if isinstance(answer.outcome, Valid):
-                assert referee.replay(model, operations, answer.outcome.witness) == "", (seed, answer.way)
+                assert referee.find_witness_error(model, operations, answer.outcome.witness) == "", (
+                    seed,
+                    answer.algorithm,
+                )
     usual = {"depth first"} if isinstance(model, Mutex) else {"depth first", "sweep"}
     assert usual <= answered  # a lock leaves nothing for a sweep: there is never a choice
 
@@ -155,8 +161,8 @@ def test_what_has_more_operations_open_at_once_than_a_word_has_bits_is_decided_b
             Op(process=n, f="read", result=result if n == 400 else 1, type=OK, invoked=n, returned=n + 200)
             for n in range(400, 540)
         ]
-        problem = algorithms.pose(Register(), [*writes, *reads])
-        assert Search(problem, Meter(Budget()), large=True).is_crowded
+        problem = algorithms.build_problem(Register(), [*writes, *reads])
+        assert ObjectSearch(problem, BudgetMeter(Budget()), large=True).has_too_many_open_ops
         assert isinstance(algorithms.decide(Register(), [*writes, *reads], meter()), expected)
 
 
@@ -194,9 +200,9 @@ def test_a_model_that_declares_nothing_is_judged_as_by_the_definition(
     monkeypatch: pytest.MonkeyPatch, calls: int, *, whole: bool
 ) -> None:
     """What its operations do is learned where states are few, and asked for on demand where they are not."""
-    monkeypatch.setattr(infer_model, "CALLS", calls)
-    monkeypatch.setattr(by_key, "_WORTH_IT", 0)
-    monkeypatch.setattr(algorithms, "COMPILED_FROM", 0)
+    monkeypatch.setattr(infer_model, "MAX_STEP_CALLS", calls)
+    monkeypatch.setattr(by_key, "_MIN_OPS_FOR_COLUMNS", 0)
+    monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
     learned = 0
     for seed in seeds(250):
         given = _silent_history(seed, 8, whole=whole)
@@ -205,12 +211,14 @@ def test_a_model_that_declares_nothing_is_judged_as_by_the_definition(
             builder.add(op)
         model = _Silent()
         for history in (given, builder.finish()):
-            (operations,) = by_key.by_object(history, model).values()
-            learned += Search(algorithms.pose(model, operations), Meter(Budget()), large=True).arrays.assignment
+            (operations,) = by_key.split_by_object(history, model).values()
+            learned += ObjectSearch(
+                algorithms.build_problem(model, operations), BudgetMeter(Budget()), large=True
+            ).arrays.has_assignment_form
             outcome = algorithms.decide(model, operations, meter())
-            assert isinstance(outcome, Valid) == referee.linearizable(model, given.operations), seed
+            assert isinstance(outcome, Valid) == referee.is_linearizable(model, given.operations), seed
             if isinstance(outcome, Valid):
-                assert referee.replay(model, given.operations, outcome.witness) == "", seed
+                assert referee.find_witness_error(model, given.operations, outcome.witness) == "", seed
     assert bool(learned) == (calls > 0)
 
 
@@ -297,7 +305,7 @@ caching.CacheImpl._locator_classes = []  # root may write everywhere, so take aw
 with warnings.catch_warnings(record=True) as told:
     warnings.simplefilter("always")
     from splitbrain.checker.search import precompile, kernels
-print(len(told), "NUMBA_CACHE_DIR" in str(told[0].message), kernels._KEPT, kernels.lowest(8))
+print(len(told), "NUMBA_CACHE_DIR" in str(told[0].message), kernels._KEPT, kernels.lowest_set_bit(8))
 """
     assert _in_a_new_process(program) == "1 True False 3"
 
@@ -305,7 +313,7 @@ print(len(told), "NUMBA_CACHE_DIR" in str(told[0].message), kernels._KEPT, kerne
 @pytest.mark.thorough("checker")
 def test_whoever_compiles_where_nothing_was_compiled_ahead_is_told(tmp_path: Path) -> None:
     """No command compiles in silence: it says so once, on standard error."""
-    program = "import numpy; from splitbrain.checker.search import kernels; print(kernels.lowest(8))"
+    program = "import numpy; from splitbrain.checker.search import kernels; print(kernels.lowest_set_bit(8))"
     assert _told_by(program, NUMBA_CACHE_DIR=str(tmp_path)).count("compiling the checker's search, once") == 1
     assert _told_by(program, NUMBA_CACHE_DIR=str(tmp_path)) == ""
 
@@ -337,13 +345,13 @@ def test_settling_and_zones_answer_alike_in_plain_python_and_compiled() -> None:
     """The same evidence, the same order; and settling alone shows two operations."""
     answered = 0
     for seed in seeds(600):
-        form = arrays.of_problem(Problem(Register(), simulate.small_history(Random(seed), Register())))
-        settled = resolve_info_ops.settle(form) if form.assignment else form
+        form = arrays.from_problem(Problem(Register(), simulate.small_history(Random(seed), Register())))
+        settled = resolve_info_ops.resolve(form) if form.has_assignment_form else form
         if isinstance(settled, Refuted):
             assert len(settled.evidence) == 2
             continue
         said = zones.decide(settled, witness=True)
-        with compiling_from(0):
+        with compile_threshold(0):
             assert str(zones.decide(settled, witness=True)) == str(said)
         answered += not isinstance(said, GaveUp)
         assert not isinstance(said, Refuted) or 1 <= len(said.evidence) <= 4
@@ -363,20 +371,23 @@ def test_what_may_happen_anywhere_and_changes_nothing_accuses_nobody(count: int)
             return state if op.f == "ping" else super().step(state, op)
 
     builder = HistoryBuilder()
-    for op in simulate.placed(given, spans):
+    for op in simulate.build_operations(given, spans):
         builder.add(op)
     verdict = check(builder.finish(), Pinged(), workers=1, witness=True)
-    assert (verdict.verdict, verdict.way) == ("valid", "zones" if count >= algorithms.COMPILED_FROM else "depth first")
+    assert (verdict.verdict, verdict.way) == (
+        "valid",
+        "zones" if count >= algorithms.MIN_OPS_FOR_COMPILED_SEARCH else "depth first",
+    )
     assert [row["f"] for row in verdict.witness[0]["order"]] == [f for f, _, _ in given]
 
 
 def test_random_models_of_users_are_judged_as_by_the_definition() -> None:
     """Small tables of steps, declared or not: by the plain algorithms, by the compiled ones, and through the door with columns."""
     for seed in seeds(400):
-        model, operations = tables.drawn(Random(seed))
+        model, operations = tables.random_model_and_history(Random(seed))
         assert test_agreement.disagreements(model, operations) == [], seed
-        assert disagreements(model, operations) == [], seed
-        assert forced.disagreements(model, operations) == [], seed
+        assert find_disagreements(model, operations) == [], seed
+        assert forced.find_disagreements(model, operations) == [], seed
 
 
 def test_compiled_searches_that_end_early_say_nothing() -> None:
@@ -385,16 +396,18 @@ def test_compiled_searches_that_end_early_say_nothing() -> None:
     for seed in seeds(300):
         model: Model = AppendList() if seed % 3 == 0 else Register()
         operations = simulate.small_history(Random(seed), model)
-        problem, expected = Problem(model, operations), referee.linearizable(model, operations)
-        form = arrays.of_problem(problem)
-        table = None if form.assignment else arrays.Table(problem.transitions, len(set(problem.classes)))
+        problem, expected = Problem(model, operations), referee.is_linearizable(model, operations)
+        form = arrays.from_problem(problem)
+        table = (
+            None if form.has_assignment_form else arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
+        )
         for outcome in (
             compiled_depth.search(form, table, meter(), 2),
             compiled_depth.search(form, table, meter(), 2, oldest_first=True),
             CompiledSweep(form, table, meter(), 2).decide(),
         ):
             gave_up += isinstance(outcome, GaveUp) and expected
-            assert isinstance(outcome, GaveUp) or isinstance(outcome, Ordered) == expected, seed
+            assert isinstance(outcome, GaveUp) or isinstance(outcome, OrderFound) == expected, seed
     assert gave_up >= some(50)
 
 
@@ -402,6 +415,6 @@ def test_what_was_seen_before_it_was_invoked_is_settled_as_impossible() -> None:
     """A read of 1 returned before the only write of 1, which never returned, was invoked: it came from nowhere (reduction 6)."""
     read = Op(process=0, f="read", result=1, type=OK, invoked=0, returned=1)
     write = Op(process=1, f="write", value=1, type="info", invoked=2)
-    settled = resolve_info_ops.settle(arrays.of_problem(Problem(Register(), [read, write])))
+    settled = resolve_info_ops.resolve(arrays.from_problem(Problem(Register(), [read, write])))
     assert isinstance(settled, Refuted)
     assert sorted(settled.evidence) == [0, 1]

@@ -15,7 +15,7 @@ from share import seeds
 from test_agreement import LIST_SHAPES, LOCK_SHAPES, REGISTER_SHAPES, STRING_SHAPES
 from test_compiled import meter
 
-from splitbrain.checker.budget import Budget, Meter, OutOfBudgetError
+from splitbrain.checker.budget import Budget, BudgetMeter, OutOfBudgetError
 from splitbrain.checker.history import FAIL, INFO, Op
 from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.lists import AppendList
@@ -23,34 +23,34 @@ from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.strings import KeyValueStrings
 from splitbrain.checker.search import arrays, compiled_sweep, frontier, kernels, sweep
-from splitbrain.checker.search.arrays import Arrays, Ordered, Refuted, Table
+from splitbrain.checker.search.arrays import OrderFound, ProblemArrays, Refuted, TransitionTable
 from splitbrain.checker.search.compiled_sweep import CompiledSweep
 from splitbrain.checker.search.problem import Problem
-from splitbrain.checker.search.sweep import ALL, Reductions
+from splitbrain.checker.search.sweep import ALL_REDUCTIONS, Reductions
 from splitbrain.checker.verdict import GaveUp
 
 MODELS: list[Model] = [Register(), Register(), AppendList(), KeyValueStrings(), Mutex()]
 
 
-def forms(problem: Problem) -> Iterator[tuple[Arrays, Table | None]]:
+def forms(problem: Problem) -> Iterator[tuple[ProblemArrays, TransitionTable | None]]:
     """The problem in assignment form, if it has one, and with a table of transitions."""
-    form = arrays.of_problem(problem)
-    if form.assignment:
+    form = arrays.from_problem(problem)
+    if form.has_assignment_form:
         yield form, None
     classes = np.array(problem.classes, np.int64)
-    yield form._replace(table_classes=classes), Table(problem.transitions, int(classes.max(initial=0)) + 1)
+    yield form._replace(table_classes=classes), TransitionTable(problem.transitions, int(classes.max(initial=0)) + 1)
 
 
-def states_of(compiled: CompiledSweep) -> arrays.Int64:
+def states_of(compiled: CompiledSweep) -> arrays.Int64Array:
     """The state of each configuration of the frontier; all states that nobody will ask for are one, the last."""
     memory = compiled._memory
     return memory.rows[: memory.numbers[frontier.CONFIGURATIONS], frontier.STATE]
 
 
-def complaints(model: Model, operations: Sequence[Op], reductions: Reductions = ALL) -> list[str]:
+def complaints(model: Model, operations: Sequence[Op], reductions: Reductions = ALL_REDUCTIONS) -> list[str]:
     """What is wrong with what the three sweeps say of these operations."""
     problem = Problem(model, operations)
-    expected = referee.linearizable(model, operations)
+    expected = referee.is_linearizable(model, operations)
     wrong = []
     for form, table in forms(problem):
         said = {
@@ -62,7 +62,7 @@ def complaints(model: Model, operations: Sequence[Op], reductions: Reductions = 
         for way, outcome in said.items():
             if isinstance(outcome, GaveUp):
                 wrong += [f"{way}: {outcome.reason}"] if way == "exact" else []
-            elif isinstance(outcome, Ordered) != expected:
+            elif isinstance(outcome, OrderFound) != expected:
                 wrong.append(f"{way}: {outcome}, expected {expected}")
             elif (
                 isinstance(outcome, Refuted)
@@ -89,8 +89,8 @@ def _is_first(model: Model, operations: Sequence[Op], impossible: Op) -> bool:
         ]
 
     if any(op.returned == end for op in operations if op is not impossible):
-        return not referee.linearizable(model, before(end))  # others return at the same time, in whatever order
-    return not referee.linearizable(model, before(end)) and referee.linearizable(model, before(end - 1))
+        return not referee.is_linearizable(model, before(end))  # others return at the same time, in whatever order
+    return not referee.is_linearizable(model, before(end)) and referee.is_linearizable(model, before(end - 1))
 
 
 @pytest.mark.thorough("checker")
@@ -109,7 +109,7 @@ def test_small_histories_are_judged_as_by_the_definition(
 ) -> None:
     every = itertools.product(simulate.interleavings(count), itertools.product(shapes, repeat=count))
     for spans, chosen in itertools.islice(every, 0, None, one_in):
-        operations = simulate.placed(chosen, spans)
+        operations = simulate.build_operations(chosen, spans)
         assert complaints(model, operations) == [], operations
 
 
@@ -117,7 +117,7 @@ def test_small_histories_are_judged_as_by_the_definition(
 @pytest.mark.parametrize("switch", ["", *Reductions._fields])
 def test_a_reduction_switched_off_changes_no_verdict(switch: str) -> None:
     """Each reduction off: the verdict must not change, the node count may."""
-    reductions = ALL._replace(**{switch: False}) if switch else ALL
+    reductions = ALL_REDUCTIONS._replace(**{switch: False}) if switch else ALL_REDUCTIONS
     for seed in range(250 if switch else 700):
         model = MODELS[seed % len(MODELS)]
         operations = simulate.small_history(Random(seed), model)
@@ -143,7 +143,7 @@ def test_wherever_the_kernel_stops_it_goes_on_with_the_same_verdict(
         )
         problem = Problem(Register(), history.operations)
         for form, table in forms(problem):
-            assert isinstance(CompiledSweep(form, table, meter(), 1 << 20, width=64).decide(), Ordered)
+            assert isinstance(CompiledSweep(form, table, meter(), 1 << 20, width=64).decide(), OrderFound)
 
 
 @pytest.mark.parametrize("more", [False, True])
@@ -159,8 +159,8 @@ def test_counts_of_uses_never_overflow(more: bool) -> None:  # noqa: FBT001
     end = 160_001
     last = Op(process=3, f="write", value=3, type="ok", invoked=end, returned=end + 1)
     one_more = Op(process=3, f="read", result=1, type="ok", invoked=end + 2, returned=end + 3)
-    form = arrays.of_problem(Problem(Register(), [*operations, last, one_more] if more else operations))
-    assert isinstance(CompiledSweep(form, None, meter(), 1 << 12).decide(), Refuted if more else Ordered)
+    form = arrays.from_problem(Problem(Register(), [*operations, last, one_more] if more else operations))
+    assert isinstance(CompiledSweep(form, None, meter(), 1 << 12).decide(), Refuted if more else OrderFound)
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -177,18 +177,18 @@ def test_its_frontier_is_that_of_its_readable_twin(seed: int) -> None:
         ]
         problem = Problem(Register(), known)
         twin = sweep.Sweep(problem, meter(), 1 << 16)
-        reductions = ALL._replace(merging=False)
-        compiled = CompiledSweep(arrays.of_problem(problem), None, meter(), 1 << 16, reductions=reductions)
-        assert twin.run().impossible is compiled.run().impossible is None
+        reductions = ALL_REDUCTIONS._replace(merging=False)
+        compiled = CompiledSweep(arrays.from_problem(problem), None, meter(), 1 << 16, reductions=reductions)
+        assert twin.run().impossible_op is compiled.run().impossible_op is None
         assert len(states_of(compiled)) <= len(twin.frontier)
         assert len(np.unique(states_of(compiled))) == len({state for state, *_ in twin.frontier})
 
 
 def test_a_sweep_is_carried_on_from_where_it_stopped() -> None:
     history = simulate.register_history(Random(5), operations=300, clients=5, unanswered=0.02, values=3)
-    form = arrays.of_problem(Problem(Register(), history.operations))
+    form = arrays.from_problem(Problem(Register(), history.operations))
     whole = CompiledSweep(form, None, meter(), 1 << 16)
-    assert whole.run().impossible is None
+    assert whole.run().impossible_op is None
     parts = CompiledSweep(form, None, meter(), 1 << 16)
     for upto in range(0, len(form.invoked) + len(form.invoked), 7):
         parts.run(upto)
@@ -203,10 +203,10 @@ def test_each_reduction_saves_work_somewhere() -> None:
         history = simulate.register_history(
             Random(seed), operations=60, clients=5, unanswered=0.1, values=2 + seed % 30
         )
-        form = arrays.of_problem(Problem(Register(), history.operations))
+        form = arrays.from_problem(Problem(Register(), history.operations))
         for switch in spent:
             counted = meter()
-            reductions = ALL._replace(**{switch: False}) if switch else ALL
+            reductions = ALL_REDUCTIONS._replace(**{switch: False}) if switch else ALL_REDUCTIONS
             CompiledSweep(form, None, counted, 3000, reductions=reductions).decide()
             spent[switch] += counted.steps
     assert all(steps > spent[""] for switch, steps in spent.items() if switch), spent
@@ -214,29 +214,31 @@ def test_each_reduction_saves_work_somewhere() -> None:
 
 def test_limits_and_budgets_are_kept() -> None:
     history = simulate.register_history(Random(3), operations=400, clients=12, unanswered=0.3, values=4)
-    form = arrays.of_problem(Problem(Register(), history.operations))
+    form = arrays.from_problem(Problem(Register(), history.operations))
     outcome = CompiledSweep(form, None, meter(), 32).decide()
     assert isinstance(outcome, GaveUp)
     assert "more than 32 configurations at event" in outcome.reason
     with pytest.raises(OutOfBudgetError, match="1,000 steps"):
-        CompiledSweep(form, None, Meter(Budget(steps=1000, seconds=None)), 1 << 20).decide()
+        CompiledSweep(form, None, BudgetMeter(Budget(steps=1000, seconds=None)), 1 << 20).decide()
     with pytest.raises(OutOfBudgetError, match="2,000,000 bytes"):
-        CompiledSweep(form, None, Meter(Budget(bytes=2_000_000, seconds=None)), 1 << 20).decide()
+        CompiledSweep(form, None, BudgetMeter(Budget(bytes=2_000_000, seconds=None)), 1 << 20).decide()
 
 
 def test_more_open_operations_than_a_word_has_bits_are_left_to_others() -> None:
     operations = [Op(process=n, f="write", value=n, type="ok", invoked=n, returned=100 + n) for n in range(63)]
-    for kept, expected in ((62, Ordered), (63, GaveUp)):
-        form = arrays.of_problem(Problem(Register(), operations[:kept]))
+    for kept, expected in ((62, OrderFound), (63, GaveUp)):
+        form = arrays.from_problem(Problem(Register(), operations[:kept]))
         assert isinstance(CompiledSweep(form, None, meter(), 1 << 10).decide(), expected)
 
 
 def test_a_beam_never_says_invalid_and_a_relaxed_search_never_says_valid() -> None:
     good = simulate.register_history(Random(1), operations=40, clients=4, unanswered=0.1, values=3)
-    bad = simulate.stale_read(Random(2), simulate.register_history(Random(2), operations=80, clients=3, unanswered=0.1))
+    bad = simulate.plant_stale_read(
+        Random(2), simulate.register_history(Random(2), operations=80, clients=3, unanswered=0.1)
+    )
     assert bad is not None
-    valid, invalid = (arrays.of_problem(Problem(Register(), history.operations)) for history in (good, bad))
-    assert isinstance(CompiledSweep(valid, None, meter(), 1 << 20, width=64).decide(), Ordered)
+    valid, invalid = (arrays.from_problem(Problem(Register(), history.operations)) for history in (good, bad))
+    assert isinstance(CompiledSweep(valid, None, meter(), 1 << 20, width=64).decide(), OrderFound)
     assert isinstance(CompiledSweep(valid, None, meter(), 1 << 12, relaxed=True).decide(), GaveUp)
     assert isinstance(CompiledSweep(invalid, None, meter(), 1 << 20, width=64).decide(), GaveUp)
     assert isinstance(CompiledSweep(invalid, None, meter(), 1 << 12, relaxed=True).decide(), Refuted)
@@ -244,7 +246,7 @@ def test_a_beam_never_says_invalid_and_a_relaxed_search_never_says_valid() -> No
 
 def test_what_was_compiled_from_other_sources_is_not_taken() -> None:
     """Numba looks at the file of a kernel alone; most of the sweep's kernel stands in another one."""
-    empty = arrays.of_problem(Problem(Register(), ()))
+    empty = arrays.from_problem(Problem(Register(), ()))
     CompiledSweep(empty, None, meter(), 1).decide()
     signatures = [str(signature) for signature in frontier.run.signatures]  # type: ignore[attr-defined]
     assert signatures

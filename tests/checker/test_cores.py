@@ -18,7 +18,7 @@ from share import seeds, some
 from splitbrain.checker import MODELS as CATALOG
 from splitbrain.checker import Budget, History, HistoryError, ModelError, Op, Verdict, check, make_model
 from splitbrain.checker.explain import explanation, lists, minimize
-from splitbrain.checker.explain.first_failure import cut, unanswered
+from splitbrain.checker.explain.first_failure import as_indeterminate, prefix_at
 from splitbrain.checker.fast import zones
 from splitbrain.checker.history import INFO, OK
 from splitbrain.checker.models.base import Model
@@ -39,20 +39,20 @@ def taken(model: Model, operations: Sequence[Op], verdict: Verdict) -> list[Op]:
     if "part" in how.values():
         assert verdict.first_impossible is not None
         end = by_index[verdict.first_impossible["invoke_index"]].returned or 0
-        core = lists.projected(model, core, cut(model, operations, end))
+        core = lists.projected(model, core, prefix_at(model, operations, end))
     return [_taken(op, how[op.invoke_index]) for op in core]
 
 
 def _taken(op: Op, how: str) -> Op:
     if how == INFO and op.type != INFO:
-        return unanswered(op)
+        return as_indeterminate(op)
     return msgspec.structs.replace(op, f="write", value=op.value[1]) if how == "write" else op
 
 
 def impossible(model: Model, core: Sequence[Op], verdict: Verdict) -> bool:
     """By brute force, from whatever state the core may begin in."""
     states = minimize.required(model, core) if verdict.core_from == "any state" else [model.init]
-    return not any(referee.linearizable(minimize.starting(model, state), core) for state in states)
+    return not any(referee.is_linearizable(minimize.starting(model, state), core) for state in states)
 
 
 def weaker(model: Model, core: Sequence[Op], verdict: Verdict) -> list[list[Op]]:
@@ -62,7 +62,7 @@ def weaker(model: Model, core: Sequence[Op], verdict: Verdict) -> list[list[Op]]
     for place, op in enumerate(core):
         if op.invoke_index == verdict.first_impossible["invoke_index"] or op.returned is None or op.type == "fail":
             continue
-        rest = [] if model.readonly(op) else [unanswered(op)]
+        rest = [] if model.readonly(op) else [as_indeterminate(op)]
         found.append([*core[:place], *rest, *core[place + 1 :]])
     return found
 
@@ -80,7 +80,7 @@ def test_a_core_is_impossible_and_with_any_step_more_it_is_possible(model: Model
     """A core is itself impossible, and 1-minimal under the permitted steps."""
     seen = 0
     for seed in seeds(500):
-        operations = [simulate.stamped(op) for op in simulate.small_history(Random(seed), model)]
+        operations = [simulate.with_timestamps(op) for op in simulate.small_history(Random(seed), model)]
         verdict = check(History(operations), model)
         if verdict.verdict == "invalid":
             assert_minimal(model, operations, verdict)
@@ -91,7 +91,7 @@ def test_a_core_is_impossible_and_with_any_step_more_it_is_possible(model: Model
 @settings(max_examples=60, deadline=None)
 @given(st.randoms(use_true_random=False), st.sampled_from(MODELS))
 def test_cores_of_whatever_hypothesis_finds_are_minimal(draw: Random, model: Model) -> None:
-    operations = [simulate.stamped(op) for op in simulate.small_history(draw, model, most=8)]
+    operations = [simulate.with_timestamps(op) for op in simulate.small_history(draw, model, most=8)]
     verdict = check(History(operations), model)
     if verdict.verdict == "invalid":
         assert_minimal(model, operations, verdict)
@@ -101,9 +101,9 @@ def broken_register(seed: int, *, values: int, operations: int = 600, clients: i
     """A register with one read that certainly returned what had been overwritten."""
     draw = Random(seed)
     history = simulate.register_history(draw, operations=operations, clients=clients, values=values)
-    stale = simulate.stale_read(draw, history)
+    stale = simulate.plant_stale_read(draw, history)
     assert stale is not None
-    return [simulate.stamped(op) for op in stale]
+    return [simulate.with_timestamps(op) for op in stale]
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -189,7 +189,7 @@ def test_the_graph_of_a_core_has_its_order_in_time_and_what_values_force() -> No
         Op(process=0, f="write", value=2, type=OK, invoked=2, returned=3),
         Op(process=1, f="read", result=1, type=OK, invoked=4, returned=5),
     ]
-    verdict = check(History([simulate.stamped(op) for op in operations]), Register())
+    verdict = check(History([simulate.with_timestamps(op) for op in operations]), Register())
     made = verdict.graph()
     edges = {(one, other, kind) for one, other, kind in made.edges(data="kind")}
     assert edges == {(0, 1, "real time"), (1, 2, "real time"), (0, 2, "forced")}
@@ -199,14 +199,14 @@ def test_the_graph_of_a_core_has_its_order_in_time_and_what_values_force() -> No
 def test_a_witness_comes_on_request_and_is_replayed_before() -> None:
     """A valid history has a witness order, on request, verified by replay against the model."""
     made = simulate.register_history(Random(3), operations=60, clients=4, keys=2)
-    history = History([simulate.stamped(op) for op in made])
+    history = History([simulate.with_timestamps(op) for op in made])
     assert check(history, Register()).witness == []
     verdict = check(history, Register(), witness=True)
     assert {row["key"] for row in verdict.witness} == {"k0", "k1"}
     by_index = {op.invoke_index: op for op in history}
     for row in verdict.witness:
         order = [by_index[op["invoke_index"]] for op in row["order"]]
-        assert referee.replay(Register(), [op for op in history if op.key == row["key"]], order) == ""
+        assert referee.find_witness_error(Register(), [op for op in history if op.key == row["key"]], order) == ""
 
 
 EDGES: dict[str, list[Op]] = {
@@ -227,7 +227,7 @@ def test_histories_at_the_edge_are_explained_without_a_warning(name: str) -> Non
     """Knossos 36, Maelstrom 92: "must not crash the explanation"."""
     operations = EDGES[name]
     verdict = check(History(operations), Register(), Budget())
-    assert verdict.verdict == ("valid" if referee.linearizable(Register(), operations) else "invalid")
+    assert verdict.verdict == ("valid" if referee.is_linearizable(Register(), operations) else "invalid")
     assert not [text for text in verdict.warnings if "nothing was tested" not in text]
     assert bool(verdict.core) == (verdict.verdict == "invalid")
 

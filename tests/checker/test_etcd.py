@@ -11,7 +11,7 @@ import referee
 from share import seeds
 
 from splitbrain.checker import Budget, History, HistoryError, Op, check, make_model
-from splitbrain.checker.models.etcd import Etcd, Store, of_single_keys, value_of
+from splitbrain.checker.models.etcd import Etcd, EtcdState, comparable_value, to_register_operations
 
 Request = tuple[str, dict[str, Any]]
 """A function and its argument."""
@@ -186,18 +186,18 @@ def test_models_of_values_take_what_concerns_single_keys() -> None:
         assert check(history(*operations, stale), make_model(name)).verdict == "invalid"
     with pytest.raises(HistoryError, match="leases delete keys, which only the model etcd can judge, not register"):
         check(history((GRANT, {}), (REVOKE, {})), make_model("register"))
-    assert of_single_keys(Op(process=0, f="write", invoked=0), "register") is None
+    assert to_register_operations(Op(process=0, f="write", invoked=0), "register") is None
 
 
 def test_what_a_request_did_instead_is_not_taken_for_what_it_asked_for() -> None:
     asked = txn(put("a", "1"), other=[put("a", "2")])
     with pytest.raises(HistoryError, match="only the model etcd can judge"):
-        of_single_keys(
+        to_register_operations(
             Op(process=0, invoked=0, f=asked[0], value=asked[1], type="ok", result=done(2, failure=True)), "register"
         )
     asked = txn({"Type": "range-operation", "Range": {"Start": "a"}})
     assert (
-        of_single_keys(
+        to_register_operations(
             Op(process=0, invoked=0, f=asked[0], value=asked[1], type="ok", result=done(2, failure=True)), "register"
         )
         == []
@@ -210,12 +210,14 @@ def test_random_histories_are_judged_as_by_brute_force() -> None:
     verdicts = set()
     for seed in seeds(600):
         draw = Random(seed)
-        size = atomic.Size(
+        size = atomic.HistorySize(
             operations=draw.randint(2, 8), clients=draw.randint(1, 4), unanswered=draw.choice([0.0, 0.4])
         )
-        operations = atomic.spoilt(draw, atomic.history(draw, machine, size), draw.choice([0, 1, 3]))
-        expected = referee.linearizable(machine.model, operations)
-        assert referee.linearizable(machine.model.narrowed(operations), operations) == expected, seed
+        operations = atomic.corrupt_responses(
+            draw, atomic.generate_history(draw, machine, size), draw.choice([0, 1, 3])
+        )
+        expected = referee.is_linearizable(machine.model, operations)
+        assert referee.is_linearizable(machine.model.narrowed(operations), operations) == expected, seed
         verdict = check(History(operations), machine.model, Budget(seconds=None, steps=1 << 18), workers=1).verdict
         assert verdict in {"valid" if expected else "invalid", "unknown"}, seed
         verdicts.add(verdict)
@@ -223,6 +225,6 @@ def test_random_histories_are_judged_as_by_brute_force() -> None:
 
 
 def test_long_values_are_compared_by_their_hash() -> None:
-    assert value_of({"Value": LONG}) == value_of({"Hash": 1659550429})
-    assert value_of({"Value": "x"}) == "x"
-    assert Etcd().describe(Store()) == "revision 1 with {}"
+    assert comparable_value({"Value": LONG}) == comparable_value({"Hash": 1659550429})
+    assert comparable_value({"Value": "x"}) == "x"
+    assert Etcd().describe(EtcdState()) == "revision 1 with {}"

@@ -16,7 +16,7 @@ from share import seeds, some
 
 from splitbrain.checker import History, Op, Verdict, check
 from splitbrain.checker.explain import phrases
-from splitbrain.checker.explain.first_failure import cut
+from splitbrain.checker.explain.first_failure import prefix_at
 from splitbrain.checker.history import OK
 from splitbrain.checker.models.base import NOTHING, Model
 from splitbrain.checker.models.lists import AppendList
@@ -31,9 +31,9 @@ def broken(model: Model, seeds: range) -> list[tuple[list[Op], Verdict]]:
     """Random histories that are invalid, with their verdicts, and without the reads that these pass over since something else is worse."""
     found = []
     for seed in seeds:
-        operations = [simulate.stamped(op) for op in simulate.small_history(Random(seed), model)]
+        operations = [simulate.with_timestamps(op) for op in simulate.small_history(Random(seed), model)]
         verdict = check(History(operations), model)
-        assert (verdict.verdict == "valid") == referee.linearizable(model, operations), seed
+        assert (verdict.verdict == "valid") == referee.is_linearizable(model, operations), seed
         if verdict.verdict == "invalid":
             found.append((told_of(model, operations, verdict), verdict))
     return found
@@ -58,17 +58,17 @@ def test_the_first_impossible_operation_is_the_first_that_brute_force_cannot_exp
     for operations, verdict in cases:
         op = first_impossible(operations, verdict)
         returns = sorted(other.returned for other in operations if other.returned is not None)
-        bad = [end for end in returns if not referee.linearizable(model, cut(model, operations, end))]
+        bad = [end for end in returns if not referee.is_linearizable(model, prefix_at(model, operations, end))]
         assert op.returned == bad[0], operations
 
 
 @pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
 def test_the_prefix_is_an_order_of_all_that_came_before_with_the_state_after_each(model: Model) -> None:
     for operations, verdict in broken(model, seeds(400, 600)):
-        before = cut(model, operations, (first_impossible(operations, verdict).returned or 0) - 1)
+        before = prefix_at(model, operations, (first_impossible(operations, verdict).returned or 0) - 1)
         known = {op.invoke_index: op for op in before}
         order = [known[step["op"]["invoke_index"]] for step in verdict.prefix]
-        assert referee.replay(model, before, order) == ""
+        assert referee.find_witness_error(model, before, order) == ""
         assert verdict.prefix_length == len(order)
         state: Any = model.init
         for op, step in zip(order, verdict.prefix, strict=True):
@@ -82,7 +82,7 @@ def test_the_possible_states_are_those_of_brute_force(model: Model) -> None:
     counts = set()
     for operations, verdict in broken(model, seeds(400)):
         op = first_impossible(operations, verdict)
-        expected = referee.possible_states(model, cut(model, operations, op.returned or 0), op)
+        expected = referee.possible_states(model, prefix_at(model, operations, op.returned or 0), op)
         texts = {model.describe(state) for state in expected}
         if verdict.possible_states_complete:
             assert set(verdict.possible_states) == texts, operations
@@ -106,11 +106,11 @@ def test_the_core_is_impossible_by_itself_and_not_for_want_of_a_source(model: Mo
         impossible = first_impossible(operations, verdict)
         assert impossible in core
         assert len(core) == len(verdict.core)
-        assert not referee.linearizable(model, core), (operations, verdict.explanation)
+        assert not referee.is_linearizable(model, core), (operations, verdict.explanation)
         prefix = [op for op in operations if op.invoked < (impossible.returned or 0)]
         trusted = [op if op is impossible else trusting(model, op, core, prefix) for op in core]
         left = [op for op in trusted if op is not None]
-        assert not referee.linearizable(model, left), (operations, verdict.explanation)
+        assert not referee.is_linearizable(model, left), (operations, verdict.explanation)
         wanted = model.effect(impossible)
         if wanted is not None and wanted.requires not in (NOTHING, model.init):
             sources = [op for op in prefix if produces(model, op, wanted.requires)]
@@ -147,19 +147,19 @@ def test_the_sentence_names_the_operation_what_it_saw_and_what_was_possible(mode
     for operations, verdict in broken(model, seeds(400)):
         op = first_impossible(operations, verdict)
         text = verdict.explanation
-        assert text.startswith(phrases.answered(op))
+        assert text.startswith(phrases.describe_response(op))
         assert f"process {op.process}" in text
-        assert phrases.end(op) in text
+        assert phrases.at_end(op) in text
         stated = re.search(
             r"every order of the operations leaves (.*?)(: |\. )|: only (.*?) was possible, because", text
         )
         if stated:
-            texts = [phrases.clip(state) for state in verdict.possible_states]
+            texts = [phrases.shorten(state) for state in verdict.possible_states]
             left = stated[1] or stated[3]
             if "unanswered updates" in left:
-                assert left.startswith(phrases.one_of(texts[:1]))
+                assert left.startswith(phrases.join_alternatives(texts[:1]))
             else:
-                assert left.removeprefix("the lock ") == phrases.one_of(texts)
+                assert left.removeprefix("the lock ") == phrases.join_alternatives(texts)
         effect = model.effect(op)
         if effect is not None and stated:
             assert model.describe(effect.requires) not in verdict.possible_states
@@ -182,7 +182,7 @@ def test_operations_that_the_sentence_mentions_are_there_and_stand_as_it_says(mo
                 and place == (op.invoked if found["how"] == "invoked" else op.returned)
             ]
             assert named, verdict.explanation
-            assert found["what"].endswith(phrases.action(named[0])), verdict.explanation
+            assert found["what"].endswith(phrases.describe_request(named[0])), verdict.explanation
             assert (found["how"] == "failed") == (named[0].type == "fail")
             mentions += 1
             after = because[found.end() :]
@@ -207,9 +207,11 @@ def test_what_came_after_what_is_true_in_every_order() -> None:
         new, old = said.groups()
         impossible = first_impossible(operations, verdict)
         before = [
-            op for op in cut(model, operations, (impossible.returned or 0) - 1) if op.invoked != impossible.invoked
+            op
+            for op in prefix_at(model, operations, (impossible.returned or 0) - 1)
+            if op.invoked != impossible.invoked
         ]
-        for states in referee.paths(model, before):
+        for states in referee.state_sequences(model, before):
             shown = [model.describe(state) for state in states]
             if old in shown and new in shown:
                 assert shown.index(new) > len(shown) - 1 - shown[::-1].index(old), verdict.explanation

@@ -13,7 +13,7 @@ import simulate
 from share import seeds, some
 
 from splitbrain.checker import check
-from splitbrain.checker.budget import Budget, Meter, OutOfBudgetError
+from splitbrain.checker.budget import Budget, BudgetMeter, OutOfBudgetError
 from splitbrain.checker.fast import append_only, counters, identifiers, locks, queues, stacks
 from splitbrain.checker.history import History, HistoryError, Op
 from splitbrain.checker.models.base import Model
@@ -24,8 +24,8 @@ from splitbrain.checker.search.sweep import Sweep
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome, Valid
 
 
-def meter() -> Meter:
-    return Meter(Budget(seconds=None))
+def meter() -> BudgetMeter:
+    return BudgetMeter(Budget(seconds=None))
 
 
 WAYS: dict[str, Callable[[Problem], Outcome]] = {
@@ -45,7 +45,7 @@ SHAPES = {**families.SHAPES, "mutex": [("acquire", None, None), ("release", None
 
 def disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
     """Ways and searches whose verdict or witness is not what the definition says."""
-    expected = referee.linearizable(model, operations)
+    expected = referee.is_linearizable(model, operations)
     problem, narrowed = Problem(model, operations), Problem(model.narrowed(operations), operations)
     said: dict[str, Outcome] = {
         "depth": depth.search(narrowed, meter(), 1 << 16),
@@ -57,7 +57,7 @@ def disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
     wrong = []
     for way, outcome in said.items():
         if isinstance(outcome, Valid):
-            fault = referee.replay(model, operations, outcome.witness)
+            fault = referee.find_witness_error(model, operations, outcome.witness)
             wrong += [f"{way}: valid"] if not expected else [f"{way}: {fault}"] if fault else []
         elif isinstance(outcome, Invalid) and expected:
             wrong.append(f"{way}: invalid")
@@ -68,7 +68,7 @@ def disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
 
 def histories(name: str, count: int) -> list[list[Op]]:
     every = itertools.product(simulate.interleavings(count), itertools.product(SHAPES[name], repeat=count))
-    return [simulate.with_processes(simulate.placed(shapes, spans)) for spans, shapes in every]
+    return [simulate.assign_processes(simulate.build_operations(shapes, spans)) for spans, shapes in every]
 
 
 @pytest.mark.parametrize("name", sorted(SHAPES))
@@ -91,7 +91,7 @@ def test_larger_small_histories_are_judged_as_by_the_definition(name: str, count
     for number in range(0, every, every // most + 1):
         rest, place = divmod(number, len(spans))
         chosen = [shapes[rest // len(shapes) ** each % len(shapes)] for each in range(count)]
-        operations = simulate.with_processes(simulate.placed(chosen, spans[place]))
+        operations = simulate.assign_processes(simulate.build_operations(chosen, spans[place]))
         assert disagreements(model, operations) == [], operations
 
 
@@ -111,15 +111,15 @@ def test_random_histories_are_judged_as_by_the_definition(name: str) -> None:
 @pytest.mark.parametrize("limit", [0, 3, 40])
 def test_stacks_are_decided_alike_with_and_without_the_tree(limit: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The tree is for many elements that hang together; here it works on a few, or on all but a few."""
-    monkeypatch.setattr(stacks, "_SMALL", limit)
+    monkeypatch.setattr(stacks, "_MAX_SMALL_COMPONENT", limit)
     model = make_model("stack")
     for seed in seeds(300):
         operations = simulate.small_history(Random(seed), model, most=10)
         outcome = stacks.decide(Problem(model, operations))
         if not isinstance(outcome, GaveUp):
-            assert isinstance(outcome, Valid) == referee.linearizable(model, operations), seed
+            assert isinstance(outcome, Valid) == referee.is_linearizable(model, operations), seed
         if isinstance(outcome, Valid):
-            assert referee.replay(model, operations, outcome.witness) == "", seed
+            assert referee.find_witness_error(model, operations, outcome.witness) == "", seed
 
 
 @pytest.mark.parametrize("name", ["queue", "stack"])
@@ -132,7 +132,7 @@ def test_the_evidence_is_impossible_by_itself(name: str) -> None:
         outcome = WAYS[name](Problem(model, operations))
         if isinstance(outcome, Invalid):
             shown += 1
-            assert not referee.linearizable(model, outcome.evidence), seed
+            assert not referee.is_linearizable(model, outcome.evidence), seed
     assert shown >= some(50)
 
 
@@ -145,7 +145,7 @@ def test_bounds_of_a_counter_are_not_enough() -> None:
         Op(process=1, f="read", result=1, type="ok", invoked=61, returned=62),
     ]
     problem = Problem(make_model("counter"), operations)
-    assert counters._out_of_bounds(problem, 0) is None
+    assert counters._first_read_out_of_bounds(problem, 0) is None
     assert isinstance(counters.decide(problem, meter()), Invalid)
 
 
@@ -168,20 +168,20 @@ def test_what_sums_of_adds_can_not_be_is_seen_before_they_are_tried() -> None:
     amounts = [1_000_000 + n * n for n in range(18)]
     assert isinstance(counters.decide(_adds_and_a_read(amounts, 9_000_001), meter()), Invalid)
     with pytest.raises(OutOfBudgetError):
-        counters.decide(_adds_and_a_read(amounts, 9_000_001), Meter(Budget(steps=10_000, seconds=None)))
+        counters.decide(_adds_and_a_read(amounts, 9_000_001), BudgetMeter(Budget(steps=10_000, seconds=None)))
 
 
 @pytest.mark.parametrize("span", [0, 1 << 14])
 def test_all_choices_of_adds_with_a_sum_are_found(span: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Against all counts of each amount; sums are held as bits, or only bounded."""
-    monkeypatch.setattr(counters, "_SPAN", span)
+    monkeypatch.setattr(counters, "_MAX_BITSET_SPAN", span)
     draw = Random(4)
     for _ in range(200):
         smallest = draw.choice([-6, 1])
         amounts = sorted({draw.randint(smallest, 9) or 1 for _ in range(draw.randint(0, 4))}, reverse=True)
-        pools = [counters._Pool(amount, list(range(draw.randint(1, 3))), 3, -1) for amount in amounts]
+        pools = [counters._AddPool(amount, list(range(draw.randint(1, 3))), 3, -1) for amount in amounts]
         missing = draw.randint(smallest, 20)
-        found = counters._choices(missing, pools, (), meter(), grows=smallest > 0)
+        found = counters._subsets_with_sum(missing, pools, (), meter(), grows=smallest > 0)
         every = itertools.product(*(range(len(pool.numbers) + 1) for pool in pools))
         sums = [sum(n * amount for n, amount in zip(counts, amounts, strict=True)) for counts in every]
         assert len(list(found)) == sums.count(missing) or (smallest > 0 and missing <= 0)
@@ -248,7 +248,7 @@ def test_a_lock_that_was_acquired_twice_and_released_once_is_not_free() -> None:
         for place, (f, process) in enumerate(steps)
     ]
     problem = Problem(make_model("reentrant-lock"), operations)
-    assert not referee.linearizable(problem.model, operations)
+    assert not referee.is_linearizable(problem.model, operations)
     assert isinstance(locks.decide(problem), Invalid)
     assert isinstance(locks.decide(Problem(problem.model, operations[:-1])), Valid)
 
@@ -283,4 +283,4 @@ def test_what_nobody_takes_costs_no_states(name: str) -> None:
     operations = [Op(process=n, f=puts, value=n, type="ok", invoked=n, returned=20 + n) for n in range(10)]
     operations += [Op(process=n, f=takes, result=3, type="ok", invoked=40 + n, returned=50 + n) for n in (1, 2)]
     problem = Problem(make_model(name).narrowed(operations), operations)
-    assert isinstance(depth.search(problem, Meter(Budget(steps=20_000, seconds=None)), 1 << 16), Invalid)
+    assert isinstance(depth.search(problem, BudgetMeter(Budget(steps=20_000, seconds=None)), 1 << 16), Invalid)

@@ -84,7 +84,7 @@ def test_sentences(told: _Told) -> None:
     name, shapes, sentence = told
     same = name == "fencing-lock"
     operations = [
-        simulate.stamped(
+        simulate.with_timestamps(
             Op(
                 process=0 if same else n,
                 f=f,
@@ -97,15 +97,15 @@ def test_sentences(told: _Told) -> None:
         )
         for n, (f, value, result) in enumerate(shapes)
     ]
-    verdict = check(History(operations), families.searched(name))
+    verdict = check(History(operations), families.make_linearizable_model(name))
     assert sentence in verdict.explanation
     assert verdict.warnings == []
 
 
 def test_values_are_shown_as_people_write_them() -> None:
     """Maps by their keys, a lock by name, a transaction with what it read."""
-    assert phrases.value({"a": 10, "1": [True, None]}) == '{"1": [true nil], a: 10}'
-    assert phrases.value({2, 1}) == "#{1 2}"
+    assert phrases.format_value({"a": 10, "1": [True, None]}) == '{"1": [true nil], a: 10}'
+    assert phrases.format_value({2, 1}) == "#{1 2}"
     lock = make_model("mutex")
     open_release = Op(process=0, f="release", type="ok", invoked=0, returned=1)
     assert "leaves the lock free" in check(History([open_release]), lock).explanation
@@ -122,7 +122,7 @@ def test_cores_are_impossible_by_themselves(name: str) -> None:
     model = make_model(name)
     shown = 0
     for seed in seeds(60):
-        operations = [simulate.stamped(op) for op in simulate.small_history(Random(seed), model)]
+        operations = [simulate.with_timestamps(op) for op in simulate.small_history(Random(seed), model)]
         verdict = check(History(operations), model, Budget(seconds=None), workers=1)
         if verdict.verdict == "invalid":
             assert verdict.warnings == [], seed
@@ -130,7 +130,7 @@ def test_cores_are_impossible_by_themselves(name: str) -> None:
             core = [op for op in operations if op.invoked in named]
             weak = [op if named[op.invoked] == op.type else _unanswered(op) for op in core]
             assert core, seed
-            assert not referee.linearizable(model, weak), seed
+            assert not referee.is_linearizable(model, weak), seed
             shown += 1
     assert shown >= some(10)
 
@@ -143,11 +143,11 @@ def test_a_taking_that_finds_nothing_in_the_end_may_still_take_something_while_i
     model = make_model(name)
     shown = 0
     for seed in seeds(300):
-        operations = [simulate.stamped(op) for op in simulate.small_history(Random(seed), model, most=6)]
+        operations = [simulate.with_timestamps(op) for op in simulate.small_history(Random(seed), model, most=6)]
         verdict = check(History(operations), model, Budget(seconds=None), workers=1)
         if verdict.first_impossible is not None:
             returns = sorted(op.returned for op in operations if op.returned is not None)
-            bad = next(end for end in returns if not referee.linearizable(model, _known_at(operations, end)))
+            bad = next(end for end in returns if not referee.is_linearizable(model, _known_at(operations, end)))
             told = next(op for op in operations if op.invoke_index == verdict.first_impossible["invoke_index"])
             assert told.returned == bad, seed
             shown += 1

@@ -11,7 +11,7 @@ import pytest
 
 from splitbrain.checker import History, HistoryError, Op, check, make_model
 from splitbrain.checker.models.base import Model
-from splitbrain.checker.tail import Following, follow
+from splitbrain.checker.tail import FollowOptions, follow_file
 
 Asked = tuple[int, str, str, Any, Any]
 """Process, how it ended, function, what was asked, and the answer or the error."""
@@ -122,7 +122,7 @@ def test_whoever_follows_a_file_sees_its_keys_as_well(tmp_path: Path, model: str
     ]
     file = tmp_path / "growing.jsonl"
     file.write_text("".join(lines))
-    following = Following(file, make_model(model) if model else None, idle=0.0)
-    assert follow(following).verdict == "valid"
+    following = FollowOptions(file, make_model(model) if model else None, idle_seconds=0.0)
+    assert follow_file(following).verdict == "valid"
     file.write_text("".join(lines).replace('["x", 1]}\n', '["x", 2]}\n').replace('["x", 2]}\n', '["x", 1]}\n', 2))
-    assert follow(following).verdict == "invalid"
+    assert follow_file(following).verdict == "invalid"

@@ -17,7 +17,7 @@ from splitbrain.checker import HistoryError, make_model
 from splitbrain.checker.__main__ import main
 from splitbrain.checker.check import Interrupted
 from splitbrain.checker.command import check_file
-from splitbrain.checker.tail import Followed, Following, follow
+from splitbrain.checker.tail import FollowOptions, FollowProgress, follow_file
 from splitbrain.harness.__main__ import run_command_line
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -75,7 +75,7 @@ def written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Written:
 def test_the_first_violation_ends_it_whatever_would_come_later(model: str | None, written: Written) -> None:
     """Task: "stops at the first violation (exit 1)"."""
     writer = written(FINE[:30], FINE[30:50], FINE[50:] + STALE[:-5], STALE[-5:], "never looked at")
-    verdict = follow(Following(writer.path, None if model is None else make_model(model)))
+    verdict = follow_file(FollowOptions(writer.path, None if model is None else make_model(model)))
     assert verdict.verdict == "invalid"
     assert verdict.first_impossible is not None
     assert verdict.first_impossible.items() >= FIRST.items()
@@ -83,19 +83,19 @@ def test_the_first_violation_ends_it_whatever_would_come_later(model: str | None
 
 
 def test_a_file_ends_when_nothing_is_added_to_it(written: Written) -> None:
-    told: list[Followed] = []
+    told: list[FollowProgress] = []
     writer = written(FINE, event(1, "invoke", "read"))
-    verdict = follow(Following(writer.path, make_model("register"), idle=60), watch=told.append)
+    verdict = follow_file(FollowOptions(writer.path, make_model("register"), idle_seconds=60), watch=told.append)
     assert (verdict.verdict, verdict.operations) == ("valid", 2)
     assert 60 <= writer.now < 62
-    assert told[-1] == Followed(operations=2, lag=1)
+    assert told[-1] == FollowProgress(operations=2, lag=1)
 
 
 def test_ctrl_c_ends_it_with_the_verdict_on_what_there_is(written: Written) -> None:
     for last, word in ((FINE, "valid"), (FINE + event(2, "invoke", "read"), "valid")):
         writer = written(last, "Ctrl-C")
         with pytest.raises(Interrupted) as caught:
-            follow(Following(writer.path, make_model("register")))
+            follow_file(FollowOptions(writer.path, make_model("register")))
         assert caught.value.verdict.verdict == word
 
 
@@ -104,7 +104,7 @@ def test_ctrl_c_before_the_first_operation_is_no_mistake_of_whoever_waited(model
     """Ctrl-C: 1 if a violation was proved, else 3."""
     writer = written("", "Ctrl-C")
     with pytest.raises(Interrupted) as caught:
-        follow(Following(writer.path, None if model is None else make_model(model)))
+        follow_file(FollowOptions(writer.path, None if model is None else make_model(model)))
     assert (caught.value.verdict.verdict, caught.value.verdict.operations) == ("unknown", 0)
 
 
@@ -114,10 +114,10 @@ def test_a_last_line_without_its_end_counts_if_it_is_whole(ending: list[str], wr
     writer = written(FINE + STALE[:-1], *ending)
     if ending:
         with pytest.raises(Interrupted) as caught:
-            follow(Following(writer.path, make_model("register")))
+            follow_file(FollowOptions(writer.path, make_model("register")))
         verdict = caught.value.verdict
     else:
-        verdict = follow(Following(writer.path, make_model("register")))
+        verdict = follow_file(FollowOptions(writer.path, make_model("register")))
     assert verdict.verdict == "invalid"
     assert check_file(writer.path, "register").verdict == "invalid"
 
@@ -135,7 +135,7 @@ def test_a_torn_tail_is_refused_as_by_the_check_of_the_whole_but_on_ctrl_c_it_is
         assert sentence in capsys.readouterr().err
     writer = written(FINE + STALE[:20], "Ctrl-C")
     with pytest.raises(Interrupted) as caught:
-        follow(Following(writer.path, make_model("register")))
+        follow_file(FollowOptions(writer.path, make_model("register")))
     assert caught.value.verdict.verdict == "valid"
     assert [sentence in warning for warning in caught.value.verdict.warnings] == [True]
 
@@ -162,19 +162,19 @@ def test_a_file_that_does_not_only_grow_ends_it(
     writer = written()
     writer.path.write_text(text)
     monkeypatch.setattr("splitbrain.checker.tail.time.sleep", change)
-    following = Following(writer.path, make_model(model))
+    following = FollowOptions(writer.path, make_model(model))
     sentence = "the file was truncated or replaced after 2 lines"
     if model == "register":
         with pytest.raises(HistoryError, match=sentence):
-            follow(following)
+            follow_file(following)
     else:
-        assert follow(following).verdict == "invalid"
+        assert follow_file(following).verdict == "invalid"
 
 
 def test_times_that_go_back_are_told_once(written: Written) -> None:
     times = [event(number, kind, "write", 1, t=10 - number) for number in range(3) for kind in ("invoke", "ok")]
     writer = written("".join(times))
-    verdict = follow(Following(writer.path, make_model("register")))
+    verdict = follow_file(FollowOptions(writer.path, make_model("register")))
     told = "times go back at line 3 (t=9 after t=10): the order of the events counts, not their times"
     assert (verdict.verdict, verdict.warnings) == ("valid", [told])
 
@@ -204,7 +204,7 @@ def test_what_is_no_history_is_refused(
     assert out == ""
     assert sentence in err
     with pytest.raises(HistoryError if "models know" not in sentence and "model knows" not in sentence else ValueError):
-        follow(Following(writer.path, None))
+        follow_file(FollowOptions(writer.path, None))
 
 
 @pytest.mark.parametrize(
@@ -291,5 +291,5 @@ def test_a_queue_is_not_taken_for_an_ordered_one_before_its_drain_is_read(tmp_pa
         for kind, value in (("invoke", asked), ("ok", answered))
     ]
     path.write_text("".join(json.dumps(event) + "\n" for event in events))
-    verdict = follow(Following(path, None, idle=0.1))
+    verdict = follow_file(FollowOptions(path, None, idle_seconds=0.1))
     assert (verdict.verdict, verdict.model) == ("valid", "total-queue")

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from concurrent_clients import Event, sequential
+from concurrent_clients import Event, sequential_events
 
 from splitbrain.checker import History, HistoryError, Model, ModelError, Op, Verdict, check, make_model
 from splitbrain.checker.__main__ import main
@@ -28,7 +28,7 @@ def by(process: int, f: str, result: Any = None) -> Call:
 
 def save(folder: Path, *calls: Call) -> Path:
     path = folder / "history.jsonl"
-    path.write_text("".join(f"{json.dumps(event)}\n" for event in sequential(*calls)))
+    path.write_text("".join(f"{json.dumps(event)}\n" for event in sequential_events(*calls)))
     return path
 
 
@@ -135,7 +135,7 @@ def test_it_asks_what_zero_and_false_mean(
 
 @pytest.mark.parametrize("refusal", [0, False])
 def test_a_free_fencing_lock_must_not_refuse(refusal: int) -> None:
-    history = History.from_events(sequential(by(1, "acquire", 7), by(1, "release"), by(2, "acquire", refusal)))
+    history = History.from_events(sequential_events(by(1, "acquire", 7), by(1, "release"), by(2, "acquire", refusal)))
     assert check(history, make_model("fencing-lock")).verdict == "invalid"
 
 
@@ -149,7 +149,7 @@ def test_a_model_may_use_the_attribute_fields_for_itself(own_fields: Any) -> Non
                 return op.value
             return state if op.type != "ok" or op.result == state else None
 
-    verdict = check(History.from_events(sequential(call("write", 1, ttl=5), call("read", None, 1))), Cell())
+    verdict = check(History.from_events(sequential_events(call("write", 1, ttl=5), call("read", None, 1))), Cell())
     assert (verdict.verdict, [part.name for part in verdict.ignored]) == ("valid", ["ttl"])
 
 
@@ -160,7 +160,7 @@ def test_a_subclass_of_a_built_in_model_does_not_take_false_for_a_success(
     tmp_path: Path, base: type[Model], refused: Call
 ) -> None:
     model = type("Own", (base,), {"__module__": __name__})()
-    for history in (History.from_events(sequential(refused)), History.open(save(tmp_path, refused))):
+    for history in (History.from_events(sequential_events(refused)), History.open(save(tmp_path, refused))):
         with pytest.raises(HistoryError, match=r"(?i)false"):
             check(history, model)
 
@@ -203,5 +203,5 @@ def test_a_model_that_uses_undeclared_fields_gets_advice() -> None:
         def step(self, state: Any, op: Any) -> Any:
             return state - op.fields["qty"]
 
-    history = History.from_events(sequential(({"f": "reserve", "qty": 2}, {})))
+    history = History.from_events(sequential_events(({"f": "reserve", "qty": 2}, {})))
     assert "set fields = {'qty'}" in check(history, Stock()).reason

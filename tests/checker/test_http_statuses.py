@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from concurrent_clients import sequential
+from concurrent_clients import sequential_events
 
 from splitbrain.checker import HistoryError
 from splitbrain.checker.command import check_file
@@ -34,7 +34,7 @@ def save_table(folder: Path, name: str, rows: list[Row]) -> Path:
 def save_events(folder: Path, name: str, rows: list[Row]) -> Path:
     calls = [({"f": f, "value": value}, {"value": result, name: status}) for f, value, result, status in rows]
     path = folder / "history.jsonl"
-    path.write_text("".join(f"{json.dumps(event)}\n" for event in sequential(*calls)))
+    path.write_text("".join(f"{json.dumps(event)}\n" for event in sequential_events(*calls)))
     return path
 
 

@@ -15,11 +15,11 @@ from splitbrain.checker.__main__ import main
 from splitbrain.checker.command import check_file
 from splitbrain.checker.formats.convert import convert
 from splitbrain.checker.formats.files import load, loads
-from splitbrain.checker.history import BLOCK
+from splitbrain.checker.history import OPS_PER_BLOCK
 from splitbrain.checker.ignored import Ignored, IgnoredKind
 from splitbrain.checker.models.catalog import make_model
-from splitbrain.checker.tail import Following, follow
-from splitbrain.checker.unused_fields import unused_fields
+from splitbrain.checker.tail import FollowOptions, follow_file
+from splitbrain.checker.unused_fields import find_unused_fields
 from splitbrain.harness.commands import check as check_command
 
 EVENTS: list[dict[str, Any]] = [
@@ -51,7 +51,7 @@ def extra_fields(history: History) -> list[Any]:
 def test_unused_fields_and_events_are_listed_for_a_whole_and_for_a_followed_file(tmp_path: Path) -> None:
     path = save(tmp_path / "history.jsonl", EVENTS)
     verdicts: list[Verdict] = [check_file(path)]
-    verdicts += [follow(Following(path, model, idle=0.0)) for model in (None, make_model("register"))]
+    verdicts += [follow_file(FollowOptions(path, model, idle_seconds=0.0)) for model in (None, make_model("register"))]
     for verdict in verdicts:
         assert (verdict.verdict, set(verdict.ignored_lines())) == ("valid", LISTED)
 
@@ -71,9 +71,11 @@ def test_both_commands_print_the_list_and_include_it_in_json(
 
 
 def test_a_field_that_first_appears_late_in_a_long_history_is_listed(tmp_path: Path) -> None:
-    reads = [{"process": 1, "type": "invoke", "f": "read"}, {"process": 1, "type": "ok", "f": "read"}] * BLOCK
+    reads = [{"process": 1, "type": "invoke", "f": "read"}, {"process": 1, "type": "ok", "f": "read"}] * OPS_PER_BLOCK
     history = load(save(tmp_path / "history.jsonl", [*reads, *EVENTS]))
-    assert Ignored(IgnoredKind.FIELD, "ttl", 2, 2 * BLOCK + 1) in unused_fields(history, make_model("register"))
+    assert Ignored(IgnoredKind.FIELD, "ttl", 2, 2 * OPS_PER_BLOCK + 1) in find_unused_fields(
+        history, make_model("register")
+    )
 
 
 @pytest.mark.parametrize("target", ["copy.jsonl", "copy.edn", "copy.json", "copy.parquet", "copy.porcupine.json"])
@@ -171,7 +173,7 @@ def test_a_write_that_timed_out_may_take_effect_after_the_clients_later_operatio
     path = save(tmp_path / "history.jsonl", events)
     convert(path, tmp_path / target)
     assert check_file(path).verdict == check_file(tmp_path / target).verdict == "valid"
-    assert follow(Following(path, None, idle=0.0)).verdict == "valid"
+    assert follow_file(FollowOptions(path, None, idle_seconds=0.0)).verdict == "valid"
     assert check_file(save(path, [*events, *events[4:6]])).verdict == "invalid"
 
 
@@ -190,7 +192,7 @@ def test_following_checks_the_results_of_updates_too(tmp_path: Path, calls: list
         events.append({"process": 0, "type": "ok", "f": f, "value": result})
     path = save(tmp_path / "history.jsonl", events)
     assert main([str(path)]) == main([str(path), "--follow", "--idle", "0"]) == status
-    assert follow(Following(path, None, idle=0.0)).verdict == ("invalid" if status else "valid")
+    assert follow_file(FollowOptions(path, None, idle_seconds=0.0)).verdict == ("invalid" if status else "valid")
 
 
 def test_the_library_lists_what_the_command_lists(tmp_path: Path) -> None:
@@ -205,5 +207,5 @@ def test_following_finds_the_versioned_model_by_a_late_function(tmp_path: Path) 
         {"process": 0, "type": "invoke", "f": "head"},
         {"process": 0, "type": "ok", "f": "head", "etag": "e0"},
     ]
-    verdict = follow(Following(save(tmp_path / "history.jsonl", events), None, idle=0.0))
+    verdict = follow_file(FollowOptions(save(tmp_path / "history.jsonl", events), None, idle_seconds=0.0))
     assert (verdict.model, verdict.verdict) == ("versioned", "invalid")

@@ -12,7 +12,7 @@ from share import seeds
 
 from splitbrain.checker import History, HistoryError, Op, check, make_model
 from splitbrain.checker.formats.files import FORMATS, loads
-from splitbrain.checker.models.catalog import fitting_model
+from splitbrain.checker.models.catalog import infer_model_name
 
 
 def send(*messages: tuple[str, int | None, int]) -> tuple[str, list[Any]]:
@@ -145,7 +145,7 @@ def test_messages_that_nobody_got_to_are_named() -> None:
 
 
 def test_its_operations_choose_the_model_and_must_be_steps() -> None:
-    assert fitting_model(history(SENT, (1, poll(x=[[0, 10]])))) == "kafka"
+    assert infer_model_name(history(SENT, (1, poll(x=[[0, 10]])))) == "kafka"
     for value in (7, [["push", "x", 1]], [["send", "x"]]):
         with pytest.raises(HistoryError, match="must be"):
             check(History([Op(process=0, f="send", value=value, invoked=0)]), make_model("kafka"))

@@ -15,12 +15,12 @@ import atomic
 import msgspec
 import pytest
 import referee
-from atomic import BY_DEPENDENCIES, MACHINES, Machine, Size
+from atomic import DEPENDENCY_GRAPH_MODELS, MACHINES, HistorySize, Machine
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
 from splitbrain.checker import Budget, History, Op, check
-from splitbrain.checker.check import witness
+from splitbrain.checker.check import find_witness
 from splitbrain.checker.history import FAIL, INFO, OK
 from splitbrain.checker.models.base import State
 
@@ -36,11 +36,11 @@ DRAWN = settings(
     phases=[Phase.explicit, Phase.generate],  # large histories shrink for minutes; a failure names its seed
 )
 BY_MODEL = pytest.mark.parametrize("name", sorted(MACHINES))
-BY_SEARCHED_MODEL = pytest.mark.parametrize("name", sorted(MACHINES.keys() - BY_DEPENDENCIES - {"txn"}))
+BY_SEARCHED_MODEL = pytest.mark.parametrize("name", sorted(MACHINES.keys() - DEPENDENCY_GRAPH_MODELS - {"txn"}))
 """Those that give an order for each object; which objects transactions have is found from their history."""
 
 SIZES = st.builds(
-    Size,
+    HistorySize,
     operations=st.sampled_from([3, 6, 12, 40]),
     clients=st.integers(1, 6),
     keys=st.sampled_from([1, 1, 3]),
@@ -54,10 +54,10 @@ def verdict(machine: Machine, operations: list[Op]) -> str:
     return check(History(operations), machine.judge, BUDGET, workers=1).verdict
 
 
-def drawn(seed: int, machine: Machine, size: Size, spoil: int) -> tuple[Random, list[Op]]:
+def drawn(seed: int, machine: Machine, size: HistorySize, spoil: int) -> tuple[Random, list[Op]]:
     """A history of this size with some answers swapped; `spoil` 0: a valid one."""
     draw = Random(seed)
-    return draw, atomic.spoilt(draw, atomic.history(draw, machine, size), spoil, machine)
+    return draw, atomic.corrupt_responses(draw, atomic.generate_history(draw, machine, size), spoil, machine)
 
 
 # --- changes that keep a valid history valid, and so an invalid one that comes of them was invalid before --------------------
@@ -81,7 +81,7 @@ def unanswered(draw: Random, op: Op) -> Op | None:
 def widened(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
     """Some operations invoked earlier, answered later or never."""
     changes = [earlier, later, unanswered]
-    return atomic.ordered([draw.choice(changes)(draw, op) if draw.random() < 0.3 else op for op in operations])  # type: ignore[misc]
+    return atomic.order_by_time([draw.choice(changes)(draw, op) if draw.random() < 0.3 else op for op in operations])  # type: ignore[misc]
 
 
 def without_readers(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
@@ -120,7 +120,7 @@ def test_a_valid_history_stays_valid_when_it_says_less(name: str, change: str) -
 
     @DRAWN
     @given(st.integers(0, 1 << 32), SIZES, st.sampled_from([0, 0, 1, 3]))
-    def holds(seed: int, size: Size, spoil: int) -> None:
+    def holds(seed: int, size: HistorySize, spoil: int) -> None:
         draw, operations = drawn(seed, machine, size, spoil)
         before = verdict(machine, operations)
         assert spoil or before != "invalid"
@@ -142,7 +142,7 @@ def narrowed(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
         if draw.random() < 0.3 and begin < end:
             begin, end = sorted([draw.randint(begin, end), draw.randint(begin, end)])
         changed.append(msgspec.structs.replace(op, invoke_time=begin, return_time=end))
-    return atomic.ordered(changed)
+    return atomic.order_by_time(changed)
 
 
 def without_unanswered(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
@@ -192,7 +192,7 @@ def test_an_invalid_history_stays_invalid_when_it_says_more(name: str, change: s
 
     @DRAWN
     @given(st.integers(0, 1 << 32), SIZES, st.sampled_from([0, 1, 3]))
-    def holds(seed: int, size: Size, spoil: int) -> None:
+    def holds(seed: int, size: HistorySize, spoil: int) -> None:
         draw, operations = drawn(seed, machine, size, spoil)
         changed = STRICT[change](draw, operations, machine)
         after = verdict(machine, changed)
@@ -223,7 +223,7 @@ def other_values(draw: Random, operations: list[Op], machine: Machine) -> list[O
     names = draw.sample(range(10**6), 1000)
 
     def rename(value: Any) -> Any:
-        return atomic.renamed(value, names.__getitem__)
+        return atomic.rename_integers(value, names.__getitem__)
 
     return [
         msgspec.structs.replace(op, value=rename(op.value), result=rename(op.result), error=rename(op.error))
@@ -234,7 +234,7 @@ def other_values(draw: Random, operations: list[Op], machine: Machine) -> list[O
 def other_times(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
     """Another clock: shifted, and so many times faster."""
     shift, scale = draw.randint(-(10**9), 10**9), draw.choice([1, 7, 10**6])
-    return atomic.ordered(
+    return atomic.order_by_time(
         [
             msgspec.structs.replace(
                 op, invoke_time=(op.invoke_time or 0) * scale + shift, return_time=(op.return_time or 0) * scale + shift
@@ -266,7 +266,7 @@ def test_a_history_keeps_its_verdict_under_other_names(name: str, change: str) -
 
     @DRAWN
     @given(st.integers(0, 1 << 32), SIZES, st.sampled_from([0, 1, 3]))
-    def holds(seed: int, size: Size, spoil: int) -> None:
+    def holds(seed: int, size: HistorySize, spoil: int) -> None:
         draw, operations = drawn(seed, machine, size, spoil)
         changed = NEUTRAL[change](draw, operations, machine)
         assert {verdict(machine, changed), verdict(machine, operations)} != {"valid", "invalid"}, (operations, changed)
@@ -283,16 +283,16 @@ def test_a_valid_history_may_be_followed_by_one_that_begins_where_it_ended(name:
 
     @DRAWN
     @given(st.integers(0, 1 << 32), SIZES)
-    def holds(seed: int, size: Size) -> None:
+    def holds(seed: int, size: HistorySize) -> None:
         size = size._replace(keys=1)
         draw, first = drawn(seed, machine, size, 0)
-        orders = witness(History(first), machine.model, BUDGET)
+        orders = find_witness(History(first), machine.model, BUDGET)
         if orders is None:
             return
         end = {place: _state_after(machine, order) for place, order in orders.items()}
         begin = 1 + max(op.return_time or 0 for op in first)
-        second = atomic.history(draw, machine, size, start=end, begin=begin)
-        both = atomic.ordered([*first, *second])
+        second = atomic.generate_history(draw, machine, size, start=end, begin=begin)
+        both = atomic.order_by_time([*first, *second])
         assert verdict(machine, both) != "invalid", both
 
     holds()
@@ -313,12 +313,12 @@ def test_histories_of_two_keys_have_the_worse_verdict_of_the_two(name: str) -> N
 
     @DRAWN
     @given(st.integers(0, 1 << 32), SIZES, st.sampled_from([0, 1, 3]), st.sampled_from([0, 1, 3]))
-    def holds(seed: int, size: Size, spoil: int, other: int) -> None:
+    def holds(seed: int, size: HistorySize, spoil: int, other: int) -> None:
         size = size._replace(keys=1)
         parts = [drawn(seed, machine, size, spoil)[1], drawn(seed + 1, machine, size, other)[1]]
         both = [msgspec.structs.replace(op, key=key) for key, part in enumerate(parts) for op in part]
         alone = {verdict(machine, part) for part in parts}
-        together = verdict(machine, atomic.ordered(both))
+        together = verdict(machine, atomic.order_by_time(both))
         if "unknown" not in alone | {together}:
             assert together == ("invalid" if "invalid" in alone else "valid"), both
 
@@ -332,13 +332,13 @@ def test_every_valid_history_has_an_order_that_can_be_replayed(name: str) -> Non
 
     @DRAWN
     @given(st.integers(0, 1 << 32), SIZES)
-    def holds(seed: int, size: Size) -> None:
+    def holds(seed: int, size: HistorySize) -> None:
         _, operations = drawn(seed, machine, size, 0)
-        orders = witness(History(operations), machine.model, BUDGET)
+        orders = find_witness(History(operations), machine.model, BUDGET)
         for key in {machine.model.partition(op) for op in operations} if orders is not None else ():
             mine = [op for op in operations if machine.model.partition(op) == key]
             assert orders is not None
-            assert referee.replay(machine.model, mine, orders.get(key, ())) == "", (mine, orders)
+            assert referee.find_witness_error(machine.model, mine, orders.get(key, ())) == "", (mine, orders)
 
     holds()
 
@@ -349,7 +349,7 @@ def test_every_valid_history_has_an_order_that_can_be_replayed(name: str) -> Non
 def test_the_histories_are_not_all_alike(name: str) -> None:
     """Where nothing is ever invalid, or nothing unanswered, the tests above would prove little."""
     machine = MACHINES[name]
-    size = Size(values=2 if name == "set" else 0, ticks=3)
+    size = HistorySize(values=2 if name == "set" else 0, ticks=3)
     for seed in range(12):
         _, operations = drawn(seed, machine, size, 0)
         assert any(op.type == INFO for op in operations)

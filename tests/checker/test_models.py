@@ -10,11 +10,11 @@ import simulate
 from share import seeds
 
 from splitbrain.checker.history import History, HistoryError, Op
-from splitbrain.checker.models.base import NOTHING, Model, ModelError, looks_at_whole_histories, require_known
+from splitbrain.checker.models.base import NOTHING, Model, ModelError, needs_whole_history, validate_operations
 from splitbrain.checker.models.catalog import MODELS, make_model
 from splitbrain.checker.models.counters import Counter
 from splitbrain.checker.models.identifiers import UniqueIds
-from splitbrain.checker.models.keys import KeyValue
+from splitbrain.checker.models.key_value import KeyValue
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import FencingLock, Mutex, OwnerLock, ReentrantLock
 from splitbrain.checker.models.queues import Queue, Stack
@@ -23,7 +23,7 @@ from splitbrain.checker.models.sets import ElementSet, GrowOnlySet
 from splitbrain.checker.models.strings import KeyValueStrings
 from splitbrain.checker.search.problem import Problem
 
-SINGLE = sorted(name for name, model in MODELS.items() if not looks_at_whole_histories(model))
+SINGLE = sorted(name for name, model in MODELS.items() if not needs_whole_history(model))
 """The models of single objects; those that look at whole histories have tests of their own."""
 
 
@@ -189,4 +189,4 @@ def test_every_model_describes_its_first_state(name: str) -> None:
 )
 def test_operations_that_a_model_can_not_read_are_refused(model: Model, asked: Op, sentence: str) -> None:
     with pytest.raises(HistoryError, match=sentence):
-        require_known(History([asked]), model)
+        validate_operations(History([asked]), model)

@@ -17,18 +17,18 @@ from splitbrain.checker.models.registers import Register
 @pytest.fixture(autouse=True)
 def _with_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """However busy the machine is."""
-    monkeypatch.setattr(explanation, "_SECONDS", 1e6)
+    monkeypatch.setattr(explanation, "_MIN_SECONDS", 1e6)
 
 
 def judged(history: History, monkeypatch: pytest.MonkeyPatch, *, arrays: bool) -> Verdict:
-    monkeypatch.setattr(explanation, "_on_arrays", lambda *_: arrays)
+    monkeypatch.setattr(explanation, "_should_use_arrays", lambda *_: arrays)
     return check(history, Register())
 
 
 def test_small_histories_break_at_the_same_place_with_the_same_states(monkeypatch: pytest.MonkeyPatch) -> None:
     told = 0
     for seed in seeds(600):
-        operations = [simulate.stamped(op) for op in simulate.small_history(Random(seed), Register())]
+        operations = [simulate.with_timestamps(op) for op in simulate.small_history(Random(seed), Register())]
         found = judged(History(operations), monkeypatch, arrays=True)
         if found.verdict != "invalid":
             continue
@@ -41,7 +41,7 @@ def test_small_histories_break_at_the_same_place_with_the_same_states(monkeypatc
         places = {row["invoke_index"] for row in found.core}
         core = [op for op in operations if op.invoke_index in places]
         assert core, found.explanation
-        assert not referee.linearizable(Register(), core), (operations, found.explanation)
+        assert not referee.is_linearizable(Register(), core), (operations, found.explanation)
         told += 1
     assert told >= some(50)
 

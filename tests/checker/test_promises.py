@@ -15,14 +15,14 @@ from splitbrain.checker import History, Op, check
 from splitbrain.checker.history import FAIL, INFO, OK
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.registers import Register
-from splitbrain.checker.sessions.answers import (
+from splitbrain.checker.sessions.definitions import (
     GUARANTEES,
     MONOTONIC_READS,
     MONOTONIC_WRITES,
     READ_YOUR_WRITES,
     WRITES_FOLLOW_READS,
 )
-from splitbrain.checker.sessions.guarantees import placed
+from splitbrain.checker.sessions.guarantees import analyze_object
 
 
 def small(draw: Random, *, lists: bool) -> list[Op]:
@@ -148,7 +148,7 @@ def test_on_registers_each_guarantee_holds_if_an_order_of_the_updates_gives_it()
     found: set[tuple[str, bool | None]] = set()
     for seed in seeds(4000):
         operations = small(Random(seed), lists=False)
-        answers = placed(Register(), operations).guarantees
+        answers = analyze_object(Register(), operations).guarantees
         in_time = list(orders(operations, real_time=True))
         any_time = list(orders(operations, real_time=False))
         sessions = session_steps(operations)
@@ -196,7 +196,7 @@ def test_on_lists_each_guarantee_holds_by_its_definition() -> None:
     found: set[tuple[str, bool | None]] = set()
     for seed in seeds(4000):
         operations = small(Random(seed), lists=True)
-        answers = placed(AppendList(), operations).guarantees
+        answers = analyze_object(AppendList(), operations).guarantees
         for name in GUARANTEES:
             assert answers[name].holds == list_holds(name, operations), (name, operations, answers[name])
             found.add((name, answers[name].holds))
@@ -244,10 +244,10 @@ def test_a_planted_violation_breaks_just_its_guarantees(name: str) -> None:
 
 def test_monotonic_writes_and_writes_follow_reads_are_broken_by_what_others_show() -> None:
     """On lists every read shows an order; on registers it takes writes at once whose versions were read crosswise."""
-    writes = placed(AppendList(), script("1w1 1w2 3r2 3r21", "append")).guarantees
+    writes = analyze_object(AppendList(), script("1w1 1w2 3r2 3r21", "append")).guarantees
     assert writes[MONOTONIC_WRITES].holds is False
     assert "process 1 appended 1 and then 2" in writes[MONOTONIC_WRITES].because
-    follow = placed(AppendList(), script("1w1 2r1 2w2 3r2 3r21", "append")).guarantees
+    follow = analyze_object(AppendList(), script("1w1 2r1 2w2 3r2 3r21", "append")).guarantees
     assert follow[WRITES_FOLLOW_READS].holds is False
     cross = [
         Op(process=0, f="write", value=1, type=INFO, invoked=0),
@@ -257,16 +257,16 @@ def test_monotonic_writes_and_writes_follow_reads_are_broken_by_what_others_show
         Op(process=2, f="read", result=2, type=OK, invoked=6, returned=7),
         Op(process=3, f="read", result=1, type=OK, invoked=8, returned=9),
     ]
-    assert placed(Register(), cross).guarantees[MONOTONIC_READS].holds is False
+    assert analyze_object(Register(), cross).guarantees[MONOTONIC_READS].holds is False
 
 
 def test_where_values_repeat_nothing_is_guessed() -> None:
     """Where values repeat the answer is "not decided", never a guess."""
-    found = placed(Register(), script("1w1 2w1 2w2 1r1"))
+    found = analyze_object(Register(), script("1w1 2w1 2w2 1r1"))
     assert {answer.holds for answer in found.guarantees.values()} == {None}
     assert "several operations brought it" in found.guarantees[READ_YOUR_WRITES].because
     assert found.stale is None
-    twice = placed(AppendList(), script("1w1 2w1 1r1", "append"))
+    twice = analyze_object(AppendList(), script("1w1 2w1 1r1", "append"))
     assert {answer.holds for answer in twice.guarantees.values()} == {None}
 
 
@@ -274,7 +274,7 @@ def test_a_process_that_goes_on_under_a_new_number_is_a_new_session() -> None:
     lost = Op(process=1, f="write", value=5, type=INFO, invoked=0)
     seen = Op(process=2, f="read", result=5, type=OK, invoked=1, returned=2)
     old = Op(process=6, f="read", result=None, type=OK, invoked=3, returned=4)
-    assert placed(Register(), [lost, seen, old]).guarantees[READ_YOUR_WRITES].holds is True
+    assert analyze_object(Register(), [lost, seen, old]).guarantees[READ_YOUR_WRITES].holds is True
 
 
 def store(draw: Random, *, lists: bool) -> tuple[list[Op], dict[int, tuple[int, int]]]:
@@ -319,10 +319,10 @@ def test_how_stale_a_read_was_lies_between_its_bounds(lists: bool) -> None:  # n
     known = 0
     for seed in seeds(300):
         operations, truth = store(Random(seed), lists=lists)
-        stale = placed(AppendList() if lists else Register(), operations).stale
+        stale = analyze_object(AppendList() if lists else Register(), operations).stale
         if stale is None:
             continue
-        assert stale.reads == len(stale.worst)
+        assert stale.read_count == len(stale.worst)
         for read in stale.worst:
             milliseconds, behind = truth[int(read.process)]
             assert read.milliseconds_at_least is not None
@@ -335,7 +335,7 @@ def test_how_stale_a_read_was_lies_between_its_bounds(lists: bool) -> None:  # n
 
 def test_the_bounds_are_those_of_the_example() -> None:
     """1 was replaced between 0.1 and 0.15 s; the read ran from 0.3 to 0.35 s."""
-    stale = placed(Register(), script("1w1 1w2 1w3 2r1")).stale
+    stale = analyze_object(Register(), script("1w1 1w2 1w3 2r1")).stale
     assert stale is not None
     (read,) = stale.worst
     assert (read.milliseconds_at_least, read.milliseconds_at_most) == (150.0, 250.0)
@@ -344,7 +344,7 @@ def test_the_bounds_are_those_of_the_example() -> None:
 
 def test_a_list_that_lost_an_element_is_as_old_as_the_loss() -> None:
     """2 was there from 0.15 s at the latest, 3 came after it; the read ran from 0.3 to 0.35 s."""
-    stale = placed(AppendList(), script("1w1 1w2 1w3 2r13", f="append")).stale
+    stale = analyze_object(AppendList(), script("1w1 1w2 1w3 2r13", f="append")).stale
     assert stale is not None
     (read,) = stale.worst
     assert (read.milliseconds_at_least, read.milliseconds_at_most) == (150.0, 250.0)

@@ -18,7 +18,7 @@ GIVEN = os.environ.get("SPLITBRAIN_HISTORIES", "")
 @pytest.mark.thorough("checker")
 def test_the_logs_of_porcupine_have_their_verdicts() -> None:
     """The Porcupine etcd logs (MIT, with attribution, kept in tests) run in CI."""
-    found = list(published.rows(KEPT, Budget(seconds=60)))
+    found = list(published.check_folder(KEPT, Budget(seconds=60)))
     assert len(found) == 53
     assert [each for each in found if each.verdict != each.label] == []
 
@@ -34,7 +34,7 @@ def test_each_kept_log_is_listed_with_its_licence_beside_it() -> None:
 @pytest.mark.skipif(not GIVEN, reason="SPLITBRAIN_HISTORIES names no folder of labelled histories")
 def test_the_histories_of_a_given_folder_have_their_verdicts() -> None:
     """No verdict is wrong, and unknown ones are listed with their reason."""
-    found = list(published.rows(Path(GIVEN), Budget(seconds=60)))
+    found = list(published.check_folder(Path(GIVEN), Budget(seconds=60)))
     assert [each for each in found if not each.agrees] == []
     assert all(each.reason for each in found if each.verdict not in {"valid", "invalid"})
     assert sum(each.verdict in {"valid", "invalid"} for each in found) > 0.99 * len(found)

@@ -10,15 +10,15 @@ from typing import Any
 
 import forced
 import pytest
-from concurrent_clients import Event, record, sequential
+from concurrent_clients import Event, record_history, sequential_events
 
 from splitbrain.checker import Budget, Checker, History, Model, ModelError, Op, Verdict, check, make_model
-from splitbrain.checker.budget import Meter
-from splitbrain.checker.check import witness
+from splitbrain.checker.budget import BudgetMeter
+from splitbrain.checker.check import find_witness
 from splitbrain.checker.explain.exhaustive import has_order
 from splitbrain.checker.fast import counters
 from splitbrain.checker.models.base import Start
-from splitbrain.checker.models.catalog import fitting_model
+from splitbrain.checker.models.catalog import infer_model_name
 from splitbrain.checker.models.results import interpretations
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.verdict import Invalid, Valid
@@ -27,12 +27,12 @@ Step = tuple[str, Any, Any]
 
 
 def events_of(*steps: Step) -> list[Event]:
-    return sequential(*(({"f": f, "value": value}, {"value": result}) for f, value, result in steps))
+    return sequential_events(*(({"f": f, "value": value}, {"value": result}) for f, value, result in steps))
 
 
 def verdict_of(name: str | None, *steps: Step, init: Any = None, **options: Any) -> Verdict:
     history = History.from_events(events_of(*steps))
-    return check(history, make_model(name or fitting_model(history), init, **options))
+    return check(history, make_model(name or infer_model_name(history), init, **options))
 
 
 def ignored(verdict: Verdict) -> list[str]:
@@ -194,7 +194,7 @@ def test_a_streaming_check_judges_results_too(name: str, steps: list[Step], expe
 
 def test_a_witness_fits_the_results() -> None:
     first, first_done, second, second_done = events_of(("add", 1, 2), ("add", 1, 1))
-    orders = witness(History.from_events([first, second, first_done, second_done]), make_model("counter"))
+    orders = find_witness(History.from_events([first, second, first_done, second_done]), make_model("counter"))
     assert orders is not None
     assert [op.result for op in orders[None]] == [1, 2]
 
@@ -207,7 +207,9 @@ def _counter(rng: Random) -> list[Event]:
         state["sum"] += request.get("value", 0)
         return {"value": state["sum"] if returns_new else before}
 
-    return record(rng, lambda: rng.choice([{"f": "read"}, {"f": "add", "value": rng.choice([1, 2, -1])}]), execute, 8)
+    return record_history(
+        rng, lambda: rng.choice([{"f": "read"}, {"f": "add", "value": rng.choice([1, 2, -1])}]), execute, 8
+    )
 
 
 def _register(rng: Random) -> list[Event]:
@@ -229,7 +231,7 @@ def _register(rng: Random) -> list[Event]:
             state["value"] = request.get("value")
         return {"value": old is not None if request["f"] == "delete" else old}
 
-    return record(rng, request, execute, 9)
+    return record_history(rng, request, execute, 9)
 
 
 def _list(rng: Random) -> list[Event]:
@@ -243,7 +245,7 @@ def _list(rng: Random) -> list[Event]:
         elements.append(request["value"])
         return {"value": result(elements)}
 
-    return record(rng, lambda: rng.choice([{"f": "read"}, {"f": "append", "value": next(numbers)}]), execute, 7)
+    return record_history(rng, lambda: rng.choice([{"f": "read"}, {"f": "append", "value": next(numbers)}]), execute, 7)
 
 
 def _lock(rng: Random) -> list[Event]:
@@ -254,7 +256,7 @@ def _lock(rng: Random) -> list[Event]:
         changed, state["held"] = state["held"] != wanted, wanted
         return {"value": changed}
 
-    return record(rng, lambda: {"f": rng.choice(["acquire", "release"])}, execute, 8)
+    return record_history(rng, lambda: {"f": rng.choice(["acquire", "release"])}, execute, 8)
 
 
 STORES: dict[str, Callable[[Random], list[Event]]] = {
@@ -290,7 +292,7 @@ def test_the_algorithms_agree_with_brute_force_on_swapped_results(name: str) -> 
         if reading.relaxed is not None:
             operations = list(reading.history)
             expected = bool(has_order(reading.model, operations, reading.model.init, most=10**6))
-            assert forced.contradictions(reading.model, operations, expected=expected) == [], seed
+            assert forced.find_contradictions(reading.model, operations, expected=expected) == [], seed
             relaxed = list(reading.relaxed.history)
             assert not expected or has_order(reading.relaxed.model, relaxed, reading.model.init, most=10**6), seed
             verdicts.add(expected)
@@ -325,7 +327,7 @@ class StrictMaximum(Maximum):
 def test_what_a_user_defined_model_does_not_check_is_listed() -> None:
     refused = ({"f": "submit", "value": 9}, {"type": "fail", "error": "too low"})
     history = History.from_events(
-        sequential(({"f": "submit", "value": 5}, {"value": 3}), refused, ({"f": "top"}, {"value": 5}))
+        sequential_events(({"f": "submit", "value": 5}, {"value": 3}), refused, ({"f": "top"}, {"value": 5}))
     )
     verdict = check(history, Maximum())
     assert verdict.verdict == "valid"
@@ -337,19 +339,21 @@ def test_what_a_user_defined_model_does_not_check_is_listed() -> None:
 
 def test_a_user_defined_model_sees_exactly_the_fields_that_it_declares() -> None:
     submits = [({"f": "submit", "value": 5, "bonus": bonus, "attempt": 7}, {}) for bonus in (1, 2)]
-    operations = list(History.from_events(sequential(*submits, ({"f": "top"}, {"value": 7}))))
-    assert forced.contradictions(StrictMaximum(), operations, expected=True) == []
+    operations = list(History.from_events(sequential_events(*submits, ({"f": "top"}, {"value": 7}))))
+    assert forced.find_contradictions(StrictMaximum(), operations, expected=True) == []
 
 
 def test_it_warns_if_no_update_succeeded() -> None:
     read = ({"f": "read"}, {"value": {"0": 1, "1": 0}})
-    history = History.from_events(sequential(read, ({"f": "transfer", "value": TRANSFER}, {"type": "fail"}), read))
+    history = History.from_events(
+        sequential_events(read, ({"f": "transfer", "value": TRANSFER}, {"type": "fail"}), read)
+    )
     assert check(history, make_model("bank")).warnings == [
         "no transfer succeeded, so the verdict says little about updates"
     ]
     reading, writing = [["r", "x", None]], [["append", "x", 1]]
     calls = ({"f": "txn", "value": reading}, {"value": reading}), ({"f": "txn", "value": writing}, {"type": "fail"})
-    (warning,) = check(History.from_events(sequential(*calls)), make_model("list-append")).warnings
+    (warning,) = check(History.from_events(sequential_events(*calls)), make_model("list-append")).warnings
     assert warning.startswith("no transaction that writes succeeded")
 
 
@@ -379,9 +383,9 @@ def test_the_fast_algorithm_for_increments_agrees_with_brute_force() -> None:
             return {"value": None if request["f"] == "add" and rng.random() < 0.2 else reported}
 
         requests = [{"f": "read"}, {"f": "add", "value": 2}, {"f": "add", "value": 2}]
-        history = History.from_events(record(rng, partial(rng.choice, requests), execute, 8, timeouts=0.2))
+        history = History.from_events(record_history(rng, partial(rng.choice, requests), execute, 8, timeouts=0.2))
         model = interpretations(history, history, make_model("counter", meaning="add=new"))[0].model
-        outcome = counters.decide(Problem(model, list(history)), Meter(Budget()))
+        outcome = counters.decide(Problem(model, list(history)), BudgetMeter(Budget()))
         assert isinstance(outcome, Valid) == has_order(model, list(history), 0, most=10**6), seed
         verdicts.add(type(outcome))
     assert verdicts == {Valid, Invalid}
@@ -389,7 +393,7 @@ def test_the_fast_algorithm_for_increments_agrees_with_brute_force() -> None:
 
 def test_a_client_that_continues_after_a_timeout_starts_a_new_session() -> None:
     append, read = [["append", "x", 1]], [["r", "x", None]]
-    events = sequential(
+    events = sequential_events(
         ({"f": "txn", "value": append}, {"type": "info"}),
         ({"f": "txn", "value": read}, {"value": [["r", "x", []]]}),
         ({"f": "txn", "value": read}, {"value": [["r", "x", [1]]]}),
@@ -402,8 +406,8 @@ def test_a_consumer_that_continues_after_a_timeout_may_have_moved_on() -> None:
     sends = [({"f": "send", "value": [["send", "x", n]]}, {"value": [["send", "x", [n, n]]]}) for n in range(3)]
     poll = {"f": "poll", "value": [["poll"]]}
     polls = [(poll, {"value": [["poll", {"x": [[n, n]]}]]}) for n in range(3)]
-    own = sequential(polls[0], (poll, {"type": "info"}), polls[2])
-    events = [*sequential(*sends, *polls[:1]), *({**event, "process": 9} for event in own)]
+    own = sequential_events(polls[0], (poll, {"type": "info"}), polls[2])
+    events = [*sequential_events(*sends, *polls[:1]), *({**event, "process": 9} for event in own)]
     assert "poll-skip" not in check(History.from_events(events), make_model("kafka")).anomalies
 
 

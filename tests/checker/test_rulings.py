@@ -7,11 +7,11 @@ from random import Random
 from typing import Any
 
 import pytest
-from plainly import DEFINED
+from plainly import REFERENCE_CHECKERS
 from share import seeds
 
 from splitbrain.checker import Budget, Checker, History, ModelError, Op, check, make_model
-from splitbrain.checker.models.catalog import fitting_model
+from splitbrain.checker.models.catalog import infer_model_name
 
 
 def events(*told: tuple[int, str, str, Any]) -> History:
@@ -32,13 +32,13 @@ def one_by_one(*told: tuple[str, Any, Any]) -> History:
     )
 
 
-@pytest.mark.parametrize("name", DEFINED)
+@pytest.mark.parametrize("name", REFERENCE_CHECKERS)
 def test_random_histories_are_judged_by_the_definition(name: str) -> None:
     """Up to nine operations that overlap, some unanswered, some values used twice."""
     model, seen = make_model(name), Counter[str]()
     for seed in seeds(1500):
-        operations = DEFINED[name].drawn(Random(seed))
-        expected = DEFINED[name].plainly(operations)
+        operations = REFERENCE_CHECKERS[name].generate_operations(Random(seed))
+        expected = REFERENCE_CHECKERS[name].expected_verdict(operations)
         assert check(History(operations), model).verdict == expected, seed
         seen[expected] += 1
     assert {"valid", "invalid"} <= seen.keys(), seen
@@ -95,7 +95,7 @@ def test_what_was_drained_is_compared_with_what_went_in() -> None:
     put = [("enqueue", 1, 1), ("enqueue", 2, 2), ("dequeue", None, 2)]
     right, lost = one_by_one(*put, ("drain", None, [1])), one_by_one(*put, ("drain", None, []))
     twice = one_by_one(*put, ("drain", None, [1, 2]))
-    assert fitting_model(right) == "total-queue"
+    assert infer_model_name(right) == "total-queue"
     for name, expected in (
         ("total-queue", ["valid", "invalid", "valid"]),
         ("unordered-queue", ["valid", "invalid", "invalid"]),
@@ -163,7 +163,7 @@ def test_rows_are_visible_in_the_order_of_their_writes() -> None:
     ):
         history = one_by_one(("write", 5, 5), ("read", 5, [5, rows]))
         assert check(history, model).verdict == expected
-        assert fitting_model(history) == "sequential"
+        assert infer_model_name(history) == "sequential"
     with pytest.raises(ModelError, match="takes no initial value"):
         make_model("sequential", 1)
 
@@ -183,12 +183,12 @@ def test_without_a_name_a_history_is_never_judged_by_a_model_that_does_not_fit()
         ([("enqueue", 1, 1), ("dequeue", None, 1)], "queue"),
         ([("range", {}, {})], "etcd"),
     ):
-        assert fitting_model(one_by_one(*told)) == expected, told
+        assert infer_model_name(one_by_one(*told)) == expected, told
     strange = one_by_one(("write", 1, 1), ("cas", [1, 2], [1, 2]), ("read", None, [1, 2]))
     with pytest.raises(ModelError, match=r"model cas-register knows the functions .* but the answers do not look like"):
-        fitting_model(strange)
+        infer_model_name(strange)
     with pytest.raises(ModelError, match=r"several models know the functions of this history \(add\)"):
-        fitting_model(one_by_one(("add", 1, 1)))
+        infer_model_name(one_by_one(("add", 1, 1)))
 
 
 def test_what_says_nothing_is_named() -> None:

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import Budget, History, Op, check, make_model
-from splitbrain.checker.budget import Meter
+from splitbrain.checker.budget import BudgetMeter
 from splitbrain.checker.explain import explanation
-from splitbrain.checker.scheduling.key_check import Finding, Part
-from splitbrain.checker.scheduling.scheduler import Foreman, Progress
+from splitbrain.checker.scheduling.key_check import KeyCheck, KeyResult
+from splitbrain.checker.scheduling.scheduler import KeyScheduler, Progress
 from splitbrain.checker.sessions import guarantees
 from splitbrain.checker.verdict import GaveUp
 
@@ -28,10 +28,10 @@ class Measured(list[Op]):
 def asked_for_lengths(keys: int) -> float:
     """How often a check that reports its progress asks that, for each key."""
     ops = (Op(process=0, f="write", key=key, value=1, type="ok", invoked=0, returned=1) for key in range(keys))
-    parts = [Part(op.key, Measured([op]), Finding(GaveUp("not tried"))) for op in ops]
+    parts = [KeyCheck(op.key, Measured([op]), KeyResult(GaveUp("not tried"))) for op in ops]
     Measured.asked = 0
     told: list[Progress] = []
-    Foreman(make_model("register"), parts, Meter(Budget()), 1, told.append).work()
+    KeyScheduler(make_model("register"), parts, BudgetMeter(Budget()), 1, told.append).run()
     assert told[-1] == Progress(keys, keys, keys, keys)
     return Measured.asked / keys
 
@@ -39,9 +39,9 @@ def asked_for_lengths(keys: int) -> float:
 def test_of_many_broken_keys_only_some_are_looked_at_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Who forgot the initial value of 300,000 keys should not wait for minutes after the verdict."""
     looked_at: list[Any] = []
-    placed = guarantees.placed
-    monkeypatch.setattr(guarantees, "placed", lambda *given: looked_at.append(given) or placed(*given))
-    monkeypatch.setattr(explanation, "_PLACED", 10)
+    placed = guarantees.analyze_object
+    monkeypatch.setattr(guarantees, "analyze_object", lambda *given: looked_at.append(given) or placed(*given))
+    monkeypatch.setattr(explanation, "_MAX_CLASSIFIED_OBJECTS", 10)
     ops = [Op(process=0, f="read", key=n, result=1, type="ok", invoked=2 * n, returned=2 * n + 1) for n in range(50)]
     verdict = check(History(ops), make_model("register"))
     assert len(looked_at) == 10

@@ -13,7 +13,7 @@ import simulate
 from share import seeds, some
 
 from splitbrain.checker import Budget, Checker, History, HistoryError, Model, Op, Verdict, check, make_model, streaming
-from splitbrain.checker.models.base import looks_at_whole_histories
+from splitbrain.checker.models.base import needs_whole_history
 from splitbrain.checker.models.catalog import MODELS
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
@@ -110,7 +110,7 @@ def test_long_histories_of_many_clients_and_keys(seed: int, monkeypatch: pytest.
     history = simulate.register_history(
         Random(seed), operations=800, clients=6, unanswered=0.02, values=seed % 3 * 3, keys=2
     )
-    stale = simulate.stale_read(Random(seed), history) if seed % 3 == 0 else None
+    stale = simulate.plant_stale_read(Random(seed), history) if seed % 3 == 0 else None
     events = events_of((stale or history).operations, Random(seed))
     told, early = streamed(make_model("cas-register"), events)
     assert told.verdict == ("invalid" if stale else "valid")
@@ -143,7 +143,7 @@ def test_lists_of_many_clients_stream_by_the_chain_of_their_reads(seed: int) -> 
     assert impossible(told) == impossible(whole)
 
 
-@pytest.mark.parametrize("name", [name for name in families.SHAPES if not looks_at_whole_histories(MODELS[name])])
+@pytest.mark.parametrize("name", [name for name in families.SHAPES if not needs_whole_history(MODELS[name])])
 def test_every_model_of_single_objects_is_followed(name: str) -> None:
     model = make_model(name)
     proved = 0
@@ -153,7 +153,7 @@ def test_every_model_of_single_objects_is_followed(name: str) -> None:
         for number in range(draw.randint(1, 7)):
             shapes.append(families.random_shape(draw, name, number + 1, shapes))
         spans = _spans(draw, len(shapes))
-        events = events_of(simulate.placed(shapes, spans), draw)
+        events = events_of(simulate.build_operations(shapes, spans), draw)
         whole = check(History.from_events(known_by(model, events)), model, Budget(seconds=None), workers=1)
         told, early = streamed(model, events)
         assert told.verdict == whole.verdict, seed

@@ -11,8 +11,8 @@ import simulate
 from share import seeds
 
 from splitbrain.checker import Budget, History, Progress, check, make_model
-from splitbrain.checker.budget import Meter
-from splitbrain.checker.by_key import Selected, by_object
+from splitbrain.checker.budget import BudgetMeter
+from splitbrain.checker.by_key import SelectedOperations, split_by_object
 from splitbrain.checker.history import OK, HistoryBuilder
 from splitbrain.checker.scheduling import batching, key_check, scheduler
 from splitbrain.checker.search import batch
@@ -44,11 +44,11 @@ def test_what_a_train_calls_ordered_is_valid() -> None:
     for seed in seeds(40):
         draw = Random(seed)
         history = many_keys(draw, draw.choice([0.0, 0.02, 0.3]))
-        objects = [each for each in by_object(history, MODEL).values() if isinstance(each, Selected)]
-        ordered = batch.ordered(MODEL, objects, Meter(Budget()))
+        objects = [each for each in split_by_object(history, MODEL).values() if isinstance(each, SelectedOperations)]
+        ordered = batch.find_valid_objects(MODEL, objects, BudgetMeter(Budget()))
         assert ordered is not None
         for operations, is_ordered in zip(objects, ordered, strict=True):
-            alone = key_check.attempt(MODEL, operations, Meter(Budget()), hard=True).outcome
+            alone = key_check.check_key(MODEL, operations, BudgetMeter(Budget()), hard=True).outcome
             assert isinstance(alone, key_check.Valid) or not is_ordered, (seed, list(operations))
             valid += isinstance(alone, key_check.Valid)
             found += is_ordered
@@ -58,10 +58,10 @@ def test_what_a_train_calls_ordered_is_valid() -> None:
 @pytest.fixture
 def asked(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """Trains for small histories as well; the objects that were tried by themselves."""
-    monkeypatch.setattr(batching, "_WORTH_IT", 1)
-    monkeypatch.setattr(batching, "_TRAIN", 100)
+    monkeypatch.setattr(batching, "_MIN_TOTAL_OPS", 1)
+    monkeypatch.setattr(batching, "_OPS_PER_BATCH", 100)
     found: list[Any] = []
-    attempt = key_check.attempt
+    attempt = key_check.check_key
 
     def noted(*arguments: Any, **options: Any) -> Any:
         found.append(arguments[1])

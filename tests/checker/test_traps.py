@@ -9,7 +9,7 @@ import pytest
 import test_agreement
 import test_compiled
 
-from splitbrain.checker.budget import Budget, Meter
+from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.history import Op
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.search import arrays
@@ -105,12 +105,12 @@ TRAPS: dict[str, list[Step]] = {
 
 @pytest.mark.parametrize("name", sorted(TRAPS))
 def test_a_trap_is_judged_as_by_the_definition(name: str) -> None:
-    operations = placed(TRAPS[name])
+    operations = build_operations(TRAPS[name])
     assert test_agreement.disagreements(Register(), operations) == []
     assert test_compiled.disagreements(Register(), operations) == []
 
 
-def placed(steps: list[Step]) -> list[Op]:
+def build_operations(steps: list[Step]) -> list[Op]:
     """The operations of a trap."""
     return [
         Op(
@@ -128,11 +128,11 @@ def placed(steps: list[Step]) -> list[Op]:
 
 def test_eight_transactions_of_which_most_were_not_answered_are_decided() -> None:
     """A seed that needs more than 4,096 configurations: what the fuzz called a disagreement was a limit of its own."""
-    case = fuzz.drawn(704_128, "list-append")
+    case = fuzz.generate_case(704_128, "list-append")
     problem = Problem(case.model, case.operations)
-    form = arrays.of_problem(problem)
-    table = arrays.Table(problem.transitions, len(set(problem.classes)))
-    small = CompiledSweep(form, table, Meter(Budget(seconds=None)), 1 << 12).decide()
+    form = arrays.from_problem(problem)
+    table = arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
+    small = CompiledSweep(form, table, BudgetMeter(Budget(seconds=None)), 1 << 12).decide()
     assert isinstance(small, GaveUp)
     assert "more than 4,096 configurations" in small.reason
     assert test_compiled.disagreements(case.model, case.operations) == []

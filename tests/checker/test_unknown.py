@@ -12,7 +12,7 @@ import simulate
 from share import seeds
 
 from splitbrain.checker import Budget, History, HistoryError, ModelError, Op, check, make_model
-from splitbrain.checker.command import initial_value
+from splitbrain.checker.command import parse_initial_value
 from splitbrain.checker.models.base import Start
 
 SMALL = [[], [1], [2], [1, 2], [2, 1], [0], [0, 1], [1, 0], [0, 2], [2, 0]]
@@ -38,14 +38,14 @@ def test_any_first_value_may_explain_a_history(name: str) -> None:
         if name == "set":
             shapes = [draw.choice(families.SET_SHAPES) for _ in operations]
             spans = [(op.invoked, op.returned) for op in operations]
-            operations = simulate.placed(shapes, spans)
+            operations = simulate.build_operations(shapes, spans)
         if name in {"append", "grow-only-set"}:
             operations = [op for op in operations if len(set(op.result or ()) | {op.value or 0}) <= 2]
             operations = [op for op in operations if all(each in {0, 1, 2} for each in op.result or ())]
         met = [op.value[0] if op.f == "cas" else op.result or "" for op in operations] if name == "kv" else []
         starts = STARTS[name] or sorted({"", *(text[:end] for text in met for end in range(len(text) + 1))})
-        expected = any(referee.linearizable(make_model(name, start), operations) for start in starts)
-        assert referee.linearizable(unknown, operations) == expected, seed
+        expected = any(referee.is_linearizable(make_model(name, start), operations) for start in starts)
+        assert referee.is_linearizable(unknown, operations) == expected, seed
         verdict = check(History(operations), unknown, Budget(seconds=None, steps=1 << 18), workers=1)
         assert verdict.verdict == ("valid" if expected else "invalid"), seed
         seen.add(expected)
@@ -59,7 +59,7 @@ def test_each_key_begins_as_it_likes() -> None:
         Op(process=n, f="read", key=key, type="ok", result=value, invoked=2 * n, returned=2 * n + 1)
         for n, (key, value) in enumerate(reads)
     ]
-    model = make_model("cas-register", initial_value("unknown"))
+    model = make_model("cas-register", parse_initial_value("unknown"))
     assert check(History(operations), model, witness=True).verdict == "valid"
     other = Op(process=9, f="read", key="x", type="ok", result=3, invoked=20, returned=21)
     assert check(History([*operations, other]), model).verdict == "invalid"

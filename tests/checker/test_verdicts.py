@@ -14,7 +14,7 @@ import referee
 import simulate
 
 from splitbrain.checker import Budget, History, Op, Verdict, check, make_model
-from splitbrain.checker.check import witness
+from splitbrain.checker.check import find_witness
 from splitbrain.checker.models.base import Model, State
 
 HISTORIES = sorted((Path(__file__).parent / "histories").glob("*.jsonl"))
@@ -154,8 +154,8 @@ def test_bytes_are_kept() -> None:
 
 def test_a_witness_is_an_order_of_each_key() -> None:
     history = simulate.register_history(Random(3), operations=60, clients=4, unanswered=0.1, keys=3)
-    orders = witness(history, make_model("register"))
+    orders = find_witness(history, make_model("register"))
     assert orders is not None
     assert set(orders) == {"k0", "k1", "k2"}
     for key, order in orders.items():
-        assert referee.replay(make_model("register"), [op for op in history if op.key == key], order) == ""
+        assert referee.find_witness_error(make_model("register"), [op for op in history if op.key == key], order) == ""

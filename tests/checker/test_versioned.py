@@ -7,11 +7,11 @@ from random import Random
 from typing import Any
 
 import pytest
-from concurrent_clients import Event, record, sequential
+from concurrent_clients import Event, record_history, sequential_events
 
 from splitbrain.checker import History, ModelError, Verdict, check, make_model
 from splitbrain.checker.models.base import Start
-from splitbrain.checker.models.catalog import fitting_model
+from splitbrain.checker.models.catalog import infer_model_name
 
 Call = tuple[Event, Event]
 REFUSED = {"type": "fail", "error": "412 Precondition Failed"}
@@ -31,8 +31,8 @@ def entry(value: Any, version: int) -> Event:
 
 
 def verdict_of(*calls: Call, init: Any = None, **options: Any) -> Verdict:
-    history = History.from_events(sequential(*calls))
-    assert fitting_model(history) == "versioned"
+    history = History.from_events(sequential_events(*calls))
+    assert infer_model_name(history) == "versioned"
     verdict = check(history, make_model("versioned", init, **options), witness=True)
     assert not any("failed with" in warning or "disagree" in warning for warning in verdict.warnings)
     return verdict
@@ -123,7 +123,7 @@ def test_it_asks_whether_versions_may_skip() -> None:
 
 
 def test_it_asks_whether_both_writes_may_lose_a_race() -> None:
-    events = sequential(FIRST, put("b", REFUSED, if_match="e1"), put("c", REFUSED, if_match="e1"))
+    events = sequential_events(FIRST, put("b", REFUSED, if_match="e1"), put("c", REFUSED, if_match="e1"))
     events[3], events[4] = events[4], events[3]
     with pytest.raises(ModelError, match="--meaning refusal=strict or --meaning refusal=contended"):
         check(History.from_events(events), make_model("versioned"))
@@ -159,7 +159,7 @@ def test_what_the_model_does_not_check_is_listed() -> None:
     ids=["a schema's version", "the server's version", "the store's revision", "stored documents"],
 )
 def test_other_versions_do_not_select_the_model(calls: list[Call]) -> None:
-    assert fitting_model(History.from_events(sequential(*calls))) != "versioned"
+    assert infer_model_name(History.from_events(sequential_events(*calls))) != "versioned"
 
 
 class Store:
@@ -210,7 +210,7 @@ def test_simulated_stores_are_never_accused(style: str) -> None:
     for seed in range(40):
         rng = Random(seed)
         store = Store(rng, style)
-        history = History.from_events(record(rng, store.request, store.execute, 25))
+        history = History.from_events(record_history(rng, store.request, store.execute, 25))
         for init in (None, Start.UNKNOWN):
             verdict = check(history, make_model("versioned", init))
             assert verdict.verdict == "valid", (seed, init, verdict.explanation)
@@ -237,7 +237,7 @@ def test_verdicts_on_damaged_histories_agree_with_brute_force() -> None:
     for seed in range(80):
         rng = Random(seed)
         store = Store(rng, "counter", deletes=False)
-        events = record(rng, store.request, store.execute, 5, timeouts=0)
+        events = record_history(rng, store.request, store.execute, 5, timeouts=0)
         victim = rng.choice(events)
         for name in victim.keys() & {"version", "if_version"}:
             victim[name] = rng.randint(1, 3)
@@ -254,7 +254,9 @@ def test_the_check_of_values_alone_accuses_no_correct_store(style: str, monkeypa
     for seed in range(30):
         rng = Random(seed)
         store = Store(rng, style, deletes=seed % 2 == 0)
-        verdict = check(History.from_events(record(rng, store.request, store.execute, 25)), make_model("versioned"))
+        verdict = check(
+            History.from_events(record_history(rng, store.request, store.execute, 25)), make_model("versioned")
+        )
         assert verdict.verdict == "valid", (seed, verdict.explanation)
 
 
@@ -268,4 +270,4 @@ def test_the_check_of_values_alone_finds_two_winners(monkeypatch: pytest.MonkeyP
 def test_inserts_into_a_collection_are_not_taken_for_creates() -> None:
     inserts: list[Call] = [({"f": "insert", "value": element}, {}) for element in (1, 2)]
     with pytest.raises(ModelError, match="no model knows"):
-        fitting_model(History.from_events(sequential(*inserts, ({"f": "read"}, {"value": [1, 2]}))))
+        infer_model_name(History.from_events(sequential_events(*inserts, ({"f": "read"}, {"value": [1, 2]}))))

@@ -58,7 +58,7 @@ class Fatal(Model):
 @pytest.fixture(autouse=True)
 def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Workers even for the smallest histories, and forked ones beside threads that earlier tests left behind."""
-    monkeypatch.setattr(pool, "ALONE_SECONDS", -1.0)
+    monkeypatch.setattr(pool, "IN_PROCESS_SECONDS", -1.0)
     monkeypatch.setattr(pool.threading, "active_count", lambda: 1)
 
 
@@ -85,7 +85,7 @@ def test_the_verdict_does_not_depend_on_the_number_of_workers(seed: int) -> None
         Random(seed), operations=300, clients=6, unanswered=0.05, values=0 if seed in {1, 3} else 4, keys=5
     )
     if seed in {1, 3}:
-        history = simulate.stale_read(Random(seed), history) or history
+        history = simulate.plant_stale_read(Random(seed), history) or history
     budget = Budget(steps=60 if seed == 5 else 100_000, seconds=None)
     told = [stripped(check(history, make_model("cas-register"), budget, workers=count)) for count in (1, 2, 4)]
     assert told[0] == told[1] == told[2]
@@ -131,7 +131,7 @@ def test_a_worker_that_looks_at_no_clock_is_ended() -> None:
 
 
 def test_what_had_too_little_memory_beside_others_is_tried_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(budget, "resident", lambda: 0)  # code that is loaded meanwhile is no part of this
+    monkeypatch.setattr(budget, "resident_bytes", lambda: 0)  # code that is loaded meanwhile is no part of this
     history = simulate.register_history(Random(3), operations=600, clients=9, unanswered=0.1, values=5, keys=2)
     needed = next(
         size
@@ -240,10 +240,10 @@ def test_no_worker_outlives_its_parent(sent: signal.Signals) -> None:
 
 def test_beside_other_threads_nothing_is_forked(monkeypatch: pytest.MonkeyPatch) -> None:
     """A lock that another thread holds would stay locked in the child for ever."""
-    assert pool.may_fork() == (sys.platform == "linux")
+    assert pool.can_fork() == (sys.platform == "linux")
     monkeypatch.setattr(pool.threading, "active_count", lambda: 2)
-    assert not pool.may_fork()
-    assert not pool.may_help(Register(), asked=False)
+    assert not pool.can_fork()
+    assert not pool.can_use_workers(Register(), asked=False)
     history = simulate.register_history(Random(1), operations=100, clients=4, keys=3)
     assert check(history, make_model("cas-register"), workers=2).verdict == "valid"
 
@@ -257,4 +257,4 @@ class Local(Model):
 
 def test_a_model_that_can_not_be_sent_is_tried_here(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool.threading, "active_count", lambda: 2)
-    assert not pool.may_help(Local(), asked=True)
+    assert not pool.can_use_workers(Local(), asked=True)

@@ -37,7 +37,7 @@ from splitbrain.harness.simulation.scenario import Scenario, resolved
 from splitbrain.harness.store import RunFolder
 from splitbrain.harness.world.conditions import Conditions
 from splitbrain.raftnode.build import CURRENT
-from splitbrain.workloads.scripted import Planned, operations_of
+from splitbrain.workloads.scripted import PlannedOp, planned_ops_from_events
 
 PLAN = Plan(nodes=5, seconds=12.0, rate=60.0, concurrency=7)
 LASTING = Trigger(on="installed", after=400_000_000)
@@ -58,7 +58,7 @@ def driven(
     plan: Plan,
     cluster: Cluster,
     recording: Recording,
-    operations: Sequence[Planned] | None = None,
+    operations: Sequence[PlannedOp] | None = None,
     faults: Sequence[Fault] | None = None,
 ) -> RunLog:
     seen = observed(plan, faults)
@@ -146,10 +146,10 @@ def test_what_is_left_out_moves_nothing_else() -> None:
     """Removing something is deleting it from a list: nothing is drawn anew."""
     drawn, fewer = Memory(), Memory()
     driven(PLAN, FakeCluster(), drawn)
-    operations = operations_of(drawn.events)
+    operations = planned_ops_from_events(drawn.events)
     kept = operations[::3]
     driven(PLAN, FakeCluster(), fewer, kept)
-    assert operations_of(fewer.events) == kept
+    assert planned_ops_from_events(fewer.events) == kept
 
 
 def test_a_run_without_a_calibration_begins_with_faults() -> None:

@@ -10,7 +10,7 @@ import pytest
 from rich.markup import escape
 from rich.table import Table
 
-from splitbrain.checker.printable import printable, printable_json
+from splitbrain.checker.printable import escape_controls, escape_json_controls
 from splitbrain.harness.progress import LONGEST_SILENCE, EscapingFormatter, Lines, Screen
 
 
@@ -70,13 +70,13 @@ def test_what_others_wrote_cannot_steer_the_terminal_or_become_a_picture() -> No
         screen.print(printed)
     Lines(screen).say("\x9b31m and \udcff")
     said = file.getvalue()
-    assert printable(said) == said
+    assert escape_controls(said) == said
     for words in (r"key \x1b[2J :x:", r"\x1b]0;title\x07", r"\u202ecell\r", r"\x9b31m and \udcff"):
         assert words in said
 
 
 def test_json_for_a_terminal_has_the_same_value() -> None:
     value = {"\x1b[2J\x9b": "a\tb\nc\u202e\x7f"}
-    text = printable_json(json.dumps(value, ensure_ascii=False, indent=1))
-    assert printable(text) == text
+    text = escape_json_controls(json.dumps(value, ensure_ascii=False, indent=1))
+    assert escape_controls(text) == text
     assert json.loads(text) == value

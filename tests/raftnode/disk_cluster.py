@@ -19,19 +19,19 @@ from splitbrain.raftnode.messages import (
     SnapshotSpoilt,
 )
 from splitbrain.raftnode.rules import RAFT
-from splitbrain.raftnode.storage import SEGMENT_NAME, Recovered, Storage, WriteAheadLog, open_log
+from splitbrain.raftnode.storage import FIRST_SEGMENT_NAME, Recovered, Storage, WriteAheadLog, open_log
 
 FOLDER = "data"
-PATH = f"{FOLDER}/{SEGMENT_NAME}"
+PATH = f"{FOLDER}/{FIRST_SEGMENT_NAME}"
 
 
-class Disk:
+class ScenarioDisk:
     """The files of one node, and its open log."""
 
     def __init__(self, node: str, storage: Storage, limits: Limits, incarnation: int = 0) -> None:
         self.node, self.storage, self.limits, self.incarnation = node, storage, limits, incarnation
         self.files = SimulatedFiles()
-        self.rotten = False
+        self.is_corrupted = False
         self.log: WriteAheadLog
         self.open()
 
@@ -49,11 +49,11 @@ class DiskCluster(MemoryCluster):
     def __init__(self, ids: list[str], limits: Limits, build: Build, watcher: Watcher) -> None:
         super().__init__(ids, limits, rules=build.rules, machine=build.machine, watcher=watcher)
         self.build = build
-        self.disks = {node: Disk(node, build.storage, limits) for node in ids}
+        self.disks = {node: ScenarioDisk(node, build.storage, limits) for node in ids}
         self.wiped = 0
 
     def join(self, name: str) -> None:
-        self.disks[name] = Disk(name, self.build.storage, self.limits)
+        self.disks[name] = ScenarioDisk(name, self.build.storage, self.limits)
         super().join(name)
 
     def _write(self, node: Node, records: list[Persist]) -> None:
@@ -82,7 +82,7 @@ class DiskCluster(MemoryCluster):
         if self.nodes[name].up:
             self.crash(name)
         self.wiped += 1
-        self.disks[name] = Disk(name, self.build.storage, self.limits, self.wiped)
+        self.disks[name] = ScenarioDisk(name, self.build.storage, self.limits, self.wiped)
         self.disks[name].files.kill()
         self.watcher.wiped(self.nodes[name])
         self.restart(name)
@@ -105,29 +105,29 @@ class DiskCluster(MemoryCluster):
             disk.files.instant = False
             disk.log.write(list(waiting))
 
-    def rot(self, name: str) -> int:
+    def flip_bit(self, name: str) -> int:
         """Flips a bit of a record that others follow; returns the number of the byte."""
         disk = self.disks[name]
-        disk.rotten = True
+        disk.is_corrupted = True
         settled = disk.files.settled(PATH)
         return disk.files.rot(Random(0), PATH, settled // 2, settled)[0]
 
-    def _recovered(self, node: Node) -> Recovered:
+    def _read_disk(self, node: Node) -> Recovered:
         """Raises StorageError where the node must not start."""
-        self.disks[node.id].limits = self.own_limits.get(node.id, self.limits)
+        self.disks[node.id].limits = self.node_limits.get(node.id, self.limits)
         recovered = self.disks[node.id].open()
         node.hard_state, node.entries, node.base = recovered.hard_state, list(recovered.entries), recovered.base
         return recovered
 
-    def _saved(self, node: Node, order: SaveSnapshot | KeepSnapshot) -> SnapshotReady | SnapshotSpoilt:
+    def _write_snapshot(self, node: Node, order: SaveSnapshot | KeepSnapshot) -> SnapshotReady | SnapshotSpoilt:
         files = self.disks[node.id].log.snapshots
         steps = files.save(order, self.limits.snapshot_part) if isinstance(order, SaveSnapshot) else files.keep(order)
         return next(event for event in steps if event is not None)
 
-    def _filled(self, node: Node, message: InstallSnapshot) -> InstallSnapshot | None:
+    def _fill_snapshot_part(self, node: Node, message: InstallSnapshot) -> InstallSnapshot | None:
         return self.disks[node.id].log.snapshots.filled(message)
 
     def preset(self, name: str, terms: list[int], hard_state: HardState) -> None:
         super().preset(name, terms, hard_state)
-        disk = self.disks[name] = Disk(name, self.disks[name].storage, self.limits)
+        disk = self.disks[name] = ScenarioDisk(name, self.disks[name].storage, self.limits)
         disk.log.write([Persist(1, hard_state, 1, tuple(self.nodes[name].entries))])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from meeting_watch import MeetingWatch
+from meeting_watch import LazyInvariantWatch
 from memory_cluster import Node, Watcher
 
 from splitbrain.harness.simulation.seen import BrokenInvariant, is_quorum
@@ -22,7 +22,7 @@ class Judge(Watcher):
         self.empty: list[str] = []  # nodes that have lost their disks, and commits with them
         self.lost = False  # they are so many that nothing more can be judged
         self.stopped: list[str] = []  # nodes that would not follow a leader that has lost what is committed
-        self._watch = MeetingWatch()
+        self._watch = LazyInvariantWatch()
 
     def claim(self, name: str, sentence: str) -> None:
         """Something that must hold does not."""

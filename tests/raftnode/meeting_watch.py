@@ -7,7 +7,7 @@ from splitbrain.raftnode.messages import Event
 from splitbrain.raftnode.storage import Recovered
 
 
-class MeetingWatch(InvariantWatch):
+class LazyInvariantWatch(InvariantWatch):
     """Gets to know a node when its first step is about to begin."""
 
     def before(self, host: Watched, event: Event) -> None:

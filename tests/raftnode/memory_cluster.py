@@ -48,7 +48,7 @@ from splitbrain.raftnode.messages import (
 )
 from splitbrain.raftnode.replica import LEADER, Core
 from splitbrain.raftnode.rules import RAFT, Rules
-from splitbrain.raftnode.snapshot_content import content, digest_of, parts
+from splitbrain.raftnode.snapshot_content import decode_parts, encode_parts, start_snapshot_digest
 from splitbrain.raftnode.storage import Recovered
 
 MILLISECOND = 1_000_000
@@ -156,18 +156,18 @@ class MemoryDisks:
     limits: Limits
     keep: Callable[[HardState], HardState]
 
-    def _filled(self, node: Node, message: InstallSnapshot) -> InstallSnapshot | None:
+    def _fill_snapshot_part(self, node: Node, message: InstallSnapshot) -> InstallSnapshot | None:
         """The message with its part, None if that snapshot is gone."""
         if node.kept is None or node.kept[0].id != message.snapshot.id:
             return None
         data = node.kept[1][message.offset] if message.offset < message.snapshot.frames else b""
         return msgspec.structs.replace(message, data=data)
 
-    def _saved(self, node: Node, order: SaveSnapshot | KeepSnapshot) -> SnapshotReady | SnapshotSpoilt:
+    def _write_snapshot(self, node: Node, order: SaveSnapshot | KeepSnapshot) -> SnapshotReady | SnapshotSpoilt:
         """Writes a snapshot, at once and durably."""
         if isinstance(order, SaveSnapshot):
-            found = tuple(parts(order.data, order.sessions, self.limits.snapshot_part))
-            digest = digest_of(order.last, order.configured)
+            found = tuple(encode_parts(order.data, order.sessions, self.limits.snapshot_part))
+            digest = start_snapshot_digest(order.last, order.configured)
             for part in found:
                 digest.update(part)
             size = sum(map(len, found))
@@ -175,14 +175,14 @@ class MemoryDisks:
             node.kept = snapshot, found
             return SnapshotReady(snapshot)
         node.kept = order.snapshot, order.frames
-        return SnapshotReady(order.snapshot, *content(order.frames))
+        return SnapshotReady(order.snapshot, *decode_parts(order.frames))
 
     def _write(self, node: Node, records: list[Persist]) -> None:
         """Where a disk is more than a list of entries."""
 
-    def _recovered(self, node: Node) -> Recovered:
+    def _read_disk(self, node: Node) -> Recovered:
         """What a restart finds."""
-        loaded = Loaded(node.kept[0], *content(node.kept[1])) if node.kept is not None else None
+        loaded = Loaded(node.kept[0], *decode_parts(node.kept[1])) if node.kept is not None else None
         return Recovered(self.keep(node.hard_state), tuple(node.entries), None, node.life + 1, node.base, loaded)
 
 
@@ -202,7 +202,7 @@ class MemoryNodes(MemoryDisks):
     ) -> None:
         self.ids = tuple(ids)
         self.limits, self.rules, self.machine = limits, rules, machine
-        self.own_limits: dict[str, Limits] = {}  # of nodes that have others
+        self.node_limits: dict[str, Limits] = {}  # of nodes that have others
         self.draw, self.keep = draw, keep
         self.watcher = watcher or Watcher()
         self.now = 1_000 * MILLISECOND
@@ -218,7 +218,7 @@ class MemoryNodes(MemoryDisks):
         self.nodes = {name: Node(name, self._core(name, EMPTY)) for name in self.ids}
 
     def _core(self, name: str, found: Recovered) -> Core:
-        limits = self.own_limits.get(name, self.limits)
+        limits = self.node_limits.get(name, self.limits)
         return recover(
             id=name,
             configuration=self.origins[name],
@@ -274,7 +274,7 @@ class MemoryNodes(MemoryDisks):
         elif (node.id, effect.to) not in self.blocked:
             message = effect.message
             if isinstance(message, InstallSnapshot):
-                filled = self._filled(node, message)
+                filled = self._fill_snapshot_part(node, message)
                 if filled is None:
                     return
                 message = filled
@@ -308,7 +308,7 @@ class MemoryNodes(MemoryDisks):
         """Makes the snapshots durable that the node writes."""
         node = self.nodes[name]
         while node.orders and node.up:
-            self.step(name, self._saved(node, node.orders.popleft()))
+            self.step(name, self._write_snapshot(node, node.orders.popleft()))
 
     def crash(self, name: str) -> None:
         """Kills the node: what was not durable is forgotten, and so is who waited."""
@@ -324,7 +324,7 @@ class MemoryNodes(MemoryDisks):
         if node.up:
             self.crash(name)
         node.persisted = 0
-        self._begin_life(node, self._recovered(node))
+        self._begin_life(node, self._read_disk(node))
         self.step(name, Ticked())
 
     def _begin_life(self, node: Node, recovered: Recovered) -> None:
@@ -403,14 +403,14 @@ class MemoryCluster(MemoryNodes):
             self.deliver_all()
         raise AssertionError(f"{name} was not elected")
 
-    def beat(self, name: str) -> None:
+    def heartbeat(self, name: str) -> None:
         """One heartbeat of a leader, and all that follows from it."""
         self.tick(name)
         self.deliver_all()
 
     # --- clients ----------------------------------------------------------------------------------------------------
 
-    def ask(self, name: str, ask: Query | Command | Change | Transfer, identity: Identity | None = None) -> int:
+    def submit(self, name: str, ask: Query | Command | Change | Transfer, identity: Identity | None = None) -> int:
         """Asks a node; returns the token under which `replies` will hold the outcome."""
         self.last_token += 1
         self.step(name, Arrived(requests=(Request(self.last_token, ask, identity),)))

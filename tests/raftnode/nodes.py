@@ -18,13 +18,13 @@ import msgspec
 
 T = TypeVar("T")
 ROOT = Path(__file__).resolve().parents[2]
-PATIENCE_SECONDS = 20.0
+TIMEOUT_SECONDS = 20.0
 HTTP = httpx.Client(limits=httpx.Limits(max_keepalive_connections=0), timeout=5, trust_env=False)
 """One client for all requests of the tests (to make one is slow); a connection each, as nodes come and go."""
 _PORTS = iter(range(12_000 + os.getpid() * 37 % 12_000, 32_000))
 
 
-def free_ports(count: int) -> list[int]:
+def find_free_ports(count: int) -> list[int]:
     """Ports that were free a moment ago, from below those that the kernel gives to connections.
 
     One of the kernel's own could be taken by any connection while its node is down.
@@ -37,16 +37,16 @@ def free_ports(count: int) -> list[int]:
     return found
 
 
-def eventually(attempt: Callable[[], T | None], what: str) -> T:
+def wait_for(attempt: Callable[[], T | None], what: str) -> T:
     """The first result that is not None; fails the test when patience is over."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while (result := attempt()) is None:
         assert time.monotonic() < deadline, f"never came: {what}"
         time.sleep(0.02)
     return result
 
 
-class Node:
+class LoopbackNode:
     """One node: its command line, its process while it runs, and its files."""
 
     def __init__(self, name: str, directory: Path, client: int, arguments: list[str]) -> None:
@@ -59,16 +59,16 @@ class Node:
         self.events_path = directory / "events.jsonl"
         self.errors_path = directory / "stderr.log"
 
-    def start(self, *more: str) -> Node:
+    def start(self, *more: str) -> LoopbackNode:
         """Starts the process and waits for its ready line, or for its end."""
         before = len(self.events())
         command = [sys.executable, "-m", "raftnode", "--events", str(self.events_path), *self.arguments, *more]
         with self.errors_path.open("ab") as errors:
             self.process = subprocess.Popen(command, stdout=errors, stderr=errors, cwd=ROOT)
-        eventually(lambda: True if self.ended() or len(self.events()) > before else None, f"{self.name} is ready")
+        wait_for(lambda: True if self.has_exited() or len(self.events()) > before else None, f"{self.name} is ready")
         return self
 
-    def ended(self) -> bool:
+    def has_exited(self) -> bool:
         return self.process is not None and self.process.poll() is not None
 
     def signal(self, number: int) -> None:
@@ -77,7 +77,7 @@ class Node:
 
     def wait(self) -> int:
         assert self.process is not None
-        return self.process.wait(PATIENCE_SECONDS)
+        return self.process.wait(TIMEOUT_SECONDS)
 
     def kill(self) -> None:
         """Ends it by kill -9, and waits until it is gone."""
@@ -95,10 +95,10 @@ class Node:
             if line.endswith(b"\n")
         ]
 
-    def kinds(self) -> list[str]:
+    def event_kinds(self) -> list[str]:
         return [event["kind"] for event in self.events()]
 
-    def errors(self) -> str:
+    def read_stderr(self) -> str:
         return self.errors_path.read_text()
 
     def status(self) -> dict[str, Any] | None:
@@ -115,15 +115,15 @@ class Node:
         return next((float(row.rpartition(" ")[2]) for row in text.splitlines() if row.rpartition(" ")[0] == line), 0.0)
 
 
-class Nodes:
+class LoopbackCluster:
     """A cluster of real nodes."""
 
     def __init__(self, directory: Path, count: int, limits: str = "") -> None:
         names = [f"n{number}" for number in range(1, count + 1)]
-        ports = free_ports(2 * count)
+        ports = find_free_ports(2 * count)
         client, peer = dict(zip(names, ports[:count], strict=True)), dict(zip(names, ports[count:], strict=True))
         self.directory, self.limits, self.peer_ports = directory, limits, peer
-        self.nodes: dict[str, Node] = {}
+        self.nodes: dict[str, LoopbackNode] = {}
         for name in names:
             self._add(
                 *(name, client[name]),
@@ -132,7 +132,7 @@ class Nodes:
                 *("--clients", ",".join(f"{other}=http://127.0.0.1:{client[other]}" for other in names)),
             )
 
-    def _add(self, name: str, client: int, *arguments: str) -> Node:
+    def _add(self, name: str, client: int, *arguments: str) -> LoopbackNode:
         home = self.directory / name
         home.mkdir(parents=True)
         common = [
@@ -140,25 +140,25 @@ class Nodes:
             *("--client", f"127.0.0.1:{client}", "--peer", f"127.0.0.1:{self.peer_ports[name]}"),
             *(("--limits", self.limits) if self.limits else ()),
         ]
-        self.nodes[name] = Node(name, home, client, [*common, *arguments])
+        self.nodes[name] = LoopbackNode(name, home, client, [*common, *arguments])
         return self.nodes[name]
 
-    def join(self, name: str) -> Node:
+    def join(self, name: str) -> LoopbackNode:
         """A node that waits to be taken in. It knows nobody."""
-        client, self.peer_ports[name] = free_ports(2)
+        client, self.peer_ports[name] = find_free_ports(2)
         return self._add(name, client, "--join").start()
 
-    def entry(self, name: str) -> dict[str, str]:
+    def member_body(self, name: str) -> dict[str, str]:
         """What a change of the membership says of a node that is new."""
         return {"id": name, "peer": f"127.0.0.1:{self.peer_ports[name]}", "client": self[name].url}
 
-    def __getitem__(self, name: str) -> Node:
+    def __getitem__(self, name: str) -> LoopbackNode:
         return self.nodes[name]
 
-    def __iter__(self) -> Iterator[Node]:
+    def __iter__(self) -> Iterator[LoopbackNode]:
         return iter(self.nodes.values())
 
-    def start(self) -> Nodes:
+    def start(self) -> LoopbackCluster:
         for node in self:
             node.start()
         return self
@@ -167,23 +167,23 @@ class Nodes:
         for node in self:
             node.kill()
 
-    def leader(self) -> Node:
+    def leader(self) -> LoopbackNode:
         """The node that leads and is known to lead by a majority of all nodes, itself included."""
-        return eventually(self._leader_now, "a leader")
+        return wait_for(self._leader_now, "a leader")
 
-    def _leader_now(self) -> Node | None:
-        statuses = [status for node in self if not node.ended() and (status := node.status()) is not None]
+    def _leader_now(self) -> LoopbackNode | None:
+        statuses = [status for node in self if not node.has_exited() and (status := node.status()) is not None]
         for status in statuses:
             followed = sum(other["leader"] == status["id"] and other["term"] == status["term"] for other in statuses)
             if status["role"] == "leader" and followed > len(self.nodes) // 2:
                 return self[status["id"]]
         return None
 
-    def followers(self) -> list[Node]:
+    def followers(self) -> list[LoopbackNode]:
         leader = self.leader()
         return [node for node in self if node is not leader]
 
-    def ask(self, method: str, path: str, body: Any = None, key: str = "") -> httpx.Response:
+    def request(self, method: str, path: str, body: Any = None, key: str = "") -> httpx.Response:
         """Asks the leader, whoever it is, until the answer is neither a redirect nor "ask again later"."""
 
         def attempt() -> httpx.Response | None:
@@ -197,4 +197,4 @@ class Nodes:
                 return None
             return None if answer.status_code in {307, 503, 504} else answer
 
-        return eventually(attempt, f"an answer to {method} {path}")
+        return wait_for(attempt, f"an answer to {method} {path}")

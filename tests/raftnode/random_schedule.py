@@ -11,7 +11,7 @@ from random import Random
 from typing import Any
 
 import msgspec
-from meeting_watch import MeetingWatch
+from meeting_watch import LazyInvariantWatch
 from memory_cluster import MILLISECOND, MemoryCluster
 
 from splitbrain.harness.simulation.invariants import InvariantWatch, Watched
@@ -85,7 +85,7 @@ def random_timeouts(seed: int) -> Callable[[str, Limits], Callable[[int, int], i
     return for_node
 
 
-class TellingWatch(MeetingWatch):
+class TellingWatch(LazyInvariantWatch):
     """Holds the nodes' events, by which others judge a cluster that they cannot look into, to what has happened."""
 
     def before(self, host: Watched, event: Event) -> None:
@@ -195,14 +195,14 @@ class Schedule:
             if isinstance(outcome, Answer):
                 client.session, client.sequence, client.tokens = outcome.value, 1, []
         if not client.session:
-            client.tokens = [self.cluster.ask(self.likely_leader(), Register())]
+            client.tokens = [self.cluster.submit(self.likely_leader(), Register())]
             client.registering = True
             return
         settle(client, self.cluster)
         if client.session:
             identity = Identity(client.session, client.sequence)
             ask = Append(client.key, client.element)
-            client.tokens.append(self.cluster.ask(self.likely_leader(), ask, identity))
+            client.tokens.append(self.cluster.submit(self.likely_leader(), ask, identity))
 
     def likely_leader(self) -> str:
         names = self.up() or [self.restart_one()]
@@ -212,7 +212,7 @@ class Schedule:
     def read_somewhere(self) -> None:
         for name in self.up():
             if self.random.random() < 0.5:
-                self.cluster.ask(name, Read(self.random.choice(KEYS)))
+                self.cluster.submit(name, Read(self.random.choice(KEYS)))
 
     def restart_one(self) -> str:
         name = self.random.choice(self.cluster.ids)
@@ -265,7 +265,7 @@ class Schedule:
             if self.random.random() < 0.4:
                 gone, learners = gone[:1], []
             change = Change(tuple(map(Member, voters)), tuple(map(Member, learners)), tuple(gone))
-            self.cluster.ask(name, change)
+            self.cluster.submit(name, change)
 
     def forget_someone(self) -> None:
         name = self.random.choice(self.cluster.ids)
@@ -277,7 +277,7 @@ class Schedule:
     def hand_over(self) -> None:
         """An operator wants another leader."""
         heir = self.random.choice(("", *self.cluster.ids))
-        self.cluster.ask(self.likely_leader(), Transfer(heir))
+        self.cluster.submit(self.likely_leader(), Transfer(heir))
 
 
 def end(schedule: Schedule) -> None:
@@ -305,7 +305,7 @@ def end(schedule: Schedule) -> None:
         if not client.registering:
             settle(client, cluster)
     verify_lists(schedule.clients, leaders[0].state.data)
-    token = cluster.ask(schedule.random.choice(schedule.up()), Read("a"))
+    token = cluster.submit(schedule.random.choice(schedule.up()), Read("a"))
     cluster.deliver_all()
     assert isinstance(cluster.replies[token], Answer), "a read on any node is answered"
 

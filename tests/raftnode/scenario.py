@@ -138,7 +138,7 @@ def make(scenario: Scenario, count: str, *limits: str) -> None:
 
 def own_limits(scenario: Scenario, node: str, *limits: str) -> None:
     """`limits n2 sessions=1`: the node is started anew, with other limits than the cluster was made with."""
-    scenario.cluster.own_limits[node] = _limits(scenario.cluster.limits, limits)
+    scenario.cluster.node_limits[node] = _limits(scenario.cluster.limits, limits)
     scenario.cluster.restart(node)
 
 
@@ -258,7 +258,7 @@ def fail_sync(scenario: Scenario, node: str) -> None:
 
 def rot(scenario: Scenario, node: str) -> list[str]:
     """A bit of this node's disk flips, in a record that others follow."""
-    return [f"a bit flips in byte {scenario.cluster.rot(node)}"]
+    return [f"a bit flips in byte {scenario.cluster.flip_bit(node)}"]
 
 
 def wipe(scenario: Scenario, node: str) -> None:
@@ -274,7 +274,7 @@ def restart(scenario: Scenario, node: str) -> list[str]:
     try:
         scenario.cluster.restart(node)
     except StorageError as error:
-        if not scenario.cluster.disks[node].rotten:
+        if not scenario.cluster.disks[node].is_corrupted:
             scenario.judge.claim("starts-again", f"{node} does not start, and its disk did what any may at a power cut")
         return [f"{node} does not start: {error}"]
     return []
@@ -457,7 +457,7 @@ def _ask(scenario: Scenario, node: str, ask: Query | Command | Change | Transfer
     """Identity as `s1:3`, session and sequence."""
     _up(scenario, node)
     session, _, sequence = identity.partition(":")
-    token = scenario.cluster.ask(node, ask, Identity(session, number(sequence)) if identity else None)
+    token = scenario.cluster.submit(node, ask, Identity(session, number(sequence)) if identity else None)
     scenario.asked[token] = ask
     return [f"request #{token}"]
 

@@ -14,7 +14,7 @@ import pytest
 
 from splitbrain.harness.clusters import certificates
 from splitbrain.raftnode import wire
-from splitbrain.raftnode.access import OPEN, names_in, turned_away
+from splitbrain.raftnode.access import PUBLIC_PATHS, check_authorization, get_dns_names
 from splitbrain.raftnode.client import Client, KvError
 from splitbrain.raftnode.routes import ROUTES
 from tests.raftnode import nodes as real
@@ -95,7 +95,7 @@ def test_without_the_token_there_is_nothing_but_health(secured: Secured) -> None
                 headers = {"authorization": authorization} if authorization else {}
                 url = secured.nodes["n1"].url + route.path.replace("{key}", "x")
                 answer = http.request(route.method, url, headers=headers)
-                if route.path.encode() in OPEN:
+                if route.path.encode() in PUBLIC_PATHS:
                     assert answer.status_code == 200
                 else:
                     assert (answer.status_code, answer.json()["code"]) == (401, "unauthorized")
@@ -141,21 +141,21 @@ def test_a_node_says_which_of_its_files_it_cannot_use(tmp_path: Path) -> None:
     with contextlib.closing(cluster):
         node = cluster["n1"]
         assert node.start("--tls-certificate", "/nowhere.pem").wait() == 2
-        assert "--tls-certificate, --tls-key and --tls-authority must all name files" in node.errors()
+        assert "--tls-certificate, --tls-key and --tls-authority must all name files" in node.read_stderr()
         empty = tmp_path / "token"
         empty.write_text(" \n")
         assert node.start("--token-file", str(empty)).wait() == 2
-        assert f"{empty} must contain a token" in node.errors()
+        assert f"{empty} must contain a token" in node.read_stderr()
 
 
 def test_who_is_turned_away() -> None:
-    assert turned_away(b"/kv/x", b"", b"") is None
-    assert turned_away(b"/kv/x", b"Bearer t", b"t") is None
-    assert turned_away(b"/health?x", b"", b"t") is None
+    assert check_authorization(b"/kv/x", b"", b"") is None
+    assert check_authorization(b"/kv/x", b"Bearer t", b"t") is None
+    assert check_authorization(b"/health?x", b"", b"t") is None
     for target, authorization in ((b"/kv/x", b""), (b"/healthy", b""), (b"/kv/x", b"Bearer "), (b"/kv/x", b"bearer t")):
-        assert turned_away(target, authorization, b"t") is not None
+        assert check_authorization(target, authorization, b"t") is not None
 
 
 def test_the_names_in_a_certificate() -> None:
-    assert names_in(None) == frozenset()
-    assert names_in({"subjectAltName": (("DNS", "n1"), ("IP Address", "127.0.0.1"))}) == {"n1"}
+    assert get_dns_names(None) == frozenset()
+    assert get_dns_names({"subjectAltName": (("DNS", "n1"), ("IP Address", "127.0.0.1"))}) == {"n1"}

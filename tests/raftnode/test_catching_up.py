@@ -16,7 +16,7 @@ def behind_a_snapshot(kind: type[MemoryCluster] = MemoryCluster) -> MemoryCluste
     cluster.elect("n1")
     cluster.isolate("n3")
     for number in range(KEYS):
-        cluster.ask("n1", Put(f"k{number}", number))
+        cluster.submit("n1", Put(f"k{number}", number))
         cluster.deliver_all()
     cluster.step("n1", SnapshotWanted())
     assert cluster.nodes["n1"].core.log.base > cluster.nodes["n3"].core.log.last_index
@@ -39,7 +39,7 @@ def test_a_follower_catches_up_though_clients_write_more_than_a_log_keeps_while_
     while follower.applied < leader.applied - 100:
         cluster.now += cluster.limits.heartbeat
         for number in range(20):
-            cluster.ask("n1", Put("busy", number))
+            cluster.submit("n1", Put("busy", number))
         cluster.tick("n1")
         pass_messages(cluster)
         pass_messages(cluster)
@@ -57,7 +57,7 @@ def test_a_follower_that_is_gone_does_not_make_snapshots_rarer() -> None:
     core = cluster.nodes["n1"].core
     before = core.taken
     for number in range(2 * LIMITS.snapshot_entries):
-        cluster.ask("n1", Put("busy", number))
+        cluster.submit("n1", Put("busy", number))
         cluster.deliver_all()
     assert core.taken == before + 2 * LIMITS.snapshot_entries
     assert core.log.last_index - core.log.base <= LIMITS.snapshot_entries + LIMITS.kept_entries
@@ -75,7 +75,7 @@ def test_the_log_is_not_kept_for_ever_for_a_follower_that_never_gets_to_the_end(
     core = cluster.nodes["n1"].core
     longest = 0
     for number in range(1_000):
-        cluster.ask("n1", Put("busy", number))
+        cluster.submit("n1", Put("busy", number))
         cluster.deliver_all()
         if number % 10 == 0:
             cluster.tick("n1")

@@ -11,11 +11,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.raftnode import connections
+from splitbrain.raftnode import http_connections
 from splitbrain.raftnode.answers import Asked, HttpAnswer
 from splitbrain.raftnode.bodies import BODY_LIMIT
-from splitbrain.raftnode.connections import ClientConnection, ConnectionTable, Door, RequestReader
 from splitbrain.raftnode.http_api import HEADER_LIMIT, Call
+from splitbrain.raftnode.http_connections import ClientConnection, ConnectionTable, NodeHandlers, RequestReader
 
 
 def put(size: int, sent: int | None = None) -> bytes:
@@ -30,12 +30,12 @@ def test_what_a_reader_holds_is_the_bodies_that_are_here(sizes: list[int], rest:
     stream = b"".join(put(size) for size in sizes) + put(401, rest)
     for start in range(0, len(stream), chunk):
         reader.feed(stream[start : start + chunk])
-    assert reader.held == sum(sizes) + rest
+    assert reader.buffered_bytes == sum(sizes) + rest
     for size in sizes:
-        call, _ = reader.take()
+        call, _ = reader.pop_request()
         assert isinstance(call, Call)
         assert len(call.body) == size
-    assert reader.held == rest
+    assert reader.buffered_bytes == rest
 
 
 def test_pipelined_heads_that_are_cut_by_both_ends_of_a_chunk_are_no_big_head() -> None:
@@ -54,15 +54,15 @@ def test_a_body_that_is_refused_is_not_held() -> None:
     reader = RequestReader()
     body = b"x" * (BODY_LIMIT + 1)
     reader.feed(b"PUT /kv/k HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n%x\r\n" % len(body) + body)
-    assert reader.held == 0
-    assert isinstance(reader.take()[0], HttpAnswer)
+    assert reader.buffered_bytes == 0
+    assert isinstance(reader.pop_request()[0], HttpAnswer)
 
 
 def test_of_two_idempotency_keys_none_is_chosen() -> None:
     """Either could be the one of the request that is tried again."""
     reader = RequestReader()
     reader.feed(b"POST /sessions HTTP/1.1\r\nhost: x\r\nidempotency-key: s1:1\r\nIdempotency-Key: s1:2\r\n\r\n")
-    call, _ = reader.take()
+    call, _ = reader.pop_request()
     assert isinstance(call, Call)
     assert call.idempotency_key == b"s1:1, s1:2"
 
@@ -209,7 +209,13 @@ class Room:
         self.loop = loop
         self.table = ConnectionTable(100)
         self.asked: list[tuple[Asked, ClientConnection]] = []
-        self.door = Door(ask=self.ask, forget=lambda _: None, page=self.page, token=b"", count=lambda *_: None)
+        self.door = NodeHandlers(
+            submit_request=self.ask,
+            cancel_request=lambda _: None,
+            serve_local_request=self.page,
+            auth_token=b"",
+            record_response=lambda *_: None,
+        )
 
     def ask(self, asked: Asked, connection: ClientConnection) -> int:
         self.asked.append((asked, connection))
@@ -241,18 +247,18 @@ def test_a_connection_whose_requests_wait_is_not_read_beyond_one_body(room: Room
     assert wire.reading
     connection.data_received(put(BODY_LIMIT, 30))
     assert not wire.reading
-    assert room.table.buffered == BODY_LIMIT + 30
+    assert room.table.buffered_bytes == BODY_LIMIT + 30
     connection.answered(HttpAnswer(200, b"{}"))
     assert wire.reading
     assert len(room.asked) == 2
-    assert room.table.buffered == 30
+    assert room.table.buffered_bytes == 30
     connection.connection_lost(None)
-    assert room.table.buffered == 0
+    assert room.table.buffered_bytes == 0
 
 
 def test_when_all_bodies_are_too_much_who_holds_most_must_go(room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
     """Slow bodies on many connections end in closed connections, and the node keeps serving."""
-    monkeypatch.setattr(connections, "BUFFERED_LIMIT", 10_000)
+    monkeypatch.setattr(http_connections, "MAX_BUFFERED_BYTES", 10_000)
     slow = [room.connect() for _ in range(5)]
     for number, (connection, _) in enumerate(slow):
         connection.data_received(put(5_000, 1_800 + number))
@@ -263,16 +269,16 @@ def test_when_all_bodies_are_too_much_who_holds_most_must_go(room: Room, monkeyp
     assert room.table.evicted == 1
     assert len(room.asked) == 1
     assert not wire.aborted
-    assert room.table.buffered == sum(1_800 + number for number in range(4))
+    assert room.table.buffered_bytes == sum(1_800 + number for number in range(4))
 
 
 def test_the_answer_to_a_head_has_the_length_of_the_body_and_no_body(room: Room) -> None:
     """RFC 9110, 9.3.2: a client would take the body for the next answer."""
     connection, wire = room.connect()
     connection.data_received(b"HEAD /kv/k HTTP/1.1\r\nhost: x\r\n\r\nGET /kv/k HTTP/1.1\r\nhost: x\r\n\r\n")
-    connection.answered(HttpAnswer(200, b"first"))
+    connection.send_response(HttpAnswer(200, b"first"))
     assert wire.written.endswith(b"\r\ncontent-length: 5\r\n\r\n")
-    connection.answered(HttpAnswer(200, b"second"))
+    connection.send_response(HttpAnswer(200, b"second"))
     assert wire.written.endswith(b"\r\ncontent-length: 6\r\n\r\nsecond")
 
 
@@ -282,7 +288,7 @@ def test_who_waits_for_consent_behind_another_request_gets_it_in_turn(room: Room
         b"GET /kv/k HTTP/1.1\r\nhost: x\r\n\r\n" + put(20, 0).replace(b"\r\n\r\n", b"\r\nexpect: 100-continue\r\n\r\n")
     )
     assert wire.written == b""
-    connection.answered(HttpAnswer(200, b"{}"))
+    connection.send_response(HttpAnswer(200, b"{}"))
     assert wire.written.endswith(b"{}HTTP/1.1 100 Continue\r\n\r\n")
     connection.data_received(b'{"value":"12345678"}')
     assert len(room.asked) == 2

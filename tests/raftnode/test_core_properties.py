@@ -116,7 +116,7 @@ def of_the_core(name: str) -> bool:
 def test_a_planted_bug_is_found(name: str) -> None:
     build = BUGS[name].build
     with pytest.raises((AssertionError, BrokenInvariant)):
-        run_seeds(rules=build.rules, machine=build.machine, keep=build.storage.hard_state)
+        run_seeds(rules=build.rules, machine=build.machine, keep=build.storage.recover_hard_state)
 
 
 @pytest.mark.parametrize("room", [core, elections, reads, replication])

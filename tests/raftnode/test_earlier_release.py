@@ -19,8 +19,8 @@ IDS = ("n1", "n2", "n3")
 class Directories(MemoryCluster):
     """Each node has a data directory that says which one it is, as real ones do."""
 
-    def _recovered(self, node: Any) -> Recovered:
-        found = super()._recovered(node)
+    def _read_disk(self, node: Any) -> Recovered:
+        found = super()._read_disk(node)
         return Recovered(
             **{name: getattr(found, name) for name in found.__struct_fields__} | {"incarnation": int(node.id[1:])}
         )
@@ -36,15 +36,15 @@ def worked_with(cluster: MemoryCluster, leader: str) -> None:
     """Leads, opens a session, writes in it, and is read at every node."""
     cluster.elect(leader)
     beat(cluster, leader)
-    opened = cluster.ask(leader, Register())
+    opened = cluster.submit(leader, Register())
     cluster.deliver_all()
     session = cluster.replies[opened]
     assert session.code == "ok"
-    written = cluster.ask(leader, Put(leader, "was here"), Identity(session.value, 1))
+    written = cluster.submit(leader, Put(leader, "was here"), Identity(session.value, 1))
     cluster.deliver_all()
     assert cluster.replies[written].code == "ok"
     beat(cluster, leader)
-    asked = [cluster.ask(node, Read(leader)) for node in cluster.ids]
+    asked = [cluster.submit(node, Read(leader)) for node in cluster.ids]
     cluster.deliver_all()
     assert [cluster.replies[token].value for token in asked] == ["was here"] * len(cluster.ids)
 
@@ -78,7 +78,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_works_all_the_time(
             worked_with(cluster, leader)
             cluster.isolate(absent)
             for number in range(10):
-                cluster.ask(leader, Put("x", number))
+                cluster.submit(leader, Put("x", number))
                 cluster.deliver_all()
             cluster.heal()
             for _ in range(12):
@@ -100,11 +100,11 @@ def test_a_leader_of_either_release_changes_the_members_and_hands_over(
         cluster.elect(leader)
         beat(cluster, leader)
         for change in (Change(remove=("n3",)), Change(voters=(Member("n3"),))):
-            asked = cluster.ask(leader, change)
+            asked = cluster.submit(leader, change)
             for _ in range(5):
                 beat(cluster, leader)
             assert isinstance(cluster.replies[asked], Answer)
-        handed = cluster.ask(leader, Transfer(heir))
+        handed = cluster.submit(leader, Transfer(heir))
         cluster.deliver_all()
         assert cluster.replies[handed].leader == heir
         beat(cluster, heir)
@@ -127,7 +127,7 @@ def test_a_change_by_an_earlier_leader_makes_no_other_cluster_of_it(
     cluster.join("n4")
     cluster.restart("n4")
     cluster.isolate("n3")
-    asked = cluster.ask("n1", Change(voters=(Member("n4"),)))
+    asked = cluster.submit("n1", Change(voters=(Member("n4"),)))
     for _ in range(3):
         beat(cluster, "n1")
     assert isinstance(cluster.replies[asked], Answer)

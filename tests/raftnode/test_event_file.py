@@ -72,7 +72,7 @@ def test_a_process_that_is_put_aside_between_two_clocks_dates_its_events_right(m
 
     monkeypatch.setattr(event_file.time, "monotonic_ns", look)
     monkeypatch.setattr(event_file.time, "clock_gettime_ns", lambda _clock: look() + 7_000_000_000)
-    assert abs(event_file._ahead() - 7_000_000_000) <= 100
+    assert abs(event_file._measure_clock_offset_ns() - 7_000_000_000) <= 100
 
 
 def indexes(lines: list[dict[str, Any]]) -> list[int]:
@@ -123,7 +123,7 @@ def test_a_late_reader_gets_all_in_order_and_is_told_so(pipe: Pipe) -> None:
 
 
 def test_what_is_too_much_to_keep_is_dropped_and_counted(pipe: Pipe, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(event_file, "KEPT_BYTES", 10_000)
+    monkeypatch.setattr(event_file, "MAX_PENDING_BYTES", 10_000)
     pipe.write(3000)
     held = catch_up(pipe)
     lost = pipe.written - len(indexes(held))
@@ -150,7 +150,7 @@ def put(node: real.Node, key: str) -> None:
 
 
 def test_a_reader_that_goes_away_costs_events_and_nothing_else(pipe: Pipe, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(event_file, "KEPT_BYTES", 10_000)
+    monkeypatch.setattr(event_file, "MAX_PENDING_BYTES", 10_000)
     pipe.write(1)
     os.dup2(pipe.writing, pipe.reading)  # closes the reading end
     pipe.write(1000)

@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.raftnode.answers import HONEST, Asked, HttpAnswer, answer_for
 from splitbrain.raftnode.bodies import BODY_LIMIT, DEPTH_LIMIT, PAGE_ITEMS
-from splitbrain.raftnode.http_api import Call, Page, read_call
+from splitbrain.raftnode.http_api import Call, LocalRequest, read_call
 from splitbrain.raftnode.messages import (
     Answer,
     Append,
@@ -114,7 +114,7 @@ def test_a_trace_is_told_to_those_who_ask_for_it() -> None:
 
 @pytest.mark.parametrize("name", ["status", "metrics"])
 def test_pages_of_the_shell(name: str) -> None:
-    assert read_call(Call("GET", f"/{name}".encode())) == Page(name)
+    assert read_call(Call("GET", f"/{name}".encode())) == LocalRequest(name)
 
 
 @pytest.mark.parametrize(

@@ -12,8 +12,8 @@ from hypothesis import strategies as some
 from splitbrain.raftnode import wire
 from splitbrain.raftnode.answers import HONEST, Asked, HttpAnswer, answer_for
 from splitbrain.raftnode.bodies import KEY_LIMIT, Refusal
-from splitbrain.raftnode.http_api import Call, Page, read_call
-from splitbrain.raftnode.machine import KEY_VALUE, State, apply, look_up
+from splitbrain.raftnode.http_api import Call, LocalRequest, read_call
+from splitbrain.raftnode.machine import KEY_VALUE, State, apply, execute_query
 from splitbrain.raftnode.messages import AppendEntries, Change, Entry, Read, Scan, Transfer
 from splitbrain.raftnode.routes import ROUTES
 
@@ -67,7 +67,7 @@ def check(call: Call) -> None:
     elif isinstance(result, Asked):
         serve(result)
     else:
-        assert isinstance(result, Page)
+        assert isinstance(result, LocalRequest)
 
 
 def serve(asked: Asked) -> None:
@@ -76,7 +76,7 @@ def serve(asked: Asked) -> None:
         return  # what a leader does, and no entry of the log
     state = State()
     if isinstance(asked.ask, Read | Scan):
-        outcome = look_up(state.data, asked.ask, 1)
+        outcome = execute_query(state.data, asked.ask, 1)
     else:
         entry = Entry(1, asked.ask)
         message = AppendEntries(1, "n1", 0, 0, (entry,), 0, 1)

@@ -24,10 +24,10 @@ def begun() -> MemoryCluster:
     cluster.join("n5")
     cluster.elect("n1")
     for number in range(6):
-        cluster.ask("n1", Put("x", number))
+        cluster.submit("n1", Put("x", number))
         cluster.deliver_all()
     cluster.auto_sync = False
-    cluster.ask("n1", CHANGE)
+    cluster.submit("n1", CHANGE)
     return cluster
 
 
@@ -72,7 +72,7 @@ def test_a_crash_at_every_point_of_a_change_leaves_the_old_or_the_new_members(vi
                 cluster.sync(name)
         settle_down(cluster)
         leader = next(node.core for node in cluster.nodes.values() if node.up and node.core.role == LEADER)
-        token = cluster.ask(leader.id, Put("x", "after"))
+        token = cluster.submit(leader.id, Put("x", "after"))
         cluster.deliver_all()
         assert isinstance(cluster.replies[token], Answer), f"without {victim} a majority of each half is left"
         cluster.restart(victim)

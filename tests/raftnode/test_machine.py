@@ -9,17 +9,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as some
 
-from splitbrain.raftnode import data as data_module
 from splitbrain.raftnode import machine
-from splitbrain.raftnode.data import Data
+from splitbrain.raftnode import sorted_store as data_module
 from splitbrain.raftnode.machine import (
     KEY_VALUE,
     PAGE_BYTES,
     State,
     apply,
-    change,
+    execute_command,
+    execute_query,
     holds,
-    look_up,
     restored,
     saved_sessions,
 )
@@ -40,6 +39,7 @@ from splitbrain.raftnode.messages import (
     Scan,
     Txn,
 )
+from splitbrain.raftnode.sorted_store import SortedStore
 
 # --- conditions -------------------------------------------------------------------------------------------------------------
 
@@ -79,39 +79,42 @@ def test_an_absent_key_has_the_value_null(how: str, expected: bool) -> None:  # 
 # --- transactions and batches ------------------------------------------------------------------------------------------------
 
 
-def holding(**items: Any) -> Data:
-    return Data(items)
+def holding(**items: Any) -> SortedStore:
+    return SortedStore(items)
 
 
 def test_a_transaction_does_what_its_conditions_choose() -> None:
     """`POST /txn` has comparisons, then and else: enough for the bank."""
     data = holding(a=100)
     move = Txn((Compare("a", ">=", 70),), (Put("a", 30), Put("b", 70), Get("b")), (Get("a"),))
-    assert change(data, move, 5) == Answer("ok", [True, [["ok", None], ["ok", None], ["ok", 70]]], 5)
-    assert change(data, move, 6) == Answer("ok", [False, [["ok", 30]]], 6)
+    assert execute_command(data, move, 5) == Answer("ok", [True, [["ok", None], ["ok", None], ["ok", 70]]], 5)
+    assert execute_command(data, move, 6) == Answer("ok", [False, [["ok", 30]]], 6)
     assert data == {"a": 30, "b": 70}
 
 
 def test_all_conditions_must_hold_and_none_is_no_obstacle() -> None:
     data = holding(a=1)
-    assert change(data, Txn((Compare("a", "=", 1), Compare("b", "exists")), (), (Put("c", 1),)), 1).value[0] is False
-    assert change(data, Txn((), (Put("d", 1),)), 1).value[0] is True
+    assert (
+        execute_command(data, Txn((Compare("a", "=", 1), Compare("b", "exists")), (), (Put("c", 1),)), 1).value[0]
+        is False
+    )
+    assert execute_command(data, Txn((), (Put("d", 1),)), 1).value[0] is True
     assert data == {"a": 1, "c": 1, "d": 1}
 
 
 def test_a_transaction_that_cannot_be_done_leaves_everything_as_it_was() -> None:
     data = holding(a=1, l=["x"])
     steps = (Put("a", 2), Delete("l"), Put("new", 1), Put("a", 3), Append("l", "y"), Append("a", 1))
-    assert change(data, Txn((), steps), 5) == Answer("wrong-type", 5, 5)
+    assert execute_command(data, Txn((), steps), 5) == Answer("wrong-type", 5, 5)
     assert data == {"a": 1, "l": ["x"]}
-    assert look_up(data, Scan("", "", 9), 5).value == [[["a", 1], ["l", ["x"]]], False]
+    assert execute_query(data, Scan("", "", 9), 5).value == [[["a", 1], ["l", ["x"]]], False]
 
 
 def test_a_batch_does_what_can_be_done() -> None:
     data = holding(a=1)
     steps = (Append("a", 1), Put("b", 2), Cas("b", 1, 3), Cas("b", 2, 3), Get("b"), Delete("b"), Delete("b"), Get("b"))
     codes = [["wrong-type", None], ["ok", None], ["cas-mismatch", 2], ["ok", None], ["ok", 3], ["ok", True]]
-    assert change(data, Batch(steps), 5) == Answer("ok", [*codes, ["ok", False], ["key-not-found", None]], 5)
+    assert execute_command(data, Batch(steps), 5) == Answer("ok", [*codes, ["ok", False], ["key-not-found", None]], 5)
     assert data == {"a": 1}
 
 
@@ -140,13 +143,13 @@ def test_another_request_under_the_same_sequence_is_told_so(again: Any) -> None:
 @pytest.mark.parametrize("together", [Batch, partial(Txn, ())])
 def test_a_short_entry_does_not_fill_the_memory(together: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Every replica applies it, and again at each restart: so the values are looked at one by one, and no further than the limit."""
-    monkeypatch.setattr(machine, "LARGEST_ANSWER", 1000)
+    monkeypatch.setattr(machine, "MAX_ANSWER_BYTES", 1000)
     data = holding(a="x" * 300, b=1)
     reads = (Get("a"),) * 3
-    assert change(data, together((Put("b", 2), *reads)), 5).code == "ok"
-    assert change(data, together((Put("b", 3), Delete("a"), Put("a", "y" * 300), *reads, Cas("a", 1, 2))), 6) == Answer(
-        "answer-too-large", 6, 6
-    )
+    assert execute_command(data, together((Put("b", 2), *reads)), 5).code == "ok"
+    assert execute_command(
+        data, together((Put("b", 3), Delete("a"), Put("a", "y" * 300), *reads, Cas("a", 1, 2))), 6
+    ) == Answer("answer-too-large", 6, 6)
     assert data == {"a": "x" * 300, "b": 2}
 
 
@@ -161,12 +164,12 @@ KEYS = some.text(some.sampled_from("ab\x7f\u00e9\uffff\U00010000"), min_size=1, 
 def test_a_scan_finds_what_a_sorted_copy_has(data: some.DataObject, fresh: int) -> None:
     """Whatever was put and removed before, and however the keys lie in runs."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(data_module, "FRESH", fresh)
-        patch.setattr(data_module, "LONGEST_MERGED", 4 * fresh)
-        patch.setattr(data_module, "SWEPT", 4)
-        patch.setattr(data_module, "EVERY", 1)
+        patch.setattr(data_module, "MAX_UNSORTED_KEYS", fresh)
+        patch.setattr(data_module, "MAX_MERGED_RUN_KEYS", 4 * fresh)
+        patch.setattr(data_module, "KEYS_PER_PURGE", 4)
+        patch.setattr(data_module, "REMOVALS_PER_PURGE", 1)
         plain: dict[str, Any] = dict.fromkeys(data.draw(some.lists(KEYS, max_size=6)), 0)
-        ours = Data(plain)
+        ours = SortedStore(plain)
         for number, (key, removed) in enumerate(data.draw(some.lists(some.tuples(KEYS, some.booleans()), max_size=60))):
             if removed:
                 assert ours.remove(key) == (plain.pop(key, None) is not None)
@@ -177,41 +180,41 @@ def test_a_scan_finds_what_a_sorted_copy_has(data: some.DataObject, fresh: int) 
         expected = [[key, plain[key]] for key in sorted(plain) if key.startswith(prefix) and key > after]
         limit = data.draw(some.integers(1, 5))
         assert ours == plain
-        assert look_up(ours, Scan(prefix, after, limit), 7) == Answer(
+        assert execute_query(ours, Scan(prefix, after, limit), 7) == Answer(
             "ok", [expected[:limit], len(expected) > limit], 7
         )
 
 
 def test_removed_keys_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(data_module, "FRESH", 8)
-    monkeypatch.setattr(data_module, "SWEPT", 8)
-    monkeypatch.setattr(data_module, "EVERY", 2)
-    data = Data()
+    monkeypatch.setattr(data_module, "MAX_UNSORTED_KEYS", 8)
+    monkeypatch.setattr(data_module, "KEYS_PER_PURGE", 8)
+    monkeypatch.setattr(data_module, "REMOVALS_PER_PURGE", 2)
+    data = SortedStore()
     for number in range(10_000):
         data.put(f"k{number}", 1)
         data.remove(f"k{number}")
-    kept = sum(map(len, (*data._runs, data._fresh)))
-    assert kept <= 3 * data_module.FRESH
+    kept = sum(map(len, (*data._runs, data._unsorted_keys)))
+    assert kept <= 3 * data_module.MAX_UNSORTED_KEYS
 
 
 def test_no_removal_looks_at_all_keys() -> None:
     """Many removed keys are forgotten a few at a time, and no scan has to pass over many."""
-    data = Data({f"k{number:05}": 1 for number in range(20_000)})
+    data = SortedStore({f"k{number:05}": 1 for number in range(20_000)})
     for key in list(data)[:-1]:
-        before = len(data._gone)
+        before = len(data._tombstones)
         assert data.remove(key)
-        assert before - len(data._gone) <= data_module.SWEPT
-        assert len(data._gone) <= len(data) // 8 + data_module.FRESH
-    assert len(data._gone) <= data_module.FRESH
+        assert before - len(data._tombstones) <= data_module.KEYS_PER_PURGE
+        assert len(data._tombstones) <= len(data) // 8 + data_module.MAX_UNSORTED_KEYS
+    assert len(data._tombstones) <= data_module.MAX_UNSORTED_KEYS
     assert list(data.keys_from("", behind=False)) == ["k19999"]
 
 
 def test_pages_follow_one_another_without_gap_or_overlap() -> None:
-    data = Data({f"k{number:03}": number for number in range(250)} | {"j": 0, "l": 0})
+    data = SortedStore({f"k{number:03}": number for number in range(250)} | {"j": 0, "l": 0})
     seen: list[Any] = []
     after, more = "", True
     while more:
-        items, more = look_up(data, Scan("k", after, 100), 1).value
+        items, more = execute_query(data, Scan("k", after, 100), 1).value
         seen += items
         after = items[-1][0]
     assert seen == [[f"k{number:03}", number] for number in range(250)]
@@ -220,21 +223,21 @@ def test_pages_follow_one_another_without_gap_or_overlap() -> None:
 def test_a_page_ends_before_it_is_too_big_but_has_one_item_at_least() -> None:
     value = "x" * (PAGE_BYTES * 2 // 3)
     data = holding(a=value, b=value, c="y" * 2 * PAGE_BYTES, d=1)
-    assert [key for key, _ in look_up(data, Scan("", "", 10), 1).value[0]] == ["a", "b"]
-    items, more = look_up(data, Scan("", "b", 10), 1).value
+    assert [key for key, _ in execute_query(data, Scan("", "", 10), 1).value[0]] == ["a", "b"]
+    items, more = execute_query(data, Scan("", "b", 10), 1).value
     assert ([key for key, _ in items], more) == (["c"], True)
 
 
 def test_a_read_of_a_key() -> None:
-    assert look_up(holding(a=None), Read("a"), 3) == Answer("ok", None, 3)
-    assert look_up(holding(), Read("a"), 3) == Answer("key-not-found", None, 3)
+    assert execute_query(holding(a=None), Read("a"), 3) == Answer("ok", None, 3)
+    assert execute_query(holding(), Read("a"), 3) == Answer("key-not-found", None, 3)
 
 
 @pytest.mark.parametrize("operation", [Put("a", 1), Append("l", 1), Delete("a"), Cas("a", 1, 2), Get("a")])
 def test_in_a_batch_an_operation_does_what_it_does_alone(operation: Operation) -> None:
     alone, among = holding(a=1, l=[0]), holding(a=1, l=[0])
-    answer = change(alone, operation, 4)
-    assert change(among, Batch((operation,)), 4).value == [[answer.code, answer.value]]
+    answer = execute_command(alone, operation, 4)
+    assert execute_command(among, Batch((operation,)), 4).value == [[answer.code, answer.value]]
     assert alone == among
 
 
@@ -251,8 +254,8 @@ def test_sessions_go_when_their_answers_keep_too_much_the_one_used_longest_ago_f
         refused = apply(KEY_VALUE, state, Entry(1, Cas("long", 0, 1), Identity(session, 1)), index, 100)
         assert refused.code == "cas-mismatch"
     assert list(state.sessions) == ["s1", "s3"]
-    assert state.kept == 200
+    assert state.cached_answer_bytes == 200
     again = restored(State(), dict(state.data), saved_sessions(state.sessions))
     assert again == state, "a node that begins with a snapshot goes on in the same way"
     apply(KEY_VALUE, state, Entry(1, Put("k", 1), Identity("s1", 2)), 8, 100)
-    assert state.kept == 100
+    assert state.cached_answer_bytes == 100

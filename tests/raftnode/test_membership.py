@@ -55,49 +55,49 @@ def agreed(cluster: real.Nodes, *voters: str) -> None:
 
 def test_a_node_joins_is_led_and_leads_and_the_old_leader_leaves(three: real.Nodes) -> None:
     """The addresses of who is new are told by the change alone; the new node learns those of the others as they dial it."""
-    three.ask("PUT", "/kv/x", {"value": 1})
+    three.request("PUT", "/kv/x", {"value": 1})
     joining = three.join("n4")
     assert joining.status()["members"] == []  # type: ignore[index]
     first = three.leader()
-    added = three.ask("POST", "/members", {"voters": [three.entry("n4")]})
+    added = three.request("POST", "/members", {"voters": [three.member_body("n4")]})
     assert added.status_code == 200, added.text
     agreed(three, "n1", "n2", "n3", "n4")
     assert real.HTTP.get(joining.url + "/kv/x").json()["value"] == 1
 
-    removed = three.ask("POST", "/members", {"remove": [first.name]})
+    removed = three.request("POST", "/members", {"remove": [first.name]})
     assert removed.status_code == 200, removed.text
     rest = [node.name for node in three if node is not first]
     agreed(three, *rest)
-    assert three.ask("POST", "/leader/transfer", {"target": "n4"}).json() == {"leader": "n4"}
+    assert three.request("POST", "/leader/transfer", {"target": "n4"}).json() == {"leader": "n4"}
     follower = next(node for node in three if node.name in rest and node is not joining)
     moved = real.HTTP.put(follower.url + "/kv/x", json={"value": 2})
     assert (moved.status_code, moved.headers["location"]) == (307, f"{joining.url}/kv/x")
-    assert three.ask("PUT", "/kv/x", {"value": 2}).status_code == 200
+    assert three.request("PUT", "/kv/x", {"value": 2}).status_code == 200
     term = joining.status()["term"]  # type: ignore[index]
     first.kill()
     first.start()  # it has left, and stands for nothing
-    assert three.ask("PUT", "/kv/x", {"value": 3}).status_code == 200
+    assert three.request("PUT", "/kv/x", {"value": 3}).status_code == 200
     assert joining.status()["term"] == term  # type: ignore[index]
 
 
 def test_a_node_that_lost_its_disk_has_no_vote_under_its_old_name(three: real.Nodes) -> None:
     """Node ids are never used again: a node that lost its disk comes back under a new one."""
-    three.ask("PUT", "/kv/x", {"value": 1})
+    three.request("PUT", "/kv/x", {"value": 1})
     leader = three.leader()
     wiped, other = three.followers()
     real.eventually(lambda: True if all(each["incarnation"] for each in listed(leader)) else None, "all are named")
     wiped.kill()
     shutil.rmtree(wiped.directory / "data")
     wiped.start()
-    real.eventually(lambda: True if "ignored" in leader.kinds() else None, "it is told that this is another node")
+    real.eventually(lambda: True if "ignored" in leader.event_kinds() else None, "it is told that this is another node")
     assert leader.status()["ignored"] == [wiped.name]  # type: ignore[index]
-    assert three.ask("PUT", "/kv/x", {"value": 2}).status_code == 200
+    assert three.request("PUT", "/kv/x", {"value": 2}).status_code == 200
     other.kill()
     late = real.HTTP.put(leader.url + "/kv/x", json={"value": 3}, timeout=20)
     assert late.status_code in {503, 504}, "the leader and a node that has promised nothing are no majority"
     other.start()
-    assert three.ask("PUT", "/kv/x", {"value": 4}).status_code == 200
-    replaced = three.ask("POST", "/members", {"remove": [wiped.name]})
+    assert three.request("PUT", "/kv/x", {"value": 4}).status_code == 200
+    replaced = three.request("POST", "/members", {"remove": [wiped.name]})
     assert replaced.status_code == 200, replaced.text
 
 
@@ -108,7 +108,7 @@ def test_a_client_at_work_stays_with_a_cluster_whose_nodes_are_all_replaced(tmp_
         client.put("x", 0)
         for old, new in itertools.pairwise(("n1", "n2", "n3")):
             cluster.join(new)
-            client.change(voters=[NodeBody(**cluster.entry(new))], remove=[old])
+            client.change(voters=[NodeBody(**cluster.member_body(new))], remove=[old])
             client.put("x", new)
             cluster[old].kill()
         found = client.get("x")
@@ -169,8 +169,8 @@ async def change_often(cluster: real.Nodes, times: int) -> int:
     for _ in range(times):
         voters = draw.sample(sorted(cluster.nodes), draw.randint(3, 5))
         body = {
-            "voters": [cluster.entry(name) for name in voters],
-            "learners": [cluster.entry(name) for name in cluster.nodes if name not in voters],
+            "voters": [cluster.member_body(name) for name in voters],
+            "learners": [cluster.member_body(name) for name in cluster.nodes if name not in voters],
         }
         answer = await asyncio.to_thread(cluster.ask, "POST", "/members", body)
         assert answer.status_code == 200 or answer.json()["code"] in {"nothing-changes", "change-under-way"}, (
@@ -200,7 +200,7 @@ def test_a_hundred_changes_under_load_leave_the_store_linearizable(three: real.N
 
     assert asyncio.run(run()) >= 100
     recorder.judge(500)
-    assert not any(node.ended() for node in three)
+    assert not any(node.has_exited() for node in three)
 
 
 @pytest.mark.slow

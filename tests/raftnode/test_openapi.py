@@ -17,16 +17,16 @@ from jsonschema import Draft202012Validator
 from openapi_spec_validator import validate
 
 from splitbrain.raftnode.answers import Asked, HttpAnswer
-from splitbrain.raftnode.bodies import BODY_LIMIT, DEPTH_LIMIT, KEY_LIMIT, MOST_ITEMS
-from splitbrain.raftnode.http_api import Call, Page, read_call
-from splitbrain.raftnode.openapi import document
-from splitbrain.raftnode.points import ENVIRONMENT
+from splitbrain.raftnode.bodies import BODY_LIMIT, DEPTH_LIMIT, KEY_LIMIT, MAX_PAGE_ITEMS
+from splitbrain.raftnode.failpoints import ENVIRONMENT_VARIABLE
+from splitbrain.raftnode.http_api import Call, LocalRequest, read_call
+from splitbrain.raftnode.openapi import render_openapi_document
 from splitbrain.raftnode.routes import ROUTES, Route
 from tests.raftnode import nodes as real
 
 # Elections do not come by themselves; where nobody answers, a node says so soon.
 PATIENT = "election_min=2000000000,election_max=4000000000,check_quorum=0,request_timeout=300000000"
-DOCUMENT: dict[str, Any] = msgspec.json.decode(document())
+DOCUMENT: dict[str, Any] = msgspec.json.decode(render_openapi_document())
 OPERATIONS = {
     (method.upper(), path): operation
     for path, methods in DOCUMENT["paths"].items()
@@ -110,7 +110,7 @@ def steady(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[real.Nod
     cluster = real.Nodes(tmp_path / "steady", 3, PATIENT)
     with contextlib.closing(cluster):
         with monkeypatch.context() as under_test:
-            under_test.setenv(ENVIRONMENT, "1")
+            under_test.setenv(ENVIRONMENT_VARIABLE, "1")
             cluster.start()
         yield cluster
 
@@ -127,25 +127,25 @@ def test_every_path_method_and_status_is_what_the_server_does(steady: real.Nodes
     """The OpenAPI description is checked against the server."""
     exchanges = Exchanges()
     leader, (follower, *_) = steady.leader(), steady.followers()
-    steady.ask("PUT", "/kv/text", {"value": "no list"})
-    steady.ask("PUT", "/kv/of-get", {"value": 1})
+    steady.request("PUT", "/kv/text", {"value": "no list"})
+    steady.request("PUT", "/kv/of-get", {"value": 1})
     bodies = {**BODIES, "transfer": {"target": leader.name}}
     for route in ROUTES:
         body = bodies.get(route.name)
         done = exchanges.ask(leader.url, route, body=body, key=f"of-{route.name}")
         assert done.status_code in {200, 202}, done.text
         exchanges.ask(leader.url, route, "?nonsense=1", body=body)
-        if 307 in route.answers:
+        if 307 in route.responses:
             exchanges.ask(follower.url, route, "?trace=true", body=body)
-        if {503, 403} & set(route.answers):
+        if {503, 403} & set(route.responses):
             exchanges.ask(lonely.url, route, body=body)
-        if 413 in route.answers:
+        if 413 in route.responses:
             exchanges.ask(leader.url, route, body="x" * BODY_LIMIT)
-        if 409 in route.answers:
+        if 409 in route.responses:
             exchanges.ask(leader.url, route, body=body, session="s999999:1")
-        if 404 in route.answers:
+        if 404 in route.responses:
             exchanges.ask(leader.url, route, key="absent")
-        if not route.page:
+        if not route.is_local:
             exchanges.ask(leader.url, route, "?trace=true", body=body, key=f"of-{route.name}")
     for each in exchanges_in_vain():
         exchanges.ask(leader.url, *each)
@@ -154,7 +154,7 @@ def test_every_path_method_and_status_is_what_the_server_does(steady: real.Nodes
     bodies |= {"transfer": {"target": follower.name}, "change": {"learners": [{"id": "n5"}]}}
     # The transfer last: while it is tried, there are no changes.
     for route in sorted(ROUTES, key=lambda each: each.name == "transfer"):
-        if 504 in route.answers:
+        if 504 in route.responses:
             exchanges.ask(leader.url, route, body=bodies.get(route.name))
     assert exchanges.seen == documented()
 
@@ -180,7 +180,7 @@ def test_the_description_is_one_of_openapi() -> None:
 
 
 def test_the_description_is_served(lonely: real.Node) -> None:
-    assert real.HTTP.get(lonely.url + "/openapi.json").content == document()
+    assert real.HTTP.get(lonely.url + "/openapi.json").content == render_openapi_document()
 
 
 @pytest.mark.parametrize("path", sorted(DOCUMENT["paths"]))
@@ -212,7 +212,7 @@ def test_the_schema_of_a_body_takes_what_the_server_takes(route: Route) -> None:
         wrong[-1] = {"voters": [{"id": ""}]}
     for body, expected in [(good, True), *((each, False) for each in wrong)]:
         call = Call(route.method, route.path.replace("{key}", "k").encode(), msgspec.json.encode(body))
-        assert isinstance(read_call(call), Asked | Page) is expected
+        assert isinstance(read_call(call), Asked | LocalRequest) is expected
         assert Draft202012Validator(schema).is_valid(body) is expected
 
 
@@ -220,4 +220,4 @@ def test_the_text_names_the_limits() -> None:
     text = DOCUMENT["info"]["description"]
     assert all(str(limit) in text for limit in (KEY_LIMIT, BODY_LIMIT, DEPTH_LIMIT))
     (limit,) = [each for each in OPERATIONS["GET", "/kv"]["parameters"] if each["name"] == "limit"]
-    assert limit["schema"]["maximum"] == MOST_ITEMS
+    assert limit["schema"]["maximum"] == MAX_PAGE_ITEMS

@@ -82,7 +82,7 @@ def test_messages_of_one_turn_get_one_acknowledgement() -> None:
     """The last one says what the others say: by log matching all before it is the leader's, too (section 5.3)."""
     cluster = led_by("n1", limits=Limits(entries_per_message=1))
     for number in range(5):
-        cluster.ask("n1", Append("list", number))
+        cluster.submit("n1", Append("list", number))
     messages = tuple(packet.message for packet in cluster.network if packet.to == "n2")
     assert len(messages) == 5
     effects = step(cluster.nodes["n2"].core, Arrived(messages), cluster.now)
@@ -97,7 +97,7 @@ def test_what_was_cut_since_it_was_written_does_not_count_when_the_disk_reports_
     cluster = led_by("n1")
     cluster.isolate("n1")
     cluster.lagging.add("n1")
-    waiting = [cluster.ask("n1", Put("x", 1)), cluster.ask("n1", Put("x", 2))]
+    waiting = [cluster.submit("n1", Put("x", 1)), cluster.submit("n1", Put("x", 2))]
     others = tuple(Entry(2, Put("x", number)) for number in (3, 4))
     cluster.heal()
     cluster.step("n1", Arrived((AppendEntries(2, "n2", 1, 1, others, 1, 1),)))
@@ -136,7 +136,7 @@ def test_an_acknowledgement_given_in_an_earlier_term_does_not_count_in_a_later_o
     cluster = led_by("n1", 5)
     cluster.isolate("n1", "n2")
     for number in range(3):
-        cluster.ask("n1", Put("x", number))
+        cluster.submit("n1", Put("x", number))
     cluster.deliver_all(only_to=["n2"])
     late = cluster.network[-1]
     cluster.network.clear()
@@ -145,7 +145,7 @@ def test_an_acknowledgement_given_in_an_earlier_term_does_not_count_in_a_later_o
     cluster.elect("n3")
     cluster.heal()
     for _ in range(3):
-        cluster.beat("n3")
+        cluster.heartbeat("n3")
     cluster.isolate("n2")
     cluster.elect("n1")
     assert (cluster.nodes["n1"].core.term, cluster.nodes["n1"].core.log.last_index) == (3, 3)
@@ -182,7 +182,7 @@ def test_the_log_is_what_a_restart_applies_again() -> None:
     """Figure 2: commitIndex and lastApplied are volatile; the state machine is what the log makes, sessions and all."""
     cluster = led_by("n1")
     for number in range(50):
-        cluster.ask("n1", Append("list", number))
+        cluster.submit("n1", Append("list", number))
         cluster.deliver_all()
     for name in cluster.ids:
         cluster.restart(name)

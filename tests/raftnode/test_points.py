@@ -14,18 +14,18 @@ import pytest
 
 from splitbrain.harness.faults.point import ACTS, POINTS
 from splitbrain.raftnode.bodies import PointBody
-from splitbrain.raftnode.points import ENVIRONMENT, STALL_SECONDS
+from splitbrain.raftnode.failpoints import ENVIRONMENT_VARIABLE, STALL_SECONDS
 from tests.raftnode import nodes as real
 
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[real.Node]:
-    monkeypatch.setenv(ENVIRONMENT, "1")
+    monkeypatch.setenv(ENVIRONMENT_VARIABLE, "1")
     cluster = real.Nodes(tmp_path, 1)
     with contextlib.closing(cluster):
         cluster.start().leader()
         # A new leader still writes the entry that opens its term; what comes after an answer is a test's own.
-        assert cluster.ask("PUT", "/kv/opened", {"value": 0}).status_code == 200
+        assert cluster.request("PUT", "/kv/opened", {"value": 0}).status_code == 200
         yield cluster["n1"]
 
 
@@ -66,7 +66,7 @@ def test_a_node_that_fails_stops_as_one_whose_disk_fails(node: real.Node, point:
     told(node, point, "fail")
     real.HTTP.post(node.url + "/snapshot")
     assert node.wait() == 5
-    assert f"asked to fail at the point {point}" in node.errors()
+    assert f"asked to fail at the point {point}" in node.read_stderr()
 
 
 def test_a_node_that_serves_its_users_has_no_points(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from scenario import COMMANDS, ScenarioError, run_scenario
-from wrong_nodes import wrong_node
+from wrong_nodes import buggy_build
 
 FOLDER = Path(__file__).parent / "scenarios"
 FILES = sorted(FOLDER.rglob("*.txt"))
@@ -63,7 +63,7 @@ SHOWN_BY = [
 @pytest.mark.parametrize("scenario,wrong", SHOWN_BY)
 def test_a_wrong_node_gives_another_text(scenario: str, wrong: str) -> None:
     text = (FOLDER / f"{scenario}.txt").read_text(encoding="utf-8")
-    assert run_scenario(text, wrong_node(wrong)) != text
+    assert run_scenario(text, buggy_build(wrong)) != text
 
 
 @pytest.mark.parametrize(

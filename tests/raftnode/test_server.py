@@ -24,8 +24,8 @@ from splitbrain.raftnode.bodies import BODY_LIMIT
 from splitbrain.raftnode.client import Attempt, Client, KvError
 from splitbrain.raftnode.http_api import HEADER_LIMIT
 from splitbrain.raftnode.messages import Entry, Identity, Limits, ReadIndex, Register
-from splitbrain.raftnode.peers import ACCEPTED_LIMIT
-from splitbrain.raftnode.storage import SEGMENT_NAME
+from splitbrain.raftnode.peers import MAX_ANONYMOUS_CONNECTIONS
+from splitbrain.raftnode.storage import FIRST_SEGMENT_NAME
 from tests.raftnode import nodes as real
 
 
@@ -57,7 +57,7 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[real.Node]:
         yield cluster.leader()
         assert real.HTTP.put(cluster["n1"].url + "/kv/after", json={"value": 1}).status_code == 200
         assert cluster["n1"].metric("raft_internal_errors_total") == 0
-        assert "Traceback" not in cluster["n1"].errors()
+        assert "Traceback" not in cluster["n1"].read_stderr()
 
 
 @pytest.fixture
@@ -77,35 +77,35 @@ def code_of(answer: httpx.Response) -> tuple[int, str, bool]:
 
 
 def test_every_operation_of_the_api(steady: real.Nodes) -> None:
-    assert steady.ask("PUT", "/kv/a", {"value": {"x": [1, None]}}).json()["index"] > 0
-    assert steady.ask("GET", "/kv/a").json()["value"] == {"x": [1, None]}
-    assert steady.ask("POST", "/kv/a/cas", {"expect": {"x": [1, None]}, "value": 2}).status_code == 200
-    mismatch = steady.ask("POST", "/kv/a/cas", {"expect": 1, "value": 3})
+    assert steady.request("PUT", "/kv/a", {"value": {"x": [1, None]}}).json()["index"] > 0
+    assert steady.request("GET", "/kv/a").json()["value"] == {"x": [1, None]}
+    assert steady.request("POST", "/kv/a/cas", {"expect": {"x": [1, None]}, "value": 2}).status_code == 200
+    mismatch = steady.request("POST", "/kv/a/cas", {"expect": 1, "value": 3})
     assert code_of(mismatch) == (409, "cas-mismatch", True)
     assert mismatch.json()["actual"] == 2
-    assert steady.ask("POST", "/kv/l/append", {"element": "e"}).json()["length"] == 1
-    assert steady.ask("POST", "/kv/l/append", {"element": "f"}).json()["length"] == 2
-    assert code_of(steady.ask("POST", "/kv/a/append", {"element": 1})) == (409, "wrong-type", True)
-    assert steady.ask("DELETE", "/kv/a").json()["existed"] is True
-    assert steady.ask("DELETE", "/kv/a").json()["existed"] is False
-    assert code_of(steady.ask("GET", "/kv/a")) == (404, "key-not-found", True)
-    assert steady.ask("GET", "/kv/l").json()["value"] == ["e", "f"]
+    assert steady.request("POST", "/kv/l/append", {"element": "e"}).json()["length"] == 1
+    assert steady.request("POST", "/kv/l/append", {"element": "f"}).json()["length"] == 2
+    assert code_of(steady.request("POST", "/kv/a/append", {"element": 1})) == (409, "wrong-type", True)
+    assert steady.request("DELETE", "/kv/a").json()["existed"] is True
+    assert steady.request("DELETE", "/kv/a").json()["existed"] is False
+    assert code_of(steady.request("GET", "/kv/a")) == (404, "key-not-found", True)
+    assert steady.request("GET", "/kv/l").json()["value"] == ["e", "f"]
 
 
 def test_operations_on_several_keys(steady: real.Nodes) -> None:
     """`POST /txn`, `POST /batch`, and a scan by prefix with a limit."""
-    session = steady.ask("POST", "/sessions").json()["session"]
+    session = steady.request("POST", "/sessions").json()["session"]
     put = {"operations": [{"op": "put", "key": f"many/{name}", "value": 100} for name in "cab"]}
-    assert steady.ask("POST", "/batch", put).json()["results"] == [{"code": "ok"}] * 3
+    assert steady.request("POST", "/batch", put).json()["results"] == [{"code": "ok"}] * 3
     move = {
         "compare": [{"key": "many/a", "op": ">=", "value": 70}],
         "then": [{"op": "put", "key": "many/a", "value": 30}, {"op": "put", "key": "many/b", "value": 170}],
         "else": [{"op": "get", "key": "many/a"}],
     }
-    first = steady.ask("POST", "/txn", move, f"{session}:1").json()
+    first = steady.request("POST", "/txn", move, f"{session}:1").json()
     assert (first["succeeded"], first["results"]) == (True, [{"code": "ok"}] * 2)
-    assert steady.ask("POST", "/txn", move, f"{session}:1").json() == first
-    second = steady.ask("POST", "/txn", move, f"{session}:2").json()
+    assert steady.request("POST", "/txn", move, f"{session}:1").json() == first
+    second = steady.request("POST", "/txn", move, f"{session}:2").json()
     assert (second["succeeded"], second["results"]) == (False, [{"code": "ok", "value": 30}])
     for node in steady:
         page = real.HTTP.get(node.url + "/kv?prefix=many/&limit=2").json()
@@ -113,9 +113,9 @@ def test_operations_on_several_keys(steady: real.Nodes) -> None:
         rest = real.HTTP.get(node.url + "/kv", params={"prefix": "many/", "after": page["next"]}).json()
         assert (rest["items"], rest["next"]) == ([{"key": "many/c", "value": 100}], None)
     vain = {"then": [{"op": "delete", "key": "many/a"}, {"op": "append", "key": "many/b", "element": 1}]}
-    answer = steady.ask("POST", "/txn", vain)
+    answer = steady.request("POST", "/txn", vain)
     assert (*code_of(answer), answer.json()["position"]) == (409, "wrong-type", True, 1)
-    assert steady.ask("GET", "/kv/many%2Fa").json()["value"] == 30
+    assert steady.request("GET", "/kv/many%2Fa").json()["value"] == 30
 
 
 def test_the_leadership_is_handed_over_on_request(three: real.Nodes) -> None:
@@ -164,15 +164,15 @@ def test_a_leader_that_is_told_twice_to_stop_stops_at_once(three: real.Nodes) ->
     for follower in three.followers():
         follower.kill()
     leader.signal(signal.SIGTERM)
-    real.eventually(lambda: True if "handing the leadership over" in leader.errors() else None, "the first signal")
-    assert not leader.ended()
+    real.eventually(lambda: True if "handing the leadership over" in leader.read_stderr() else None, "the first signal")
+    assert not leader.has_exited()
     leader.signal(signal.SIGTERM)
     assert leader.wait() == 0
 
 
 def test_a_follower_reads_linearizably_and_redirects_writes_by_the_leaders_id(steady: real.Nodes) -> None:
     """A follower serves reads by ReadIndex and answers writes with 307 and the leader's address."""
-    steady.ask("PUT", "/kv/a%2Fb", {"value": 1})
+    steady.request("PUT", "/kv/a%2Fb", {"value": 1})
     leader = steady.leader()
     for follower in steady.followers():
         assert real.HTTP.get(follower.url + "/kv/a%2Fb").json()["value"] == 1
@@ -184,10 +184,10 @@ def test_a_follower_reads_linearizably_and_redirects_writes_by_the_leaders_id(st
 
 def test_writes_go_on_after_kill_9_of_the_leader_and_a_restart_recovers(three: real.Nodes) -> None:
     for number in range(20):
-        three.ask("POST", "/kv/l/append", {"element": number})
+        three.request("POST", "/kv/l/append", {"element": number})
     old = three.leader()
     old.kill()
-    three.ask("POST", "/kv/l/append", {"element": 20})
+    three.request("POST", "/kv/l/append", {"element": 20})
     assert three.leader() is not old
     old.start()
     caught_up = real.eventually(lambda: real.HTTP.get(old.url + "/kv/l").json().get("value"), "a read at it")
@@ -196,38 +196,42 @@ def test_writes_go_on_after_kill_9_of_the_leader_and_a_restart_recovers(three: r
 
 def test_what_was_acknowledged_survives_kill_9_of_all(three: real.Nodes) -> None:
     for number in range(10):
-        three.ask("POST", "/kv/l/append", {"element": number})
+        three.request("POST", "/kv/l/append", {"element": number})
     for node in three:
         node.kill()
     for node in three:
         node.start()
-    assert three.ask("GET", "/kv/l").json()["value"] == list(range(10))
+    assert three.request("GET", "/kv/l").json()["value"] == list(range(10))
 
 
 def test_a_repeat_gets_the_first_answer_also_from_the_next_leader(three: real.Nodes) -> None:
     """Thesis 6.3: "the system saves the response [...] and returns it for a repeat without executing the request again"."""
-    session = three.ask("POST", "/sessions").json()["session"]
-    first = three.ask("POST", "/kv/l/append", {"element": 1}, f"{session}:1")
-    assert three.ask("POST", "/kv/l/append", {"element": 1}, f"{session}:1").json() == first.json()
+    session = three.request("POST", "/sessions").json()["session"]
+    first = three.request("POST", "/kv/l/append", {"element": 1}, f"{session}:1")
+    assert three.request("POST", "/kv/l/append", {"element": 1}, f"{session}:1").json() == first.json()
     three.leader().kill()
-    assert three.ask("POST", "/kv/l/append", {"element": 1}, f"{session}:1").json() == first.json()
-    assert three.ask("GET", "/kv/l").json()["value"] == [1]
-    three.ask("POST", "/kv/l/append", {"element": 2}, f"{session}:2")
-    assert code_of(three.ask("POST", "/kv/l/append", {"element": 1}, f"{session}:1")) == (409, "sequence-passed", False)
+    assert three.request("POST", "/kv/l/append", {"element": 1}, f"{session}:1").json() == first.json()
+    assert three.request("GET", "/kv/l").json()["value"] == [1]
+    three.request("POST", "/kv/l/append", {"element": 2}, f"{session}:2")
+    assert code_of(three.request("POST", "/kv/l/append", {"element": 1}, f"{session}:1")) == (
+        409,
+        "sequence-passed",
+        False,
+    )
 
 
 def test_an_idempotency_key_is_for_one_request(steady: real.Nodes) -> None:
-    session = steady.ask("POST", "/sessions").json()["session"]
-    assert steady.ask("PUT", "/kv/once", {"value": 1}, f"{session}:1").status_code == 200
+    session = steady.request("POST", "/sessions").json()["session"]
+    assert steady.request("PUT", "/kv/once", {"value": 1}, f"{session}:1").status_code == 200
     batch = {"operations": [{"op": "get", "key": "once"}]}
     for path, body in (("/kv/once/append", {"element": 1}), ("/batch", batch)):
-        assert code_of(steady.ask("POST", path, body, f"{session}:1")) == (409, "sequence-reused", True)
-    assert steady.ask("GET", "/kv/once").json()["value"] == 1
+        assert code_of(steady.request("POST", path, body, f"{session}:1")) == (409, "sequence-reused", True)
+    assert steady.request("GET", "/kv/once").json()["value"] == 1
 
 
 def test_a_write_of_an_unknown_session_is_refused(steady: real.Nodes) -> None:
-    assert code_of(steady.ask("PUT", "/kv/never", {"value": 1}, "s999999:1")) == (409, "unknown-session", False)
-    assert code_of(steady.ask("GET", "/kv/never")) == (404, "key-not-found", True)
+    assert code_of(steady.request("PUT", "/kv/never", {"value": 1}, "s999999:1")) == (409, "unknown-session", False)
+    assert code_of(steady.request("GET", "/kv/never")) == (404, "key-not-found", True)
 
 
 def test_a_write_without_a_majority_ends_unknown(tmp_path: Path) -> None:
@@ -244,7 +248,7 @@ def test_a_write_without_a_majority_ends_unknown(tmp_path: Path) -> None:
         for node in cluster:
             node.signal(signal.SIGCONT)
         # It was neither lost nor refused: the followers had only been slow.
-        assert cluster.ask("GET", "/kv/a").json()["value"] == 1
+        assert cluster.request("GET", "/kv/a").json()["value"] == 1
 
 
 def test_without_a_leader_the_refusal_is_definite(tmp_path: Path) -> None:
@@ -462,8 +466,8 @@ def test_a_strangers_frames_are_dropped_and_counted(steady: real.Nodes, data: by
             while connection.recv(1000):
                 pass
     real.eventually(lambda: True if node.metric(sample) == before + 1 else None, f"{reason} is counted once")
-    assert steady.ask("PUT", "/kv/frames", {"value": 1}).status_code == 200
-    assert not any(one.ended() for one in steady)
+    assert steady.request("PUT", "/kv/frames", {"value": 1}).status_code == 200
+    assert not any(one.has_exited() for one in steady)
 
 
 def test_strangers_who_say_nothing_do_not_keep_peers_out(steady: real.Nodes) -> None:
@@ -472,10 +476,10 @@ def test_strangers_who_say_nothing_do_not_keep_peers_out(steady: real.Nodes) -> 
     with contextlib.ExitStack() as stack:
         silent = [
             stack.enter_context(socket.create_connection(address, timeout=real.PATIENCE_SECONDS))
-            for _ in range(ACCEPTED_LIMIT + 10)
+            for _ in range(MAX_ANONYMOUS_CONNECTIONS + 10)
         ]
         assert silent[0].recv(1) == b""  # closed to make room for the later ones
-        assert steady.ask("PUT", "/kv/silence", {"value": 1}).status_code == 200
+        assert steady.request("PUT", "/kv/silence", {"value": 1}).status_code == 200
         assert real.HTTP.get(node.url + "/kv/silence").json()["value"] == 1
 
 
@@ -497,15 +501,15 @@ def test_the_first_event_is_ready_and_sigterm_ends_with_0(alone: real.Node) -> N
 
 def test_a_torn_tail_is_cut_and_told(alone: real.Node) -> None:
     alone.start().kill()
-    path = alone.directory / "data" / SEGMENT_NAME
+    path = alone.directory / "data" / FIRST_SEGMENT_NAME
     size = path.stat().st_size
     with path.open("ab") as file:
         file.write(b"half a rec")
     alone.start()
-    assert alone.kinds()[alone.kinds().index("torn-tail") - 1] == "ready"
+    assert alone.event_kinds()[alone.event_kinds().index("torn-tail") - 1] == "ready"
     (torn,) = (event for event in alone.events() if event["kind"] == "torn-tail")
     assert (torn["offset"], torn["lost"]) == (size, 10)
-    assert f"cut 10 bytes of a record that was never finished, at byte {size}" in alone.errors()
+    assert f"cut 10 bytes of a record that was never finished, at byte {size}" in alone.read_stderr()
 
 
 def test_damage_stops_the_node_with_5_and_names_the_byte(alone: real.Node) -> None:
@@ -515,14 +519,14 @@ def test_damage_stops_the_node_with_5_and_names_the_byte(alone: real.Node) -> No
             lambda: real.HTTP.put(alone.url + "/kv/a", json={"value": 1}).status_code == 200 or None, "a write"
         )
     alone.kill()
-    path = alone.directory / "data" / SEGMENT_NAME
+    path = alone.directory / "data" / FIRST_SEGMENT_NAME
     data = bytearray(path.read_bytes())
     data[len(data) // 2] ^= 1
     path.write_bytes(data)
     alone.start()
     assert alone.wait() == 5
-    assert "is damaged at byte" in alone.errors().splitlines()[-1]
-    assert "Traceback" not in alone.errors()
+    assert "is damaged at byte" in alone.read_stderr().splitlines()[-1]
+    assert "Traceback" not in alone.read_stderr()
 
 
 def test_a_disk_that_fails_stops_the_node_with_5_and_nothing_is_acknowledged(alone: real.Node) -> None:
@@ -532,7 +536,7 @@ def test_a_disk_that_fails_stops_the_node_with_5_and_nothing_is_acknowledged(alo
     # So big that the log's file reaches the limit before those of events and messages do.
     real.HTTP.put(alone.url + "/kv/big", json={"value": "x" * 500_000})
     assert alone.process is not None
-    size = (alone.directory / "data" / SEGMENT_NAME).stat().st_size
+    size = (alone.directory / "data" / FIRST_SEGMENT_NAME).stat().st_size
     resource.prlimit(alone.process.pid, resource.RLIMIT_FSIZE, (size, size))
     with pytest.raises(httpx.TransportError):
         real.HTTP.put(alone.url + "/kv/a", json={"value": 2})
@@ -542,7 +546,7 @@ def test_a_disk_that_fails_stops_the_node_with_5_and_nothing_is_acknowledged(alo
     with pytest.raises(httpx.TransportError):
         real.HTTP.put(alone.url + "/kv/a", json={"value": 3})
     assert alone.wait() == 5
-    assert "the disk failed: [Errno 27] File too large" in alone.errors()
+    assert "the disk failed: [Errno 27] File too large" in alone.read_stderr()
     alone.start()
     read = real.eventually(lambda: real.HTTP.get(alone.url + "/kv/a").json().get("value"), "a read")
     assert read == 1
@@ -552,15 +556,15 @@ def test_a_directory_of_another_node_is_refused_with_2(alone: real.Node) -> None
     alone.start().kill()
     alone.start("--cluster", "other")
     assert alone.wait() == 2
-    assert "belongs to node 'n1' of cluster 'test'" in alone.errors().splitlines()[-1]
+    assert "belongs to node 'n1' of cluster 'test'" in alone.read_stderr().splitlines()[-1]
 
 
 def test_a_port_in_use_is_one_sentence_and_4(alone: real.Node) -> None:
     with socket.create_server(alone.address):
         alone.start()
         assert alone.wait() == 4
-    assert "cannot listen" in alone.errors().splitlines()[-1]
-    assert "Traceback" not in alone.errors()
+    assert "cannot listen" in alone.read_stderr().splitlines()[-1]
+    assert "Traceback" not in alone.read_stderr()
 
 
 def run_node(*arguments: str) -> subprocess.CompletedProcess[str]:

@@ -31,7 +31,7 @@ from splitbrain.raftnode.messages import (
     SnapshotReady,
 )
 from splitbrain.raftnode.records import DamagedError, StorageError
-from splitbrain.raftnode.snapshot_content import LAST, MORE, ContentError, content, parts
+from splitbrain.raftnode.snapshot_content import LAST, MORE, ContentError, decode_parts, encode_parts
 from splitbrain.raftnode.snapshot_file import read_snapshot
 from splitbrain.raftnode.storage import DURABLE, Recovered, WriteAheadLog, open_log
 from splitbrain.raftnode.wire import encode
@@ -126,13 +126,13 @@ class Counted(SimulatedFiles):
 
 def test_a_snapshot_is_synced_while_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its own and that of a leader: else the log would have to wait for all of it together."""
-    monkeypatch.setattr(snapshot_file, "SYNCED_BYTES", 1000)
+    monkeypatch.setattr(snapshot_file, "SYNC_INTERVAL_BYTES", 1000)
     data = {f"k{number:03}": "x" * 90 for number in range(300)}
     files = Counted()
     log, _ = opened(files)
     (taken,) = (event for event in log.snapshots.save(SaveSnapshot(base(1), CONFIGURED, data, {}), 100) if event)
     assert isinstance(taken, SnapshotReady)
-    frames = tuple(parts(data, {}, 100))
+    frames = tuple(encode_parts(data, {}, 100))
     assert any(log.snapshots.keep(KeepSnapshot(taken.snapshot, frames)))
     assert files.most < 1500
 
@@ -217,30 +217,30 @@ SESSIONS = st.dictionaries(
 def test_any_state_comes_back_from_its_parts(
     data: dict[str, Any], sessions: dict[str, Any], size: int, longest: int
 ) -> None:
-    made = list(parts(data, sessions, size, longest))
+    made = list(encode_parts(data, sessions, size, longest))
     assert all(len(part) <= longest + CUT_HEAD for part in made)
-    assert (dict(content(made)[0]), content(made)[1]) == (data, sessions)
-    assert list(content(made)[1]) == list(sessions), "who goes first when the table is full is part of the state"
+    assert (dict(decode_parts(made)[0]), decode_parts(made)[1]) == (data, sessions)
+    assert list(decode_parts(made)[1]) == list(sessions), "who goes first when the table is full is part of the state"
 
 
 def test_no_part_is_too_long_for_a_frame_and_none_of_a_large_value_may_be_missing() -> None:
     """A list grows by appends, and an answer by a batch of reads, to far more than any request may have."""
     value = ["x" * 1_000_000] * 10
-    made = list(parts({"a": 1, "large": value, "z": 2}, {"s1": (1, "ok", value, 9, 7)}, 10_000))
+    made = list(encode_parts({"a": 1, "large": value, "z": 2}, {"s1": (1, "ok", value, 9, 7)}, 10_000))
     for part in made:
         encode(InstallSnapshot(1, "n1", Snapshot(base(9), CONFIGURED, len(made), 0, ""), 0, part))
-    assert dict(content(made)[0]) == {"a": 1, "large": value, "z": 2}
+    assert dict(decode_parts(made)[0]) == {"a": 1, "large": value, "z": 2}
     cut = [place for place, part in enumerate(made) if part[1] in {MORE, LAST}]
     assert len(cut) == 20
     for missing in cut:
         with pytest.raises(ContentError):
-            content(made[:missing] + made[missing + 1 :])
+            decode_parts(made[:missing] + made[missing + 1 :])
 
 
 @given(st.binary(max_size=80))
 def test_any_bytes_are_a_part_or_refused(data: bytes) -> None:
     try:
-        content([data])
+        decode_parts([data])
     except ContentError:
         return
 
@@ -251,14 +251,14 @@ def test_a_part_that_has_rotted_is_not_sent() -> None:
     log, _ = opened(files)
     (saved,) = filter(None, log.snapshots.save(SaveSnapshot(base(3), CONFIGURED, {"a": 1, "b": 2}, {}), 1))
     assert isinstance(saved, SnapshotReady)
-    parts_sent = [log.snapshots.part(saved.snapshot.id, number) for number in range(saved.snapshot.frames)]
-    assert dict(content(part for part in parts_sent if part)[0]) == {"a": 1, "b": 2}
+    parts_sent = [log.snapshots.read_part(saved.snapshot.id, number) for number in range(saved.snapshot.frames)]
+    assert dict(decode_parts(part for part in parts_sent if part)[0]) == {"a": 1, "b": 2}
     (name,) = (name for name in files.names("data") if name.endswith(".snap"))
     place = files.read(f"data/{name}").index(parts_sent[1] or b"")
     files.rot(Random(1), f"data/{name}", place, place + 1)
-    assert log.snapshots.part(saved.snapshot.id, 0) == parts_sent[0]
+    assert log.snapshots.read_part(saved.snapshot.id, 0) == parts_sent[0]
     with pytest.raises(DamagedError, match=f"damaged at byte {place}"):
-        log.snapshots.part(saved.snapshot.id, 1)
+        log.snapshots.read_part(saved.snapshot.id, 1)
 
 
 def test_a_snapshot_that_is_durable_before_the_log_brings_its_term() -> None:
@@ -285,7 +285,7 @@ def test_a_snapshot_that_was_changed_anywhere_is_refused(
     assert isinstance(saved, SnapshotReady)
     (name,) = (name for name in files.names("data") if name.endswith(".snap"))
     written = files.read(f"data/{name}")
-    loaded, places = read_snapshot(memoryview(written), name, "c", DURABLE.intact)
+    loaded, places = read_snapshot(memoryview(written), name, "c", DURABLE.is_intact)
     assert (loaded.snapshot, dict(loaded.data), loaded.sessions) == (saved.snapshot, data, sessions)
     sent = tuple(written[start : start + size] for start, size in places)
     follower, _ = opened(SimulatedFiles())
@@ -298,4 +298,4 @@ def test_a_snapshot_that_was_changed_anywhere_is_refused(
     changed = written[:start] + draw.draw(st.binary(max_size=30)) + written[end:]
     if changed != written:
         with pytest.raises(StorageError):
-            read_snapshot(memoryview(changed), name, "c", DURABLE.intact)
+            read_snapshot(memoryview(changed), name, "c", DURABLE.is_intact)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meeting_watch import MeetingWatch
+from meeting_watch import LazyInvariantWatch
 from memory_cluster import MemoryCluster
 
 from splitbrain.raftnode.messages import KeepSnapshot, Limits, Put, SnapshotWanted
@@ -13,14 +13,14 @@ NODES = ("n1", "n2", "n3")
 
 def installing(limits: Limits) -> MemoryCluster:
     """n3 has all of its leader's snapshot, up to index 7, and still writes it; n2 has all entries, and knows of six as committed."""
-    cluster = MemoryCluster(NODES, limits, watcher=MeetingWatch())
+    cluster = MemoryCluster(NODES, limits, watcher=LazyInvariantWatch())
     cluster.elect("n1")
     cluster.isolate("n3")
     for number in range(5):
-        cluster.ask("n1", Put(f"k{number}", number))
+        cluster.submit("n1", Put(f"k{number}", number))
         cluster.deliver_all()
-    cluster.beat("n1")
-    cluster.ask("n1", Put("k5", 5))
+    cluster.heartbeat("n1")
+    cluster.submit("n1", Put("k5", 5))
     cluster.deliver_all(only_to=["n2"])
     cluster.deliver_all(only_to=["n1"])
     cluster.drop("n1", "n2")  # it would tell of the last commit

@@ -111,7 +111,7 @@ def test_commands_with_long_answers_are_applied_in_parts(monkeypatch: pytest.Mon
     """A short entry can ask for a long value, and its client is sent that."""
     monkeypatch.setattr(replication, "MOST_ANSWERED", 100)
     cluster = three(meter := Meter())
-    cluster.ask("n1", Put("k", "x" * 60))
+    cluster.submit("n1", Put("k", "x" * 60))
     cluster.deliver_all()
     before = cluster.nodes["n1"].core.applied
     commands = (Cas("k", None, 1), Batch((Get("k"),)), Cas("k", None, 1), Cas("k", None, 1), Put("k", 1))
@@ -126,9 +126,9 @@ def test_commands_with_long_answers_are_applied_in_parts(monkeypatch: pytest.Mon
 @pytest.mark.parametrize("node", ["n1", "n2"])
 def test_many_reads_of_a_long_value_are_answered_in_parts(node: str, stale: bool) -> None:  # noqa: FBT001
     cluster = three(meter := Meter())
-    cluster.ask("n1", Put("k", "x" * PAGE_BYTES))
+    cluster.submit("n1", Put("k", "x" * PAGE_BYTES))
     cluster.deliver_all()
-    cluster.beat("n1")
+    cluster.heartbeat("n1")
     meter.answers.clear()
     reads = tuple(Request(100 + number, Read("k", stale=stale)) for number in range(SCANS_PER_STEP + 1))
     cluster.step(node, Arrived(requests=reads))

@@ -15,14 +15,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from splitbrain.raftnode.disk import DiskThread
 from splitbrain.raftnode.files import LocalFiles
 from splitbrain.raftnode.messages import Append, Entry, HardState, Identity, Noop, Persist, Put
 from splitbrain.raftnode.storage import (
     DURABLE,
+    FIRST_SEGMENT_NAME,
     MAGIC,
     NO_RECORD,
-    SEGMENT_NAME,
     DamagedError,
     ForeignError,
     Recovered,
@@ -31,6 +30,7 @@ from splitbrain.raftnode.storage import (
     encode_record,
     open_log,
 )
+from splitbrain.raftnode.storage_threads import LogWriterThread
 
 
 class UnlockedFiles(LocalFiles):
@@ -74,7 +74,7 @@ STATES: list[tuple[HardState, tuple[Entry, ...]]] = [
 def written(directory: Path) -> list[int]:
     """Writes all batches; returns the size of the file after each, the header's first."""
     log, _ = opened(directory)
-    path = directory / SEGMENT_NAME
+    path = directory / FIRST_SEGMENT_NAME
     sizes = [path.stat().st_size]
     for batch in BATCHES:
         log.write(batch)
@@ -99,7 +99,7 @@ def test_what_was_written_comes_back(tmp_path: Path) -> None:
     """Cuts and the entries that replace what was cut included: "later record wins"."""
     sizes = written(tmp_path)
     for size, expected in zip(reversed(sizes), reversed(STATES), strict=True):
-        os.truncate(tmp_path / SEGMENT_NAME, size)
+        os.truncate(tmp_path / FIRST_SEGMENT_NAME, size)
         found = recovered(tmp_path)
         assert state(found) == expected
         assert found.torn is None
@@ -112,7 +112,7 @@ def test_every_cut_of_the_last_record_is_a_torn_tail_and_appends_after_it_recove
     The planted bug "appends-after-torn-tail" of the catalogue: a tail that is skipped but not cut hides what follows.
     """
     sizes = written(tmp_path)
-    path = tmp_path / SEGMENT_NAME
+    path = tmp_path / FIRST_SEGMENT_NAME
     whole = path.read_bytes()
     for size in range(sizes[last - 1] + 1, sizes[last]):
         path.write_bytes(whole[:size])
@@ -132,7 +132,7 @@ def test_every_cut_of_the_last_record_is_a_torn_tail_and_appends_after_it_recove
 def test_the_last_record_torn_by_sectors_in_any_order(tmp_path: Path) -> None:
     """A disk may store any part of the last write: zeros from any byte on, or before any byte, are a torn tail too."""
     sizes = written(tmp_path)
-    path = tmp_path / SEGMENT_NAME
+    path = tmp_path / FIRST_SEGMENT_NAME
     whole = path.read_bytes()
     start, end = sizes[-2], sizes[-1]
     for middle in range(start, end):
@@ -151,7 +151,7 @@ def test_the_last_record_torn_by_sectors_in_any_order(tmp_path: Path) -> None:
 @pytest.mark.parametrize("zeros", [1, 7, 8, 9, 4096])
 def test_zeros_behind_a_whole_log_are_cut(tmp_path: Path, zeros: int) -> None:
     sizes = written(tmp_path)
-    with (tmp_path / SEGMENT_NAME).open("ab") as file:
+    with (tmp_path / FIRST_SEGMENT_NAME).open("ab") as file:
         file.write(bytes(zeros))
     found = recovered(tmp_path)
     assert state(found) == STATES[-1]
@@ -161,7 +161,7 @@ def test_zeros_behind_a_whole_log_are_cut(tmp_path: Path, zeros: int) -> None:
 
 def test_every_flipped_bit_of_the_last_record_is_a_torn_tail(tmp_path: Path) -> None:
     sizes = written(tmp_path)
-    path = tmp_path / SEGMENT_NAME
+    path = tmp_path / FIRST_SEGMENT_NAME
     whole = path.read_bytes()
     for byte in range(sizes[-2], sizes[-1]):
         for bit in range(8):
@@ -174,7 +174,7 @@ def test_every_flipped_bit_of_the_last_record_is_a_torn_tail(tmp_path: Path) -> 
 def test_every_flipped_bit_before_the_last_record_stops_the_node_and_names_the_byte(tmp_path: Path) -> None:
     """The catalogue's damage-read-as-end: cutting in the middle would lose what was promised."""
     sizes = written(tmp_path)
-    path = tmp_path / SEGMENT_NAME
+    path = tmp_path / FIRST_SEGMENT_NAME
     whole = path.read_bytes()
     for byte in range(sizes[-2]):
         damaged_record = max((size for size in sizes if size <= byte), default=0)
@@ -189,7 +189,7 @@ def test_every_flipped_bit_before_the_last_record_stops_the_node_and_names_the_b
 def test_a_zeroed_stretch_in_the_middle_stops_the_node(tmp_path: Path) -> None:
     """Length, checksum and payload of a record are gone together; one record behind it is enough to know."""
     sizes = written(tmp_path)
-    path = tmp_path / SEGMENT_NAME
+    path = tmp_path / FIRST_SEGMENT_NAME
     whole = path.read_bytes()
     for start, end in itertools.pairwise(sizes[:-1]):
         path.write_bytes(whole[:start] + bytes(end - start) + whole[end:])
@@ -200,7 +200,7 @@ def test_a_zeroed_stretch_in_the_middle_stops_the_node(tmp_path: Path) -> None:
 def test_a_record_that_does_not_continue_the_one_before_cannot_pass(tmp_path: Path) -> None:
     """Checksums are chained: a whole record of another place, or a record that is missing whole, is damage."""
     sizes = written(tmp_path)
-    path = tmp_path / SEGMENT_NAME
+    path = tmp_path / FIRST_SEGMENT_NAME
     whole = path.read_bytes()
     stale, _ = encode_record(12345, encode_batch(BATCHES[1]))
     path.write_bytes(whole + stale)
@@ -225,7 +225,7 @@ def test_what_a_client_writes_cannot_pass_for_damage(tmp_path: Path, salt: int) 
     log, _ = open_log(*arguments, salt=salt)
     log.write([Persist(1, HardState(1, ""), 1, (Entry(1, Put("k", looks_like_a_record() + "and more")),))])
     log.close()
-    path = tmp_path / SEGMENT_NAME
+    path = tmp_path / FIRST_SEGMENT_NAME
     path.write_bytes(path.read_bytes()[:-5])
     if salt:
         assert open_log(*arguments)[1].torn is not None
@@ -246,9 +246,9 @@ def test_a_large_write_that_was_cut_short_is_looked_through_at_once(tmp_path: Pa
     log, _ = opened(tmp_path)
     log.write([Persist(1, HardState(1, ""), 1, tuple(entry(1, [100.0] * 1000) for _ in range(300)))])
     log.close()
-    path = tmp_path / SEGMENT_NAME
+    path = tmp_path / FIRST_SEGMENT_NAME
     path.write_bytes(path.read_bytes()[:-4096])
-    _, found = open_log(UnlockedFiles(), str(tmp_path), "n1", "c", replace(DURABLE, intact=intact))
+    _, found = open_log(UnlockedFiles(), str(tmp_path), "n1", "c", replace(DURABLE, is_intact=intact))
     assert found.torn is not None
     assert found.torn.lost > 2_000_000
     assert looked < 1000
@@ -261,7 +261,7 @@ def test_any_tail_of_any_length_is_cut_back_to_a_whole_prefix(
 ) -> None:
     directory = tmp_path_factory.mktemp("log")
     sizes = written(directory)
-    path = directory / SEGMENT_NAME
+    path = directory / FIRST_SEGMENT_NAME
     kept = data.draw(st.integers(0, len(BATCHES)))
     garbage = data.draw(st.binary(min_size=1, max_size=200))
     path.write_bytes(path.read_bytes()[: sizes[kept]] + garbage)
@@ -299,7 +299,7 @@ def test_the_directory_of_another_node_or_cluster_is_refused(tmp_path: Path, nod
 
 def test_another_format_is_refused(tmp_path: Path) -> None:
     written(tmp_path)
-    path = tmp_path / SEGMENT_NAME
+    path = tmp_path / FIRST_SEGMENT_NAME
     payload = msgspec.msgpack.encode({"format": 1, "node": "n1", "cluster": "c"})
     header, _ = encode_record(NO_RECORD, payload)
     path.write_bytes(MAGIC + header)
@@ -309,13 +309,13 @@ def test_another_format_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("content", [b"", b"RAFT", b"something else entirely, and longer than a header"])
 def test_a_file_that_is_no_log_is_damage(tmp_path: Path, content: bytes) -> None:
-    (tmp_path / SEGMENT_NAME).write_bytes(content)
+    (tmp_path / FIRST_SEGMENT_NAME).write_bytes(content)
     with pytest.raises(DamagedError, match="damaged at byte 0"):
         opened(tmp_path)
 
 
 def test_a_crash_before_the_file_got_its_name_leaves_nothing_behind(tmp_path: Path) -> None:
-    (tmp_path / f"{SEGMENT_NAME}.new").write_bytes(MAGIC[:5])
+    (tmp_path / f"{FIRST_SEGMENT_NAME}.new").write_bytes(MAGIC[:5])
     assert state(recovered(tmp_path)) == STATES[0]
 
 
@@ -336,7 +336,7 @@ def test_a_gap_in_the_log_is_damage(tmp_path: Path) -> None:
 
 def test_the_recovered_hard_state_is_a_decision_that_a_build_can_replace(tmp_path: Path) -> None:
     written(tmp_path)
-    forgetful = replace(DURABLE, hard_state=lambda _last: HardState(0, ""))
+    forgetful = replace(DURABLE, recover_hard_state=lambda _last: HardState(0, ""))
     log, found = open_log(UnlockedFiles(), str(tmp_path), "n1", "c", forgetful)
     log.close()
     assert found.hard_state == HardState(0, "")
@@ -382,7 +382,7 @@ def test_a_new_log_has_its_name_only_when_its_header_is_durable(tmp_path: Path) 
 
 def test_a_torn_tail_is_cut_durably_before_anything_is_appended(tmp_path: Path) -> None:
     written(tmp_path)
-    with (tmp_path / SEGMENT_NAME).open("ab") as file:
+    with (tmp_path / FIRST_SEGMENT_NAME).open("ab") as file:
         file.write(b"torn")
     files = RecordingFiles()
     log, _ = open_log(files, str(tmp_path), "n1", "c", DURABLE)
@@ -415,7 +415,7 @@ def test_all_that_waits_for_the_disk_goes_in_one_write_and_one_sync(tmp_path: Pa
     log, _ = open_log(files, str(tmp_path), "n1", "c", DURABLE)
     files.done.clear()
     outcomes = Outcomes()
-    disk = DiskThread(log, outcomes.durable.append, outcomes.failures.append)
+    disk = LogWriterThread(log, outcomes.durable.append, outcomes.failures.append)
     for batch in BATCHES:
         for persist in batch:
             disk.put(persist)
@@ -444,7 +444,7 @@ def test_a_failed_sync_is_final(tmp_path: Path) -> None:
     files.done.clear()
     files.failing = "sync"
     outcomes = Outcomes()
-    disk = DiskThread(log, outcomes.durable.append, outcomes.failures.append)
+    disk = LogWriterThread(log, outcomes.durable.append, outcomes.failures.append)
     disk.put(BATCHES[0][0])
     disk.start()
     disk.stop(10)

@@ -23,7 +23,7 @@ from splitbrain.raftnode.messages import (
     Register,
     Request,
 )
-from splitbrain.raftnode.trace import MOST_STEPS, Life, watch, with_trace
+from splitbrain.raftnode.trace import MOST_STEPS, RequestTrace, add_trace_to_body, record_step
 from tests.raftnode import nodes as real
 
 Told = list[tuple[Any, ...]]
@@ -33,10 +33,10 @@ class Tracer(Watcher):
     """Writes down the lives of the requests that a test asks for, as the shell does."""
 
     def __init__(self) -> None:
-        self.lives: dict[str, list[Life]] = {}
+        self.lives: dict[str, list[RequestTrace]] = {}
 
     def after(self, node: Node, event: Event, effects: list[Effect]) -> None:
-        watch(self.lives.get(node.id, ()), node.core, event, effects, node.clock.now())
+        record_step(self.lives.get(node.id, ()), node.core, event, effects, node.clock.now())
 
 
 def traced(ids: tuple[str, ...] = ("n1", "n2", "n3")) -> tuple[MemoryCluster, Tracer]:
@@ -47,14 +47,16 @@ def traced(ids: tuple[str, ...] = ("n1", "n2", "n3")) -> tuple[MemoryCluster, Tr
     return cluster, tracer
 
 
-def ask(cluster: MemoryCluster, tracer: Tracer, node: str, what: Read | Command, who: Identity | None = None) -> Life:
-    life = Life(node, Request(cluster.last_token + 1, what, who), cluster.now)
+def ask(
+    cluster: MemoryCluster, tracer: Tracer, node: str, what: Read | Command, who: Identity | None = None
+) -> RequestTrace:
+    life = RequestTrace(node, Request(cluster.last_token + 1, what, who), cluster.now)
     tracer.lives.setdefault(node, []).append(life)
-    cluster.ask(node, what, who)
+    cluster.submit(node, what, who)
     return life
 
 
-def told(life: Life) -> Told:
+def told(life: RequestTrace) -> Told:
     """Each step with its node and whatever else it says, but for the time."""
     shown = []
     for step in life.steps:
@@ -90,7 +92,7 @@ def test_a_write_lives_through_the_steps_of_the_post() -> None:
     ]
     assert [step.ns // MILLISECOND for step in life.steps] == [0, 0, 0, 0, 1, 2, 2, 2, 2, 2]
     assert life.steps[6].members == 3
-    assert life.answered(200, cluster.now + MILLISECOND)[-1].ns == 3 * MILLISECOND
+    assert life.finish(200, cluster.now + MILLISECOND)[-1].ns == 3 * MILLISECOND
 
 
 def test_a_write_at_a_follower_says_whom_to_ask() -> None:
@@ -108,12 +110,12 @@ def test_a_write_whose_leader_is_deposed_tells_that_and_that_it_was_cut() -> Non
     cluster.tick("n1")
     assert told(life)[-1] == ("resigned", "n1")
     cluster.elect("n2")
-    cluster.ask("n2", Put("x", 6))
-    cluster.ask("n2", Put("x", 7))
+    cluster.submit("n2", Put("x", 6))
+    cluster.submit("n2", Put("x", 7))
     cluster.deliver_all()
     cluster.heal()
-    cluster.beat("n2")
-    cluster.beat("n2")
+    cluster.heartbeat("n2")
+    cluster.heartbeat("n2")
     assert told(life)[-1] == ("cut", "n1", "2@1")
     assert not {"committed", "applied"} & {step.step for step in life.steps}
 
@@ -121,7 +123,7 @@ def test_a_write_whose_leader_is_deposed_tells_that_and_that_it_was_cut() -> Non
 def test_a_repeat_is_not_executed_again_but_remembered() -> None:
     """Post, 23: the client retries; unique ids make the repeat harmless."""
     cluster, tracer = traced()
-    cluster.ask("n1", Register())
+    cluster.submit("n1", Register())
     cluster.deliver_all()
     first = ask(cluster, tracer, "n1", Put("x", 5), Identity("s2", 1))
     cluster.deliver_all()
@@ -179,8 +181,8 @@ def test_a_life_is_bounded() -> None:
 
 
 def test_a_trace_stands_behind_the_other_fields_of_an_answer() -> None:
-    life = Life("n1", Request(1, Put("x", 5)), 10)
-    body = msgspec.json.decode(with_trace(b'{"index":7}', life.answered(200, 30)))
+    life = RequestTrace("n1", Request(1, Put("x", 5)), 10)
+    body = msgspec.json.decode(add_trace_to_body(b'{"index":7}', life.finish(200, 30)))
     steps = [{"step": "received", "node": "n1", "ns": 0}, {"step": "answered", "node": "n1", "ns": 20, "status": 200}]
     assert body == {"index": 7, "trace": steps}
 
@@ -193,7 +195,7 @@ def steady(tmp_path_factory: pytest.TempPathFactory) -> Iterator[real.Nodes]:
     cluster = real.Nodes(Path(tmp_path_factory.mktemp("traced")), 3)
     with contextlib.closing(cluster):
         cluster.start()
-        cluster.ask("PUT", "/kv/x", {"value": 1})
+        cluster.request("PUT", "/kv/x", {"value": 1})
         for node in cluster:  # each has been heard by the leader
             real.eventually(lambda at=node: real.HTTP.get(at.url + "/kv/x").json().get("value"), "a read at each")  # type: ignore[misc]
         yield cluster
@@ -201,7 +203,7 @@ def steady(tmp_path_factory: pytest.TempPathFactory) -> Iterator[real.Nodes]:
 
 def test_the_answer_of_a_real_node_tells_the_life_of_its_request(steady: real.Nodes) -> None:
     """Each step of the request's life has a monotonic time."""
-    body = steady.ask("PUT", "/kv/x?trace=true", {"value": 5}).json()
+    body = steady.request("PUT", "/kv/x?trace=true", {"value": 5}).json()
     leader = steady.leader().name
     trace = body["trace"]
     assert trace[0] == {"step": "received", "node": leader, "ns": 0}
@@ -219,7 +221,7 @@ def test_the_answer_of_a_real_node_tells_the_life_of_its_request(steady: real.No
 
 
 def test_reads_and_refusals_tell_theirs_too_and_nobody_else_does(steady: real.Nodes) -> None:
-    steady.ask("PUT", "/kv/y", {"value": 5})
+    steady.request("PUT", "/kv/y", {"value": 5})
     (follower, *_) = steady.followers()
     read = real.HTTP.get(follower.url + "/kv/y?trace=true&consistency=linearizable").json()
     assert [step["step"] for step in read["trace"]] == ["received", "asked", "read-index", "applied", "answered"]
@@ -227,4 +229,4 @@ def test_reads_and_refusals_tell_theirs_too_and_nobody_else_does(steady: real.No
     assert refused.headers["location"].endswith("/kv/y?trace=true")
     assert [step["step"] for step in refused.json()["trace"]] == ["received", "redirected", "answered"]
     assert "trace" not in real.HTTP.get(follower.url + "/kv/y").json()
-    assert "trace" not in steady.ask("PUT", "/kv/y?trace=false", {"value": 5}).json()
+    assert "trace" not in steady.request("PUT", "/kv/y?trace=false", {"value": 5}).json()

@@ -128,7 +128,7 @@ def large(tmp_path: Path) -> Iterator[real.Nodes]:
 
 def has_snapshot(node: real.Node) -> bool | None:
     """Whether its newest snapshot was taken since it was started last."""
-    kinds = node.kinds()
+    kinds = node.event_kinds()
     return "snapshot-taken" in kinds[len(kinds) - kinds[::-1].index("started") :] or None
 
 
@@ -140,20 +140,20 @@ def test_a_follower_that_lags_gets_a_snapshot_whose_values_are_larger_than_a_fra
         away.kill()
         element = "x" * 1_000_000
         for _ in range(10):
-            assert nodes.ask("POST", "/kv/large/append", {"element": element}).status_code == 200
-        nodes.ask("PUT", "/kv/value", {"value": element})
-        key = nodes.ask("POST", "/sessions").json()["session"] + ":1"
+            assert nodes.request("POST", "/kv/large/append", {"element": element}).status_code == 200
+        nodes.request("PUT", "/kv/value", {"value": element})
+        key = nodes.request("POST", "/sessions").json()["session"] + ":1"
         reads = {"operations": [{"op": "get", "key": "value"}] * 9}
-        answer = nodes.ask("POST", "/batch", reads, key).json()
+        answer = nodes.request("POST", "/batch", reads, key).json()
         with Client({node.name: node.url for node in nodes}) as operator:
             for node in others:
                 operator.snapshot(node.name)
                 real.eventually(partial(has_snapshot, node), "a snapshot")
         away.start()
-        real.eventually(lambda: True if "snapshot-installed" in away.kinds() else None, "the snapshot")
+        real.eventually(lambda: True if "snapshot-installed" in away.event_kinds() else None, "the snapshot")
         assert real.HTTP.get(away.url + "/kv/large?consistency=stale").json()["value"] == [element] * 10
-        assert nodes.ask("POST", "/batch", reads, key).json() == answer
-        assert not any(node.ended() for node in nodes)
+        assert nodes.request("POST", "/batch", reads, key).json() == answer
+        assert not any(node.has_exited() for node in nodes)
 
 
 @pytest.mark.thorough("raftnode")

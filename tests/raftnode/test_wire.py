@@ -71,7 +71,7 @@ def test_messages_survive_any_chopping_of_the_stream(messages: list[Message], cu
         payloads += reader.feed(stream[:size])
         stream = stream[size:]
     assert [wire.decode_message(payload, "n2") for payload in payloads] == messages
-    assert not reader.in_the_middle
+    assert not reader.has_partial_frame
 
 
 def test_every_cut_of_a_frame_is_noticed_as_truncated() -> None:
@@ -80,7 +80,7 @@ def test_every_cut_of_a_frame_is_noticed_as_truncated() -> None:
     for size in range(1, len(frame)):
         reader = FrameReader()
         assert reader.feed(frame[:size]) == []
-        assert reader.in_the_middle
+        assert reader.has_partial_frame
 
 
 def test_a_length_above_the_limit_is_refused_before_anything_is_buffered() -> None:
@@ -177,7 +177,7 @@ def test_entries_that_do_not_fit_into_one_frame_leave_in_several_that_say_the_sa
     message = AppendEntries(5, "n2", 7, 2, entries, 4, 11)
     reader = FrameReader()
     parts: list[AppendEntries] = []
-    for frame in wire.frames(message):
+    for frame in wire.encode_frames(message):
         assert len(frame) <= wire.FRAME_LIMIT + wire.LENGTH_BYTES
         for payload in reader.feed(frame):
             part = wire.decode_message(payload, "n2")

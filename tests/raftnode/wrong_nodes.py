@@ -38,7 +38,7 @@ def _wrong_rules() -> dict[str, dict[str, Callable[..., Any]]]:
 WRONG_RULES = SLOW_RULES | _wrong_rules()
 
 
-def wrong_node(name: str) -> Build:
+def buggy_build(name: str) -> Build:
     """A planted bug by its name, or the node with one of the rules above."""
     if name in BUGS:
         return BUGS[name].build

@@ -7,7 +7,7 @@ import pytest
 
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
-from splitbrain.workloads.mix import Mix
+from splitbrain.workloads.mix import WorkloadMix
 
 KEYED = ("register", "read-write", "append", "pair", "cas")  # others have one object, or name keys in their values
 
@@ -65,7 +65,7 @@ def test_keys_are_retired_so_that_each_stays_checkable(name: str) -> None:
 
 @pytest.mark.parametrize("name", [*KEYED, "g-set", "broadcast", "g-counter", "pn-counter"])
 def test_final_reads_cover_every_key_that_was_used(name: str) -> None:
-    generator = Mix([WORKLOADS[name]], 9)
+    generator = WorkloadMix([WORKLOADS[name]], 9)
     used = {generator.next_op(0, 1).key for _ in range(1500)}  # type: ignore[union-attr]
     final = generator.final_ops()
     assert used <= {op.key for op in final}
@@ -75,7 +75,7 @@ def test_final_reads_cover_every_key_that_was_used(name: str) -> None:
 @pytest.mark.parametrize("name", WORKLOADS)
 def test_a_replay_asks_in_the_end_what_the_run_did(name: str) -> None:
     """It knows all operations, the run only the first of each key."""
-    workload, generator = WORKLOADS[name], Mix([WORKLOADS[name]], 7)
+    workload, generator = WORKLOADS[name], WorkloadMix([WORKLOADS[name]], 7)
     asked = [op for now in range(900) if (op := generator.next_op(now, 1))]
     final = generator.final_ops()
     assert {op.f for op in final} == {workload.final}
@@ -98,14 +98,14 @@ def test_workloads_that_run_together_never_ask_for_the_same_key() -> None:
 
 @pytest.mark.parametrize("name", [name for name, workload in WORKLOADS.items() if workload.kinds == ("txn",)])
 def test_no_final_transaction_is_longer_than_stores_take(name: str) -> None:
-    generator = Mix([WORKLOADS[name]], 7)
+    generator = WorkloadMix([WORKLOADS[name]], 7)
     for now in range(6000):
         generator.next_op(now, 1)
     assert 2 <= max(len(op.value) for op in generator.final_ops()) <= 100
 
 
 def test_transactions_append_unique_elements_to_keys_that_are_retired_and_read_them_all_at_the_end() -> None:
-    generator = Mix([WORKLOADS["txn-list-append"]], 9)
+    generator = WorkloadMix([WORKLOADS["txn-list-append"]], 9)
     steps = [step for now in range(1500) for step in generator.next_op(now, 1).value]  # type: ignore[union-attr]
     elements = [value for f, _, value in steps if f == "append"]
     assert len(elements) == len(set(elements))
@@ -143,7 +143,7 @@ def test_compare_and_set_expects_a_value_that_was_seen_so_that_some_succeed() ->
 
 
 def test_a_mix_asks_both_workloads_on_keys_of_their_own_and_hands_completions_back() -> None:
-    mix = Mix(list(WORKLOADS.values()), 1)
+    mix = WorkloadMix(list(WORKLOADS.values()), 1)
     asked = [mix.next_op(now, 1) for now in range(400)]
     keys = {name: {op.key for op in asked if op is not None and op.workload == name} for name in WORKLOADS}
     assert all(keys.values())

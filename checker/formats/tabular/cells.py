@@ -11,7 +11,7 @@ from decimal import Decimal
 from typing import Any
 
 from ...history import FAIL, INFO, INVOKE, OK
-from ..edn import EdnError, read_first
+from ..edn import EdnError, read_first_form
 
 _NOTHING = frozenset({"", "nil", "<nil>", "(nil)", "null", "none"})
 _TRUTH = {"true": True, "false": False}
@@ -37,12 +37,12 @@ class CellError(ValueError):
     """A cell that can't be read for certain; says what would be clear."""
 
 
-def text_of(cell: Any) -> str:
+def normalize_cell(cell: Any) -> str:
     """A cell as plain text in small letters, for words such as names of functions."""
     return "" if cell is None else unicodedata.normalize("NFKC", str(cell)).strip().casefold()
 
 
-def value_of(cell: Any) -> Any:
+def parse_value(cell: Any) -> Any:
     """The value in a cell: a number, a truth value, nothing, a list or map in JSON, Python or EDN, else its text. Raises `CellError`."""
     if isinstance(cell, float) and cell.is_integer():
         return int(cell)  # spreadsheets know no other numbers
@@ -65,21 +65,21 @@ def value_of(cell: Any) -> Any:
         return int(plain.partition(".")[0])
     if _FRACTION.fullmatch(plain):
         return float(plain)
-    if (whole := unshortened(plain)) is not None:
-        return value_of(float(whole))
+    if (whole := parse_scientific(plain)) is not None:
+        return parse_value(float(whole))
     return _composed(text) if text[0] in '[{("#' and len(text) > 1 else text
 
 
-def extra_value_of(cell: Any) -> Any:
+def parse_extra_value(cell: Any) -> Any:
     """Reads a cell of an extra column. An ambiguous cell stays text, because most models never look at it."""
     try:
-        value = value_of(cell)
+        value = parse_value(cell)
     except CellError:
         return cell
     return str(value) if isinstance(value, date | time | timedelta) else value
 
 
-def unshortened(text: str) -> Decimal | None:
+def parse_scientific(text: str) -> Decimal | None:
     """The number that a spreadsheet has written with an exponent; None for any other text. Raises `CellError`."""
     match = _EXPONENT.fullmatch(text)
     if match is None:
@@ -100,32 +100,32 @@ def _composed(text: str) -> Any:
             continue
         return list(value) if isinstance(value, tuple) else value
     try:
-        value, rest = read_first(text)
+        value, rest = read_first_form(text)
     except (EdnError, ValueError, RecursionError):
         return text
     return text if rest.strip() else value
 
 
-def is_ending(cell: Any) -> bool:
+def is_status_word(cell: Any) -> bool:
     """Whether a cell may say how an operation ended, or that it began."""
-    word = text_of(cell).removeprefix(":")
+    word = normalize_cell(cell).removeprefix(":")
     return word in _ENDS or word in _UNCLEAR
 
 
-def says_failure(cell: Any) -> bool:
+def is_failure_word(cell: Any) -> bool:
     """Whether an answer may be none, but say that the operation went wrong."""
-    word = text_of(cell).removeprefix(":")
+    word = normalize_cell(cell).removeprefix(":")
     return word in _UNCLEAR or _ENDS.get(word) in {FAIL, INFO}
 
 
-def event_type_of(word: Any) -> Any:
+def normalize_event_type(word: Any) -> Any:
     """Translates a word such as "call" or "timeout" into the type of an event. Other values are returned unchanged."""
-    return _ENDS.get(text_of(word), word)
+    return _ENDS.get(normalize_cell(word), word)
 
 
-def ending_of(cell: Any) -> str:
+def parse_event_type(cell: Any) -> str:
     """The type of an event: invoke, ok, fail or info. Raises `CellError`."""
-    word = text_of(cell).removeprefix(":")
+    word = normalize_cell(cell).removeprefix(":")
     if word == "true":  # of a column "success"
         return OK
     if word not in _ENDS:

@@ -9,20 +9,36 @@ from functools import lru_cache
 from itertools import chain
 from typing import Any, NamedTuple, TypeVar
 
-from ...history import INFO, INVOKE, OK, History, HistoryError, Op, as_event_fields, process_of, split_result
+from ...history import INFO, INVOKE, OK, History, HistoryError, Op, as_event_fields, event_process, split_result
 from ...ignored import Ignored, IgnoredKind
 from ...models.http_statuses import USUAL_STATUSES, status_code
 from ...values import freeze
 from ..http_fields import are_http_statuses, is_status_name
 from ..limits import within_budget
-from ..reading import paired, with_own_keys
-from ..writing import ECHOED
-from .cells import CellError, ending_of, extra_value_of, is_ending, says_failure, text_of, value_of
-from .timestamps import UNITS, Moment, means_never, moment_of, nanoseconds, refuse_separators, thousands_point_example
+from ..reading import flatten_keyed_transaction, pair_events
+from ..writing import ECHOED_FUNCTIONS
+from .cells import (
+    CellError,
+    is_failure_word,
+    is_status_word,
+    normalize_cell,
+    parse_event_type,
+    parse_extra_value,
+    parse_value,
+)
+from .timestamps import (
+    UNITS,
+    Timestamp,
+    means_never,
+    parse_timestamp,
+    refuse_separators,
+    thousands_point_example,
+    to_nanoseconds,
+)
 
 _T = TypeVar("_T")
 _VALUES = ("process", "key", "value", "result", "error")
-MOST_ABOVE = 50
+MAX_HEADER_SEARCH_ROWS = 50
 """So many rows may stand above the names of the columns: titles, and details of an export."""
 
 
@@ -33,29 +49,31 @@ class TableRow(NamedTuple):
     cells: Sequence[Any]
 
 
-def heading_in(rows: Sequence[TableRow]) -> int | None:
+def find_header(rows: Sequence[TableRow]) -> int | None:
     """The place of the row that names the columns; None if there is none."""
-    return next((place for place, row in enumerate(rows[:MOST_ABOVE]) if is_heading(row.cells)), None)
+    return next((place for place, row in enumerate(rows[:MAX_HEADER_SEARCH_ROWS]) if is_header(row.cells)), None)
 
 
-def history_of(rows: Sequence[TableRow], heading_index: int, *, decimal_comma: bool = False) -> History:
+def read_table(rows: Sequence[TableRow], heading_index: int, *, decimal_comma: bool = False) -> History:
     """Reads a table whose columns are named in the given row. Raises `HistoryError`.
 
     `decimal_comma` says that the table probably comes from a locale in which a point separates thousands.
     """
     heading = rows[heading_index].cells
-    width = width_of(heading)
-    body = [_fitted(row, width) for row in within_budget(rows[heading_index + 1 :]) if any(map(text_of, row.cells))]
+    width = header_width(heading)
+    body = [
+        _fitted(row, width) for row in within_budget(rows[heading_index + 1 :]) if any(map(normalize_cell, row.cells))
+    ]
     history = _Table(body, heading[:width], decimal_comma=decimal_comma).history()
-    above = [row.number for row in rows[:heading_index] if any(map(text_of, row.cells))]
+    above = [row.number for row in rows[:heading_index] if any(map(normalize_cell, row.cells))]
     if above:
         history.ignored.insert(0, Ignored(IgnoredKind.LINE, "text above the column names", len(above), above[0]))
     return history
 
 
-def width_of(heading: Sequence[Any]) -> int:
+def header_width(heading: Sequence[Any]) -> int:
     """Returns the number of columns up to the last one that has a name."""
-    return max(number for number, cell in enumerate(heading, 1) if text_of(cell))
+    return max(number for number, cell in enumerate(heading, 1) if normalize_cell(cell))
 
 
 def is_result(name: str) -> bool:
@@ -70,22 +88,27 @@ def is_time(name: str) -> bool:
 
 def is_known(name: str) -> bool:
     """Whether a field or column of this name holds something else than the name of an object."""
-    return _part(name)[0] not in {"", "object"} or text_of(name) in _BESIDE or is_status_name(name)
+    return _part(name)[0] not in {"", "object"} or normalize_cell(name) in _BESIDE or is_status_name(name)
 
 
 def is_row(event: Mapping[str, Any]) -> bool:
     """Whether an object is to be read as a row: it is a whole operation, or an event that calls its type by another name than ours."""
-    if "type" not in event and is_heading(list(event)):
+    if "type" not in event and is_header(list(event)):
         return True
     return event.get("type") != INVOKE and any(_part(name)[0] == "start" for name in event)
 
 
-def rename(event: dict[str, Any]) -> bool:
+def rename_fields(event: dict[str, Any]) -> bool:
     """Gives the fields of an event our names, such as `key` for `register`, and returns whether it renamed any."""
     renamed = False
     for name, ours in _other_names(tuple(name for name, part in event.items() if part is not None)).items():
         # An update's "result": "OK" is a status, which stays an extra field.
-        if ours == "value" and event["type"] != INVOKE and event.get("f") in ECHOED and is_ending(event[name]):
+        if (
+            ours == "value"
+            and event["type"] != INVOKE
+            and event.get("f") in ECHOED_FUNCTIONS
+            and is_status_word(event[name])
+        ):
             continue
         event[ours] = event.pop(name)
         renamed = True
@@ -104,13 +127,13 @@ class ResultFields:
     def apply(self, event: dict[str, Any]) -> dict[str, Any]:
         """Takes the next event, changes it if necessary, and returns it."""
         if event.get("type") == INVOKE:
-            self._arguments[str(process_of(event))] = event.get("value")
+            self._arguments[str(event_process(event))] = event.get("value")
             return event
-        argument = self._arguments.pop(str(process_of(event)), None)
+        argument = self._arguments.pop(str(event_process(event)), None)
         names = _result_names(tuple(event))
         if len(names) == 1 and argument is not None and event.get("value") == argument:
             result = event[names[0]]
-            if not is_ending(result) and (result is not None or str(event.get("f")) not in _QUERIES):
+            if not is_status_word(result) and (result is not None or str(event.get("f")) not in _QUERIES):
                 event["value"] = event.pop(names[0])
         return event
 
@@ -148,7 +171,7 @@ def refuse_nameless_values(events: Sequence[Mapping[str, Any]]) -> None:
             raise HistoryError(f"no {f} has {what}: if {name!r} holds it, name it {ours!r}, otherwise remove it")
 
 
-def of_records(numbered: Iterable[tuple[int, Mapping[str, Any]]]) -> History:
+def read_records(numbered: Iterable[tuple[int, Mapping[str, Any]]]) -> History:
     """The history of objects that are rows, each with its line. Raises `HistoryError`."""
     records = list(numbered)
     heading = list(dict.fromkeys(name for _, record in records for name in record))
@@ -159,7 +182,7 @@ def of_records(numbered: Iterable[tuple[int, Mapping[str, Any]]]) -> History:
 def _fitted(row: TableRow, width: int) -> TableRow:
     """A row with as many cells as there are columns; one with others was cut, or has a separator in a value."""
     cells = [*row.cells]
-    while len(cells) > width and not text_of(cells[-1]):
+    while len(cells) > width and not normalize_cell(cells[-1]):
         cells.pop()
     if len(cells) != width:
         mend = (
@@ -177,7 +200,7 @@ class _Table:
     ) -> None:
         self._rows, self._typed, self._decimal_comma = rows, typed, decimal_comma
         self._columns, self._unused = columns_of(heading, [row.cells for row in rows])
-        self._heading = ", ".join(str(cell) for cell in heading if text_of(cell))
+        self._heading = ", ".join(str(cell) for cell in heading if normalize_cell(cell))
         self._warnings: list[str] = []
         # A result column counts even if all its cells are empty.
         status = self._columns.get("type")
@@ -192,7 +215,7 @@ class _Table:
         ]
 
     def _has_http_statuses(self, column: Column) -> bool:
-        return are_http_statuses(cell for row in self._rows if text_of(cell := row.cells[column.place]))
+        return are_http_statuses(cell for row in self._rows if normalize_cell(cell := row.cells[column.place]))
 
     def _results_are_http_statuses(self) -> bool:
         """Returns whether the result column holds statuses even for reads, whose values are in another column."""
@@ -203,10 +226,12 @@ class _Table:
             codes = {status_code(row.cells[result.place]) for row in self._rows} - {None}
             has_unknown_column = not all(is_known(column.name) for column in self._unused)
             return has_unknown_column and 200 in codes and codes <= USUAL_STATUSES
-        if any(text_of(row.cells[value.place]) == "200" for row in self._rows):
+        if any(normalize_cell(row.cells[value.place]) == "200" for row in self._rows):
             return False
-        reads = (row.cells for row in self._rows if text_of(row.cells[f.place]) in {"get", "read"})
-        return any(text_of(cells[value.place]) and text_of(cells[result.place]) == "200" for cells in reads)
+        reads = (row.cells for row in self._rows if normalize_cell(row.cells[f.place]) in {"get", "read"})
+        return any(
+            normalize_cell(cells[value.place]) and normalize_cell(cells[result.place]) == "200" for cells in reads
+        )
 
     def history(self) -> History:
         """The history, of events if there are invocations among them, else of whole operations."""
@@ -216,10 +241,10 @@ class _Table:
             raise HistoryError(
                 f"no column has the function, such as read or write: name it 'function'. The columns are {self._heading}"
             )
-        endings = self._read("type", ending_of)
+        endings = self._read("type", parse_event_type)
         if INVOKE in endings:
             self._set_aside("start", "end")
-            history = paired(self._events(endings))
+            history = pair_events(self._events(endings))
         else:
             self._set_aside("time")
             history = self._operations(endings)
@@ -236,15 +261,15 @@ class _Table:
         """What is in each row, as in an event; whole operations have no type."""
         names = {column.place: "value" if part == "result" else part for part, column in self._columns.items()}
         names |= {column.place: column.name for column in self._unused}
-        for row, f, ending in zip(self._rows, self._read("f", text_of), endings, strict=True):
-            event = {name: row.cells[place] for place, name in names.items() if text_of(row.cells[place])}
+        for row, f, ending in zip(self._rows, self._read("f", normalize_cell), endings, strict=True):
+            event = {name: row.cells[place] for place, name in names.items() if normalize_cell(row.cells[place])}
             if self._has_results and "result" not in self._columns and f in _QUERIES:
                 event.setdefault("value", None)  # The result column is there, and all results are nil.
             yield {**event, "f": f, "type": ending if INVOKE in endings else None}
 
     def _events(self, endings: Sequence[str | None]) -> Iterator[tuple[int, dict[str, Any]]]:
         parts = dict(zip(_VALUES, self._values(), strict=True))
-        (times,), functions = self._times("time"), self._read("f", text_of)
+        (times,), functions = self._times("time"), self._read("f", normalize_cell)
         has_results = {f for f, result in zip(functions, parts["result"], strict=True) if result is not None}
         if self._has_results:
             has_results |= set(functions) - _QUERIES
@@ -253,7 +278,7 @@ class _Table:
             result, f = event.pop("result"), functions[index]
             if ending != INVOKE and (result is not None or (f is not None and f in has_results)):
                 event["value"] = result
-            event |= {"type": ending, "time": times[index], "value": with_own_keys(event["value"])}
+            event |= {"type": ending, "time": times[index], "value": flatten_keyed_transaction(event["value"])}
             if f:
                 event["f"] = f
             if ending == OK and "time" in self._columns and means_never(row.cells[self._columns["time"].place]):
@@ -269,7 +294,7 @@ class _Table:
                 f"The columns are {self._heading}"
             )
         processes, keys, values, results, errors = self._values()
-        functions, (starts, ends) = self._read("f", text_of), self._times("start", "end")
+        functions, (starts, ends) = self._read("f", normalize_cell), self._times("start", "end")
         has_results = {f for f, result in zip(functions, results, strict=True) if result is not None}
         operations = []
         for index, (row, f) in enumerate(within_budget(zip(self._rows, functions, strict=True))):
@@ -277,10 +302,10 @@ class _Table:
                 raise HistoryError(
                     "an operation without a function: remove rows that are not operations, such as totals", row.number
                 )
-            value, result = with_own_keys(values[index]), with_own_keys(results[index])
+            value, result = flatten_keyed_transaction(values[index]), flatten_keyed_transaction(results[index])
             if f not in has_results and self._value_is_result(f):
                 result = value
-            elif "value" not in self._columns and f in ECHOED and not isinstance(result, bool):
+            elif "value" not in self._columns and f in ECHOED_FUNCTIONS and not isinstance(result, bool):
                 value = result
             kind = self._outcome(row, endings[index], ends[index], result, errors[index])
             start, end = _interval(row, kind, starts[index], ends[index])
@@ -312,9 +337,9 @@ class _Table:
             return status
         if end is None:
             return INFO
-        if any(text_of(row.cells[column.place]) for column in self._http_columns):
+        if any(normalize_cell(row.cells[column.place]) for column in self._http_columns):
             return OK  # `apply_http_statuses` decides
-        if "type" not in self._columns and (error or says_failure(result)):
+        if "type" not in self._columns and (error or is_failure_word(result)):
             evidence = f"the error {error!r}" if error else f"the answer {result!r}"
             raise HistoryError(
                 f"{evidence} may say that the operation failed: add a column 'status' with ok, fail (it certainly did "
@@ -335,7 +360,7 @@ class _Table:
         for column in self._unused:
             cell = row.cells[column.place]
             if not self._typed:
-                cell = extra_value_of(cell)
+                cell = parse_extra_value(cell)
             if cell is not None:
                 extra[column.name] = cell
         return extra or None
@@ -351,7 +376,7 @@ class _Table:
     def _values(self) -> list[Sequence[Any]]:
         """The columns of `_VALUES`."""
         if not self._typed:
-            return [self._read(part, value_of) for part in _VALUES]
+            return [self._read(part, parse_value) for part in _VALUES]
         places = [self._columns[part].place if part in self._columns else None for part in _VALUES]
         return [[None if place is None else row.cells[place] for row in self._rows] for place in places]
 
@@ -364,7 +389,7 @@ class _Table:
         for row in within_budget(self._rows):
             cell = row.cells[column.place]
             try:
-                found.append(read(cell) if text_of(cell) else None)
+                found.append(read(cell) if normalize_cell(cell) else None)
             except CellError as error:
                 raise HistoryError(f"column {column.name!r}: {error}", row.number) from None
         return found
@@ -373,10 +398,10 @@ class _Table:
         """Times in nanoseconds; those of several columns can be compared."""
         units = [column.unit for part in parts if (column := self._columns.get(part)) is not None]
         try:
-            columns = [self._read(part, moment_of if part == "start" else _end_of) for part in parts]
+            columns = [self._read(part, parse_timestamp if part == "start" else _end_of) for part in parts]
             if not self._typed:
                 refuse_separators(chain.from_iterable(columns))
-            times, tick = nanoseconds(columns, units or [None])
+            times, tick = to_nanoseconds(columns, units or [None])
         except CellError as error:
             raise HistoryError(str(error)) from None
         self._warnings += tick.warnings()
@@ -398,8 +423,8 @@ class _Table:
         self._warnings.append(f"{doubt}: a fraction was assumed, which matters only for times in messages")
 
 
-def _end_of(cell: Any) -> Moment | None:
-    return None if means_never(cell) else moment_of(cell)
+def _end_of(cell: Any) -> Timestamp | None:
+    return None if means_never(cell) else parse_timestamp(cell)
 
 
 def _interval(row: TableRow, kind: str, start: int | None, end: int | None) -> tuple[int, int | None]:
@@ -454,7 +479,7 @@ _VALUED = {"write": INVOKE, "put": INVOKE, "read": OK, "get": OK, "dequeue": OK,
 """Functions that are nothing without a value, and the events that bring it."""
 _QUERIES = frozenset({"read", "get", "dequeue", "pop", "poll", "peek", "generate", "drain", "txn"})
 """Functions whose result many tables keep in the value column."""
-_UPDATES = ECHOED | {"set", "increment", "incr", "inc", "decrement", "decr", "dec"}
+_UPDATES = ECHOED_FUNCTIONS | {"set", "increment", "incr", "inc", "decrement", "decr", "dec"}
 """Functions whose value is always the argument."""
 _PLACES = {"invoked": "start", "returned": "end"}
 """The order of events in tables of ours, which have times besides."""
@@ -468,9 +493,9 @@ class Column(NamedTuple):
     unit: int | None = None
 
 
-def is_heading(row: Sequence[Any]) -> bool:
+def is_header(row: Sequence[Any]) -> bool:
     """Whether a row names the columns of a table of operations: three of their parts at least."""
-    return len({_part(str(cell))[0] for cell in row if text_of(cell)} - {""}) > 2
+    return len({_part(str(cell))[0] for cell in row if normalize_cell(cell)} - {""}) > 2
 
 
 def columns_of(heading: Sequence[Any], rows: Sequence[Sequence[Any]]) -> tuple[dict[str, Column], list[Column]]:
@@ -478,12 +503,14 @@ def columns_of(heading: Sequence[Any], rows: Sequence[Sequence[Any]]) -> tuple[d
 
     Raises `HistoryError` where two may hold the same part.
     """
-    names = [str(cell).strip() if text_of(cell) else f"column {number}" for number, cell in enumerate(heading, 1)]
+    names = [
+        str(cell).strip() if normalize_cell(cell) else f"column {number}" for number, cell in enumerate(heading, 1)
+    ]
     if names_places := set(_PLACES) <= set(names):
         names = ["" if re.fullmatch(r"(invoke|return)_(index|time)", name) else name for name in names]
     found: dict[str, list[Column]] = {}
     for place, name in enumerate(names):
-        cells = [row[place] for row in within_budget(rows) if text_of(row[place])]
+        cells = [row[place] for row in within_budget(rows) if normalize_cell(row[place])]
         if name and cells:
             part, unit = _part(name)
             part = _PLACES[name] if names_places and name in _PLACES else _by_content(part, name, cells)
@@ -515,7 +542,7 @@ _WORDS = {"f": "function", "type": "status"}
 @lru_cache(1 << 10)
 def _part(name: Any) -> tuple[str, int | None]:
     """The part of an operation that a name stands for, empty if none, and the unit in it."""
-    plain = unicodedata.normalize("NFKC", text_of(name))
+    plain = unicodedata.normalize("NFKC", normalize_cell(name))
     unit = _UNIT.search(plain)
     compact = re.sub(r"[\W_]", "", plain[: unit.start()] if unit else plain)
     return _PARTS.get(compact, ""), UNITS[unit[1]] if unit else None
@@ -525,6 +552,6 @@ def _by_content(part: str, name: str, cells: Sequence[Any]) -> str:
     """People write the function under "type" and the status under "result": the cells show which it is."""
     if part == "type" and is_status_name(name) and are_http_statuses(cells):
         return ""  # an extra column, which `apply_http_statuses` reads
-    if part in {"f", "result"} and all(map(is_ending, cells)):
+    if part in {"f", "result"} and all(map(is_status_word, cells)):
         return "type"
-    return "f" if text_of(name) == "type" and not any(map(is_ending, cells)) else part
+    return "f" if normalize_cell(name) == "type" and not any(map(is_status_word, cells)) else part

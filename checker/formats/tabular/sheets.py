@@ -12,19 +12,19 @@ from ...ignored import Ignored, IgnoredKind
 from .. import limits
 from ..source import HEAD_BYTES, Source
 from . import workbooks
-from .cells import text_of
-from .rows import MOST_ABOVE, TableRow, heading_in, history_of, width_of
+from .cells import normalize_cell
+from .rows import MAX_HEADER_SEARCH_ROWS, TableRow, find_header, header_width, read_table
 
 _SEPARATORS = ",;\t|"
 _RULE = re.compile(r":?-+:?")
 
 
-def separator_of(text: str) -> str | None:
+def detect_separator(text: str) -> str | None:
     """What separates the fields: that which finds the names of the most columns; None if no row names those of operations."""
     found = {}
     for separator in _SEPARATORS:
-        rows = _rows(text[:HEAD_BYTES], separator, MOST_ABOVE)
-        place = heading_in(rows)
+        rows = _rows(text[:HEAD_BYTES], separator, MAX_HEADER_SEARCH_ROWS)
+        place = find_header(rows)
         if place is not None:
             found[separator] = len(rows[place].cells)
     return max(found, key=found.__getitem__, default=None)
@@ -49,15 +49,15 @@ def _rows(text: str, separator: str, most: int | None = None) -> list[TableRow]:
 def load_csv(source: Source) -> History:
     """The history in a table of text. Raises `HistoryError`."""
     text = source.text()
-    separator = separator_of(text)
+    separator = detect_separator(text)
     if separator is None:
         raise HistoryError(_NO_HEADING, 1)
     # The limit is global, and its default is too small for a read of a large set.
     csv.field_size_limit(max(csv.field_size_limit(), limits.MAX_LINE_BYTES))
     rows = _rows(text, separator)
-    place = heading_in(rows)
+    place = find_header(rows)
     assert place is not None
-    return history_of(rows, place, decimal_comma=separator == ";")
+    return read_table(rows, place, decimal_comma=separator == ";")
 
 
 _NO_HEADING = "no row names the columns: expected names such as process, function, key, value, result, start and end"
@@ -65,8 +65,8 @@ _NO_HEADING = "no row names the columns: expected names such as process, functio
 
 def load_workbook(source: Source) -> History:
     """The history in the one sheet of a workbook that holds a table of operations. Raises `HistoryError`."""
-    sheets = workbooks.read_sheets(source.whole())
-    found = {name: place for name, rows in sheets.items() if (place := heading_in(rows)) is not None}
+    sheets = workbooks.read_sheets(source.read_bytes())
+    found = {name: place for name, rows in sheets.items() if (place := find_header(rows)) is not None}
     if not found:
         raise HistoryError(f"in no sheet ({', '.join(sheets)}) {_NO_HEADING}")
     if len(found) > 1:
@@ -75,7 +75,7 @@ def load_workbook(source: Source) -> History:
         )
     ((name, place),) = found.items()
     rows, outside = _crop(sheets[name], place)
-    history = history_of(rows, place)
+    history = read_table(rows, place)
     history.ignored += outside
     history.ignored += [Ignored(IgnoredKind.SHEET, other) for other in sheets if other != name and sheets[other]]
     return history
@@ -83,8 +83,8 @@ def load_workbook(source: Source) -> History:
 
 def _crop(rows: list[TableRow], heading_index: int) -> tuple[list[TableRow], list[Ignored]]:
     """Cuts off the cells to the right of the named columns, such as notes, and lists them as ignored."""
-    width = width_of(rows[heading_index].cells)
+    width = header_width(rows[heading_index].cells)
     body = rows[heading_index:]
-    lines = [row.number for row in body if any(map(text_of, row.cells[width:]))]
+    lines = [row.number for row in body if any(map(normalize_cell, row.cells[width:]))]
     outside = [Ignored(IgnoredKind.LINE, "cells to the right of the table", len(lines), lines[0])] if lines else []
     return [*rows[:heading_index], *(TableRow(row.number, row.cells[:width]) for row in body)], outside

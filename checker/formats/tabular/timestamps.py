@@ -22,10 +22,10 @@ import numpy.typing as npt
 
 from ...columns import UNKNOWN
 from ...history import History, HistoryError
-from ...timestamp_order import may_be_ordered_by_time
+from ...timestamp_order import can_order_by_time
 from ...values import Integers
-from ..reading import Numbered, TornError
-from .cells import CellError, text_of, unshortened
+from ..reading import NumberedEvents, TornError
+from .cells import CellError, normalize_cell, parse_scientific
 
 UNITS = {"ns": 1, "us": 1_000, "µs": 1_000, "ms": 1_000_000, "s": 1_000_000_000, "sec": 1_000_000_000}
 """Nanoseconds by the units that names of columns have."""
@@ -45,12 +45,12 @@ _SLOWEST = 10
 _COUNTED = 4
 """Whole numbers that grow by no more than this from event to event count the events."""
 
-Moment: TypeAlias = tuple[str, Decimal]
+Timestamp: TypeAlias = tuple[str, Decimal]
 """A time of some kind: a plain number, or nanoseconds of a clock."""
 _NUMBERS = "numbers"
 
 
-class Tick(NamedTuple):
+class TimeUnit(NamedTuple):
     """How many nanoseconds 1 is in times that name no unit; `guess` is the name of the unit where it may be another one.
 
     0: all count from 1970, and each shows its own unit.
@@ -77,7 +77,7 @@ def _shown(numbers: npt.NDArray[Any]) -> Integers:
     return _SHOWN[np.searchsorted(_SINCE_1970, numbers, side="right")]
 
 
-def tick_of(numbers: npt.NDArray[Any], *, pointed: bool = False) -> Tick:
+def infer_unit(numbers: npt.NDArray[Any], *, pointed: bool = False) -> TimeUnit:
     """The unit of times that are plain numbers; `pointed`: some are written with a decimal point.
 
     Times since 1970 show it by their size. Others are seconds if any of them has a fraction, and else nanoseconds, unless events would
@@ -88,24 +88,24 @@ def tick_of(numbers: npt.NDArray[Any], *, pointed: bool = False) -> Tick:
     shown = {*np.unique(_shown(numbers)).tolist()}
     # One unit alone may also be the nanoseconds of a machine that has just started; microseconds would be those of one that has run for weeks.
     if 0 not in shown and (fractions or interval < _FASTEST or len(shown) > 1 or shown <= {UNITS["us"], UNITS["ns"]}):
-        return Tick(0)
+        return TimeUnit(0)
     if fractions and interval < _SLOWEST:
-        return Tick(UNITS["s"], "" if interval * UNITS["ms"] < _FASTEST else "seconds")
+        return TimeUnit(UNITS["s"], "" if interval * UNITS["ms"] < _FASTEST else "seconds")
     slow = _COUNTED < interval < _FASTEST and numbers.max() < UNITS["s"]
-    return Tick(UNITS["ms"], "milliseconds") if fractions or slow else Tick()
+    return TimeUnit(UNITS["ms"], "milliseconds") if fractions or slow else TimeUnit()
 
 
-def _tick_of(moments: Sequence[Moment]) -> Tick:
+def _tick_of(moments: Sequence[Timestamp]) -> TimeUnit:
     numbers = [number for kind, number in moments if kind == _NUMBERS]
     if not numbers:
-        return Tick()
+        return TimeUnit()
     pointed = any(int(number.as_tuple().exponent) < 0 for number in numbers)
-    return tick_of(np.array(numbers, dtype=float), pointed=pointed)
+    return infer_unit(np.array(numbers, dtype=float), pointed=pointed)
 
 
-def nanoseconds(
-    columns: Sequence[Sequence[Moment | None]], units: Sequence[int | None]
-) -> tuple[list[list[int | None]], Tick]:
+def to_nanoseconds(
+    columns: Sequence[Sequence[Timestamp | None]], units: Sequence[int | None]
+) -> tuple[list[list[int | None]], TimeUnit]:
     """The times in some columns as nanoseconds, so that they can be compared; `units` are what the names of the columns say.
 
     Also the unit that numbers without one have. Raises `CellError`.
@@ -115,15 +115,15 @@ def nanoseconds(
     if len(kinds) > 1 or (None in units and set(units) != {None}):
         what = " and ".join(sorted(kinds)) if len(kinds) > 1 else "one column names its unit, another does not"
         raise CellError(f"times that can't be compared: {what}")
-    tick = _tick_of(moments) if None in units else Tick()
-    ticks = [Tick(unit) if unit and kinds == {_NUMBERS} else tick for unit in units]
+    tick = _tick_of(moments) if None in units else TimeUnit()
+    ticks = [TimeUnit(unit) if unit and kinds == {_NUMBERS} else tick for unit in units]
     return [
         [None if moment is None else each.of(moment[1]) for moment in column]
         for column, each in zip(columns, ticks, strict=True)
     ], tick
 
 
-def refuse_separators(moments: Iterable[Moment | None]) -> None:
+def refuse_separators(moments: Iterable[Timestamp | None]) -> None:
     """Raises `CellError` where one number in a text has three digits behind its point, and all others have no point."""
     numbers = [moment[1] for moment in moments if moment is not None and moment[0] == _NUMBERS]
     digits = {-int(number.as_tuple().exponent) for number in numbers}
@@ -137,7 +137,7 @@ def refuse_separators(moments: Iterable[Moment | None]) -> None:
 
 def thousands_point_example(cells: Iterable[Any]) -> str | None:
     """Returns the first time if all are written like 1.500, so that their points may separate thousands."""
-    texts = [str(cell).strip() for cell in cells if text_of(cell) and not means_never(cell)]
+    texts = [str(cell).strip() for cell in cells if normalize_cell(cell) and not means_never(cell)]
     return texts[0] if texts and all(map(_THOUSANDS.fullmatch, texts)) else None
 
 
@@ -156,13 +156,13 @@ def means_never(end: Any) -> bool:
     return end in {math.inf, 2**53 - 1} or any(0.999999 * limit < end < 1.000001 * limit for limit in (2**63, 2**64))
 
 
-def moment_of(cell: Any) -> Moment:
+def parse_timestamp(cell: Any) -> Timestamp:
     """The time in a cell. Raises `CellError`."""
     if isinstance(cell, datetime | date | time | timedelta):
         return _of_clock(cell)
     text = unicodedata.normalize("NFKC", str(cell)).strip()
     try:
-        number = (unshortened(text) if isinstance(cell, str) else None) or Decimal(text)
+        number = (parse_scientific(text) if isinstance(cell, str) else None) or Decimal(text)
         if number.is_finite():
             return _NUMBERS, number
     except InvalidOperation:
@@ -181,7 +181,7 @@ def moment_of(cell: Any) -> Moment:
     return kind, number + (0 if fraction is None else int(fraction[1].ljust(9, "0")))
 
 
-def _of_clock(moment: datetime | date | time | timedelta) -> Moment:
+def _of_clock(moment: datetime | date | time | timedelta) -> Timestamp:
     kind, span = "times of day", moment
     if isinstance(moment, time):
         span = datetime.combine(date.min, moment) - datetime.min  # noqa: DTZ901 - only the difference counts
@@ -194,7 +194,7 @@ def _of_clock(moment: datetime | date | time | timedelta) -> Moment:
     return kind, Decimal(span // timedelta(microseconds=1) * 1000 + below)
 
 
-AHEAD = 1000
+LOOKAHEAD_EVENTS = 1000
 """So many events show which unit the times of a history have."""
 
 
@@ -205,19 +205,19 @@ class LateFractionError(Exception):
 class EventTimes:
     """Gives events their times as whole nanoseconds if some are fractions or texts; whole numbers alone stay as they are (`settled`)."""
 
-    def __init__(self, events: Numbered, ahead: int | None = AHEAD) -> None:
+    def __init__(self, events: NumberedEvents, ahead: int | None = LOOKAHEAD_EVENTS) -> None:
         """Looks at so many of these events (None: all), which are read once more for the history itself."""
         given: list[Any] = []
-        moments: list[Moment] = []
+        moments: list[Timestamp] = []
         with suppress(HistoryError, TornError, ValueError, RecursionError):  # it will be raised again
             given += (time for _, event in islice(events, ahead) if (time := _time_in(event)) is not None)
-            moments += map(moment_of, given)
+            moments += map(parse_timestamp, given)
         self.whole = all(type(time) is int for time in given)
         self._kind = moments[0][0] if moments else _NUMBERS
-        self._tick = Tick() if self.whole else _tick_of(moments)
+        self._tick = TimeUnit() if self.whole else _tick_of(moments)
         self.warnings = self._tick.warnings()
 
-    def read(self, events: Numbered) -> Numbered:
+    def read(self, events: NumberedEvents) -> NumberedEvents:
         """The events with their times. Raises `HistoryError` for one that can't be compared with the others, `LateFractionError`."""
         for line, event in events:
             given = _time_in(event)
@@ -225,7 +225,7 @@ class EventTimes:
                 yield line, event
                 continue
             try:
-                kind, number = moment_of(given)
+                kind, number = parse_timestamp(given)
                 time = self._tick.of(number)
             except CellError as error:
                 raise HistoryError(str(error), line) from None
@@ -242,16 +242,16 @@ def _time_in(event: dict[str, Any]) -> Any:
     return event.get("t", event.get("time"))
 
 
-def settled(history: History) -> History:
+def scale_to_nanoseconds(history: History) -> History:
     """The same history, its whole numbers as nanoseconds if they are none and nobody numbered the events.
 
     Recorders that number the events, as Jepsen's and ours do, write nanoseconds.
     """
     columns = history.columns
-    if not len(columns) or history.kept or not may_be_ordered_by_time(columns):
+    if not len(columns) or history.kept or not can_order_by_time(columns):
         return history
     times = np.concatenate([columns.invoke_time, columns.return_time[columns.return_time != UNKNOWN]])
-    tick = tick_of(times)
+    tick = infer_unit(times)
     if tick.nanoseconds != 1:
         for name in ("invoke_time", "return_time"):
             column = getattr(columns, name)

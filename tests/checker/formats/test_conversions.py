@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from simulate import list_history
 
-from splitbrain.checker.formats.convert import Conversion, convert, format_for
+from splitbrain.checker.formats.convert import Conversion, convert, format_for_filename
 from splitbrain.checker.formats.files import FORMATS, load, loads
 from splitbrain.checker.history import History, HistoryError, Op
 
@@ -332,7 +332,7 @@ def test_json_refuses_what_it_would_change(value: str, what: str, name: str) -> 
 
 
 def test_the_end_of_a_name_tells_the_format() -> None:
-    assert {each.suffix: format_for(f"x{each.suffix}") for each in FORMATS.values()} == {
+    assert {each.suffix: format_for_filename(f"x{each.suffix}") for each in FORMATS.values()} == {
         each.suffix: name for name, each in FORMATS.items()
     }
 

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from splitbrain.checker import HistoryError, ModelError
 from splitbrain.checker.command import check_file
-from splitbrain.checker.formats.edn import written
+from splitbrain.checker.formats.edn import to_edn
 from splitbrain.checker.formats.files import load
 from splitbrain.checker.history import freeze
 
@@ -88,7 +88,7 @@ def as_json_lines(rows: list[dict[str, Any]]) -> str:
 
 
 def as_edn(events: list[dict[str, Any]]) -> str:
-    return "".join(written({f":{name}": part for name, part in event.items()}) + "\n" for event in events)
+    return "".join(to_edn({f":{name}": part for name, part in event.items()}) + "\n" for event in events)
 
 
 def outcome(path: Path, model: str | None) -> Hashable:

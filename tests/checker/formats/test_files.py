@@ -8,7 +8,7 @@ import pytest
 
 from splitbrain.checker import check, make_model
 from splitbrain.checker.formats.edn import EdnError, read_forms
-from splitbrain.checker.formats.files import detect, load, loads
+from splitbrain.checker.formats.files import detect_text_format, load, loads
 from splitbrain.checker.history import History, HistoryError
 
 OURS = """{"i":0,"t":5,"type":"invoke","process":0,"f":"write","key":"k","value":1}
@@ -53,7 +53,7 @@ def shapes(history: History) -> list[tuple[object, ...]]:
     ],
 )
 def test_the_format_is_found_by_content(text: str, name: str) -> None:
-    assert detect(text.removeprefix("\ufeff")) == name
+    assert detect_text_format(text.removeprefix("\ufeff")) == name
     assert shapes(loads(text.encode())) == [(0, "write", 1, "ok")]
     assert shapes(loads(text.encode(), name)) == [(0, "write", 1, "ok")]
 

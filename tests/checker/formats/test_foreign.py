@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import check, make_model
-from splitbrain.checker.formats.files import FORMATS, detect, load, loads
+from splitbrain.checker.formats.files import FORMATS, detect_text_format, load, loads
 from splitbrain.checker.history import History, HistoryError
 
 STACK = """# A small one
@@ -33,7 +33,7 @@ TEX = "\\call{1}{\\push{b}}\n\\ret{1}\n\\call{2}{\\pop}\n\\ret[b]{2}\n"
 
 def test_logs_of_limo() -> None:
     """Logs of a queue and of a stack; a taking that found nothing answers None, as the model of a stack asks."""
-    assert detect(STACK) == "limo"
+    assert detect_text_format(STACK) == "limo"
     assert [(op.process, op.f, op.value, op.type, op.result) for op in loads(STACK.encode())] == [
         (1, "push", "a", "ok", None),
         (2, "pop", None, "ok", "a"),
@@ -77,7 +77,7 @@ ETCD = "\n".join(
 
 def test_operations_of_etcds_tests() -> None:
     """Requests and answers stay as they are; operations with an error are unknown. Models of values take what concerns single keys."""
-    assert detect(ETCD) == "etcd"
+    assert detect_text_format(ETCD) == "etcd"
     history = loads(ETCD.encode())
     found = {"KVs": [{"Key": "a", "Value": {"Value": "7"}, "ModRevision": 2}], "Count": 1}
     assert [(op.process, op.f, op.type, op.result) for op in history] == [
@@ -134,7 +134,7 @@ def page(*rows: tuple[int, int, int, str], end: str = "99", metadata: str = "") 
 def test_pages_of_porcupine() -> None:
     """Places give the order, the original ones are times; a result that is not known has no end."""
     text = page((0, 0, 800, "put('x', 'a b')"), (1, 100, 300, "get('x') -> 'a b'"), (2, 300, 400, "cas(1, 2) -> ok"))
-    assert detect(text) == "porcupine"
+    assert detect_text_format(text) == "porcupine"
     history = loads(text.encode())
     assert [(op.process, op.f, op.key, op.value, op.type, op.result) for op in history] == [
         (0, "put", "x", "a b", "ok", None),
@@ -191,7 +191,7 @@ def test_the_page_itself_holds_its_history() -> None:
         "<!doctype html>\n<html>\n<head><title>Porcupine</title></head>\n<script>\n"
         f"const other = {{}}\n\n      const data = {data}\n\n      render(data)\n</script>\n</html>\n"
     )
-    assert detect(text) == "porcupine"
+    assert detect_text_format(text) == "porcupine"
     assert [(op.f, op.value, op.result) for op in loads(text.encode())] == [("put", "<b>", None), ("get", None, "<b>")]
 
 
@@ -284,7 +284,7 @@ RUN_FILE = """2024-01-06 15:07:52,655{GMT}\tINFO\t[jepsen test runner] jepsen.co
 @pytest.mark.parametrize("text", [CONSOLE, RUN_FILE, RUN_FILE.replace("jepsen.util", "jepsen.print")])
 def test_logs_of_jepsen_with_threads(text: str) -> None:
     """As Jepsen writes them today, on the console and into the file of a run; times and lines that tell of no event are passed over."""
-    assert detect(text) == "jepsen-log"
+    assert detect_text_format(text) == "jepsen-log"
     assert [(op.process, op.f, op.value, op.type, op.result) for op in loads(text.encode())] == [
         (0, "write", 1, "ok", 1),
         (1, "read", None, "info", None),

@@ -12,7 +12,7 @@ from splitbrain.checker import Budget, HistoryError
 from splitbrain.checker.command import check_file
 from splitbrain.checker.formats import limits
 from splitbrain.checker.formats.files import load, loads
-from splitbrain.checker.tail import Following, follow
+from splitbrain.checker.tail import FollowOptions, follow_file
 from splitbrain.checker.values import MAX_NESTING
 
 TEMPLATES = {
@@ -57,7 +57,7 @@ def test_a_followed_file_has_the_same_limits(tmp_path: Path, monkeypatch: pytest
     for data, message in [(b"x" * (3 << 20), "longer than"), (writes("jsonl", "[" * 200 + "]" * 200), "too deep")]:
         path.write_bytes(data)
         with pytest.raises(HistoryError, match=message):
-            follow(Following(path, None, idle=0.0))
+            follow_file(FollowOptions(path, None, idle_seconds=0.0))
 
 
 @pytest.mark.parametrize("format_name", TEMPLATES)

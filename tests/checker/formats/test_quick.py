@@ -14,11 +14,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from splitbrain.checker.formats import jepsen, jsonl, source
-from splitbrain.checker.formats.edn import written
-from splitbrain.checker.formats.fast_reader import DoubtfulError
-from splitbrain.checker.formats.files import FORMATS, load, read_generally
+from splitbrain.checker.formats.edn import to_edn
+from splitbrain.checker.formats.fast_reader import FastPathError
+from splitbrain.checker.formats.files import FORMATS, load, read_general
 from splitbrain.checker.formats.source import Source
-from splitbrain.checker.formats.tabular.timestamps import settled
+from splitbrain.checker.formats.tabular.timestamps import scale_to_nanoseconds
 from splitbrain.checker.history import HistoryError, Op
 
 WORDS = st.sampled_from(["", "a", ":a", "nil", "##NaN", 'a"b', "x 1 y", "\\", ";", "{", "é", "\x07"])
@@ -106,7 +106,7 @@ def whole(value: Any) -> Any:
 def outcome(text: str, name: str) -> tuple[list[str], str]:
     """The operations that the general reader finds, or its error."""
     try:
-        history = read_generally(Source(text.encode()), FORMATS[name])
+        history = read_general(Source(text.encode()), FORMATS[name])
     except HistoryError as error:
         return [], str(error)
     return [shown(op) for op in history], ""
@@ -114,12 +114,12 @@ def outcome(text: str, name: str) -> tuple[list[str], str]:
 
 def agree(text: str, name: str) -> bool:
     """Whether the quick reader took the text; if it did, it found what the general one finds."""
-    quick = FORMATS[name].quick
+    quick = FORMATS[name].read_fast
     assert quick is not None
     try:
         history = quick(Source(text.encode()))
-        found = [shown(op) for op in (history if '"t":' in text else settled(history))]
-    except DoubtfulError:
+        found = [shown(op) for op in (history if '"t":' in text else scale_to_nanoseconds(history))]
+    except FastPathError:
         return False
     assert (found, "") == outcome(text, name)
     return True
@@ -133,7 +133,7 @@ def edn_line(event: dict[str, Any]) -> str:
     pairs = (
         f":{key} :{str(value).removeprefix(':')}"
         if key in keywords and isinstance(value, str)
-        else f":{key} {written(value)}"
+        else f":{key} {to_edn(value)}"
         for key, value in event.items()
     )
     return "{" + ", ".join(pairs) + "}"
@@ -200,7 +200,7 @@ def test_usual_histories_are_read_quickly(name: str, line: Any, monkeypatch: pyt
         for kind, value in (("invoke", None), ("ok", n))
     ]
     assert agree("\n".join(map(line, keyed)), name)
-    assert [op.key for op in read_generally(Source("\n".join(map(line, keyed)).encode()), FORMATS[name])] == list(
+    assert [op.key for op in read_general(Source("\n".join(map(line, keyed)).encode()), FORMATS[name])] == list(
         range(9)
     )
 
@@ -216,8 +216,8 @@ def test_usual_histories_are_read_quickly(name: str, line: Any, monkeypatch: pyt
     ],
 )
 def test_what_is_not_one_object_a_line_is_left_to_the_general_reader(lines: str) -> None:
-    with pytest.raises(DoubtfulError):
-        jsonl.quick(Source(lines.encode()))
+    with pytest.raises(FastPathError):
+        jsonl.read_fast(Source(lines.encode()))
 
 
 @pytest.mark.parametrize(
@@ -236,8 +236,8 @@ def test_what_is_not_one_object_a_line_is_left_to_the_general_reader(lines: str)
     ],
 )
 def test_edn_that_is_not_sure_to_be_one_map_a_line_is_left_to_the_general_reader(line: str) -> None:
-    with pytest.raises(DoubtfulError):
-        jepsen.quick(Source(f"{line}\n{{:type :ok, :process 0, :f :read, :value 1}}\n".encode()))
+    with pytest.raises(FastPathError):
+        jepsen.read_edn_fast(Source(f"{line}\n{{:type :ok, :process 0, :f :read, :value 1}}\n".encode()))
 
 
 @pytest.mark.parametrize("line", [json.dumps, edn_line])

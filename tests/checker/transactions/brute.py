@@ -50,7 +50,7 @@ class Seen(NamedTuple):
     wrong: set[str]
 
 
-def holds(history: History) -> dict[str, bool]:
+def check_all_models(history: History) -> dict[str, bool]:
     """For each model whether some order of versions, with some of the unanswered transactions, shows none of its phenomena."""
     ops = list(history.operations)
     result = dict.fromkeys(MODELS, False)

@@ -24,7 +24,7 @@ import brute
 import stores
 
 from splitbrain.checker import Budget, History, check, make_model
-from splitbrain.checker.budget import Meter
+from splitbrain.checker.budget import BudgetMeter
 from splitbrain.checker.history import FAIL, INFO, OK
 from splitbrain.checker.transactions import analyze
 
@@ -33,12 +33,12 @@ _BATCH = 200
 _LEVELS = ("strict", "stale", "snapshot", "committed")
 
 
-def drawn(seed: int) -> tuple[str, History]:
+def generate_case(seed: int) -> tuple[str, History]:
     """The model and the history of a seed."""
     draw = Random(seed)
     name = "list-append" if draw.random() < 0.3 else "rw-register"
     if draw.random() < 0.4:
-        history = stores.run(
+        history = stores.simulate_store(
             draw,
             draw.choice(_LEVELS),
             transactions=draw.randint(2, 6),
@@ -78,26 +78,26 @@ def _scrambled(draw: Random) -> History:
         kind = draw.choice([OK] * 10 + [INFO, FAIL])
         process = next(each for each in range(count) if busy.get(each, -1) < invoked)
         busy[process] = returned if kind != INFO else 2 * count
-        operations.append(stores.op(steps, invoked, returned, kind, process))
+        operations.append(stores.make_transaction(steps, invoked, returned, kind, process))
     return History(operations)
 
 
 def disagreements(seed: int) -> tuple[Counter[tuple[str, str]], list[str]]:
     """What the checker says of the history of a seed for some consistency models, and where that is wrong."""
-    name, history = drawn(seed)
+    name, history = generate_case(seed)
     draw = Random(~seed)
     counts: Counter[tuple[str, str]] = Counter()
     wrong = []
-    expected = brute.holds(history)
-    meter = Meter(Budget(seconds=None, steps=1 << 24))
-    analysis = analyze.analyse(history, meter, of_lists=name == "list-append")
+    expected = brute.check_all_models(history)
+    meter = BudgetMeter(Budget(seconds=None, steps=1 << 24))
+    analysis = analyze.analyze_history(history, meter, of_lists=name == "list-append")
     for asked in {STRICT, *draw.sample(sorted(expected), 8)}:
-        decided = analyze.decide(analysis, asked, meter).verdict
+        decided = analyze.decide_consistency(analysis, asked, meter).verdict
         counts[asked, decided] += 1
         if decided != ("valid" if expected[asked] else "invalid"):
             wrong.append(f"{name} {asked}: {decided}")
     if draw.random() < 0.1:
-        verdict = analyze.verdict(analysis, name, draw.choice(sorted(expected)), meter)
+        verdict = analyze.build_verdict(analysis, name, draw.choice(sorted(expected)), meter)
         excluded = [model for model in verdict.consistency["all_not"] if expected.get(model)]
         wrong += [f"{name}: not {model}, by {verdict.explanation}" for model in excluded]
     if draw.random() < 0.1:
@@ -136,7 +136,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             broken += len(found)
             for seed, wrong in found:
                 print(f"DISAGREEMENT at seed {seed}: {'; '.join(wrong)}", flush=True)
-                for op in drawn(seed)[1]:
+                for op in generate_case(seed)[1]:
                     print(
                         f"    {op.process} {op.type} {op.result or op.value} [{op.invoked}, {op.returned}]", flush=True
                     )

@@ -83,7 +83,7 @@ def scrambled(random: Random) -> History:
                 step[2] = order[: random.randint(0, len(order))]
                 if step[2] and random.random() < 0.1:
                     step[2] = random.sample(order, len(step[2]))
-        operations.append(stores.op(body, invoked, returned, kind))
+        operations.append(stores.make_transaction(body, invoked, returned, kind))
     return History(operations)
 
 
@@ -100,6 +100,8 @@ def test_histories_of_stores_are_valid_exactly_if_an_order_explains_them(level: 
     random = Random(level)
     wrong = []
     for _ in range(150):
-        history = stores.run(random, level, transactions=random.randint(2, 6), clients=3, keys=2, unanswered=0.1)
+        history = stores.simulate_store(
+            random, level, transactions=random.randint(2, 6), clients=3, keys=2, unanswered=0.1
+        )
         wrong += disagreements(history)
     assert wrong == []

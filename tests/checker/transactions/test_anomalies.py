@@ -6,30 +6,30 @@ from random import Random
 
 import pytest
 import stores
-from stores import at_once, registers, serial
+from stores import concurrent_history, parse_register_mops, serial_history
 
 from splitbrain.checker import Budget, History, check, make_model
 from splitbrain.checker.history import Op
 
 # What is planted uses keys x, y, z; kinds are those that Elle names.
 APPENDS = {
-    "internal": at_once("ax1 rx1 rx"),
-    "G1a": serial("!ax1", "rx1"),
-    "G1b": at_once("ax1 ax2", "rx1", "rx12"),
-    "dirty-update": serial("!ax1", "ax2", "rx12"),
-    "lost-update": at_once("rx ax1", "rx ax2"),
-    "duplicate-elements": at_once("ax1", "rx11"),
-    "incompatible-order": at_once("ax1", "ax2", "rx12", "rx21"),
-    "garbage-read": at_once("rx7"),
-    "future-read": at_once("rx1 ax1"),
-    "G0": at_once("ax1 ay1", "ax2 ay2", "rx12", "ry21"),
-    "G1c": at_once("ax1 ry1", "ay1 rx1"),
-    "G-single": at_once("ax1 ay1", "rx1 ry"),
-    "G-nonadjacent": at_once("ax1", "rx1 ry", "ay1", "ry1 rx"),
-    "G2-item": at_once("rx ay1", "ry ax1"),
-    "G0-realtime": serial("ax1", "ax2", "rx21"),
-    "G1c-realtime": serial("rx1", "ax1"),
-    "G-single-realtime": serial("ax1", "rx"),
+    "internal": concurrent_history("ax1 rx1 rx"),
+    "G1a": serial_history("!ax1", "rx1"),
+    "G1b": concurrent_history("ax1 ax2", "rx1", "rx12"),
+    "dirty-update": serial_history("!ax1", "ax2", "rx12"),
+    "lost-update": concurrent_history("rx ax1", "rx ax2"),
+    "duplicate-elements": concurrent_history("ax1", "rx11"),
+    "incompatible-order": concurrent_history("ax1", "ax2", "rx12", "rx21"),
+    "garbage-read": concurrent_history("rx7"),
+    "future-read": concurrent_history("rx1 ax1"),
+    "G0": concurrent_history("ax1 ay1", "ax2 ay2", "rx12", "ry21"),
+    "G1c": concurrent_history("ax1 ry1", "ay1 rx1"),
+    "G-single": concurrent_history("ax1 ay1", "rx1 ry"),
+    "G-nonadjacent": concurrent_history("ax1", "rx1 ry", "ay1", "ry1 rx"),
+    "G2-item": concurrent_history("rx ay1", "ry ax1"),
+    "G0-realtime": serial_history("ax1", "ax2", "rx21"),
+    "G1c-realtime": serial_history("rx1", "ax1"),
+    "G-single-realtime": serial_history("ax1", "rx"),
 }
 ALSO = {
     # What an anomaly brings with it of itself.
@@ -55,7 +55,7 @@ def test_each_kind_is_named_and_nothing_else(kind: str) -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_each_kind_is_found_among_others_that_are_right(kind: str, seed: int) -> None:
     """The planted transactions run in the middle of a strictly serializable history of other keys."""
-    around = stores.run(Random(seed), "strict", transactions=60, clients=5)
+    around = stores.simulate_store(Random(seed), "strict", transactions=60, clients=5)
     middle = max(op.returned or 0 for op in around.operations) // 2
     planted = APPENDS[kind]
     width = 2 * len(planted)
@@ -68,42 +68,42 @@ def _moved(op: Op, middle: int, width: int) -> Op:
     """Places after the middle make room."""
     places = [place if place is None or place <= middle else place + width for place in (op.invoked, op.returned)]
     assert places[0] is not None
-    return stores.op(op.result or op.value, places[0], places[1], op.type, int(op.process))
+    return stores.make_transaction(op.result or op.value, places[0], places[1], op.type, int(op.process))
 
 
 def _shifted(op: Op, by: int) -> Op:
     answered = op.result if op.result is not None else op.value
     returned = None if op.returned is None else op.returned + by
-    return stores.op(answered, op.invoked + by, returned, op.type, 5_000 + op.invoked)
+    return stores.make_transaction(answered, op.invoked + by, returned, op.type, 5_000 + op.invoked)
 
 
 def test_an_append_that_stands_before_an_earlier_one_of_its_transaction_is_a_cycle_of_writes() -> None:
-    assert kinds(at_once("ax1 ax2", "rx21")) == {"G0", "G1b"}
+    assert kinds(concurrent_history("ax1 ax2", "rx21")) == {"G0", "G1b"}
 
 
 def test_a_process_that_goes_back_in_time_is_a_cycle_of_its_process() -> None:
     """T1 < T2 by process, and T2 did not see what T1 saw: the same at two processes would only break real time."""
     one = History(
         [
-            stores.op(stores.steps("ax1"), 0, 1, process=0),
-            stores.op(stores.steps("rx1"), 2, 3, process=1),
-            stores.op(stores.steps("rx"), 4, 5, process=1),
+            stores.make_transaction(stores.parse_list_mops("ax1"), 0, 1, process=0),
+            stores.make_transaction(stores.parse_list_mops("rx1"), 2, 3, process=1),
+            stores.make_transaction(stores.parse_list_mops("rx"), 4, 5, process=1),
         ]
     )
     assert kinds(one) == {"G-single-process"}
-    two = History([stores.op(op.result, op.invoked, op.returned) for op in one.operations])
+    two = History([stores.make_transaction(op.result, op.invoked, op.returned) for op in one.operations])
     assert kinds(two) == {"G-single-realtime"}
 
 
 def test_what_an_unanswered_transaction_appended_is_committed_once_it_was_read() -> None:
-    assert kinds(at_once("?ax1 ay1", "rx1 ry")) == {"G-single"}
-    assert kinds(at_once("?ax1 ay1", "rx ry")) == set()
+    assert kinds(concurrent_history("?ax1 ay1", "rx1 ry")) == {"G-single"}
+    assert kinds(concurrent_history("?ax1 ay1", "rx ry")) == set()
 
 
 def test_kinds_of_real_time_are_found_beside_write_skew() -> None:
     """Write skew closes cycles that strong snapshot isolation allows; the stale read elsewhere it does not."""
-    skew = at_once("rx ay1", "ry ax1")
-    stale = [_shifted(op, 10) for op in serial("az1", "rz").operations]
+    skew = concurrent_history("rx ay1", "ry ax1")
+    stale = [_shifted(op, 10) for op in serial_history("az1", "rz").operations]
     both = History([*skew.operations, *stale])
     assert kinds(both) == {"G2-item", "G-single-realtime"}
     verdict = check(both, make_model("list-append", consistency="strong-snapshot-isolation"))
@@ -112,24 +112,24 @@ def test_kinds_of_real_time_are_found_beside_write_skew() -> None:
 
 
 def test_a_value_appended_twice_makes_the_verdict_unknown_and_names_it() -> None:
-    verdict = check(at_once("ax1", "ax1", "rx1"), make_model("list-append"))
+    verdict = check(concurrent_history("ax1", "ax1", "rx1"), make_model("list-append"))
     assert verdict.verdict == "unknown"
     assert '1 was appended to key "x" twice' in verdict.reason
-    tried_again = check(serial("!ax1", "ax1", "rx1"), make_model("list-append"))
+    tried_again = check(serial_history("!ax1", "ax1", "rx1"), make_model("list-append"))
     assert tried_again.verdict == "valid"
 
 
 REGISTERS = {
-    "internal": at_once("wx1 rx2", "wx2", read=registers),
-    "G1a": serial("!wx1", "rx1", read=registers),
-    "G1b": at_once("wx1 wx2", "rx1", read=registers),
-    "lost-update": at_once("rx wx1", "rx wx2", read=registers),
-    "garbage-read": at_once("rx7", read=registers),
-    "future-read": at_once("rx1 wx1", read=registers),
-    "G1c": at_once("wx1 ry1", "wy1 rx1", read=registers),
-    "G-single": at_once("wx1 wy1", "rx1 ry", read=registers),
-    "G2-item": at_once("rx wy1", "ry wx1", read=registers),
-    "G-single-realtime": serial("wx1", "rx", read=registers),
+    "internal": concurrent_history("wx1 rx2", "wx2", read=parse_register_mops),
+    "G1a": serial_history("!wx1", "rx1", read=parse_register_mops),
+    "G1b": concurrent_history("wx1 wx2", "rx1", read=parse_register_mops),
+    "lost-update": concurrent_history("rx wx1", "rx wx2", read=parse_register_mops),
+    "garbage-read": concurrent_history("rx7", read=parse_register_mops),
+    "future-read": concurrent_history("rx1 wx1", read=parse_register_mops),
+    "G1c": concurrent_history("wx1 ry1", "wy1 rx1", read=parse_register_mops),
+    "G-single": concurrent_history("wx1 wy1", "rx1 ry", read=parse_register_mops),
+    "G2-item": concurrent_history("rx wy1", "ry wx1", read=parse_register_mops),
+    "G-single-realtime": serial_history("wx1", "rx", read=parse_register_mops),
 }
 
 
@@ -143,10 +143,10 @@ def test_each_kind_of_registers_is_named(kind: str) -> None:
 
 def test_linearizable_keys_order_what_a_weak_model_leaves_open() -> None:
     for name, history in (
-        ("rw-register", serial("wx1", "wx2", "rx1", read=registers)),
-        ("rw-register", serial("wx1", "rx", read=registers)),
-        ("list-append", serial("ax1", "ax2", "rx21")),
-        ("list-append", serial("ax1", "rx")),
+        ("rw-register", serial_history("wx1", "wx2", "rx1", read=parse_register_mops)),
+        ("rw-register", serial_history("wx1", "rx", read=parse_register_mops)),
+        ("list-append", serial_history("ax1", "ax2", "rx21")),
+        ("list-append", serial_history("ax1", "rx")),
     ):
         assert check(history, make_model(name, consistency="serializable")).verdict == "valid"
         verdict = check(history, make_model(name, consistency="serializable", linearizable_keys=True))
@@ -156,8 +156,10 @@ def test_linearizable_keys_order_what_a_weak_model_leaves_open() -> None:
 
 def test_what_was_proved_before_the_budget_ended_stays_proved() -> None:
     """Unknown never hides an invalid: a read inside a transaction is found wrong before there is a graph."""
-    right = stores.run(Random(1), "strict", 400)
-    wrong = History([*right.operations, stores.op(stores.steps("az1 rz1 rz"), 100_000, 100_001)])
+    right = stores.simulate_store(Random(1), "strict", 400)
+    wrong = History(
+        [*right.operations, stores.make_transaction(stores.parse_list_mops("az1 rz1 rz"), 100_000, 100_001)]
+    )
     words = set()
     for steps in range(1_200, 1_320, 10):
         one, other = (check(each, make_model("list-append"), Budget(steps=steps)) for each in (right, wrong))
@@ -168,7 +170,7 @@ def test_what_was_proved_before_the_budget_ended_stays_proved() -> None:
 
 
 def test_a_budget_that_ends_leaves_the_verdict_unknown_with_its_reason() -> None:
-    history = stores.run(Random(1), "strict", 200)
+    history = stores.simulate_store(Random(1), "strict", 200)
     for budget in (Budget(steps=10), Budget(bytes=1_000)):
         verdict = check(history, make_model("list-append"), budget)
         assert verdict.verdict == "unknown"
@@ -177,17 +179,17 @@ def test_a_budget_that_ends_leaves_the_verdict_unknown_with_its_reason() -> None
 
 def test_a_value_that_was_written_again_after_its_transaction_failed_may_be_read() -> None:
     """A client that tries again writes the same value: whoever reads it has read the one that was committed."""
-    verdict = check(serial("!wx1", "wx1", "rx1", read=registers), make_model("rw-register"))
+    verdict = check(serial_history("!wx1", "wx1", "rx1", read=parse_register_mops), make_model("rw-register"))
     assert (verdict.verdict, verdict.anomalies) == ("valid", {})
 
 
 @pytest.mark.parametrize(
     "told, rule, said",
     [
-        (serial("ax1", "ax2", "rx1", "rx12"), "G-single-realtime", "G-single-realtime (1, a stale read)"),
-        (serial("ax1", "ax2", "rx1", "rx1"), "lost-write", 'appended 2 to key "x", which was acknowledged'),
-        (serial("ax1", "ax2", "rx1", "rx12", "ax3", "ax4", "rx124", "rx124"), "lost-write", 'appended 3 to key "x"'),
-        (serial("ax1", "ax2", "rx1", "rx12", "ay1", "ry17"), "garbage-read", "nobody appended 7"),
+        (serial_history("ax1", "ax2", "rx1", "rx12"), "G-single-realtime", "G-single-realtime (1, a stale read)"),
+        (serial_history("ax1", "ax2", "rx1", "rx1"), "lost-write", 'appended 2 to key "x", which was acknowledged'),
+        (serial_history("ax1", "ax2", "rx1", "rx12", "ax3", "ax4", "rx124", "rx124"), "lost-write", 'appended 3 to key "x"'),
+        (serial_history("ax1", "ax2", "rx1", "rx12", "ay1", "ry17"), "garbage-read", "nobody appended 7"),
     ],
 )  # fmt: skip
 def test_the_worst_anomaly_comes_first_and_a_stale_read_is_called_one(told: History, rule: str, said: str) -> None:
@@ -200,6 +202,6 @@ def test_the_worst_anomaly_comes_first_and_a_stale_read_is_called_one(told: Hist
 
 
 def test_a_register_that_a_transaction_wrote_for_good_may_be_lost_where_real_time_counts() -> None:
-    lost = serial("wx1", "wx2", "rx1", "rx1", read=registers)
+    lost = serial_history("wx1", "wx2", "rx1", "rx1", read=parse_register_mops)
     assert check(lost, make_model("rw-register")).rule == "lost-write"
     assert "lost-write" not in check(lost, make_model("rw-register", consistency="serializable")).anomalies

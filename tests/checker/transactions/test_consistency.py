@@ -17,7 +17,7 @@ HISTORIES = 60
 
 def _runs(level: str, **options: float) -> list[History]:
     random = Random(level)
-    return [stores.run(random, level, transactions=40, clients=6, **options) for _ in range(HISTORIES)]  # type: ignore[arg-type]
+    return [stores.simulate_store(random, level, transactions=40, clients=6, **options) for _ in range(HISTORIES)]  # type: ignore[arg-type]
 
 
 def _kinds(history: History, model: str = "list-append") -> set[str]:
@@ -56,7 +56,7 @@ def test_models_that_may_hold_and_those_that_do_not_share_all_models_out() -> No
                 verdict = check(history, make_model("list-append", consistency=model)).verdict
                 if model not in holds:
                     assert verdict == "invalid"
-                elif not consistency.question(model).instead:  # the others have anomalies that are sought on request
+                elif not consistency.order_query(model).instead:  # the others have anomalies that are sought on request
                     assert verdict == "valid"
 
 
@@ -92,16 +92,16 @@ def test_whoever_allows_an_anomaly_allows_what_is_implied_and_stronger_models_fo
 
 def test_a_model_that_forbids_more_than_is_looked_for_is_not_said_to_hold() -> None:
     """Read atomic forbids more than the checker finds. Where a stronger model holds, it holds as well."""
-    unrelated = stores.at_once("ax1", "rx1 ay1", "ry1 rx")
+    unrelated = stores.concurrent_history("ax1", "rx1 ay1", "ry1 rx")
     verdict = check(unrelated, make_model("list-append", consistency="read-atomic"))
     assert verdict.verdict == "unknown"
     assert "the stronger parallel-snapshot-isolation does not hold: there are G-single (1)" in verdict.reason
-    whole = stores.at_once("ax1 ay1", "rx1 ry1", "rx az1", "rz ax2")
+    whole = stores.concurrent_history("ax1 ay1", "rx1 ry1", "rx az1", "rz ax2")
     assert check(whole, make_model("list-append", consistency="read-atomic")).verdict == "valid"
 
 
 def test_other_names_mean_the_same_models_and_wrong_ones_are_refused() -> None:
-    assert consistency.canonical("PL-3") == "serializable"
+    assert consistency.canonical_name("PL-3") == "serializable"
     with pytest.raises(ModelError, match="unknown consistency model 'snapshot': did you mean snapshot-isolation"):
         make_model("list-append", consistency="snapshot")
     with pytest.raises(ModelError, match="model register has no option 'consistency'"):
@@ -123,7 +123,7 @@ def test_renaming_and_what_never_happened_change_nothing(level: str) -> None:
                 ]
                 for function, key, value in op.result or op.value
             ]
-            renamed.append(stores.op(steps, op.invoked, op.returned, op.type, 7 * int(op.process) + 1))
+            renamed.append(stores.make_transaction(steps, op.invoked, op.returned, op.type, 7 * int(op.process) + 1))
         assert _kinds(History(renamed)) == before
         seen = {
             (key, element)
@@ -149,7 +149,7 @@ def test_prefixes_of_valid_histories_are_valid() -> None:
             part = [
                 op
                 if op.returned is not None and op.returned < cut
-                else stores.op(op.result or op.value, op.invoked, None, INFO, int(op.process))
+                else stores.make_transaction(op.result or op.value, op.invoked, None, INFO, int(op.process))
                 for op in begun
             ]
             assert check(History(part), make_model("list-append")).verdict == "valid"
@@ -161,8 +161,8 @@ def test_many_readers_before_many_writers_are_joined_through_auxiliary_nodes_wit
     """A hundred reads of the empty list and a hundred appends that nobody read precede each other in linear space."""
     for level in ("stale", "snapshot", "committed"):
         for seed in range(12):
-            history = stores.run(Random(seed), level, transactions=40, clients=12, keys=2)
-            monkeypatch.setattr(graph, "HUBS_FROM", 1 << 60)
+            history = stores.simulate_store(Random(seed), level, transactions=40, clients=12, keys=2)
+            monkeypatch.setattr(graph, "MIN_PAIRS_FOR_AUXILIARY_NODES", 1 << 60)
             pairs = _kinds(history), _kinds(stores.as_registers(history), "rw-register")
-            monkeypatch.setattr(graph, "HUBS_FROM", 0)
+            monkeypatch.setattr(graph, "MIN_PAIRS_FOR_AUXILIARY_NODES", 0)
             assert (_kinds(history), _kinds(stores.as_registers(history), "rw-register")) == pairs

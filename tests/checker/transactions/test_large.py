@@ -17,7 +17,7 @@ def test_a_chain_as_long_as_the_history_is_no_recursion() -> None:
     for place in range(count):
         before, key = (place - 1) % count, place
         steps = [["r", before, [1]], ["append", key, 1]]
-        operations.append(stores.op(steps, place, count + place))
+        operations.append(stores.make_transaction(steps, place, count + place))
     verdict = check(History(operations), make_model("list-append"))
     assert verdict.verdict == "invalid"
     assert {kind: row["count"] for kind, row in verdict.anomalies.items()} == {"G1c": 1}
@@ -27,7 +27,7 @@ def test_a_chain_as_long_as_the_history_is_no_recursion() -> None:
 
 def test_one_component_that_is_the_whole_history_shows_a_short_cycle_of_each_kind() -> None:
     random = Random(3)
-    history = stores.run(random, "committed", transactions=4_000, clients=40, keys=4)
+    history = stores.simulate_store(random, "committed", transactions=4_000, clients=40, keys=4)
     verdict = check(history, make_model("list-append"))
     assert verdict.verdict == "invalid"
     for row in verdict.anomalies.values():
@@ -38,10 +38,10 @@ def test_many_reads_of_nothing_before_many_appends_that_nobody_read_take_linear_
     """All pairs would be 25 million edges."""
     operations: list[Op] = []
     for place in range(5_000):
-        operations.append(stores.op([["r", "x", []]], place, 20_000 + place))
-        operations.append(stores.op([["append", "x", place]], 5_000 + place, 30_000 + place))
+        operations.append(stores.make_transaction([["r", "x", []]], place, 20_000 + place))
+        operations.append(stores.make_transaction([["append", "x", place]], 5_000 + place, 30_000 + place))
     assert check(History(operations), make_model("list-append")).verdict == "valid"
-    late = stores.op([["r", "x", []]], 50_000, 50_001)
+    late = stores.make_transaction([["r", "x", []]], 50_000, 50_001)
     verdict = check(History([*operations, late]), make_model("list-append"))
     assert set(verdict.anomalies) == {"G-single-realtime"}
     assert len(verdict.core) == 2

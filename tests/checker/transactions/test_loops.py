@@ -10,9 +10,9 @@ import stores
 
 from splitbrain.checker import History, check, make_model
 from splitbrain.checker.search import precompile
-from splitbrain.checker.search.kernels import compiled
+from splitbrain.checker.search.kernels import compile_loop
 from splitbrain.checker.transactions import kernels
-from splitbrain.checker.transactions.jit import compiling_from
+from splitbrain.checker.transactions.jit import compile_threshold
 
 LEVELS = ("strict", "stale", "snapshot", "committed")
 
@@ -24,13 +24,13 @@ def _counts(history: History) -> dict[str, int]:
 
 def _histories() -> list[History]:
     random = Random(7)
-    return [stores.run(random, level, 40, unanswered=0.1) for level in LEVELS for _ in range(12)]
+    return [stores.simulate_store(random, level, 40, unanswered=0.1) for level in LEVELS for _ in range(12)]
 
 
 def test_compiled_loops_find_what_plain_ones_find() -> None:
-    with compiling_from(1 << 62):
+    with compile_threshold(1 << 62):
         plain = [_counts(history) for history in _histories()]
-    with compiling_from(0):
+    with compile_threshold(0):
         assert [_counts(history) for history in _histories()] == plain
     assert {kind for counts in plain for kind in counts} >= {"valid", "invalid", "G-single", "G2-item"}
 
@@ -47,13 +47,13 @@ def test_histories_of_columns_are_judged_as_those_of_operations() -> None:
 
 def test_what_a_build_compiles_is_all_that_checks_need() -> None:
     """Each loop is called with columns of one set of types: others would be compiled in silence, in the middle of a check."""
-    precompile.compare_transactions()
-    with compiling_from(0):
+    precompile.compile_transaction_loops()
+    with compile_threshold(0):
         for history in _histories():
             check(history, make_model("list-append"))
             check(stores.as_registers(history), make_model("rw-register"))
     functions = [
         each for _, each in inspect.getmembers(kernels, inspect.isfunction) if each.__module__ == kernels.__name__
     ]
-    loops: list[Any] = [compiled(each) for each in functions if each is not kernels.state_after]
+    loops: list[Any] = [compile_loop(each) for each in functions if each is not kernels.state_after]
     assert [len(loop.signatures) for loop in loops] == [1] * len(loops)

@@ -10,7 +10,7 @@ import pytest
 import referee
 import stores
 from share import seeds
-from stores import at_once, registers, serial
+from stores import concurrent_history, parse_register_mops, serial_history
 
 from splitbrain.checker import History, HistoryError, Model, ModelError, check, make_model
 from splitbrain.checker.__main__ import main
@@ -27,7 +27,7 @@ def test_one_machine_and_dependencies_agree_on_lists(level: str) -> None:
     random = Random(level)
     words = set()
     for _ in range(20):
-        history = stores.run(random, level, transactions=10, clients=3, keys=2, unanswered=0.1)
+        history = stores.simulate_store(random, level, transactions=10, clients=3, keys=2, unanswered=0.1)
         words.add(_ask(history, "list-append"))
         assert _ask(history, "txn") == _ask(history, "list-append")
     assert "valid" in words
@@ -35,19 +35,21 @@ def test_one_machine_and_dependencies_agree_on_lists(level: str) -> None:
 
 def test_keys_that_no_transaction_joins_are_objects_of_their_own() -> None:
     """Union-find: x and y are joined by one transaction, y and z by another, so all three are one object; u is not."""
-    history = serial("wx1 wy1", "ry1 wz1", "wu1", read=registers)
+    history = serial_history("wx1 wy1", "ry1 wz1", "wu1", read=parse_register_mops)
     model = make_model("txn").prepared(history)
     groups = [model.partition(op) for op in history.operations]
     assert groups[0] == groups[1] != groups[2]
-    verdict = check(History([*history.operations, stores.op(registers("ru"), 10, 11)]), make_model("txn"))
+    verdict = check(
+        History([*history.operations, stores.make_transaction(parse_register_mops("ru"), 10, 11)]), make_model("txn")
+    )
     assert verdict.verdict == "invalid"
     assert {row["verdict"]: row["operations"] for row in verdict.per_key} == {"valid": 2, "invalid": 2}
 
 
 def test_initial_values_and_what_is_no_transaction() -> None:
-    assert _ask(serial("rx7", read=registers), "txn", {"x": 7}) == "valid"
-    assert _ask(serial("rx7", read=registers), "txn") == "invalid"
-    assert _ask(serial("rx", "ax1", "rx1"), "txn") == "valid"
+    assert _ask(serial_history("rx7", read=parse_register_mops), "txn", {"x": 7}) == "valid"
+    assert _ask(serial_history("rx7", read=parse_register_mops), "txn") == "invalid"
+    assert _ask(serial_history("rx", "ax1", "rx1"), "txn") == "valid"
     with pytest.raises(ModelError, match="must be a map of keys to values"):
         make_model("txn", 3)
     with pytest.raises(ModelError, match="takes no initial value"):
@@ -200,7 +202,7 @@ def test_unknown_balances_are_any_balances(total: int | None) -> None:
         if total is None and all(op.f != "read" for op in operations):
             continue  # then the total may be any
         possible = any(
-            referee.linearizable(make_model("bank", {"a": balance, "b": 3 - balance}), operations)
+            referee.is_linearizable(make_model("bank", {"a": balance, "b": 3 - balance}), operations)
             for balance in range(4)
         )
         assert _ask(History(operations), "bank", total, linearizable=True) == ("valid" if possible else "invalid"), seed
@@ -209,25 +211,27 @@ def test_unknown_balances_are_any_balances(total: int | None) -> None:
 
 
 def test_two_reads_that_saw_two_writes_in_opposite_orders_are_a_long_fork() -> None:
-    verdict = check(at_once("wx1", "wy1", "rx1 ry", "rx ry1", read=registers), make_model("long-fork"))
+    verdict = check(
+        concurrent_history("wx1", "wy1", "rx1 ry", "rx ry1", read=parse_register_mops), make_model("long-fork")
+    )
     assert verdict.verdict == "invalid"
     assert [op["invoke_index"] for op in verdict.core] == [None, None]
     assert 'saw the write of key "x" and not yet that of key "y"' in verdict.explanation
-    assert _ask(at_once("rx1 ry", "rx1 ry1", "rx ry", read=registers), "long-fork") == "valid"
-    twice = check(at_once("rx1 ry", "rx2 ry", read=registers), make_model("long-fork"))
+    assert _ask(concurrent_history("rx1 ry", "rx1 ry1", "rx ry", read=parse_register_mops), "long-fork") == "valid"
+    twice = check(concurrent_history("rx1 ry", "rx2 ry", read=parse_register_mops), make_model("long-fork"))
     assert (twice.verdict, twice.reason.partition(":")[0]) == ("unknown", "malformed workload")
 
 
 def test_what_a_transaction_wrote_itself_is_no_part_of_its_snapshot() -> None:
     """Sovran et al. (SOSP 2011): snapshot isolation allows write skew, in which each transaction misses the write of the other."""
-    assert _ask(at_once("wx1 rx1 ry", "wy1 ry1 rx", read=registers), "long-fork") == "valid"
-    own_between = at_once("wx1", "rx1 ry wy1 ry1", "rx ry1", read=registers)
+    assert _ask(concurrent_history("wx1 rx1 ry", "wy1 ry1 rx", read=parse_register_mops), "long-fork") == "valid"
+    own_between = concurrent_history("wx1", "rx1 ry wy1 ry1", "rx ry1", read=parse_register_mops)
     assert _ask(own_between, "long-fork") == "invalid"  # it read y as nil before it wrote y
     for reads, told in (
         ("rx rx1", "as 1 after it had read it as nil"),
         ("wx1 rx", "as nil after it had written it as 1"),
     ):
-        verdict = check(at_once(reads, read=registers), make_model("long-fork"))
+        verdict = check(concurrent_history(reads, read=parse_register_mops), make_model("long-fork"))
         assert (verdict.verdict, list(verdict.anomalies)) == ("invalid", ["internal"])
         assert told in verdict.explanation
 
@@ -236,26 +240,26 @@ def test_only_lists_can_be_appended_to() -> None:
     """Maps and sets are frozen to tuples, as lists are; an append to them is none."""
     for value, expected in ((["a"], "valid"), ({"a": 1}, "invalid"), ({1, 2}, "invalid"), (7, "invalid")):
         asked = [["w", "x", value], ["append", "x", 1]]
-        assert _ask(History([stores.op(asked, 0, 1)]), "txn") == expected
-        assert _ask(History([stores.op([["append", "x", 1]], 0, 1)]), "txn", {"x": value}) == expected
+        assert _ask(History([stores.make_transaction(asked, 0, 1)]), "txn") == expected
+        assert _ask(History([stores.make_transaction([["append", "x", 1]], 0, 1)]), "txn", {"x": value}) == expected
 
 
 def test_initial_values_are_of_the_keys_that_are_meant() -> None:
     """A name in JSON is a string, a key in a history may be a keyword or a number; what matches none is named."""
     for key in (":x", "x", 3):
-        history = History([stores.op([["r", key, 0]], 0, 1)])
+        history = History([stores.make_transaction([["r", key, 0]], 0, 1)])
         name = str(key).removeprefix(":")
         assert _ask(history, "txn", {name: 0}) == "valid"
         verdict = check(history, make_model("txn", {name: 0, "other": 1}))
         assert verdict.warnings == ['the initial value of key "other" is not used: no transaction names this key']
-    both = History([stores.op([["r", ":x", 0], ["r", "x", None]], 0, 1)])
+    both = History([stores.make_transaction([["r", ":x", 0], ["r", "x", None]], 0, 1)])
     assert _ask(both, "txn", {"x": 0}) == "invalid"  # the key of just this name comes first
 
 
 def test_declared_reads_leave_every_state_as_it_is() -> None:
     random = Random(2)
     models: list[tuple[Model, History]] = [
-        (make_model("txn"), stores.run(random, "committed", 40, keys=2)),
+        (make_model("txn"), stores.simulate_store(random, "committed", 40, keys=2)),
         (
             make_model("bank", {0: 5, 1: 5}),
             _bank(*[("transfer", (place % 2, 1 - place % 2, 1)) for place in range(9)], ("read", {0: 5, 1: 5})),

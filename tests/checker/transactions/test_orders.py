@@ -8,7 +8,7 @@ import fuzz_orders
 import pytest
 import stores
 from share import seeds
-from stores import at_once, registers, serial
+from stores import concurrent_history, parse_register_mops, serial_history
 
 from splitbrain.checker import Budget, History, Verdict, check, make_model
 
@@ -20,7 +20,10 @@ def _ask(history: History, consistency: str, name: str = REGISTERS, **options: b
 
 
 def _of_one_process(*texts: str) -> History:
-    return History(stores.op(registers(text), 2 * place, 2 * place + 1, process=0) for place, text in enumerate(texts))
+    return History(
+        stores.make_transaction(parse_register_mops(text), 2 * place, 2 * place + 1, process=0)
+        for place, text in enumerate(texts)
+    )
 
 
 def test_random_histories_are_judged_as_brute_force_judges_them() -> None:
@@ -49,18 +52,27 @@ def test_a_client_that_reads_what_it_had_written_over_is_told_with_both_orders()
 _STRENGTHS = ("read-committed", "consistent-view", "snapshot-isolation", "serializable", "strict-serializable")
 CASES = {
     "two reads see two writes in opposite orders": (
-        at_once("wx1", "wx2", "rx1 wy1", "rx2 wy2", "ry1 rx2", "ry2 rx1", read=registers),
+        concurrent_history("wx1", "wx2", "rx1 wy1", "rx2 wy2", "ry1 rx2", "ry2 rx1", read=parse_register_mops),
         1,
     ),
-    "a read between two writes of one transaction pair": (at_once("wx1 wy1", "wx2 wy2", "rx1 ry2", read=registers), 1),
-    "an old value after a newer one": (serial("wx1", "wx2", "rx2", "rx1", read=registers), 4),
-    "a write that is lost between two others": (serial("wx1", "rx1 wx2", "rx1 wx3", read=registers), 1),
+    "a read between two writes of one transaction pair": (
+        concurrent_history("wx1 wy1", "wx2 wy2", "rx1 ry2", read=parse_register_mops),
+        1,
+    ),
+    "an old value after a newer one": (serial_history("wx1", "wx2", "rx2", "rx1", read=parse_register_mops), 4),
+    "a write that is lost between two others": (
+        serial_history("wx1", "rx1 wx2", "rx1 wx3", read=parse_register_mops),
+        1,
+    ),
     "write skew over values that were written blindly": (
-        at_once("wx1", "wy1", "rx1 ry1 wx2", "rx1 ry1 wy2", "rx2 ry2", read=registers),
+        concurrent_history("wx1", "wy1", "rx1 ry1 wx2", "rx1 ry1 wy2", "rx2 ry2", read=parse_register_mops),
         3,
     ),
-    "a long fork": (at_once("wx1", "wy1", "rx1 ry", "rx ry1", read=registers), 2),
-    "blind writes in any order": (at_once("wx1 wy1", "wx2 wy2", "wx3 wy3", "rx2 ry2", read=registers), 5),
+    "a long fork": (concurrent_history("wx1", "wy1", "rx1 ry", "rx ry1", read=parse_register_mops), 2),
+    "blind writes in any order": (
+        concurrent_history("wx1 wy1", "wx2 wy2", "wx3 wy3", "rx2 ry2", read=parse_register_mops),
+        5,
+    ),
 }
 
 
@@ -73,18 +85,18 @@ def test_published_anomalies_rule_out_what_they_should(case: str) -> None:
 
 def test_appends_that_nobody_read_need_an_order_as_well() -> None:
     """Each order of the last two appends closes a cycle with a single rw, although no certain edges do."""
-    history = at_once("rz ax1", "ry ax2", "ay1", "az1", "ry1 aw1", "rz1 av1", "rw1 ax3 rz", "rv1 ax4 ry")
+    history = concurrent_history("rz ax1", "ry ax2", "ay1", "az1", "ry1 aw1", "rz1 av1", "rw1 ax3 rz", "rv1 ax4 ry")
     assert _ask(history, "read-committed", LISTS).verdict == "valid"
     assert _ask(history, "consistent-view", LISTS).verdict == "invalid"
 
 
 def test_a_transaction_appends_in_its_order_even_if_half_of_it_was_read() -> None:
     for asked in ("read-committed", "strict-serializable"):
-        assert _ask(at_once("ax1 ax2", "rx2"), asked, LISTS).verdict == "invalid"
+        assert _ask(concurrent_history("ax1 ax2", "rx2"), asked, LISTS).verdict == "invalid"
 
 
 def test_an_update_is_lost_only_if_the_last_read_before_it_missed_another_one() -> None:
-    again, once = at_once("rx rx1 ax2", "rx ax1", "rx12"), at_once("rx ax2", "rx ax1", "rx12")
+    again, once = concurrent_history("rx rx1 ax2", "rx ax1", "rx12"), concurrent_history("rx ax2", "rx ax1", "rx12")
     assert _ask(again, "cursor-stability", LISTS).verdict == "valid"
     assert _ask(once, "cursor-stability", LISTS).verdict == "invalid"
 
@@ -96,11 +108,11 @@ def test_revisions_order_versions() -> None:
             [[write, "x", 1, 7], [write, "y", 1, 7]],
             [[write, "x", 2, 9], [write, "y", 2, 5]],
         ]
-        history = History(stores.op(steps, place, 2 + place) for place, steps in enumerate(told))
+        history = History(stores.make_transaction(steps, place, 2 + place) for place, steps in enumerate(told))
         verdict = _ask(history, "read-uncommitted", name)
         assert (verdict.verdict, set(verdict.anomalies)) == ("invalid", {"G0"})
         plain = [[step[:3] for step in steps] for steps in told]
-        without = History(stores.op(steps, place, 2 + place) for place, steps in enumerate(plain))
+        without = History(stores.make_transaction(steps, place, 2 + place) for place, steps in enumerate(plain))
         assert _ask(without, "strict-serializable", name).verdict == "valid"
 
 
@@ -112,14 +124,14 @@ def test_large_histories_of_registers_are_decided() -> None:
         ("stale", "serializable"),
         ("snapshot", "snapshot-isolation"),
     ):
-        history = stores.as_registers(stores.run(random, level, transactions=1_500, clients=10, keys=8))
+        history = stores.as_registers(stores.simulate_store(random, level, transactions=1_500, clients=10, keys=8))
         assert _ask(history, kept).verdict == "valid"
     verdict = _ask(_with_stale_read(history), "snapshot-isolation", linearizable_keys=True)
     assert verdict.verdict == "invalid"
 
 
 def test_what_is_open_when_the_budget_ends_is_unknown_and_says_so() -> None:
-    history = stores.as_registers(stores.run(Random(2), "strict", transactions=400, clients=10))
+    history = stores.as_registers(stores.simulate_store(Random(2), "strict", transactions=400, clients=10))
     words = set()
     for steps in range(1_400, 1_900, 50):
         verdict = check(history, make_model(REGISTERS), Budget(steps=steps))
@@ -133,4 +145,4 @@ def _with_stale_read(history: History) -> History:
     """Ends with a read of a value that was written over long ago."""
     first = next(op for op in history.operations if op.type == "ok" and any(step[0] == "w" for step in op.result))
     key, value = next(step[1:] for step in first.result if step[0] == "w")
-    return History([*history.operations, stores.op([["r", key, value]], 1 << 20, (1 << 20) + 1)])
+    return History([*history.operations, stores.make_transaction([["r", key, value]], 1 << 20, (1 << 20) + 1)])

@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 import stores
-from stores import at_once, op, registers, serial
+from stores import concurrent_history, make_transaction, parse_register_mops, serial_history
 
 from splitbrain.checker import History, check, make_model
-from splitbrain.checker.budget import Budget, Meter
+from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.history import Op
 from splitbrain.checker.transactions import explain, kernels
-from splitbrain.checker.transactions.analyze import Analysis, analyse, decide
-from splitbrain.checker.transactions.cycles import name_of
+from splitbrain.checker.transactions.analyze import Analysis, analyze_history, decide_consistency
+from splitbrain.checker.transactions.cycles import classify_cycle
 
 
 def _steps(op: Op, function: str) -> list[list[Any]]:
@@ -62,22 +62,22 @@ def test_each_step_of_each_cycle_is_so_and_the_last_one_closes_it(level: str) ->
     random = Random(level)
     shown = 0
     for _ in range(60):
-        history = stores.run(random, level, transactions=30, clients=5)
-        analysis: Analysis = analyse(history, Meter(Budget()), of_lists=True)
+        history = stores.simulate_store(random, level, transactions=30, clients=5)
+        analysis: Analysis = analyze_history(history, BudgetMeter(Budget()), of_lists=True)
         for kind, cycle in analysis.cycles.shortest.items():
             shown += 1
-            assert name_of(cycle.steps) == kind
+            assert classify_cycle(cycle.steps) == kind
             for step, following in zip(cycle.steps, [*cycle.steps[1:], cycle.steps[0]], strict=True):
                 assert step.target == following.source
                 assert _is_so(step.kind, history.operations[step.source], history.operations[step.target], history)
-            text = explain.told(cycle, analysis.findings)
+            text = explain.describe_cycle(cycle, analysis.findings)
             assert text.count("because") == len(cycle.steps)
             assert text.endswith(": a contradiction!")
     assert shown > 20
 
 
 def test_the_cycle_is_told_as_elle_does() -> None:
-    verdict = check(at_once("ax1 ay1", "rx1 ry"), make_model("list-append"))
+    verdict = check(concurrent_history("ax1 ay1", "rx1 ry"), make_model("list-append"))
     left = "strong-read-committed, prefix, update-atomic, monotonic-snapshot-read, monotonic-view, cursor-stability"
     assert verdict.explanation.splitlines() == [
         f"Not strict-serializable: G-single (1); it may still be {left}.",
@@ -101,31 +101,31 @@ def test_the_cycle_is_told_as_elle_does() -> None:
 
 
 def test_registers_and_real_time_are_told_alike() -> None:
-    verdict = check(serial("wx1", "rx", read=registers), make_model("rw-register"))
+    verdict = check(serial_history("wx1", "rx", read=parse_register_mops), make_model("rw-register"))
     assert '  - T1 < T2, because T1 did not observe 1, which T2 wrote to key "x".' in verdict.explanation
     assert (
         "However, T2 < T1, because T2 returned at event 1, before T1 was invoked at event 2: a contradiction!"
         in verdict.explanation
     )
-    skew = check(at_once("rx wy1", "ry wx1", "rx1 wx2", read=registers), make_model("rw-register"))
+    skew = check(concurrent_history("rx wy1", "ry wx1", "rx1 wx2", read=parse_register_mops), make_model("rw-register"))
     assert set(skew.anomalies) == {"G2-item"}
 
 
 def test_the_cycles_that_are_told_have_these_edges() -> None:
-    meter = Meter(Budget())
-    cycle = analyse(at_once("ax1 ay1", "rx1 ry"), meter, of_lists=True).cycles.shortest["G-single"]
+    meter = BudgetMeter(Budget())
+    cycle = analyze_history(concurrent_history("ax1 ay1", "rx1 ry"), meter, of_lists=True).cycles.shortest["G-single"]
     assert sorted(step.kind for step in cycle.steps) == [kernels.WR, kernels.RW]
     assert sorted((step.source, step.target) for step in cycle.steps) == [(0, 1), (1, 0)]
-    assert analyse(serial("ax1", "rx1"), meter, of_lists=True).cycles.shortest == {}
-    analysis = analyse(serial("wx1", "wx2", "rx1", read=registers), meter, of_lists=False)
-    facts = decide(analysis, "strict-serializable", meter).without_order
+    assert analyze_history(serial_history("ax1", "rx1"), meter, of_lists=True).cycles.shortest == {}
+    analysis = analyze_history(serial_history("wx1", "wx2", "rx1", read=parse_register_mops), meter, of_lists=False)
+    facts = decide_consistency(analysis, "strict-serializable", meter).without_order
     assert facts is not None
     cycle = explain.Refutation(analysis.findings, facts, "strict-serializable", meter).proof[-1].cycle
     assert sorted(step.kind for step in cycle.steps) == [kernels.WW, kernels.REALTIME]
 
 
 def test_a_valid_history_with_allowed_anomalies_says_so() -> None:
-    verdict = check(at_once("rx ay1", "ry ax1"), make_model("list-append", consistency="snapshot-isolation"))
+    verdict = check(concurrent_history("rx ay1", "ry ax1"), make_model("list-append", consistency="snapshot-isolation"))
     assert verdict.verdict == "valid"
     assert verdict.explanation == "snapshot-isolation holds; there are anomalies that it allows: G2-item (1)"
     assert verdict.consistency["not"] == ["repeatable-read"]
@@ -141,7 +141,10 @@ def test_orders_that_rest_on_each_other_end_in_a_proof() -> None:
         (0, 5, 11, "ra1 rb2 rc2"),
         (2, 10, 12, "rc2"),
     ]
-    history = History(op(registers(text), begun, ended, process=process) for process, begun, ended, text in told)
+    history = History(
+        make_transaction(parse_register_mops(text), begun, ended, process=process)
+        for process, begun, ended, text in told
+    )
     verdict = check(history, make_model("rw-register"))
     assert verdict.verdict == "invalid"
     assert verdict.explanation.count("a contradiction!") == 3

@@ -34,14 +34,16 @@ CAUSAL = {"causal-cerone", "prefix", "update-serializable"}
     ],
 )
 def test_each_level_rejects_its_anomalies(transactions: tuple[str, ...], rejecting: set[str]) -> None:
-    history = stores.at_once(*transactions)
+    history = stores.concurrent_history(*transactions)
     verdicts = {level: check(history, make_model("list-append", consistency=level)) for level in LEVELS}
     assert {level for level, verdict in verdicts.items() if verdict.verdict == "invalid"} == rejecting
     assert all(verdicts[level].core for level in rejecting)
 
 
 def test_a_fractured_read_is_named() -> None:
-    verdict = check(stores.at_once("ax1 ay1", "ry rx1"), make_model("list-append", consistency="read-atomic"))
+    verdict = check(
+        stores.concurrent_history("ax1 ay1", "ry rx1"), make_model("list-append", consistency="read-atomic")
+    )
     assert verdict.rule == "fractured-read"
     assert "misses the write of a transaction of process" in verdict.explanation
 
@@ -107,11 +109,11 @@ def test_verdicts_on_registers_agree_with_the_definitions(level: str) -> None:
 @pytest.mark.parametrize("store", ["snapshot", "stale"])
 def test_no_level_accuses_a_store_that_provides_it(store: str, monkeypatch: pytest.MonkeyPatch) -> None:
     # A stronger model holds for these histories, which would end the check before it looks for the anomalies.
-    monkeypatch.setattr(analyze, "decide", lambda *_: analyze.Decision("unknown"))
+    monkeypatch.setattr(analyze, "decide_consistency", lambda *_: analyze.Decision("unknown"))
     # Snapshot isolation allows write skew. The stale store is serializable.
     levels = [level for level in LEVELS if (store, level) != ("snapshot", "update-serializable")]
     for seed in range(8):
-        lists = stores.run(Random(seed), store, transactions=20, longest=4, unanswered=0.2)
+        lists = stores.simulate_store(Random(seed), store, transactions=20, longest=4, unanswered=0.2)
         for model, history in (("list-append", lists), ("rw-register", stores.as_registers(lists))):
             for level in levels:
                 assert check(history, make_model(model, consistency=level)).verdict != "invalid", (seed, model, level)

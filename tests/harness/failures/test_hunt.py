@@ -25,7 +25,7 @@ from splitbrain.harness.simulation.coverage import Coverage
 from splitbrain.harness.simulation.scenario import Scenario, resolved, scenario_of
 from splitbrain.harness.simulation.simulate import simulate
 from splitbrain.harness.usage import UsageError
-from splitbrain.workloads.scripted import operations_of
+from splitbrain.workloads.scripted import planned_ops_from_events
 
 CHAOS = Plan(cluster="sim", faults=("chaos",))
 
@@ -143,7 +143,7 @@ def test_another_salt_is_another_world_for_the_same_operations_and_faults() -> N
     assert len({once.log.trace_hash, salted[0].log.trace_hash, salted[2].log.trace_hash}) == 3
     assert asked.operations
     for each in salted:  # a client that is kept waiting longer there may not come to ask everything
-        there = [(op.worker, op.f, op.key, op.value) for op in operations_of(each.history)]
+        there = [(op.worker, op.f, op.key, op.value) for op in planned_ops_from_events(each.history)]
         assert there
         assert all((op.worker, op.f, op.key, op.value) in there for op in asked.operations[: len(there) // 2])
 

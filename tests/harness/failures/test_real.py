@@ -34,7 +34,7 @@ from splitbrain.harness.simulation.scenario import Scenario, as_text
 from splitbrain.harness.systems import skeleton
 from splitbrain.harness.usage import UsageError
 from splitbrain.harness.world.conditions import Conditions
-from splitbrain.workloads.scripted import Planned
+from splitbrain.workloads.scripted import PlannedOp
 
 ROOT = Path(__file__).resolve().parents[3]
 ORDER = {"order": ("n1", "n2", "n3", "n4", "n5")}
@@ -263,7 +263,7 @@ def test_a_run_that_is_more_than_its_seed_is_kept_as_a_scenario(failed: Path, tm
     assert 'file = "run.json"' in keep(run, tmp_path / "regressions.toml")
     planned = original_of(tmp_path, str(tmp_path / "run.json")).scenario.operations
     assert planned
-    assert isinstance(planned[0], Planned)
+    assert isinstance(planned[0], PlannedOp)
 
 
 def test_a_failure_of_a_revision_becomes_a_test_of_what_is_checked_out(

@@ -21,7 +21,7 @@ from splitbrain.harness.progress import Quiet
 from splitbrain.harness.run import run
 from splitbrain.harness.simulation.scenario import Scenario, as_text, from_text, scenario_of
 from splitbrain.harness.simulation.simulate import simulate
-from splitbrain.workloads.scripted import Planned
+from splitbrain.workloads.scripted import PlannedOp
 
 CHAOS = Plan(cluster="sim", faults=("chaos",))
 
@@ -128,8 +128,8 @@ def cut(name: str, targets: tuple[str, ...], order: tuple[str, ...], at: int | T
     return Fault(name, "partition", "isolate", targets, {"order": order}, at, 2_000_000_000)
 
 
-def asked_by(*workers: int) -> tuple[Planned, ...]:
-    return tuple(Planned(place, worker, "append", "append", "a1", place) for place, worker in enumerate(workers))
+def asked_by(*workers: int) -> tuple[PlannedOp, ...]:
+    return tuple(PlannedOp(place, worker, "append", "append", "a1", place) for place, worker in enumerate(workers))
 
 
 ONE_CUT = cut("once", ("leader",), ("n1", "n2", "n3", "n4", "n5"))
@@ -168,7 +168,7 @@ def test_a_cluster_to_which_nodes_were_added_is_tried_as_one_that_began_whole() 
 
 
 def test_what_a_shorter_run_never_comes_to_is_left_out() -> None:
-    late = replaced(FIVE, operations=(Planned(5_000_000_000, 7, "register", "read", "r1"), *asked_by(1, 1)))
+    late = replaced(FIVE, operations=(PlannedOp(5_000_000_000, 7, "register", "read", "r1"), *asked_by(1, 1)))
     left = reductions.tidied(replaced(late, seconds=1.0, faults=(cut("late", ("n1",), ("n1",), 3_000_000_000),)))
     assert left.faults == ()
     assert [each.worker for each in left.operations or ()] == [1, 1]

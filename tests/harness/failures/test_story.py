@@ -15,7 +15,7 @@ from splitbrain.harness.simulation.scenario import Scenario
 from splitbrain.harness.simulation.simulate import simulate
 from splitbrain.harness.world.conditions import Conditions
 from splitbrain.raftnode.messages import Limits
-from splitbrain.workloads.scripted import Planned
+from splitbrain.workloads.scripted import PlannedOp
 
 IDS = ("n1", "n2", "n3")
 MILLISECOND = 1_000_000
@@ -27,8 +27,8 @@ def fault(name: str, family: str, at: int | Trigger, *targets: str, kind: str = 
     return Fault(name, family, kind or family, targets, {"order": IDS, **parameters}, at, until)
 
 
-def append(at: int, worker: int, value: int) -> Planned:
-    return Planned(at * MILLISECOND, worker, "append", "append", "a1", value, 1000, 500)
+def append(at: int, worker: int, value: int) -> PlannedOp:
+    return PlannedOp(at * MILLISECOND, worker, "append", "append", "a1", value, 1000, 500)
 
 
 KILLED = Scenario(

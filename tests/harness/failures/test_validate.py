@@ -20,12 +20,12 @@ from splitbrain.harness.usage import UsageError
 from splitbrain.harness.world.conditions import Conditions
 from splitbrain.raftnode.messages import Limits
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.scripted import Planned
+from splitbrain.workloads.scripted import PlannedOp
 
 ORDER = ("n1", "n2", "n3")
 PLAN = Plan(cluster="sim", nodes=3, seconds=3.0, concurrency=3, faults=("chaos",))
 KILL = Fault("k", "kill", "kill", ("leader",), {"order": ORDER}, Trigger(on="leader-elected"), 2 * 10**9)
-WRITE = Planned(5, 0, "register", "write", "r1", 7)
+WRITE = PlannedOp(5, 0, "register", "write", "r1", 7)
 SOUND = Scenario(PLAN, Conditions(), (KILL,), (WRITE,), failure=Failure("history", "register"))
 
 
@@ -82,7 +82,7 @@ WRONG = [
     (asked(key="k" * 513), f"operations[0].key is '{'k' * 513}'; expected: a key of 1 to 512 bytes"),
     (asked(key="healed"), "operations[0].key is 'healed'"),
     (
-        msgspec.structs.replace(SOUND, operations=(WRITE, Planned(6, 1, "append", "append", "r1", 7))),
+        msgspec.structs.replace(SOUND, operations=(WRITE, PlannedOp(6, 1, "append", "append", "r1", 7))),
         "operations[1].key is 'r1'; expected: a key that register does not use",
     ),
     (

@@ -23,7 +23,7 @@ from splitbrain.harness.simulation.simulate import simulate
 from splitbrain.harness.systems.requests import OPERATIONS
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import is_read
-from splitbrain.workloads.mix import Mix
+from splitbrain.workloads.mix import WorkloadMix
 
 Events = list[dict[str, Any]]
 UNHEARD: dict[type, Any] = {
@@ -58,7 +58,7 @@ def right(workload: str) -> Events:
 
 def of_one_client_after_the_other(workload: str) -> Events:
     """What a set, a queue or a log answers that the built-in store does not have."""
-    generator, held, events = Mix([WORKLOADS[workload]], 1), defaultdict[str, list[Any]](list), []
+    generator, held, events = WorkloadMix([WORKLOADS[workload]], 1), defaultdict[str, list[Any]](list), []
     asked = [(generator.next_op(now, 1), {}) for now in range(40)]
     for number, (op, final) in enumerate([*asked, *((op, {"final": True}) for op in generator.final_ops())]):
         assert op is not None

@@ -13,18 +13,18 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from meeting_watch import MeetingWatch
+from meeting_watch import LazyInvariantWatch
 from memory_cluster import MemoryCluster
 from msgspec.structs import replace as replaced
 from scenario import run_scenario
 from watched_runs import broken_by_chance, cluster_of, found_by_chance, started, tamper_with
-from wrong_nodes import wrong_node
+from wrong_nodes import buggy_build
 
 from splitbrain.harness.simulation.invariants import BrokenInvariant
 from splitbrain.harness.simulation.scenario import from_text
 from splitbrain.harness.simulation.simulate import simulate
 from splitbrain.raftnode import configuration, elections
-from splitbrain.raftnode.machine import KEY_VALUE, change
+from splitbrain.raftnode.machine import KEY_VALUE, execute_command
 from splitbrain.raftnode.messages import (
     Answer,
     AppendEntries,
@@ -39,7 +39,7 @@ from splitbrain.raftnode.messages import (
     Put,
     RequestVote,
 )
-from splitbrain.raftnode.replica import CANDIDATE, Core, cut
+from splitbrain.raftnode.replica import CANDIDATE, Core, truncate_log
 from splitbrain.raftnode.rules import RAFT, Rules
 
 # --- wrong rules, found by random schedules ----------------------------------------------------------------------------------
@@ -55,44 +55,46 @@ LATER = pytest.mark.thorough("harness/simulation", "harness/world", "raftnode")
 @pytest.mark.parametrize(
     "name,sentence,rules",
     [
-        ("leader-completeness", "without what is committed up to", wrong_node("vote-for-stale-log").rules),
-        pytest.param("state-machine-safety", "commits another log", wrong_node("commit-past-match").rules, marks=LATER),
-        ("state-machine-safety", "cuts its log", wrong_node("truncates-on-reorder").rules),
-        ("log-matching", "has another log up to", wrong_node("no-prev-check").rules),
-        ("commit-on-quorum", "which is on the disk of", wrong_node("leader-counts-unsynced-self").rules),
-        ("commit-on-quorum", "by counting, as leader of", wrong_node("commits-older-term").rules),
+        ("leader-completeness", "without what is committed up to", buggy_build("vote-for-stale-log").rules),
+        pytest.param(
+            "state-machine-safety", "commits another log", buggy_build("commit-past-match").rules, marks=LATER
+        ),
+        ("state-machine-safety", "cuts its log", buggy_build("truncates-on-reorder").rules),
+        ("log-matching", "has another log up to", buggy_build("no-prev-check").rules),
+        ("commit-on-quorum", "which is on the disk of", buggy_build("leader-counts-unsynced-self").rules),
+        ("commit-on-quorum", "by counting, as leader of", buggy_build("commits-older-term").rules),
         (
             "commit-on-quorum",
             "no leader has committed it",
             replace(RAFT, follower_commit=lambda _commit, checked, _last: checked),
         ),
         ("commit-not-late", "has committed 0 only", replace(RAFT, may_commit=never)),
-        ("match-is-true", "whose log is another one", wrong_node("ack-past-check").rules),
-        ("match-is-true", "next, which has", wrong_node("next-below-match").rules),
-        ("match-is-true", "whose disk differs", wrong_node("truncates-on-reorder").rules),
-        ("promise-kept", "acknowledges index", wrong_node("no-prev-check").rules),
-        ("form", "is committed", wrong_node("applies-on-append").rules),
+        ("match-is-true", "whose log is another one", buggy_build("ack-past-check").rules),
+        ("match-is-true", "next, which has", buggy_build("next-below-match").rules),
+        ("match-is-true", "whose disk differs", buggy_build("truncates-on-reorder").rules),
+        ("promise-kept", "acknowledges index", buggy_build("no-prev-check").rules),
+        ("form", "is committed", buggy_build("applies-on-append").rules),
         pytest.param(
-            "match-is-true", "its disk does not have it", wrong_node("stale-persist-counts").rules, marks=LATER
+            "match-is-true", "its disk does not have it", buggy_build("stale-persist-counts").rules, marks=LATER
         ),
-        ("one-vote-a-term", "has voted for", wrong_node("vote-twice").rules),
-        ("one-vote-a-term", "and now for none", wrong_node("vote-cleared-by-step-down").rules),
-        ("form", "behind one of term", wrong_node("keeps-tail-after-conflict").rules),
-        ("same-state", "has another state than a right machine", wrong_node("apply-skips-one").rules),
-        ("terms-rule", "and stays in term", wrong_node("ignores-higher-term").rules),
-        ("terms-rule", "speaks as of term", wrong_node("obeys-older-term").rules),
-        ("prevote-quorum", "pre-votes of its last round", wrong_node("quorum-half").rules),
-        ("vote-withheld", "its pre-vote, and has heard", wrong_node("prevote-ignores-live-leader").rules),
+        ("one-vote-a-term", "has voted for", buggy_build("vote-twice").rules),
+        ("one-vote-a-term", "and now for none", buggy_build("vote-cleared-by-step-down").rules),
+        ("form", "behind one of term", buggy_build("keeps-tail-after-conflict").rules),
+        ("same-state", "has another state than a right machine", buggy_build("apply-skips-one").rules),
+        ("terms-rule", "and stays in term", buggy_build("ignores-higher-term").rules),
+        ("terms-rule", "speaks as of term", buggy_build("obeys-older-term").rules),
+        ("prevote-quorum", "pre-votes of its last round", buggy_build("quorum-half").rules),
+        ("vote-withheld", "its pre-vote, and has heard", buggy_build("prevote-ignores-live-leader").rules),
         pytest.param(
             "vote-withheld",
             "its vote, and has heard",
             replace(RAFT, hears_leader=lambda *asked: asked[-1]),
             marks=LATER,
         ),
-        ("vote-quorum", "votes reached it", wrong_node("quorum-half").rules),
-        ("read-safety", "was committed when it was asked", wrong_node("follower-read-no-wait").rules),
-        ("read-safety", "was committed when it was asked", wrong_node("read-before-noop").rules),
-        ("exactly-once", "what became of another's entry", wrong_node("reply-by-index").rules),
+        ("vote-quorum", "votes reached it", buggy_build("quorum-half").rules),
+        ("read-safety", "was committed when it was asked", buggy_build("follower-read-no-wait").rules),
+        ("read-safety", "was committed when it was asked", buggy_build("read-before-noop").rules),
+        ("exactly-once", "what became of another's entry", buggy_build("reply-by-index").rules),
         ("exactly-once", "was overwritten; it is committed", replace(RAFT, same_entry=never)),
     ],
 )
@@ -122,11 +124,11 @@ def test_a_wrong_rule_breaks_the_invariant_that_names_it(name: str, sentence: st
     ],
 )
 def test_the_sentence_names_the_probable_cause(bug: str, name: str, cause: str) -> None:
-    found_by_chance(name, cause, rules=wrong_node(bug).rules)
+    found_by_chance(name, cause, rules=buggy_build(bug).rules)
 
 
 def test_the_same_run_breaks_the_same_invariant() -> None:
-    rules = wrong_node("truncates-on-reorder").rules
+    rules = buggy_build("truncates-on-reorder").rules
     first, again = ([str(found) for found in islice(broken_by_chance(rules=rules), 6)] for _ in range(2))
     assert first == again
     assert len(first) == 6
@@ -137,20 +139,20 @@ def test_the_same_run_breaks_the_same_invariant() -> None:
 
 def test_a_pre_vote_that_raises_the_term_leaves_a_trace(monkeypatch: pytest.MonkeyPatch) -> None:
     """Thesis 9.6: a pre-vote changes nothing at the one who is asked."""
-    right = elections.on_request
+    right = elections.on_request_vote
 
     def on_request(core: Core, now: int, message: RequestVote) -> None:
         if message.pre and message.term > core.term:
-            elections.follow(core, now, message.term, "", "a pre-candidate has a higher term")
+            elections.become_follower(core, now, message.term, "", "a pre-candidate has a higher term")
         right(core, now, message)
 
-    monkeypatch.setattr(elections, "on_request", on_request)
+    monkeypatch.setattr(elections, "on_request_vote", on_request)
     found_by_chance("prevote-leaves-no-trace", "no message that may do that")
 
 
 def test_pre_votes_of_an_earlier_round_do_not_make_a_candidate() -> None:
     """Thesis 9.6, tikv/raft-rs#83: a candidacy follows grants of its own round."""
-    cluster = started(cluster_of(3, rules=wrong_node("prevote-old-round").rules))
+    cluster = started(cluster_of(3, rules=buggy_build("prevote-old-round").rules))
     cluster.tick("n1")
     cluster.deliver_all(only_to=["n2", "n3"])
     late = [packet for packet in cluster.network if packet.to == "n1"]
@@ -164,7 +166,7 @@ def test_pre_votes_of_an_earlier_round_do_not_make_a_candidate() -> None:
 
 def test_a_vote_counts_once_however_often_it_arrives() -> None:
     """ktoso/akka-raft#45."""
-    cluster = started(cluster_of(5, rules=wrong_node("votes-counted-by-message").rules, pre_vote=False))
+    cluster = started(cluster_of(5, rules=buggy_build("votes-counted-by-message").rules, pre_vote=False))
     cluster.tick("n1")
     cluster.deliver_all(only_to=["n2"])
     (vote,) = (packet for packet in cluster.network if packet.to == "n1")
@@ -174,13 +176,13 @@ def test_a_vote_counts_once_however_often_it_arrives() -> None:
 
 
 def test_a_leader_follows_itself(monkeypatch: pytest.MonkeyPatch) -> None:
-    right = elections._lead
+    right = elections._become_leader
 
     def lead(core: Core, now: int) -> None:
         right(core, now)
         core.leader = ""
 
-    monkeypatch.setattr(elections, "_lead", lead)
+    monkeypatch.setattr(elections, "_become_leader", lead)
     with pytest.raises(BrokenInvariant, match=r"^leader-is-itself: n1 leads term 1, follows '', voted for 'n1'"):
         cluster_of(3).elect("n1")
 
@@ -192,17 +194,17 @@ def test_replicas_that_apply_the_same_have_the_same_state() -> None:
     def by_chance(data: dict[str, Any], command: Any, index: int) -> Answer:
         nonlocal applied
         applied += 1
-        return change(data, Put(command.key, [applied]) if applied == 5 else command, index)
+        return execute_command(data, Put(command.key, [applied]) if applied == 5 else command, index)
 
     found_by_chance(
-        "same-state", "has another state than a right machine", machine=replace(KEY_VALUE, change=by_chance)
+        "same-state", "has another state than a right machine", machine=replace(KEY_VALUE, execute_command=by_chance)
     )
 
 
 def test_a_request_that_is_applied_twice_is_told_from_a_wrong_state() -> None:
     """Thesis 6.3, first for the state, then for the answer alone."""
-    found_by_chance("exactly-once", "has another state than a right machine", machine=wrong_node("no-dedup").machine)
-    found_by_chance("exactly-once", "a right machine gives", machine=wrong_node("no-dedup").machine)
+    found_by_chance("exactly-once", "has another state than a right machine", machine=buggy_build("no-dedup").machine)
+    found_by_chance("exactly-once", "a right machine gives", machine=buggy_build("no-dedup").machine)
 
 
 # --- what cannot be found by chance: one directed run each -------------------------------------------------------------------
@@ -210,7 +212,7 @@ def test_a_request_that_is_applied_twice_is_told_from_a_wrong_state() -> None:
 
 def test_two_leaders_of_one_term_break_election_safety() -> None:
     """Two halves with a configuration each: both elections have their majorities, and only the record of leaders sees it."""
-    watch = MeetingWatch()
+    watch = LazyInvariantWatch()
     halves = [MemoryCluster(ids, Limits(), watcher=watch) for ids in (["n1", "n2"], ["n3", "n4"])]
     halves[0].elect("n1")
     with pytest.raises(BrokenInvariant, match=r"^election-safety: n3 leads term 1, which n1 leads") as caught:
@@ -220,7 +222,7 @@ def test_two_leaders_of_one_term_break_election_safety() -> None:
 
 def test_voters_change_by_a_joint_configuration(monkeypatch: pytest.MonkeyPatch) -> None:
     """Thesis 4.3."""
-    monkeypatch.setattr(configuration, "joint", lambda _present, target: target)
+    monkeypatch.setattr(configuration, "enter_joint", lambda _present, target: target)
     with pytest.raises(
         BrokenInvariant, match=r"^joint-consensus: n1 .* changes the voters without a joint one before it"
     ):
@@ -228,8 +230,10 @@ def test_voters_change_by_a_joint_configuration(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_a_change_is_answered_once_it_is_made(monkeypatch: pytest.MonkeyPatch) -> None:
-    right = configuration.wanted
-    monkeypatch.setattr(configuration, "wanted", lambda present, change: right(present, replaced(change, remove=())))
+    right = configuration.target_configuration
+    monkeypatch.setattr(
+        configuration, "target_configuration", lambda present, change: right(present, replaced(change, remove=()))
+    )
     with pytest.raises(BrokenInvariant, match=r"^change-made: n1 answers Change"):
         changed(Change(voters=(Member("n2", "new:1"),), remove=("n3",)))
 
@@ -238,42 +242,42 @@ def changed(change: Change) -> None:
     """A leader is asked for a change, and everything arrives."""
     cluster = cluster_of(3)
     cluster.elect("n1")
-    cluster.beat("n1")
-    cluster.ask("n1", change)
+    cluster.heartbeat("n1")
+    cluster.submit("n1", change)
     for _ in range(5):
-        cluster.beat("n1")
+        cluster.heartbeat("n1")
     assert cluster.replies, "the change was answered"
 
 
 def test_who_stands_for_a_transfer_was_told_to(monkeypatch: pytest.MonkeyPatch) -> None:
     """Thesis 3.10: such a candidate gets votes of those that hear a leader."""
-    right = elections._ask
+    right = elections._request_votes
 
     def ask(core: Core, term: int, *, pre: bool, transfer: bool = False) -> None:
         right(core, term, pre=pre, transfer=transfer or not pre)
 
-    monkeypatch.setattr(elections, "_ask", ask)
+    monkeypatch.setattr(elections, "_request_votes", ask)
     with pytest.raises(BrokenInvariant, match=r"^transfer-told: n1 asks for votes in term 1"):
         cluster_of(3).elect("n1")
 
 
 def test_a_leader_that_cuts_its_log_is_found() -> None:
     def admit(command: Any, _present: Any) -> Any:
-        cut(cluster.nodes["n1"].core, cluster.nodes["n1"].core.log.last_index)
+        truncate_log(cluster.nodes["n1"].core, cluster.nodes["n1"].core.log.last_index)
         return command
 
     cluster = cluster_of(3, rules=replace(RAFT, admit=admit))
     cluster.elect("n1")
     with pytest.raises(BrokenInvariant, match=r"^leader-append-only: n1 leads term 1 and cuts its log from index 1 on"):
-        cluster.ask("n1", Put("x", 1))
+        cluster.submit("n1", Put("x", 1))
 
 
 def test_a_late_leader_commits_nothing_that_a_newer_one_lacks() -> None:
     """Stale logs get votes: n2 is elected without what n1 has on a majority, and n1 learns of that majority only then."""
-    cluster = cluster_of(3, rules=wrong_node("vote-for-stale-log").rules, pre_vote=False, sticky=False, check_quorum=0)
+    cluster = cluster_of(3, rules=buggy_build("vote-for-stale-log").rules, pre_vote=False, sticky=False, check_quorum=0)
     cluster.elect("n1")
-    cluster.beat("n1")
-    cluster.ask("n1", Put("x", 1))
+    cluster.heartbeat("n1")
+    cluster.submit("n1", Put("x", 1))
     cluster.deliver_all(only_to=["n3"])
     late = [packet for packet in cluster.network if (packet.source, packet.to) == ("n3", "n1")]
     cluster.network.clear()
@@ -304,7 +308,7 @@ def test_a_state_that_no_step_leads_to_is_found(
 ) -> None:
     cluster = cluster_of(3)
     cluster.elect("n1")
-    cluster.beat("n1")
+    cluster.heartbeat("n1")
     tamper_with(monkeypatch, "n2", lambda core, _event, _effects: tamper(core))
     with pytest.raises(BrokenInvariant, match=sentence) as caught:
         cluster.tick("n2") if name == "terms-rule" else cluster.step("n2", Arrived())
@@ -357,18 +361,18 @@ def test_terms_never_fall_along_a_log_nor_pass_that_of_the_node() -> None:
 
 def test_messages_of_an_older_term_change_nothing() -> None:
     """Bug 12: n1 takes what was acknowledged in term 1 for an acknowledgement of term 3."""
-    cluster = cluster_of(5, rules=wrong_node("reply-of-old-term").rules)
+    cluster = cluster_of(5, rules=buggy_build("reply-of-old-term").rules)
     cluster.elect("n1")
     cluster.isolate("n1", "n2")
     for number in range(3):
-        cluster.ask("n1", Put("x", number))
+        cluster.submit("n1", Put("x", number))
     cluster.deliver_all(only_to=["n2"])
     late = cluster.network[-1]
     cluster.network.clear()
     cluster.elect("n3")
     cluster.heal()
     for _ in range(3):
-        cluster.beat("n3")
+        cluster.heartbeat("n3")
     cluster.isolate("n2")
     cluster.elect("n1")
     with pytest.raises(
@@ -384,9 +388,9 @@ def test_a_leader_may_commit_what_its_own_disk_has_not_got_yet() -> None:
     """Thesis 10.2.1: a majority of others suffices. If it crashes then, its disk has not promised anything."""
     cluster = cluster_of(3)
     cluster.elect("n1")
-    cluster.beat("n1")
+    cluster.heartbeat("n1")
     cluster.lagging.add("n1")
-    cluster.ask("n1", Put("x", 1))
+    cluster.submit("n1", Put("x", 1))
     cluster.deliver_all()
     assert (cluster.nodes["n1"].core.commit, cluster.nodes["n1"].core.durable) == (2, 1)
     cluster.restart("n1")
@@ -399,7 +403,7 @@ def test_the_disk_of_a_crashed_node_counts() -> None:
     cluster = cluster_of(3)
     cluster.elect("n1")
     cluster.isolate("n3")
-    cluster.ask("n1", Put("x", 1))
+    cluster.submit("n1", Put("x", 1))
     cluster.deliver_all(only_to=["n2"])
     cluster.crash("n2")
     cluster.deliver_all()
@@ -412,12 +416,12 @@ def test_what_was_acknowledged_may_be_cut_by_a_later_leader() -> None:
     cluster = cluster_of(5)
     cluster.elect("n1")
     cluster.isolate("n1", "n2")
-    cluster.ask("n1", Put("x", 1))
+    cluster.submit("n1", Put("x", 1))
     cluster.deliver_all()
     cluster.elect("n3")
     cluster.heal()
     for _ in range(3):
-        cluster.beat("n3")
+        cluster.heartbeat("n3")
     assert cluster.nodes["n2"].core.log.term_at(2) == 2
     cluster.restart("n2")
     cluster.watcher.everything()

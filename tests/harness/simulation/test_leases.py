@@ -15,7 +15,7 @@ from splitbrain.harness.simulation.scenario import Scenario, scenario_of
 from splitbrain.harness.simulation.simulate import simulate
 from splitbrain.harness.world.conditions import MILLISECOND, Conditions, HostConditions
 from splitbrain.raftnode.messages import Limits
-from splitbrain.workloads.scripted import Planned
+from splitbrain.workloads.scripted import PlannedOp
 
 IDS = ("n1", "n2", "n3")
 SLOW = -700_000  # the leader's clock runs at three tenths of its rate
@@ -31,7 +31,7 @@ def run(lease_drift: int, seed: int) -> Scenario:
         Fault("cut", "partition", "isolate", ("leader",), {"order": IDS}, 1_100 * MILLISECOND, until),
     )
     asked = [
-        Planned(at * MILLISECOND, worker, "register", f, "r1", at * 10 + worker if f == "write" else None, 300, 100)
+        PlannedOp(at * MILLISECOND, worker, "register", f, "r1", at * 10 + worker if f == "write" else None, 300, 100)
         for at in range(200, 2_000, 25)
         for worker, f in enumerate(("read", "read", "read", "write", "write", "write"))
     ]

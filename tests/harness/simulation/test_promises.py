@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from watched_runs import cluster_of, found_by_chance, led_by_n1, tamper_with
-from wrong_nodes import wrong_node
+from wrong_nodes import buggy_build
 
 from splitbrain.harness.simulation.invariants import BrokenInvariant
 from splitbrain.raftnode.messages import (
@@ -26,7 +26,7 @@ from splitbrain.raftnode.messages import (
     Send,
     Ticked,
 )
-from splitbrain.raftnode.rules import ACKNOWLEDGEMENT, QUESTION, RAFT, REFUSAL, VOTE, rests_on
+from splitbrain.raftnode.rules import ACKNOWLEDGEMENT, QUESTION, RAFT, REFUSAL, VOTE, required_persist
 from splitbrain.raftnode.storage import Recovered
 
 
@@ -43,9 +43,9 @@ def test_what_does_not_wait_for_its_persist_is_found(kind: str, sentence: str) -
     """Paper figure 2: "updated on stable storage before responding to RPCs"."""
 
     def waits(of: str, *persists: Any) -> int:
-        return 0 if of == kind else rests_on(of, *persists)
+        return 0 if of == kind else required_persist(of, *persists)
 
-    found_by_chance("promise-kept", sentence, rules=replace(RAFT, rests_on=waits))
+    found_by_chance("promise-kept", sentence, rules=replace(RAFT, required_persist=waits))
 
 
 def test_a_host_that_does_not_wait_is_found_by_the_disk_itself() -> None:
@@ -117,7 +117,7 @@ def test_a_vote_or_term_that_a_restart_does_not_find_is_a_broken_promise(kept: H
 
 def test_a_log_does_not_come_back_without_its_term() -> None:
     """Bug 3, at a node that had not spoken of the term yet."""
-    found_by_chance("form", "in term 0", keep=wrong_node("term-not-persisted").storage.hard_state)
+    found_by_chance("form", "in term 0", keep=buggy_build("term-not-persisted").storage.recover_hard_state)
 
 
 def test_a_vote_that_was_never_sent_may_be_forgotten_but_one_on_the_disk_is_for_good() -> None:
@@ -147,7 +147,7 @@ def test_what_is_committed_stays_on_a_majority_of_disks() -> None:
     cluster = cluster_of(3)
     cluster.elect("n1")
     cluster.isolate("n3")
-    cluster.ask("n1", Put("x", 1))
+    cluster.submit("n1", Put("x", 1))
     cluster.deliver_all()
     assert cluster.nodes["n1"].core.commit == 2
     cluster.crash("n1")
@@ -174,34 +174,34 @@ def test_a_life_begins_with_what_recovery_found() -> None:
 
 def test_a_read_that_nobody_confirmed_is_found() -> None:
     """A cut-off leader answers; the other side has gone on."""
-    cluster = cluster_of(3, rules=wrong_node("read-without-quorum").rules, check_quorum=0)
+    cluster = cluster_of(3, rules=buggy_build("read-without-quorum").rules, check_quorum=0)
     cluster.elect("n1")
-    cluster.beat("n1")
+    cluster.heartbeat("n1")
     cluster.isolate("n1")
     cluster.elect("n2")
-    cluster.ask("n2", Put("x", 1))
+    cluster.submit("n2", Put("x", 1))
     cluster.deliver_all()
     with pytest.raises(BrokenInvariant) as caught:
-        cluster.ask("n1", Read("x"))
+        cluster.submit("n1", Read("x"))
     assert (caught.value.name, caught.value.sentence) == (
         "read-safety",
         "n1 answers a read from its state at index 1; 3 was committed when it was asked: n2 leads already, and no majority has confirmed n1 since the read came",
     )
-    cluster.ask("n1", Read("x", stale=True))
+    cluster.submit("n1", Read("x", stale=True))
 
 
 def test_an_answer_to_what_entered_no_log_is_found() -> None:
     """Bug 67: compared before the log, refused without it."""
-    cluster = cluster_of(3, rules=wrong_node("cas-before-log").rules)
+    cluster = cluster_of(3, rules=buggy_build("cas-before-log").rules)
     cluster.elect("n1")
     with pytest.raises(BrokenInvariant, match=r"^exactly-once: n1 answers Cas.* although no entry of it is committed"):
-        cluster.ask("n1", Cas("x", 1, 2))
+        cluster.submit("n1", Cas("x", 1, 2))
 
 
 def test_an_entry_that_is_not_what_was_asked_is_found() -> None:
-    cluster = cluster_of(3, rules=wrong_node("cas-before-log").rules)
+    cluster = cluster_of(3, rules=buggy_build("cas-before-log").rules)
     cluster.elect("n1")
-    cluster.ask("n1", Cas("x", None, 2))
+    cluster.submit("n1", Cas("x", None, 2))
     with pytest.raises(
         BrokenInvariant, match=r"^exactly-once: n1 answers Cas.* with what became of another's entry, Put"
     ):
@@ -212,7 +212,7 @@ def test_a_request_that_is_in_the_log_is_not_called_undone(monkeypatch: pytest.M
     """Bug 65: deposed, a leader says of what it has proposed that it certainly did not happen."""
     cluster = cluster_of(3)
     cluster.elect("n1")
-    token = cluster.ask("n1", Put("x", 1))
+    token = cluster.submit("n1", Put("x", 1))
     tamper_with(monkeypatch, "n1", lambda _core, _event, effects: effects.append(Reply(token, Busy())))
     with pytest.raises(
         BrokenInvariant, match=r"^exactly-once: n1 says that Put.* did nothing; it is in its log at index 2"

@@ -24,7 +24,7 @@ from splitbrain.harness.simulation.simulate import SimulatedRun, simulate
 from splitbrain.harness.world.conditions import Conditions
 from splitbrain.harness.world.host import Watching
 from splitbrain.raftnode.build import CURRENT, Build
-from splitbrain.workloads.scripted import operations_of
+from splitbrain.workloads.scripted import planned_ops_from_events
 
 PLAN = Plan(cluster="sim", nodes=5, seconds=10.0, rate=60.0, concurrency=7, faults=(), recovery_seconds=5.0)
 
@@ -71,7 +71,7 @@ def test_a_healed_cluster_that_elects_commits_and_converges_passes() -> None:
     assert observed.findings == []
     updates = [event for event in memory.events if event["key"] == HEALED_KEY]
     assert [event["type"] for event in updates] == ["invoke", "ok"]
-    assert not any(each.key == HEALED_KEY for each in operations_of(memory.events)), "a replay asks its own"
+    assert not any(each.key == HEALED_KEY for each in planned_ops_from_events(memory.events)), "a replay asks its own"
 
 
 def test_a_healed_cluster_without_a_leader_breaks_liveness_by_its_elections() -> None:

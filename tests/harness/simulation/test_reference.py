@@ -69,9 +69,9 @@ def reorder_sessions(core: Core) -> None:
 def test_the_plain_versions_see_what_no_step_has_done(node: str, tamper: Callable[[Core], None], text: str) -> None:
     cluster = led_by_n1()
     for ask in (Put("x", 1), Register(), Register()):
-        cluster.ask("n1", ask)
+        cluster.submit("n1", ask)
         cluster.deliver_all()
-    cluster.beat("n1")
+    cluster.heartbeat("n1")
     cluster.watcher.everything()
     tamper(cluster.nodes[node].core)
     with pytest.raises(BrokenInvariant) as caught:
@@ -97,7 +97,7 @@ def test_the_plain_version_of_durability_reads_the_records_of_the_disks() -> Non
 def test_the_plain_version_of_what_leaders_know_reads_the_disks() -> None:
     cluster = led_by_n1()
     cluster.cut("n1", "n2")
-    cluster.ask("n1", Put("x", 1))
+    cluster.submit("n1", Put("x", 1))
     cluster.deliver_all()
     cluster.watcher.everything()
     cluster.nodes["n1"].core.progress["n2"].match = 3
@@ -115,7 +115,7 @@ def test_the_plain_versions_run_now_and_then() -> None:
 
     def work() -> None:
         while True:
-            cluster.ask("n1", Put("x", 1))
+            cluster.submit("n1", Put("x", 1))
             cluster.deliver_all()
 
     with pytest.raises(BrokenInvariant, match=r"^log-matching"):

@@ -7,7 +7,7 @@ from typing import Any
 
 import memory_cluster
 import pytest
-from meeting_watch import MeetingWatch
+from meeting_watch import LazyInvariantWatch
 from memory_cluster import MemoryCluster
 from random_schedule import run_seed
 
@@ -38,7 +38,7 @@ def found_by_chance(name: str, sentence: str = "", **made_wrong: Any) -> BrokenI
 
 
 def cluster_of(count: int, *, rules: Rules = RAFT, **limits: Any) -> MemoryCluster:
-    watch = MeetingWatch()
+    watch = LazyInvariantWatch()
     return MemoryCluster([f"n{each}" for each in range(1, count + 1)], Limits(**limits), rules=rules, watcher=watch)
 
 
@@ -52,7 +52,7 @@ def led_by_n1(entries: int = 2) -> MemoryCluster:
     cluster = cluster_of(3, check_quorum=0)
     cluster.elect("n1")
     for number in range(entries - 1):
-        cluster.ask("n1", Put("x", number))
+        cluster.submit("n1", Put("x", number))
         cluster.deliver_all()
     return cluster
 

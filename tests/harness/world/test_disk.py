@@ -21,7 +21,7 @@ from splitbrain.harness.world.disk import SECTOR, Damage, PowerCut, SimulatedFil
 from splitbrain.raftnode.messages import Entry, HardState, Identity, Persist, Put
 from splitbrain.raftnode.storage import (
     DURABLE,
-    SEGMENT_NAME,
+    FIRST_SEGMENT_NAME,
     DamagedError,
     ForeignError,
     Recovered,
@@ -29,7 +29,7 @@ from splitbrain.raftnode.storage import (
     open_log,
 )
 
-LOG = f"data/{SEGMENT_NAME}"
+LOG = f"data/{FIRST_SEGMENT_NAME}"
 
 
 def opened(files: SimulatedFiles) -> tuple[WriteAheadLog, Recovered]:

@@ -111,7 +111,7 @@ def test_a_client_hears_of_a_connection_that_is_closed_and_not_of_a_machine_that
 
 def test_the_pauses_and_the_patience_are_those_of_real_nodes() -> None:
     assert tuple(round(s * NANOSECONDS) for s in peers.BACKOFF_SECONDS) == (scene.FIRST_PAUSE, scene.LONGEST_PAUSE)
-    assert network.UNACKNOWLEDGED == peers.UNACKNOWLEDGED_MS * 1_000_000
+    assert network.UNACKNOWLEDGED == peers.TCP_USER_TIMEOUT_MS * 1_000_000
 
 
 def test_what_is_very_late_on_a_stream_holds_up_the_rest_no_longer_than_a_connection_lasts() -> None:

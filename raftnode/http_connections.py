@@ -19,10 +19,10 @@ from typing import Any, cast
 
 import httptools
 
-from .access import turned_away
-from .answers import Asked, HttpAnswer, refusal
+from .access import check_authorization
+from .answers import Asked, HttpAnswer, error_response
 from .bodies import BODY_LIMIT
-from .http_api import HEADER_LIMIT, Call, Page, read_call
+from .http_api import HEADER_LIMIT, Call, LocalRequest, read_call
 
 SLOW_SECONDS = 10.0  # for a whole request to arrive from its first byte on, and for an answer to be taken
 IDLE_SECONDS = 75.0  # a connection without a request
@@ -30,7 +30,7 @@ LINGER_SECONDS = 2.0  # after an error that closes: the rest of what the client 
 PIPELINE_LIMIT = 32  # if more requests wait on one connection, or bodies of more than BODY_LIMIT, it is not read
 BACKLOG = 1024  # new connections that may wait
 ACCEPTED_AT_ONCE = 4  # new connections that one turn of the loop takes; each costs a lone one an accept in vain
-BUFFERED_LIMIT = 256 * 1024 * 1024  # bytes of bodies that wait on all connections together, whole or not
+MAX_BUFFERED_BYTES = 256 * 1024 * 1024  # bytes of bodies that wait on all connections together, whole or not
 
 _HEADS = {
     status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n".encode()
@@ -53,7 +53,7 @@ def heeded(fields: Iterable[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
     return found
 
 
-def headers_of_all(membership: int) -> bytes:
+def encode_common_headers(membership: int) -> bytes:
     """The headers that every answer has for now. `membership`: the log index of the configuration that this node goes by."""
     return b"date: %b\r\ncache-control: no-store\r\nx-raft-members: %d\r\n" % (
         formatdate(usegmt=True).encode(),
@@ -83,7 +83,7 @@ class RequestReader:
     def __init__(self) -> None:
         self._parser = httptools.HttpRequestParser(self)
         self.ready: deque[tuple[Call | HttpAnswer, bool]] = deque()
-        self.held = 0  # bytes of bodies that are here, whole or not
+        self.buffered_bytes = 0  # bytes of bodies that are here, whole or not
         self.begun = False  # a request has begun and is not complete
         self.in_head = False  # ... and its headers are not complete
         self.ended = False
@@ -137,17 +137,17 @@ class RequestReader:
         """Whether there is something to do for the connection: a call, a consent, or its end."""
         return bool(self.ready) or self.wants_continue or self.ended
 
-    def take(self) -> tuple[Call | HttpAnswer, bool]:
+    def pop_request(self) -> tuple[Call | HttpAnswer, bool]:
         """The first of `ready`, which must not be empty."""
         call, keep_alive = self.ready.popleft()
         if isinstance(call, Call):
-            self.held -= len(call.body)
+            self.buffered_bytes -= len(call.body)
         return call, keep_alive
 
     def _refuse(self, status: int, code: str, message: str) -> None:
         if not self.ended:
             self.ended = True
-            self.ready.append((refusal(status, code, message, definite=True), False))
+            self.ready.append((error_response(status, code, message, definite=True), False))
 
     def _check_head(self) -> None:
         if max(self._head_size, self._head_fed) > HEADER_LIMIT:
@@ -200,11 +200,11 @@ class RequestReader:
         if self._size > BODY_LIMIT:
             self._refuse_body()
         else:
-            self.held += len(part)
+            self.buffered_bytes += len(part)
             self._body.append(part)
 
     def _refuse_body(self) -> None:
-        self.held -= sum(map(len, self._body))
+        self.buffered_bytes -= sum(map(len, self._body))
         self._body.clear()
         self._refuse(413, "too-large", f"a body can have at most {BODY_LIMIT} bytes")
 
@@ -224,14 +224,16 @@ class RequestReader:
 
 
 @dataclass(frozen=True, slots=True)
-class Door:
+class NodeHandlers:
     """What connections may ask of their node."""
 
-    ask: Callable[[Asked, ClientConnection], int]  # takes a question in; the token that names it
-    forget: Callable[[int], None]  # nobody waits behind this token any more
-    page: Callable[[Page], HttpAnswer]
-    token: bytes  # that clients must bring; b"": none
-    count: Callable[[str, int, float], None]  # (route, status) of an answer, and the seconds since its request came
+    submit_request: Callable[[Asked, ClientConnection], int]  # takes a question in; the token that names it
+    cancel_request: Callable[[int], None]  # nobody waits behind this token any more
+    serve_local_request: Callable[[LocalRequest], HttpAnswer]
+    auth_token: bytes  # that clients must bring; b"": none
+    record_response: Callable[
+        [str, int, float], None
+    ]  # (route, status) of an answer, and the seconds since its request came
 
 
 class ConnectionTable:
@@ -240,7 +242,7 @@ class ConnectionTable:
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self.evicted = 0  # closed to make room
-        self.buffered = 0  # bytes of bodies on all open connections
+        self.buffered_bytes = 0  # bytes of bodies on all open connections
         self.common = b""  # the headers that every answer has
         self._open: dict[ClientConnection, None] = {}
 
@@ -259,14 +261,14 @@ class ConnectionTable:
     def remove(self, connection: ClientConnection) -> None:
         if connection in self._open:
             del self._open[connection]
-            self.buffered -= connection.held
+            self.buffered_bytes -= connection.held
 
     def hold(self, connection: ClientConnection, change: int) -> None:
         """So many more bytes wait on this connection. Where all together are too many, whoever has the most must go."""
         if connection not in self._open:
             return
-        self.buffered += change
-        if change > 0 and self.buffered > BUFFERED_LIMIT:
+        self.buffered_bytes += change
+        if change > 0 and self.buffered_bytes > MAX_BUFFERED_BYTES:
             self.evicted += 1
             victim = max(self._open, key=lambda one: one.held)
             self.remove(victim)
@@ -285,7 +287,7 @@ class ConnectionTable:
 class ClientConnection(asyncio.Protocol):
     """One connection. Requests on it are answered one after the other, in their order."""
 
-    def __init__(self, door: Door, table: ConnectionTable, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, door: NodeHandlers, table: ConnectionTable, loop: asyncio.AbstractEventLoop) -> None:
         self._door = door
         self._table = table
         self._loop = loop
@@ -312,7 +314,7 @@ class ClientConnection(asyncio.Protocol):
         self._transport = None
         self._table.remove(self)
         if self._token:
-            self._door.forget(self._token)
+            self._door.cancel_request(self._token)
             self._token = 0
 
     def data_received(self, data: bytes) -> None:
@@ -344,7 +346,7 @@ class ClientConnection(asyncio.Protocol):
 
     # --- what the node and the table call
 
-    def answered(self, answer: HttpAnswer) -> None:
+    def send_response(self, answer: HttpAnswer) -> None:
         """The answer to the question under way."""
         asked = self._asked
         assert asked is not None, "an answer without a question"
@@ -354,7 +356,7 @@ class ClientConnection(asyncio.Protocol):
         if self._transport is not None and (self._reader.waits or self._no_more):
             self._go_on()
 
-    def question(self) -> Asked | None:
+    def get_pending_request(self) -> Asked | None:
         return self._asked
 
     def may_be_closed(self) -> bool:
@@ -377,28 +379,28 @@ class ClientConnection(asyncio.Protocol):
     # --- one call after the other
 
     def _count_held(self) -> None:
-        if change := self._reader.held - self.held:
+        if change := self._reader.buffered_bytes - self.held:
             self.held += change
             self._table.hold(self, change)
 
     def _holds_too_much(self) -> bool:
-        return len(self._reader.ready) > PIPELINE_LIMIT or self._reader.held > BODY_LIMIT
+        return len(self._reader.ready) > PIPELINE_LIMIT or self._reader.buffered_bytes > BODY_LIMIT
 
-    def _read(self, call: Call) -> Asked | Page | HttpAnswer:
-        return turned_away(call.target, call.authorization, self._door.token) or read_call(call)
+    def _read(self, call: Call) -> Asked | LocalRequest | HttpAnswer:
+        return check_authorization(call.target, call.authorization, self._door.auth_token) or read_call(call)
 
     def _go_on(self) -> None:
         ready = self._reader.ready
         while ready and not self._token and not self._write_blocked and self._transport is not None:
-            call, self._keep_alive = self._reader.take()
+            call, self._keep_alive = self._reader.pop_request()
             result = self._read(call) if isinstance(call, Call) else call
             self._with_body = not isinstance(call, Call) or call.method != "HEAD"
             if isinstance(result, Asked):
                 self._asked = result
-                self._token = self._door.ask(result, self)
+                self._token = self._door.submit_request(result, self)
                 break
-            route = result.name if isinstance(result, Page) else "refused"
-            answer = self._door.page(result) if isinstance(result, Page) else result
+            route = result.name if isinstance(result, LocalRequest) else "refused"
+            answer = self._door.serve_local_request(result) if isinstance(result, LocalRequest) else result
             self._answer(route, answer)
         self._count_held()
         if self._transport is None or self._draining:
@@ -415,7 +417,7 @@ class ClientConnection(asyncio.Protocol):
     def _answer(self, route: str, answer: HttpAnswer) -> None:
         """Writes an answer. While it was waited for, `_since` was when its request came, or the one before was answered."""
         now = self._loop.time()
-        self._door.count(route, answer.status, now - self._since)
+        self._door.record_response(route, answer.status, now - self._since)
         self._since = now
         if self._transport is None:
             return

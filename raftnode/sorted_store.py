@@ -14,26 +14,26 @@ from heapq import merge
 
 from .messages import Value
 
-FRESH = 4096
+MAX_UNSORTED_KEYS = 4096
 """New keys that are gathered before they are sorted: in a millisecond or two."""
-LONGEST_MERGED = 16 * FRESH
+MAX_MERGED_RUN_KEYS = 16 * MAX_UNSORTED_KEYS
 """Runs of this length are merged no further: no write is to wait for more than a few milliseconds."""
-SWEPT, EVERY = 1024, 64
+KEYS_PER_PURGE, REMOVALS_PER_PURGE = 1024, 64
 """So many keys are looked at together, to forget removed ones, after so many removals: a scan passes over those that are left."""
 
 
-class Data(dict[str, Value]):
+class SortedStore(dict[str, Value]):
     """The data of the store. Keys are put and removed by `put` and `remove` alone, so that their order keeps up."""
 
     __slots__ = ("_fresh", "_gone", "_place", "_removals", "_runs", "answered")
 
     def __init__(self, items: Mapping[str, Value] | None = None) -> None:
         super().__init__()
-        self.answered = 0  # bytes of values in answers to commands, ever: what these cost
+        self.response_bytes = 0  # bytes of values in answers to commands, ever: what these cost
         # Invariant: every key is in just one of the runs or in `_fresh`, and so are those of `_gone`, which are removed.
         self._runs: list[list[str]] = []
-        self._fresh: list[str] = []  # in no order
-        self._gone: dict[str, None] = {}
+        self._unsorted_keys: list[str] = []  # in no order
+        self._tombstones: dict[str, None] = {}
         self._removals = 0
         self._place = 0, 0  # the run whose turn it is to forget removed keys, and from where on
         if items:
@@ -49,12 +49,12 @@ class Data(dict[str, Value]):
         self[key] = value
         if len(self) == count:
             return
-        if key in self._gone:
-            del self._gone[key]
+        if key in self._tombstones:
+            del self._tombstones[key]
             return
-        self._fresh.append(key)
-        if len(self._fresh) >= FRESH:
-            fresh, self._fresh = self._fresh, []
+        self._unsorted_keys.append(key)
+        if len(self._unsorted_keys) >= MAX_UNSORTED_KEYS:
+            fresh, self._unsorted_keys = self._unsorted_keys, []
             fresh.sort()
             self._add_run(fresh)
 
@@ -63,40 +63,43 @@ class Data(dict[str, Value]):
         if key not in self:
             return False
         del self[key]
-        self._gone[key] = None
+        self._tombstones[key] = None
         self._removals += 1
-        if self._removals % EVERY == 0:
+        if self._removals % REMOVALS_PER_PURGE == 0:
             self._sweep()
         return True
 
     def keys_from(self, key: str, *, behind: bool) -> Iterator[str]:
         """The keys from this one on, which need not be there, or behind it, in the order of their code points."""
-        self._fresh.sort()
+        self._unsorted_keys.sort()
         place = bisect_right if behind else bisect_left
-        parts = [map(run.__getitem__, range(place(run, key), len(run))) for run in (*self._runs, self._fresh)]
-        return (each for each in merge(*parts) if each not in self._gone)
+        parts = [map(run.__getitem__, range(place(run, key), len(run))) for run in (*self._runs, self._unsorted_keys)]
+        return (each for each in merge(*parts) if each not in self._tombstones)
 
     def _add_run(self, run: list[str]) -> None:
         """Runs grow together with one behind them that is about as long."""
         runs = self._runs
         runs.append(run)
-        while len(runs) > 1 and len(runs[-2]).bit_length() <= len(runs[-1]).bit_length() < LONGEST_MERGED.bit_length():
+        while (
+            len(runs) > 1
+            and len(runs[-2]).bit_length() <= len(runs[-1]).bit_length() < MAX_MERGED_RUN_KEYS.bit_length()
+        ):
             last = runs.pop()
             runs[-1] += last
             runs[-1].sort()  # it finds the two runs and merges them
 
     def _sweep(self) -> None:
         """Forgets the removed keys among the next ones of the runs."""
-        (number, start), room = self._place, SWEPT
+        (number, start), room = self._place, KEYS_PER_PURGE
         for _ in range(len(self._runs)):
             if number >= len(self._runs):
                 number = start = 0
             run = self._runs[number]
             looked_at = run[start : start + room]
-            kept = [key for key in looked_at if key not in self._gone]
+            kept = [key for key in looked_at if key not in self._tombstones]
             run[start : start + room] = kept
             for key in looked_at:
-                self._gone.pop(key, None)
+                self._tombstones.pop(key, None)
             start, room = start + len(kept), room - len(looked_at)
             if start < len(run):
                 break

@@ -12,25 +12,25 @@ from ..history import FAIL, OK, Op, freeze
 from ..models.base import Model
 from ..models.counters import Counter
 from ..models.identifiers import UniqueIds
-from ..models.locks import FencingLock, Mutex, OwnerLock, holder
-from ..models.queues import Pile, Queue
-from ..models.sets import GrowOnlySet, members
+from ..models.locks import FencingLock, Mutex, OwnerLock, lock_holder
+from ..models.queues import ElementContainer, Queue
+from ..models.sets import GrowOnlySet, read_elements
 from ..search.problem import Problem
 from ..verdict import Invalid
 from . import phrases, rules
 from .lists import missing
-from .registers import Finding
+from .registers import Diagnosis
 
 _SHOWN = 3
 """How many elements a sentence names at most."""
 
 
-def find(model: Model, impossible: Op, prefix: Sequence[Op], everything: Sequence[Op]) -> Finding | None:
+def find(model: Model, impossible: Op, prefix: Sequence[Op], everything: Sequence[Op]) -> Diagnosis | None:
     """Why `impossible`, the last event of `prefix`, fits no order; None for other models, or if it takes a search to see.
 
     `everything` are all operations of the object, those of later and failed ones included.
     """
-    if isinstance(model, Pile):
+    if isinstance(model, ElementContainer):
         return _pile(model, impossible, prefix, everything)
     if isinstance(model, GrowOnlySet):
         return _growing(model, impossible, prefix, everything)
@@ -42,14 +42,14 @@ def find(model: Model, impossible: Op, prefix: Sequence[Op], everything: Sequenc
         return _owned(model, impossible, prefix)
     if isinstance(model, UniqueIds):
         twin = next(op for op in prefix if op is not impossible and freeze(op.result) == freeze(impossible.result))
-        because = f"{phrases.named(twin)} had been given {phrases.value(twin.result)} as well"
-        return Finding(because, [twin, impossible], rule=rules.TWICE)
+        because = f"{phrases.describe_with_end(twin)} had been given {phrases.format_value(twin.result)} as well"
+        return Diagnosis(because, [twin, impossible], rule=rules.TWICE)
     return None
 
 
-def _pile(model: Pile, impossible: Op, prefix: Sequence[Op], everything: Sequence[Op]) -> Finding | None:
+def _pile(model: ElementContainer, impossible: Op, prefix: Sequence[Op], everything: Sequence[Op]) -> Diagnosis | None:
     """Queues and stacks: what was taken twice or never put in, order that was not kept, nothing found where something was."""
-    if model.is_empty_answer(impossible) or impossible.f == model.puts:
+    if model.is_empty_response(impossible) or impossible.f == model.puts:
         strange = None
     else:
         strange = _taken_strangely(model, impossible, prefix, everything)
@@ -61,28 +61,32 @@ def _pile(model: Pile, impossible: Op, prefix: Sequence[Op], everything: Sequenc
         return None
     evidence = sorted(outcome.evidence, key=lambda op: op.invoked)
     puts = [op for op in evidence if op.f == model.puts]
-    taken = {freeze(op.result): op for op in evidence if op.f == model.takes and not model.is_empty_answer(op)}
-    empty = next((op for op in evidence if model.is_empty_answer(op)), None)
+    taken = {freeze(op.result): op for op in evidence if op.f == model.takes and not model.is_empty_response(op)}
+    empty = next((op for op in evidence if model.is_empty_response(op)), None)
     unanswered = any(op.f == model.takes and op.returned is None for op in prefix)
     if unanswered and any(freeze(op.value) not in taken for op in puts):
         return None  # an unanswered taking may have taken it
     inside = [_stay(op, taken.get(freeze(op.value))) for op in puts]
     if empty is not None:
         who = (
-            "" if empty is impossible else f"{phrases.action(empty)} by process {empty.process} found nothing, though "
+            ""
+            if empty is impossible
+            else f"{phrases.describe_request(empty)} by process {empty.process} found nothing, though "
         )
         because = f"{who}at each moment something was certainly inside: {_some(inside)}"
-        return Finding(because, evidence, rule=rules.FOUND_NOTHING)
+        return Diagnosis(because, evidence, rule=rules.FOUND_NOTHING)
     if isinstance(model, Queue) and len(puts) == 2:
-        return Finding(_overtaken(puts, taken), evidence, rule=rules.OUT_OF_ORDER)
+        return Diagnosis(_overtaken(puts, taken), evidence, rule=rules.OUT_OF_ORDER)
     because = f"one of these would have to lie below all others, and none can: {_some(inside)}"
-    return Finding(because, evidence, rule=rules.OUT_OF_ORDER)
+    return Diagnosis(because, evidence, rule=rules.OUT_OF_ORDER)
 
 
-def _taken_strangely(model: Pile, impossible: Op, prefix: Sequence[Op], everything: Sequence[Op]) -> Finding | None:
+def _taken_strangely(
+    model: ElementContainer, impossible: Op, prefix: Sequence[Op], everything: Sequence[Op]
+) -> Diagnosis | None:
     """An element that was taken before, more often than it was put in, or was not there yet, or never."""
     element = freeze(impossible.result)
-    name = phrases.value(impossible.result)
+    name = phrases.format_value(impossible.result)
     puts = [op for op in prefix if op.f == model.puts and freeze(op.value) == element]
     if not puts and element not in model.init:
         end = impossible.returned or 0
@@ -90,24 +94,24 @@ def _taken_strangely(model: Pile, impossible: Op, prefix: Sequence[Op], everythi
         others = [op for op in others if op.type != FAIL or op.invoked < end]
         if not others:
             because = f"{name} was never put in{_other_type(model, element, everything)}"
-            return Finding(because, [impossible], rule=rules.INVENTED)
+            return Diagnosis(because, [impossible], rule=rules.INVENTED)
         how, rule = "began only later", rules.EARLY
         if others[0].type == FAIL:
             how, rule = "was answered as failed", rules.REFUSED
-        return Finding(f"{phrases.begun(others[0])} {how}", [others[0], impossible], rule=rule)
+        return Diagnosis(f"{phrases.describe_with_start(others[0])} {how}", [others[0], impossible], rule=rule)
     takings = [op for op in prefix if op.f == model.takes and op.type == OK and op is not impossible]
     before = [op for op in takings if op.result is not None and freeze(op.result) == element]
     if len(before) < len(puts) + model.init.count(element):
         return None
     times = "once" if len(puts) == 1 else f"{len(puts)} times"
-    took = f"{name} was put in {times}, and process {before[0].process} had taken it {phrases.end(before[0])}"
-    return Finding(took, [*puts, *before, impossible], rule=rules.TWICE)
+    took = f"{name} was put in {times}, and process {before[0].process} had taken it {phrases.at_end(before[0])}"
+    return Diagnosis(took, [*puts, *before, impossible], rule=rules.TWICE)
 
 
-def _other_type(model: Pile, element: object, everything: Sequence[Op]) -> str:
+def _other_type(model: ElementContainer, element: object, everything: Sequence[Op]) -> str:
     for op in everything:
         if op.f == model.puts and freeze(op.value) != element and str(op.value) == str(element):
-            return f"; {phrases.value(op.value)} is another value: values are never converted here"
+            return f"; {phrases.format_value(op.value)} is another value: values are never converted here"
     return ""
 
 
@@ -117,10 +121,10 @@ def _overtaken(puts: Sequence[Op], taken: dict[object, Op]) -> str:
     if not _is_before(first, second, taken):
         first, second = second, first
     ahead, left = taken[freeze(second.value)], taken.get(freeze(first.value))
-    behind = "nobody had dequeued it" if left is None else f"its dequeue began only {phrases.start(left)}"
+    behind = "nobody had dequeued it" if left is None else f"its dequeue began only {phrases.at_start(left)}"
     return (
-        f"{phrases.named(first)} came before {phrases.begun(second)}, and when {phrases.value(second.value)} was out "
-        f"({phrases.end(ahead)}) {behind}"
+        f"{phrases.describe_with_end(first)} came before {phrases.describe_with_start(second)}, and when {phrases.format_value(second.value)} was out "
+        f"({phrases.at_end(ahead)}) {behind}"
     )
 
 
@@ -132,48 +136,50 @@ def _is_before(first: Op, second: Op, taken: dict[object, Op]) -> bool:
 
 def _stay(put: Op, taken: Op | None) -> str:
     """An element and while which time it was certainly inside."""
-    out = "never taken" if taken is None else f"taken by process {taken.process}, from {phrases.start(taken)} on"
-    return f"{phrases.value(put.value)} (put in by process {put.process}, done {phrases.end(put)}; {out})"
+    out = "never taken" if taken is None else f"taken by process {taken.process}, from {phrases.at_start(taken)} on"
+    return f"{phrases.format_value(put.value)} (put in by process {put.process}, done {phrases.at_end(put)}; {out})"
 
 
 def _some(texts: Sequence[str]) -> str:
     return ", ".join(texts[:_SHOWN]) + (f" and {len(texts) - _SHOWN} more" if len(texts) > _SHOWN else "")
 
 
-def _growing(model: GrowOnlySet, impossible: Op, prefix: Sequence[Op], everything: Sequence[Op]) -> Finding | None:
+def _growing(model: GrowOnlySet, impossible: Op, prefix: Sequence[Op], everything: Sequence[Op]) -> Diagnosis | None:
     """Sets that are read whole: elements that are missing, never added, given twice, or seen by one read and not by the other."""
     if impossible.f != "read":
         return None
-    got = members(impossible)
+    got = read_elements(impossible)
     twice = next((item for place, item in enumerate(got) if item in got[:place]), None)
     if twice is not None:
-        return Finding(f"it holds {phrases.value(twice)} more than once", [impossible], rule=rules.TWICE)
+        return Diagnosis(f"it holds {phrases.format_value(twice)} more than once", [impossible], rule=rules.TWICE)
     begun = {freeze(op.value) for op in prefix if op.f != "read"} | set(model.init)
     unknown = [item for item in got if item not in begun]
     if unknown:
-        because = f"it holds {phrases.value(unknown[0])}, which nobody had begun to add"
-        return Finding(because, [impossible], rule=rules.INVENTED)
+        because = f"it holds {phrases.format_value(unknown[0])}, which nobody had begun to add"
+        return Diagnosis(because, [impossible], rule=rules.INVENTED)
     if lacking := missing(got, impossible, everything):
         return lacking
     if absent := sorted(model.init - set(got), key=repr):
-        return Finding(f"it lacks {phrases.value(absent[0])}, which was there from the beginning", [impossible])
+        return Diagnosis(
+            f"it lacks {phrases.format_value(absent[0])}, which was there from the beginning", [impossible]
+        )
     reads = [op for op in prefix if op.f == "read" and op.returned is not None and op is not impossible]
     for other in reads:
-        gone = set(members(other)) - set(got)
+        gone = set(read_elements(other)) - set(got)
         if gone and (other.returned or 0) < impossible.invoked:
             adds = [op for op in prefix if op.f != "read" and freeze(op.value) in gone][:1]
             item = adds[0].value if adds else min(gone, key=repr)
-            because = f"it lacks {phrases.value(item)}, which the read by process {other.process} had seen {phrases.end(other)}"
-            return Finding(because, [*adds, other, impossible], rule=rules.STALE)
-        new = set(got) - set(members(other))
+            because = f"it lacks {phrases.format_value(item)}, which the read by process {other.process} had seen {phrases.at_end(other)}"
+            return Diagnosis(because, [*adds, other, impossible], rule=rules.STALE)
+        new = set(got) - set(read_elements(other))
         if gone and new:
             adds = [op for op in prefix if op.f != "read" and freeze(op.value) in gone | new]
-            because = f"the read by process {other.process} ({phrases.end(other)}) held an element that it lacks, and lacks one that it holds"
-            return Finding(because, [*adds, other, impossible], rule=rules.DIVERGED)
+            because = f"the read by process {other.process} ({phrases.at_end(other)}) held an element that it lacks, and lacks one that it holds"
+            return Diagnosis(because, [*adds, other, impossible], rule=rules.DIVERGED)
     return None
 
 
-def _counter(model: Counter, impossible: Op, prefix: Sequence[Op]) -> Finding | None:
+def _counter(model: Counter, impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
     """A counter's read out of its bounds: what was certainly added before it, and what may have been added by its return."""
     if impossible.f != "read":
         return None
@@ -185,10 +191,10 @@ def _counter(model: Counter, impossible: Op, prefix: Sequence[Op]) -> Finding | 
     if least <= impossible.result <= most:
         return None
     possible = f"only be {least}" if least == most else f"only be between {least} and {most}"
-    return Finding(f"the sum could {possible}, and {impossible.result} was read", [], rule=rules.WRONG_SUM)
+    return Diagnosis(f"the sum could {possible}, and {impossible.result} was read", [], rule=rules.WRONG_SUM)
 
 
-def _mutex(impossible: Op, prefix: Sequence[Op]) -> Finding | None:
+def _mutex(impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
     """More acquires within a while than releases that may lie between them allow, or the other way round."""
     same = [op for op in prefix if op.f == impossible.f and op.returned is not None]
     others = [op for op in prefix if op.f != impossible.f]
@@ -199,10 +205,8 @@ def _mutex(impossible: Op, prefix: Sequence[Op]) -> Finding | None:
         between = [each for each in others if each.returned is None or each.returned > begin]
         if len(between) + 2 <= len(inside) and len(between) <= _MOST:
             few = f"at most {len(between)}" if between else "no"
-            what = (
-                f"the lock was {_PAST[impossible.f]} {len(inside)} times after {phrases.start(op).removeprefix('at ')}"
-            )
-            return Finding(
+            what = f"the lock was {_PAST[impossible.f]} {len(inside)} times after {phrases.at_start(op).removeprefix('at ')}"
+            return Diagnosis(
                 f"{what} ({', '.join(f'by process {each.process}' for each in inside[::-1])}), and {few} "
                 f"{others[0].f if others else _OTHER[impossible.f]} can lie between",
                 [*inside, *between],
@@ -218,29 +222,29 @@ _PAST = {"acquire": "acquired", "release": "released"}
 _OTHER = {"acquire": "release", "release": "acquire"}
 
 
-def _owned(model: OwnerLock | FencingLock, impossible: Op, prefix: Sequence[Op]) -> Finding | None:
+def _owned(model: OwnerLock | FencingLock, impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
     """A lock with holders: a token that did not grow, a release by who did not hold it, two that hold it at once."""
     acquires = [op for op in prefix if op.f == "acquire" and op.type == OK]
     if impossible.f == "acquire" and isinstance(model, FencingLock):
         for op in acquires:
             if op is not impossible and (op.returned or 0) < impossible.invoked and op.result >= impossible.result:
-                because = f"its token {impossible.result} is not greater than {op.result}, which {phrases.named(op)} got before"
-                return Finding(because, [op, impossible], rule=rules.NOT_GREATER)
-    owner = (lambda op: op.process) if isinstance(model, FencingLock) else holder
+                because = f"its token {impossible.result} is not greater than {op.result}, which {phrases.describe_with_end(op)} got before"
+                return Diagnosis(because, [op, impossible], rule=rules.NOT_GREATER)
+    owner = (lambda op: op.process) if isinstance(model, FencingLock) else lock_holder
     mine = [op for op in prefix if owner(op) == owner(impossible)]
     held = [op for op in mine if op.f == "acquire"]
     if impossible.f == "release" and len(held) < sum(1 for op in mine if op.f == "release" and op.returned is not None):
         who = (
             f"process {impossible.process}"
             if owner(impossible) == impossible.process
-            else phrases.value(impossible.value)
+            else phrases.format_value(impossible.value)
         )
-        return Finding(f"{who} did not hold the lock", mine if len(mine) <= _MOST else [], rule=rules.NOT_HELD)
+        return Diagnosis(f"{who} did not hold the lock", mine if len(mine) <= _MOST else [], rule=rules.NOT_HELD)
     for op in acquires:
         released = [
             each for each in prefix if owner(each) == owner(op) and each.f == "release" and each.invoked > op.invoked
         ]
         if owner(op) != owner(impossible) and (op.returned or 0) < impossible.invoked and not released:
-            because = f"{phrases.named(op)} had it, and did not release it"
-            return Finding(because, [op, *held[-1:], impossible], rule=rules.HELD_BY_TWO)
+            because = f"{phrases.describe_with_end(op)} had it, and did not release it"
+            return Diagnosis(because, [op, *held[-1:], impossible], rule=rules.HELD_BY_TWO)
     return None

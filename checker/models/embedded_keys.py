@@ -7,18 +7,18 @@ from typing import Any
 
 import msgspec
 
-from ..history import OK, History, HistoryError, Op, Operations, freeze
-from ..values import short
-from .base import Model, looks_at_whole_histories
-from .user_model_guard import is_ours
-from .warnings import leaves
+from ..history import OK, ColumnarOperations, History, HistoryError, Op, freeze
+from ..values import short_repr
+from .base import Model, needs_whole_history
+from .user_model_guard import is_builtin_model
+from .warnings import scalar_leaves
 
 _READS = frozenset({"read", "get"})
 _ASKING = _READS | frozenset({"delete", "dequeue", "pop"})
 """Functions that need no value: one that has any names a key by it."""
 
 
-def keys_apart(history: History) -> History:
+def split_keys_from_values(history: History) -> History:
     """The history with the keys out of its values, where operations that ask for something name a key alone; else the same one."""
     functions = _ASKING.intersection(history.functions())
     first = next((op for op in history if op.f in functions), None) if functions else None
@@ -44,19 +44,19 @@ def _are_values(asking: Sequence[Op], others: Sequence[Op]) -> bool:
     return all(answer in written for _, answer in answers) and any(answer[0] != key for key, answer in answers)
 
 
-def some_lack_keys(history: History) -> bool:
+def has_partial_keys(history: History) -> bool:
     """Whether some operations have a key and others have none."""
-    if isinstance(history.operations, Operations):
+    if isinstance(history.operations, ColumnarOperations):
         return bool(history.columns.key.any()) and not history.columns.key.all()
     return len({op.key is None for op in history}) > 1
 
 
-def require_keys(history: History, model: Model) -> None:
+def require_keys_on_reads(history: History, model: Model) -> None:
     """Raises `HistoryError` where reads ask for none of several keys, and nothing says which one."""
-    if not is_ours(model) or looks_at_whole_histories(type(model)):
+    if not is_builtin_model(model) or needs_whole_history(type(model)):
         return
     functions = _READS.intersection(history.functions())
-    if functions and some_lack_keys(history):
+    if functions and has_partial_keys(history):
         keyless = [op for op in history if op.key is None]
         if all(op.f in functions for op in keyless):
             raise HistoryError(
@@ -65,17 +65,17 @@ def require_keys(history: History, model: Model) -> None:
             )
 
 
-def require_names(history: History, model: Model) -> None:
+def reject_implicit_keys(history: History, model: Model) -> None:
     """Raises `HistoryError` where an invalid history has no keys, and its reads ask for several things that may be keys, as they are no values."""
     first = next((op for op in history if op.f in _READS), None)
-    if not is_ours(model) or first is None or first.value is None or any(op.key is not None for op in history):
+    if not is_builtin_model(model) or first is None or first.value is None or any(op.key is not None for op in history):
         return
     asked = {freeze(op.value): op for op in history if op.f in _READS and _names_a_key(op) and _asks(op)}
-    values = {value for op in history for value in leaves(op.result if op.f in _READS else op.value)}
+    values = {value for op in history for value in scalar_leaves(op.result if op.f in _READS else op.value)}
     if len(asked) > 1 and not values & asked.keys():
         one, other = [*asked.values()][:2]
         raise HistoryError(
-            f"reads ask for {short(one.value)} and {short(other.value)}, and nothing says which of them other operations are of: "
+            f"reads ask for {short_repr(one.value)} and {short_repr(other.value)}, and nothing says which of them other operations are of: "
             'put the keys into a field "key"',
             other.line,
         )

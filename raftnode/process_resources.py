@@ -7,26 +7,26 @@ import resource
 import time
 from pathlib import Path
 
-from .metrics import Sample
+from .metrics import MetricSample
 
 STARTED = time.time()
 CONNECTION_LIMIT = 4096
 SPARE_FILES = 400  # open files that are not clients' connections: log, peers, strangers at the peer port, a margin
 
 
-def process_samples() -> list[Sample]:
+def process_samples() -> list[MetricSample]:
     """What Prometheus' own clients tell of their process, as far as this system says it."""
     used = resource.getrusage(resource.RUSAGE_SELF)
     seconds = used.ru_utime + used.ru_stime
     samples = [
-        Sample("process_cpu_seconds_total", "Processor time.", seconds),
-        Sample("process_start_time_seconds", "When the process began, since 1970.", STARTED),
+        MetricSample("process_cpu_seconds_total", "Processor time.", seconds),
+        MetricSample("process_start_time_seconds", "When the process began, since 1970.", STARTED),
     ]
     with contextlib.suppress(OSError):  # not on every system
         pages = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1])
         resident = pages * resource.getpagesize()
-        samples.append(Sample("process_resident_memory_bytes", "Memory in use.", resident))
-        samples.append(Sample("process_open_fds", "Open files.", sum(1 for _ in Path("/proc/self/fd").iterdir())))
+        samples.append(MetricSample("process_resident_memory_bytes", "Memory in use.", resident))
+        samples.append(MetricSample("process_open_fds", "Open files.", sum(1 for _ in Path("/proc/self/fd").iterdir())))
     return samples
 
 

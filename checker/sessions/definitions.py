@@ -14,25 +14,25 @@ WRITES_FOLLOW_READS = "writes follow reads"
 GUARANTEES = (READ_YOUR_WRITES, MONOTONIC_READS, MONOTONIC_WRITES, WRITES_FOLLOW_READS)
 
 
-class Answer(NamedTuple):
+class GuaranteeResult(NamedTuple):
     """Whether a guarantee holds (None: not decided), and why not, or why nobody knows; `shown` are operations that show that it does not."""
 
     holds: bool | None
     because: str = ""
-    shown: tuple[Op, ...] = ()
+    evidence: tuple[Op, ...] = ()
 
 
-HOLDS = Answer(holds=True)
+HOLDS = GuaranteeResult(holds=True)
 
 
-def broken(because: str, *shown: Op) -> Answer:
+def broken(because: str, *shown: Op) -> GuaranteeResult:
     """It does not hold."""
-    return Answer(holds=False, because=because, shown=shown)
+    return GuaranteeResult(holds=False, because=because, evidence=shown)
 
 
-def undecided(because: str) -> dict[str, Answer]:
+def undecided(because: str) -> dict[str, GuaranteeResult]:
     """None of them is decided, for one reason."""
-    return dict.fromkeys(GUARANTEES, Answer(holds=None, because=because))
+    return dict.fromkeys(GUARANTEES, GuaranteeResult(holds=None, because=because))
 
 
 def by_process(operations: Iterable[Op]) -> list[list[Op]]:

@@ -12,19 +12,19 @@ from typing import Any
 import msgspec
 
 from .. import algorithms
-from ..budget import Meter
-from ..by_key import Selected
+from ..budget import BudgetMeter
+from ..by_key import SelectedOperations
 from ..history import Op
 from ..models.base import Model
 from ..models.etcd import Etcd
 from ..models.versioned import Versioned
-from ..models.warnings import leaves
+from ..models.warnings import scalar_leaves
 from ..values import Truth
 from ..verdict import Valid
 from . import phrases
 
 
-def says(model: Model, impossible: Op, everything: Sequence[Op], meter: Meter) -> str:
+def says(model: Model, impossible: Op, everything: Sequence[Op], meter: BudgetMeter) -> str:
     """A sentence, if some value was asked in one type and answered in another; empty if none was.
 
     Whether that is all is found out by a check of the converted operations.
@@ -36,7 +36,7 @@ def says(model: Model, impossible: Op, everything: Sequence[Op], meter: Meter) -
         return ""
     asked, answered = pair
     text = (
-        f"{phrases.value(asked)} was written as {_kind(asked)} and read back as {_kind(answered)}, which are different "
+        f"{phrases.format_value(asked)} was written as {_kind(asked)} and read back as {_kind(answered)}, which are different "
         "values: values are never converted here"
     )
     converted = [_converted(op) for op in everything]
@@ -48,12 +48,14 @@ def says(model: Model, impossible: Op, everything: Sequence[Op], meter: Meter) -
 def _mixed(impossible: Op, everything: Sequence[Op]) -> tuple[Any, Any] | None:
     """A value that was asked, and the same in another type that the operation met and that nobody asked."""
     expected = impossible.value[0] if impossible.f == "cas" and isinstance(impossible.value, list | tuple) else None
-    met = leaves([impossible.result, impossible.error, expected])
+    met = scalar_leaves([impossible.result, impossible.error, expected])
     twins = {twin: leaf for leaf in met if (twin := _twin(leaf)) is not None}
-    if not twins or (isinstance(everything, Selected) and not any(map(everything.columns.values.may_hold, twins))):
+    if not twins or (
+        isinstance(everything, SelectedOperations) and not any(map(everything.columns.values.may_contain, twins))
+    ):
         return None
     others = (op.value for op in everything if op is not impossible or op.f != "cas")
-    asked = {leaf for value in others for leaf in leaves(value)}
+    asked = {leaf for value in others for leaf in scalar_leaves(value)}
     return next(((twin, leaf) for twin, leaf in twins.items() if twin in asked and leaf not in asked), None)
 
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from heapq import heappop, heappush
 
-from ..budget import Meter
-from .constraints import Constraints
+from ..budget import BudgetMeter
+from .constraints import OrderConstraints
 
 _STRIDE = 64
 """So many nodes count as a step of the budget."""
@@ -19,10 +19,10 @@ _FAR = 32
 """So many nodes are looked at to see whether another writer has to come first; a wrong guess may leave the search stuck."""
 
 
-class Schedule:
+class GreedyScheduler:
     """Which nodes are done, and what the others wait for."""
 
-    def __init__(self, constraints: Constraints, meter: Meter) -> None:
+    def __init__(self, constraints: OrderConstraints, meter: BudgetMeter) -> None:
         count = len(constraints.ranks)
         self._meter = meter
         self._ranks = constraints.ranks

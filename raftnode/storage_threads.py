@@ -47,7 +47,7 @@ class _Worker(Generic[Order]):
         raise NotImplementedError
 
 
-class DiskThread(_Worker[Persist | None]):
+class LogWriterThread(_Worker[Persist | None]):
     """Makes Persist effects durable. `done(number)`: all up to this number are. After an error nothing more is written: it is final."""
 
     def __init__(
@@ -98,7 +98,7 @@ class DiskThread(_Worker[Persist | None]):
         self._log.close()
 
 
-class SnapshotThread(_Worker[SaveSnapshot | KeepSnapshot]):
+class SnapshotWriterThread(_Worker[SaveSnapshot | KeepSnapshot]):
     """Writes snapshots, one after the other; tells `done` what came of each.
 
     It is not waited for when the node stops: a snapshot that is not in place yet is none.

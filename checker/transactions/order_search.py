@@ -10,9 +10,9 @@ pairs. Where nothing more follows, both orders of a pair are tried.
 
 from __future__ import annotations
 
-from ..budget import Meter, OutOfBudgetError
-from . import schedule
-from .constraints import ANY_CYCLE, INITIAL, NONADJACENT, REALTIME, Constraints, Facts
+from ..budget import BudgetMeter, OutOfBudgetError
+from . import greedy_order
+from .constraints import ANY_CYCLE, INITIAL, NONADJACENT, REALTIME, OrderConstraints, OrderFacts
 
 _FEW = 1_000
 """So many transactions are decided exactly."""
@@ -24,7 +24,7 @@ class UndecidedError(Exception):
     """No order was found, and not all can be tried."""
 
 
-def contradiction(facts: Facts, kind: str, suffix: str, meter: Meter) -> Facts | None:
+def find_unorderable_subset(facts: OrderFacts, kind: str, suffix: str, meter: BudgetMeter) -> OrderFacts | None:
     """Transactions whose versions have no order without a cycle up to this kind; None if there is an order for the whole history.
 
     Raises `UndecidedError` if neither was found, `OutOfBudgetError`.
@@ -33,8 +33,8 @@ def contradiction(facts: Facts, kind: str, suffix: str, meter: Meter) -> Facts |
     # An order without worse cycles, or one that respects real time as well, does for this question, and may be easier to find.
     for stronger in dict.fromkeys((ANY_CYCLE, ANY_CYCLE if kind == ANY_CYCLE else NONADJACENT)):
         for more in dict.fromkeys((REALTIME, suffix)):
-            constraints = Constraints(facts, stronger, more)
-            left = constraints.rows_of(schedule.Schedule(constraints, meter).left_over())
+            constraints = OrderConstraints(facts, stronger, more)
+            left = constraints.rows_of(greedy_order.GreedyScheduler(constraints, meter).left_over())
             if not left:
                 return None
     few = len(facts.rows()) <= _FEW
@@ -43,14 +43,14 @@ def contradiction(facts: Facts, kind: str, suffix: str, meter: Meter) -> Facts |
         each.writer for each in facts.reads if each.reader in near and each.writer != INITIAL
     }
     for part in (facts.part(near), facts):
-        if (few or part is not facts) and not has_order(Constraints(part, kind, suffix), meter):
+        if (few or part is not facts) and not has_order(OrderConstraints(part, kind, suffix), meter):
             return part
     if few:
         return None
     raise UndecidedError("the search got stuck, and there are too many transactions to try every order")
 
 
-def core(facts: Facts, kind: str, suffix: str, meter: Meter) -> Facts:
+def minimize_unorderable_subset(facts: OrderFacts, kind: str, suffix: str, meter: BudgetMeter) -> OrderFacts:
     """As few of these transactions as have no order either; more if the budget ends."""
     size = max(1, len(facts.rows()) // 2)
     while True:
@@ -59,7 +59,7 @@ def core(facts: Facts, kind: str, suffix: str, meter: Meter) -> Facts:
         for start in range(0, len(rows), size):
             part = facts.part(set(facts.rows()) - set(rows[start : start + size]))
             try:
-                if not has_order(Constraints(part, kind, suffix), meter):
+                if not has_order(OrderConstraints(part, kind, suffix), meter):
                     facts, removed = part, True
             except OutOfBudgetError:
                 return facts
@@ -72,7 +72,7 @@ _Pair = tuple[int, int, int]
 """A key and two of its writers."""
 
 
-def has_order(constraints: Constraints, meter: Meter) -> bool:
+def has_order(constraints: OrderConstraints, meter: BudgetMeter) -> bool:
     """Whether there is an order of versions that respects the constraints. Raises `OutOfBudgetError`."""
     first = _State(constraints)
     pairs = [
@@ -102,7 +102,7 @@ def has_order(constraints: Constraints, meter: Meter) -> bool:
 class _State:
     """Which nodes precede which, as sets of bits, and the versions whose order is decided."""
 
-    def __init__(self, constraints: Constraints) -> None:
+    def __init__(self, constraints: OrderConstraints) -> None:
         count = len(constraints.ranks)
         self._serial = constraints.serial
         self._readers = constraints.readers
@@ -125,7 +125,7 @@ class _State:
         state._after, state._before = self._after.copy(), self._before.copy()
         return state
 
-    def infer(self, pairs: list[_Pair], meter: Meter) -> list[_Pair] | None:
+    def infer(self, pairs: list[_Pair], meter: BudgetMeter) -> list[_Pair] | None:
         """Orders the pairs of which one order alone is possible, and returns the others; None if there is a pair without any.
 
         If readers need no serial order, a later edge can still contradict a pair that was ordered: it is looked at again.

@@ -13,7 +13,7 @@ from .attempts import Got, KnownNodes
 from .bodies import Members
 
 
-class Addresses(KnownNodes):
+class ClientAddresses(KnownNodes):
     """The nodes that a client knows, with their base URLs."""
 
     def __init__(self, given: Mapping[str, str]) -> None:
@@ -25,7 +25,7 @@ class Addresses(KnownNodes):
         self._index = -1  # of the latest configuration that was learnt
         self._unreachable = ""  # the node to which no connection came about last
 
-    def hear(self, got: Got) -> None:
+    def record_attempt(self, got: Got) -> None:
         """Takes in where a redirect leads. An address at which that node could not be reached is replaced."""
         if not got.sent:
             self._unreachable = got.node
@@ -39,11 +39,11 @@ class Addresses(KnownNodes):
             elif leader == self._unreachable:
                 self.urls[leader] = named if self.urls[leader] != named else self._given.get(leader, named)
 
-    def is_news(self, index: str) -> bool:
+    def is_newer_configuration(self, index: str) -> bool:
         """Whether a node goes by a later configuration than the one that was learnt; `index` as its answer says it."""
         return index.isdecimal() and int(index) > self._index
 
-    def learn(self, members: Members) -> None:
+    def update_members(self, members: Members) -> None:
         """These are the members now. Those that have left are asked no more; a name that never was a member's may be a balancer's."""
         now = {member.id: member.client.rstrip("/") for member in members.members}
         for name, url in now.items():

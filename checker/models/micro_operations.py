@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ..history import freeze
-from ..values import clipped
+from ..values import truncate_text
 from .base import show
 
 READS = frozenset({"r", ":r", "read", ":read"})
@@ -13,7 +13,7 @@ WRITES = frozenset({"w", ":w", "write", ":write"})
 APPENDS = frozenset({"append", ":append"})
 
 
-def no_transaction(asked: Any, known: frozenset[str], names: str, what: str = "a transaction") -> str:
+def transaction_format_error(asked: Any, known: frozenset[str], names: str, what: str = "a transaction") -> str:
     """Why this is no list of micro-operations with one of these functions, a key and a value; empty if it is one."""
     if not isinstance(asked, list | tuple):
         return f"{what} must be a list of micro-operations, this is {asked!r}"
@@ -24,7 +24,7 @@ def no_transaction(asked: Any, known: frozenset[str], names: str, what: str = "a
     return ""
 
 
-def contradiction(asked: Any, answered: Any) -> str:
+def response_mismatch_error(asked: Any, answered: Any) -> str:
     """Why this is no answer to that transaction: other micro-operations, or other values written; empty if it may be one.
 
     What is no list of micro-operations at all is for others to refuse, and where nobody noted what was asked nothing can differ.
@@ -50,4 +50,4 @@ def _fits(asked: Any, answered: Any) -> bool:
 
 
 def _short(value: Any) -> str:
-    return clipped(show(freeze(value)))
+    return truncate_text(show(freeze(value)))

@@ -14,20 +14,20 @@ import time
 
 import msgspec
 
-from .answers import HttpAnswer, refusal, success
+from .answers import HttpAnswer, error_response, success_response
 from .bodies import PointBody, Points
 
-ENVIRONMENT = "RAFTNODE_POINTS"
+ENVIRONMENT_VARIABLE = "RAFTNODE_POINTS"
 LEAVING_SECONDS = 0.01  # from a point to the crash there: what other threads are doing goes on for a moment
 STALL_SECONDS = 0.5
 
 
 def are_asked_for() -> bool:
     """Whether this process may be set off."""
-    return bool(os.environ.get(ENVIRONMENT))
+    return bool(os.environ.get(ENVIRONMENT_VARIABLE))
 
 
-class Fuses:
+class Failpoints:
     """What has been set off, and what has come of it in this life. Methods may be called from any thread."""
 
     def __init__(self, *, allowed: bool) -> None:
@@ -39,11 +39,13 @@ class Fuses:
     def answer(self, order: PointBody | None) -> HttpAnswer:
         """Takes an order, if there is one, in the place of an earlier one for the same point; says what waits and what has sprung."""
         if not self._allowed:
-            return refusal(403, "no-points", "only nodes started with RAFTNODE_POINTS=1 have points", definite=True)
+            return error_response(
+                403, "no-points", "only nodes started with RAFTNODE_POINTS=1 have points", definite=True
+            )
         with self._lock:
             if order is not None:
                 self._orders[order.point] = order
-            return success(Points(tuple(self._orders), tuple(self._sprung)))
+            return success_response(Points(tuple(self._orders), tuple(self._sprung)))
 
     def passes(self, point: str) -> None:
         """The node's work has come to a point. Raises OSError where it is to fail there."""
