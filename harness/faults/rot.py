@@ -2,9 +2,9 @@
 
 Rot costs a copy, so only one node of a cluster that can do without it may be hit. `harness/world/disk.py` says why.
 
-On real nodes the bit flips in the first half of the largest file, where no store can take it for a write that was never finished. The node
-may exit when it notices, but must not serve wrong data. The bit is restored at the end of the fault, also if the node has started: a correct
-store that verifies checksums lazily would otherwise exit at some later time, and be accused of a crash.
+On real nodes the bit flips in the first half of the largest file, far from writes that may never have finished. The
+node may exit when it notices, even long after the fault, but must not serve wrong data. The bit is restored at the end
+of the fault, so that most stores can serve again. If the node cannot, the run is inconclusive.
 """
 
 from __future__ import annotations

@@ -9,6 +9,7 @@ from splitbrain.harness.cluster import FINAL_PHASES, NANOSECONDS, Fault, FaultPr
 from splitbrain.harness.faults.clock import CLOCK
 from splitbrain.harness.faults.compound.catalog import COMPOUND, MOVES
 from splitbrain.harness.faults.crash_words import describe_crashes
+from splitbrain.harness.faults.rot import ROT
 from splitbrain.harness.judging.run_log import CHANGES_OF_MEMBERS, RunLog, describe_in, ends_process, last_crash_of
 from splitbrain.harness.phrases import counted, joined
 
@@ -19,8 +20,24 @@ MAX_NAMED_FAULTS = 3
 MAX_NAMED_FILES = 5
 
 
+def corrupted_nodes(log: RunLog, at_ns: float = math.inf) -> set[str]:
+    """Returns the nodes on whose disks a bit had flipped by that time.
+
+    Restoring the bit does not always undo the damage: the store may have copied the wrong value, or cut off the rest of
+    a log that it could not read. So such a node may stop at any later time, and its data proves nothing.
+    """
+    rot_faults = {fault.id for fault in log.schedule if fault.family == ROT.name}
+    flips = [step for step in log.progress if step.fault in rot_faults and step.phase == "installed"]
+    return {node for step in flips if step.at <= at_ns for node in step.resolved.get("nodes", ())}
+
+
 def is_excused(log: RunLog, node: str, at_ns: int) -> bool:
-    """Returns whether a node had a wrong clock or was out of the cluster at that time, or shortly before."""
+    """Returns whether a correct node may have exited at that time.
+
+    It may after its disk was corrupted, and during or shortly after a wrong clock or its removal from the cluster.
+    """
+    if node in corrupted_nodes(log, at_ns):
+        return True
     grace_ns = round(EXCUSE_GRACE_NS * log.tempo)
     for fault in log.schedule:
         steps = _steps_until(log, fault, at_ns)

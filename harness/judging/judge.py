@@ -23,14 +23,13 @@ import msgspec
 from splitbrain.checker import Budget, History, Interrupted, Model, Verdict, check
 from splitbrain.harness.cluster import NANOSECONDS
 from splitbrain.harness.faults.power import UNSYNCED_NAMES
-from splitbrain.harness.faults.rot import ROT
 from splitbrain.harness.judging.consensus import JUDGED, Promise, diverged, promises
 from splitbrain.harness.judging.consistency import STEPS, Check, judge_history, promised
 from splitbrain.harness.judging.disks import NOTHING, ComparedDisks, Logs, compared
 from splitbrain.harness.judging.error_signature import error_signature
-from splitbrain.harness.judging.fault_history import describe_last_crash
+from splitbrain.harness.judging.fault_history import corrupted_nodes, describe_last_crash
 from splitbrain.harness.judging.findings import OUTCOMES, Finding, causes_first, worst
-from splitbrain.harness.judging.node_exits import exit_findings
+from splitbrain.harness.judging.node_exits import CORRUPTION_EXCUSE, exit_findings
 from splitbrain.harness.judging.node_logs import error_of_silent_node, find_logged_errors
 from splitbrain.harness.judging.raft_events import RaftCheck, judge_lines
 from splitbrain.harness.judging.requirements import LESS, STALL, Requirement, requirements
@@ -116,9 +115,7 @@ def _disks(log: RunLog, raft: RaftCheck) -> tuple[ComparedDisks | None, Logs]:
     """The disks that the nodes have left, unless something broke before; one on which a bit has flipped proves nothing."""
     if log.data is None or raft.findings or log.found("invariant"):
         return None, []
-    rotten = {fault.id for fault in log.schedule if fault.family == ROT.name}
-    without = {node for step in log.progress if step.fault in rotten for node in step.resolved.get("nodes", ())}
-    return compared(log.data, raft.committed if all_are_back(log) else NOTHING, sorted(without))
+    return compared(log.data, raft.committed if all_are_back(log) else NOTHING, sorted(corrupted_nodes(log)))
 
 
 # --- findings ---------------------------------------------------------------------------------------------------------------
@@ -206,6 +203,13 @@ def _unanswered_final_reads(log: RunLog, exited: set[str]) -> list[Finding]:
     silent = {node for _, node in log.final_silent}
     if silent and silent <= exited:
         return []  # the findings of these exits say that the nodes did not serve at the end
+    if silent and silent <= exited | corrupted_nodes(log):
+        return [
+            Finding(
+                "inconclusive", "silent", node=node, evidence=f"{node} runs, but does not serve\n{CORRUPTION_EXCUSE}"
+            )
+            for node in sorted(silent - exited)
+        ]
     is_proved = _had_its_chance(log) and _adapter_has_worked(log)
     if (culprit := error_of_silent_node(log)) is None:
         # Without a proof, the final reads are missing from the coverage requirements.

@@ -15,6 +15,7 @@ from splitbrain.harness.ground.log_patterns import HOST_ERROR, NETWORK_ERROR
 from splitbrain.harness.ground.node_output import CRASH, quote_output
 from splitbrain.harness.judging.error_signature import error_signature
 from splitbrain.harness.judging.fault_history import (
+    corrupted_nodes,
     describe_faults_before,
     describe_last_crash,
     describe_lost_data,
@@ -28,6 +29,7 @@ ASSERTION_STATUS = 70  # the exit status of a built-in node whose assertion has 
 SIGKILL_STATUSES = frozenset({-9, 128 + 9})  # as Python and as shells report it
 SHELL_SIGNAL_STATUSES = range(128 + 1, 128 + 32)
 CANNOT_START = "could not start again"
+CORRUPTION_EXCUSE = "a bit had flipped on its disk, and a correct store may refuse to serve from damaged data"
 ADDRESS_IN_USE = "address already in use"
 ASSERTION_MARKERS = ("assertion failed", "what this node has promised is lost")
 ASSERTION_PREFIX = "assertion failed: "
@@ -80,6 +82,9 @@ def _exit_finding(log: RunLog, node: str, node_exit: NodeExit, *, stayed_down: b
     crash = last_crash_of(log, node, node_exit.at_ns)
     if stayed_down and crash is not None and crash.parameters.get("phase") == Phase.FIRST_START:
         lines.append(FIRST_START_ADVICE)
+    if node in corrupted_nodes(log, node_exit.at_ns):
+        evidence = "\n".join([*lines, CORRUPTION_EXCUSE])
+        return Finding("inconclusive", "silent", node=node, evidence=evidence, at_ns=node_exit.at_ns)
     evidence = "\n".join(lines)
     return Finding("violation", "exit", part=_signature(node_exit), node=node, evidence=evidence, at_ns=node_exit.at_ns)
 

@@ -3,7 +3,7 @@
 A report does not count in these cases:
 
 - The process was exposed to a fault under which a correct node may exit, such as a failed sync.
-- The node had a wrong clock or was out of the cluster.
+- The node had a wrong clock or was out of the cluster, or a bit had flipped on its disk.
 - The abort may be deliberate, and the store fails fast or the process never served. Such exits have their own rules
   (`harness/judging/node_exits.py`).
 - The adapter ignores it.

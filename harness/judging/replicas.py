@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import NANOSECONDS
-from splitbrain.harness.faults.rot import ROT
+from splitbrain.harness.judging.fault_history import corrupted_nodes
 from splitbrain.harness.judging.findings import Finding
 from splitbrain.harness.judging.run_log import RunLog, all_are_back
 from splitbrain.harness.phrases import counted, joined
@@ -33,9 +33,7 @@ def comparable_nodes(log: RunLog, unhealed: Collection[str]) -> list[str]:
     """Returns the nodes whose replicas must agree. None must while a fault may still keep nodes apart."""
     if unhealed or not all_are_back(log):
         return []
-    rot_faults = {fault.id for fault in log.schedule if fault.family == ROT.name}
-    rotted = {node for step in log.progress if step.fault in rot_faults for node in step.resolved.get("nodes", ())}
-    excluded = {*rotted, *log.refused, *(node for _, node in log.final_silent)}
+    excluded = {*corrupted_nodes(log), *log.refused, *(node for _, node in log.final_silent)}
     return [node for node in log.plan.node_ids if node not in excluded]
 
 

@@ -254,3 +254,27 @@ def test_a_node_that_runs_but_does_not_serve_is_quoted(run, is_healed, outcome):
 )
 def test_one_error_has_one_signature(one, other, signature):
     assert error_signature(one) == error_signature(other) == signature
+
+
+@pytest.mark.parametrize("node, seconds, counts", [("n1", 2, True), ("n1", 20, False), ("n2", 20, True)])
+def test_a_node_may_stop_at_any_time_after_a_bit_has_flipped_on_its_disk(run, node, seconds, counts):
+    run.fault("rot", "n1", 3, 5)
+    run.exit(node, seconds, PANIC, crashed=True)
+    assert [finding.outcome for finding in run.findings()] == (["violation"] if counts else [])
+
+
+@pytest.mark.parametrize("exits", [True, False])
+def test_a_run_is_inconclusive_if_the_node_with_a_flipped_bit_never_serves_again(run, exits):
+    run.fault("rot", "n1", 3, 5)
+    if exits:
+        run.exit("n1", 20, PANIC, crashed=False)
+    run.log.final_silent = [("register", "n1")]
+    (finding,) = run.findings()
+    assert (finding.outcome, finding.node) == ("inconclusive", "n1")
+    assert "a bit had flipped" in reason(finding)
+
+
+def test_a_flipped_bit_on_one_node_does_not_excuse_the_silence_of_another(run):
+    run.fault("rot", "n1", 3, 5)
+    run.log.final_silent = [("register", "n1"), ("register", "n2")]
+    assert [(finding.outcome, finding.check) for finding in run.findings()] == [("violation", "liveness")]
