@@ -25,7 +25,7 @@ KEYS_PER_PURGE, REMOVALS_PER_PURGE = 1024, 64
 class SortedStore(dict[str, Value]):
     """The data of the store. Keys are put and removed by `put` and `remove` alone, so that their order keeps up."""
 
-    __slots__ = ("_fresh", "_gone", "_place", "_removals", "_runs", "answered")
+    __slots__ = ("_place", "_removals", "_runs", "_tombstones", "_unsorted_keys", "response_bytes")
 
     def __init__(self, items: Mapping[str, Value] | None = None) -> None:
         super().__init__()
