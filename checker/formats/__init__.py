@@ -1,1 +1,1 @@
-"""Reading and writing histories: every format that the checker knows, found by content."""
+"""Reads and writes histories in all supported file formats."""

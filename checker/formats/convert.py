@@ -1,4 +1,4 @@
-"""Converts histories from one format into another, and says what the other one can't hold."""
+"""Converts a history from one format to another and reports the information that the target format loses."""
 
 from __future__ import annotations
 
@@ -14,12 +14,22 @@ from ..ignored import describe_ignored
 from ..models.base import show
 from . import files
 from .edn import to_edn
-from .files import FORMATS
+from .files import FORMATS, HistoryFileWriter
 from .writing import iter_events, require_json
+
+KEY_PLACEHOLDER = "{key}"
+"""If the target's file name contains this placeholder, each key is written to a separate file."""
+
+_SINGLE_OBJECT_FORMATS = frozenset({"json", "edn", "jepsen-log", "jepsen-txt"})
+"""The usual checkers for these formats (elle-cli and Jepsen's) ignore keys and treat a history as a single object."""
+_MERGED_KEYS_WARNING = (
+    "elle-cli and Jepsen's checkers would treat all keys as one object: "
+    f"write one file per key, with {KEY_PLACEHOLDER} in the target's name, such as history-{KEY_PLACEHOLDER}.edn"
+)
 
 
 class Conversion(msgspec.Struct, frozen=True):
-    """What was converted: the formats by name, how many operations, what was lost, in sentences, and the files that were written."""
+    """The result of a conversion. `lost` has one message per kind of lost information; `files` are the output paths."""
 
     source_format: str
     target_format: str
@@ -37,107 +47,129 @@ def convert(
     *,
     allow_torn_tail: bool = False,
 ) -> Conversion:
-    """Writes the history in a file into another file, which it makes or replaces; on an error that stays as it was.
+    """Reads the history in `source` and writes it to `target`. If an error occurs, the target is left unchanged.
 
-    A link is followed: what it names is replaced, the link stays. With `{key}` in its name the target becomes a file for each
-    key. Formats are names of `FORMATS`; None finds the source's by content and the target's by the end of its name.
+    If the target is a symlink, the file that it points to is replaced and the link is kept. If its name contains
+    `{key}`, one file is written per key. The formats are keys of `FORMATS`. By default, the source format is detected
+    from the content, and the target format from the file name's suffix.
 
-    Raises `HistoryError` for what is no history, for a target format that is unknown or can't be written, for a target that is
-    no regular file (a folder, a pipe, a device) or the source itself, and for what the target can't hold at all; `OSError` where a file can't be read or written.
+    Raises `HistoryError` if the source is not a valid history, if the target format is unknown or read-only, if the
+    target is the source itself or is not a regular file, or if the target format cannot represent the history. Raises
+    `OSError` if a file cannot be read or written.
     """
-    name = target_format or format_for_filename(target)
-    writer = FORMATS[name].write if name in FORMATS else None
-    if writer is None:
-        raise HistoryError(f"can't write the format {name!r}, expected one of {', '.join(writable_formats())}")
-    found, history = files.load_with_format(source, source_format, allow_torn_tail=allow_torn_tail)
-    parts = _by_key(history, str(target)) if KEY in Path(target).name else {str(target): history}
-    places = {part: _place_of(Path(part), source) for part in parts}
-    drafts = {part: place.with_name(f".{place.name}.new") for part, place in places.items()}
-    lost: dict[str, None] = {}
+    target_format = target_format or format_for_filename(target)
+    if target_format not in FORMATS or (write := FORMATS[target_format].write) is None:
+        raise HistoryError(f"can't write the format {target_format!r}, expected one of {', '.join(writable_formats())}")
+    source_format, history = files.load_with_format(source, source_format, allow_torn_tail=allow_torn_tail)
+
+    file_per_key = KEY_PLACEHOLDER in Path(target).name
+    if file_per_key:
+        histories = _split_by_key(history, str(target))
+    else:
+        histories = {str(target): history}
+    losses = _write_atomically(histories, write, source)
+
+    if target_format in _SINGLE_OBJECT_FORMATS and not file_per_key and history.columns.key.any():
+        losses.append(_MERGED_KEYS_WARNING)
+    losses += [f"not converted: {line}" for line in describe_ignored(history.ignored)]
+    unique_losses = list(dict.fromkeys(losses))
+    return Conversion(source_format, target_format, len(history), unique_losses, history.warnings, list(histories))
+
+
+def _write_atomically(histories: dict[str, History], write: HistoryFileWriter, source: str | Path) -> list[str]:
+    """Writes each history to its path and returns the writer's loss messages.
+
+    All histories are written to temporary files first, so no target is replaced unless every write succeeds.
+    """
+    real_paths = {target: _resolve_target(Path(target), source) for target in histories}
+    temporary_paths = {target: path.with_name(f".{path.name}.new") for target, path in real_paths.items()}
+    losses = []
     try:
-        for part, draft in drafts.items():
-            with open(draft, "wb") as file:
-                told = writer(parts[part], file)
-            lost |= dict.fromkeys(told if len(parts) == 1 else (sentence.partition(": ")[0] for sentence in told))
-        for part, draft in drafts.items():
-            draft.replace(places[part])
+        for target, temporary_path in temporary_paths.items():
+            with open(temporary_path, "wb") as file:
+                messages = write(histories[target], file)
+            if len(histories) > 1:
+                # The details after the colon are counts for a single file. Without them, duplicates can be merged.
+                messages = [message.partition(": ")[0] for message in messages]
+            losses += messages
+        for target, temporary_path in temporary_paths.items():
+            temporary_path.replace(real_paths[target])
     finally:
-        for draft in drafts.values():
-            draft.unlink(missing_ok=True)
-    if name in _OF_ONE_OBJECT and KEY not in Path(target).name and history.columns.key.any():
-        lost[_MIXED_UP] = None
-    lost |= dict.fromkeys(f"not converted: {line}" for line in describe_ignored(history.ignored))
-    return Conversion(found, name, len(history), list(lost), history.warnings, list(parts))
-
-
-KEY = "{key}"
-"""What stands for a key in the name of a target."""
-_OF_ONE_OBJECT = frozenset({"json", "edn", "jepsen-log", "jepsen-txt"})
-"""Formats whose checkers, elle-cli and Jepsen's, judge one object: this one alone knows which key an operation has."""
-_MIXED_UP = (
-    "elle-cli and Jepsen's checkers would treat all keys as one object: "
-    f"write one file per key, with {KEY} in the target's name, such as history-{KEY}.edn"
-)
+        for temporary_path in temporary_paths.values():
+            temporary_path.unlink(missing_ok=True)
+    return losses
 
 
 def load_events_for_json(source: str | Path) -> list[dict[str, Any]]:
-    """The events of a history in a file; values that JSON can't hold, such as sets, are their texts in EDN."""
+    """Returns the events of a history file. Values that JSON cannot represent, such as sets, become EDN strings."""
+    return [
+        {name: _make_json_compatible(value) for name, value in event.items()}
+        for event in iter_events(files.load(source))
+    ]
 
-    def held(part: Any) -> Any:
-        try:
-            require_json(part)
-        except HistoryError:
-            return to_edn(part)
-        return part
 
-    return [{name: held(part) for name, part in event.items()} for event in iter_events(files.load(source))]
+def _make_json_compatible(value: Any) -> Any:
+    try:
+        require_json(value)
+    except HistoryError:
+        return to_edn(value)
+    return value
 
 
 def rename_run_fields(path: Path) -> None:
-    """Renames the extra fields in converted JSON lines that a report would take for a run's own, such as `attempts`."""
-    encoder = msgspec.json.Encoder()
+    """Renames extra fields in a converted JSON lines file that a report would mistake for the harness's fields.
+
+    For example, a user's field `attempts` becomes `attempts field`.
+    """
+    new_names = {name: f"{name} field" for name in RUN_FIELDS}
     events = msgspec.json.Decoder(dict[str, Any]).decode_lines(path.read_bytes())
-    renamed = (
-        {f"{name} field" if name in RUN_FIELDS else name: part for name, part in event.items()} for event in events
-    )
-    path.write_bytes(encoder.encode_lines(renamed))
+    renamed_events = ({new_names.get(name, name): value for name, value in event.items()} for event in events)
+    path.write_bytes(msgspec.json.Encoder().encode_lines(renamed_events))
 
 
-def _by_key(history: History, target: str) -> dict[str, History]:
-    """The operations of each key, without it, by the name of the file that gets them."""
-    operations: dict[Hashable, list[Op]] = {}
+def _split_by_key(history: History, target: str) -> dict[str, History]:
+    """Returns one history per key, indexed by its output path. The operations in these histories have no key."""
+    operations_by_key: dict[Hashable, list[Op]] = {}
     for op in history:
-        operations.setdefault(op.key, []).append(msgspec.structs.replace(op, key=None))
-    parts: dict[str, History] = {}
-    for key, of_key in operations.items():
-        name = target.replace(KEY, quote(key if isinstance(key, str) else show(key), safe=" "))
-        if name in parts:  # 7 and "7"
-            name = target.replace(KEY, quote(show(key), safe=" "))
-        parts[name] = History(of_key)
-    return parts
+        operations_by_key.setdefault(op.key, []).append(msgspec.structs.replace(op, key=None))
+    histories: dict[str, History] = {}
+    for key, operations in operations_by_key.items():
+        if isinstance(key, str) and _path_for_key(target, key) not in histories:
+            path = _path_for_key(target, key)
+        else:  # `show` quotes strings, so the key "7" does not overwrite the file of an earlier key 7.
+            path = _path_for_key(target, show(key))
+        histories[path] = History(operations)
+    return histories
 
 
-def _place_of(target: Path, source: str | Path) -> Path:
-    """Where the target's bytes belong. A rename would put a file in the place of a device or of a link."""
+def _path_for_key(target: str, key_text: str) -> str:
+    return target.replace(KEY_PLACEHOLDER, quote(key_text, safe=" "))
+
+
+def _resolve_target(target: Path, source: str | Path) -> Path:
+    """Returns the path of the regular file to replace, with symlinks resolved.
+
+    The output is moved into place with a rename, which would otherwise replace a symlink or a device node itself.
+    """
     if target.exists() and target.samefile(source):
         raise HistoryError(f"the target {target} is the history itself: choose another file")
     if target.exists() and not target.is_file():
         raise HistoryError(f"the target {target} is not a regular file: choose a new name, or a file to replace")
     try:
         return target.resolve()
-    except RuntimeError:  # so Python 3.11 says it
+    except RuntimeError:  # Python 3.11 raises this for a symlink loop.
         raise HistoryError(f"the target {target} is a link that leads back to itself") from None
 
 
 def writable_formats() -> list[str]:
-    return [name for name, each in FORMATS.items() if each.write is not None]
+    return [name for name, file_format in FORMATS.items() if file_format.write is not None]
 
 
 def format_for_filename(path: str | Path) -> str:
-    """The format that the end of a file's name asks for. Raises `HistoryError` if it asks for none."""
-    suffixes = {each.suffix: name for name, each in FORMATS.items()}
-    fitting = [suffix for suffix in suffixes if str(path).endswith(suffix)]
-    if not fitting:
+    """Returns the format with the longest suffix that matches the file name. Raises `HistoryError` if none matches."""
+    formats_by_suffix = {file_format.suffix: name for name, file_format in FORMATS.items()}
+    matching_suffixes = [suffix for suffix in formats_by_suffix if str(path).endswith(suffix)]
+    if not matching_suffixes:
         known = ", ".join(f"{FORMATS[name].suffix} ({name})" for name in writable_formats())
         raise HistoryError(f"the name {Path(path).name} has no known ending: expected one of {known}, or --to")
-    return suffixes[max(fitting, key=len)]
+    return formats_by_suffix[max(matching_suffixes, key=len)]

@@ -1,8 +1,8 @@
-"""Reads and writes EDN, the notation in which Jepsen, Knossos and Elle keep their histories.
+"""Reads and writes EDN, the notation that Jepsen, Knossos and Elle use for histories.
 
-Written here although `edn_format` is well kept: it reads 8,000 events a second where a published history has 18,000 and a
-long run a million, its errors carry no line number, and it gives up at tags that it does not know. Nothing is
-evaluated, a tag is passed over, and what it marked is kept.
+The `edn_format` package is well maintained, but does not fit here for three reasons. It reads only 8,000 events per
+second, while a published history has 18,000 events and a long run has a million. Its errors have no line numbers. And
+it fails on unknown tags. This parser evaluates nothing: it skips a tag and keeps the tagged value.
 """
 
 from __future__ import annotations
@@ -16,33 +16,33 @@ from typing import Any
 from .limits import ITEMS_PER_BUDGET_CHECK, check_budget
 
 _TOKEN = re.compile(
-    r"""(?>[\s,]+|;[^\n]*)*+                    # space, commas and comments
+    r"""(?>[\s,]+|;[^\n]*)*+                    # whitespace, commas and comments
     (?P<token>
         \#_ | \#\{ | \#\#-?\w+ | \#[A-Za-z][\w.\-/]* | [\[\]{}()]
       | "(?:\\.|[^"\\])*"                       # a string
-      | \\(?:[^\s,\[\]{}()";\\]+|.)             # a character, by itself or by its name
+      | \\(?:[^\s,\[\]{}()";\\]+|.)             # a character, literal or named
       | [^\s,\[\]{}()";]+                       # a number, a keyword or a symbol
-      | "                                       # a string that never ends
+      | "                                       # an unterminated string
     )""",
     re.VERBOSE | re.DOTALL,
 )
 _INTEGER = re.compile(r"[+-]?\d+N?\Z")
 _FLOAT = re.compile(r"[+-]?\d+(\.\d*)?([eE][+-]?\d+)?M?\Z")
-_ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f", '"': '"', "\\": "\\"}
-_ESCAPE = re.compile(
+_ESCAPE_SEQUENCE = re.compile(
     r"\\(u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|[0-7]{1,3}|.)", re.DOTALL
 )
-"""An escape in a string; two halves of a surrogate pair are one character."""
-_WORDS = {"nil": None, "true": True, "false": False}
-_CHARACTERS = {"newline": "\n", "space": " ", "tab": "\t", "return": "\r", "backspace": "\b", "formfeed": "\f"}
+"""Matches an escape sequence in a string. A surrogate pair is one match, because it encodes one character."""
+_SIMPLE_ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f", '"': '"', "\\": "\\"}
+_CONSTANTS = {"nil": None, "true": True, "false": False}
+_NAMED_CHARACTERS = {"newline": "\n", "space": " ", "tab": "\t", "return": "\r", "backspace": "\b", "formfeed": "\f"}
 _CHARACTER_CODE = re.compile(r"u([0-9a-fA-F]{4})|o([0-7]{1,3})")
-_CLOSING = {"(": ")", "[": "]", "{": "}", "#{": "}"}
+_CLOSING_BRACKETS = {"(": ")", "[": "]", "{": "}", "#{": "}"}
 _DISCARD = "#_"
-"""What leaves out the form after it."""
+"""This token tells the parser to skip the next form."""
 
 
 class EdnError(ValueError):
-    """Text that is no EDN; `line` counts from 1, `at_end` says that the text stops in the middle of a form."""
+    """The text is not valid EDN. `line` counts from 1. `at_end` is true if the text ends in the middle of a form."""
 
     def __init__(self, problem: str, line: int, *, at_end: bool) -> None:
         super().__init__(problem)
@@ -51,155 +51,174 @@ class EdnError(ValueError):
 
 
 class _EdnParser:
-    """The tokens of a text, one after the other, with the line of the last one."""
+    """A recursive-descent parser that keeps track of the line number of the current token."""
 
     def __init__(self, text: str) -> None:
         self._text = text
         self._position = 0
-        self._counted = 0
+        self._token_start = 0
         self._line = 1
-        self._start = 0
+        self._lines_counted_until = 0
         self._items_read = 0
 
-    def word(self) -> str | None:
+    def next_token(self) -> str | None:
+        """Returns the next token, or None if only whitespace and comments remain."""
         match = _TOKEN.match(self._text, self._position)
         if match is None:
-            return None  # nothing is left but space and comments
-        self._start, self._position = match.span("token")
+            return None
+        self._token_start, self._position = match.span("token")
         return match["token"]
 
-    def line(self) -> int:
-        self._line += self._text.count("\n", self._counted, self._start)
-        self._counted = self._start
+    def current_line(self) -> int:
+        self._line += self._text.count("\n", self._lines_counted_until, self._token_start)
+        self._lines_counted_until = self._token_start
         return self._line
 
-    def rest(self) -> str:
+    def remaining_text(self) -> str:
         return self._text[self._position :]
 
-    def value(self, word: str) -> Any:
-        """The value that begins with this word."""
-        if word in _CLOSING:
-            return self._collection(word)
-        first = word[0]
+    def parse_value(self, token: str) -> Any:
+        """Parses the value that starts with `token`."""
+        if token in _CLOSING_BRACKETS:
+            return self._parse_collection(token)
+        first = token[0]
         if first == ":":
-            return word
+            return token
         if first == '"':
-            if len(word) == 1:
-                raise EdnError("the text ends inside a string: expected '\"'", self.line(), at_end=True)
-            return _ESCAPE.sub(self._unescaped, word[1:-1]) if "\\" in word else word[1:-1]
+            if len(token) == 1:
+                raise EdnError("the text ends inside a string: expected '\"'", self.current_line(), at_end=True)
+            if "\\" in token:
+                return _ESCAPE_SEQUENCE.sub(self._decode_escape, token[1:-1])
+            return token[1:-1]
         if first == "#":
-            # Numbers that are none stay words: NaN would differ from itself, and nil is another value.
-            return word if word.startswith("##") else self.next_form(word)
-        if word in _WORDS:
-            return _WORDS[word]
-        if _INTEGER.match(word):
-            return int(word.rstrip("N"))
+            if token.startswith("##"):
+                # ##NaN and ##Inf stay strings. A float NaN would not equal itself, and nil is a different value.
+                return token
+            return self.parse_next_form(token)
+        if token in _CONSTANTS:
+            return _CONSTANTS[token]
+        if _INTEGER.match(token):
+            return int(token.rstrip("N"))
         if first == "\\":
-            return self._character(word[1:])
-        if word in ")]}":
-            raise EdnError(f"a {word!r} that closes nothing", self.line(), at_end=False)
-        return float(word.rstrip("M")) if _FLOAT.match(word) else word
+            return self._parse_character(token[1:])
+        if token in {")", "]", "}"}:
+            raise EdnError(f"a {token!r} that closes nothing", self.current_line(), at_end=False)
+        if _FLOAT.match(token):
+            return float(token.rstrip("M"))
+        return token
 
-    def _collection(self, opening: str) -> Any:
-        closing = _CLOSING[opening]
-        items = list(self._items(opening, closing))
+    def parse_next_form(self, previous_token: str) -> Any:
+        """Parses the form after a tag or a `#_`. Discards can be nested: `#_ #_ a b` skips both `a` and `b`."""
+        while (token := self.next_token()) == _DISCARD:
+            self.parse_next_form(token)
+        if token is None:
+            problem = f"the text ends after {previous_token!r}: expected a value"
+            raise EdnError(problem, self.current_line(), at_end=True)
+        return self.parse_value(token)
+
+    def _parse_collection(self, opening: str) -> Any:
+        items = list(self._parse_items(opening, _CLOSING_BRACKETS[opening]))
         if opening == "{":
             if len(items) % 2:
-                raise EdnError("a map with a key that has no value", self.line(), at_end=False)
-            return {_hashable(key): value for key, value in zip(items[::2], items[1::2], strict=True)}
-        return {_hashable(item) for item in items} if opening == "#{" else items
+                raise EdnError("a map with a key that has no value", self.current_line(), at_end=False)
+            return {_make_hashable(key): value for key, value in zip(items[::2], items[1::2], strict=True)}
+        if opening == "#{":
+            return {_make_hashable(item) for item in items}
+        return items
 
-    def _items(self, opening: str, closing: str) -> Iterator[Any]:
-        line = self.line() if opening in "([" else 0
-        while (word := self.word()) != closing:
-            if word is None:
-                begun = f" that begins in line {line}" if line else ""
-                raise EdnError(
-                    f"the text ends inside a {opening!r}{begun}: expected {closing!r}", self.line(), at_end=True
-                )
+    def _parse_items(self, opening: str, closing: str) -> Iterator[Any]:
+        start_line = None
+        if opening in "([":
+            start_line = self.current_line()
+        while (token := self.next_token()) != closing:
+            if token is None:
+                collection = repr(opening)
+                if start_line is not None:
+                    collection += f" that begins in line {start_line}"
+                problem = f"the text ends inside a {collection}: expected {closing!r}"
+                raise EdnError(problem, self.current_line(), at_end=True)
             self._items_read += 1
             if self._items_read % ITEMS_PER_BUDGET_CHECK == 0:
                 check_budget()
-            if word == _DISCARD:
-                self.next_form(word)
+            if token == _DISCARD:
+                self.parse_next_form(token)
             else:
-                yield self.value(word)
+                yield self.parse_value(token)
 
-    def next_form(self, before: str) -> Any:
-        """The value after a tag or a `#_`. Other forms that are discarded may stand in between: `#_ #_ a b` discards two."""
-        while (word := self.word()) == _DISCARD:
-            self.next_form(word)
-        if word is None:
-            raise EdnError(f"the text ends after {before!r}: expected a value", self.line(), at_end=True)
-        return self.value(word)
-
-    def _character(self, name: str) -> str:
+    def _parse_character(self, name: str) -> str:
         code = _CHARACTER_CODE.fullmatch(name)
-        if len(name) > 1 and name not in _CHARACTERS and code is None:
-            raise EdnError(f"no character has the name \\{name}", self.line(), at_end=False)
         if code is None:
-            return _CHARACTERS.get(name, name)
-        return chr(int(code[1], 16) if code[1] else int(code[2], 8))
+            if len(name) > 1 and name not in _NAMED_CHARACTERS:
+                raise EdnError(f"no character has the name \\{name}", self.current_line(), at_end=False)
+            return _NAMED_CHARACTERS.get(name, name)
+        hex_digits, octal_digits = code.groups()
+        if hex_digits:
+            return chr(int(hex_digits, 16))
+        return chr(int(octal_digits, 8))
 
-    def _unescaped(self, match: re.Match[str]) -> str:
+    def _decode_escape(self, match: re.Match[str]) -> str:
         code = match[1]
-        if len(code) > 3:
+        if len(code) > 3:  # A Unicode escape or a surrogate pair, which JSON writes in the same way.
             return str(json.loads(f'"\\{code}"'))
         if code.isdecimal():
             return chr(int(code, 8))
-        if code not in _ESCAPES:
-            raise EdnError(f"a string with the unknown escape \\{code}", self.line(), at_end=False)
-        return _ESCAPES[code]
+        if code not in _SIMPLE_ESCAPES:
+            raise EdnError(f"a string with the unknown escape \\{code}", self.current_line(), at_end=False)
+        return _SIMPLE_ESCAPES[code]
 
 
 def read_forms(text: str) -> Iterator[tuple[int, Any]]:
-    """The values of a text, each with the line in which it begins; a text that is one list or vector gives its items.
+    """Yields each top-level value with its first line number. For a top-level list or vector, yields the items.
 
-    Keywords are strings that begin with a colon. Raises `EdnError`.
+    Keywords are returned as strings that start with a colon. Raises `EdnError`.
     """
-    reader = _EdnParser(text)
-    opened = ""
-    while (word := reader.word()) is not None:
-        if not opened and word in {"(", "["}:
-            opened = _CLOSING[word]
-            continue
-        if word == _DISCARD:
-            reader.next_form(word)
-            continue
-        if opened and word == opened:
-            opened = "done"
-            continue
-        line = reader.line()
-        if opened == "done":
-            raise EdnError("text after the end of the history", line, at_end=False)
-        yield line, reader.value(word)
-    if opened not in {"", "done"}:
-        raise EdnError(f"the text ends inside the history: expected {opened!r}", reader.line(), at_end=True)
+    parser = _EdnParser(text)
+    closing_bracket = None  # Set once the top-level list or vector has started.
+    is_closed = False
+    while (token := parser.next_token()) is not None:
+        if closing_bracket is None and token in {"(", "["}:
+            closing_bracket = _CLOSING_BRACKETS[token]
+        elif token == _DISCARD:
+            parser.parse_next_form(token)
+        elif is_closed:
+            raise EdnError("text after the end of the history", parser.current_line(), at_end=False)
+        elif token == closing_bracket:
+            is_closed = True
+        else:
+            yield parser.current_line(), parser.parse_value(token)
+    if closing_bracket is not None and not is_closed:
+        problem = f"the text ends inside the history: expected {closing_bracket!r}"
+        raise EdnError(problem, parser.current_line(), at_end=True)
 
 
 def read_first_form(text: str) -> tuple[Any, str]:
-    """The value with which a text begins, and the text after it. Raises `EdnError`."""
-    reader = _EdnParser(text)
-    return reader.next_form(""), reader.rest()
+    """Returns the first value in the text and the text after that value. Raises `EdnError`."""
+    parser = _EdnParser(text)
+    return parser.parse_next_form(""), parser.remaining_text()
 
 
 _KEYWORD = re.compile(r""":[^\s,\[\]{}()";\\#]+""")
-_ESCAPED = {"\n": "\\n", "\t": "\\t", "\r": "\\r", '"': '\\"', "\\": "\\\\"}
-_TO_ESCAPE = re.compile(r'["\\\x00-\x1f\x7f]')
+_NEEDS_ESCAPE = re.compile(r'["\\\x00-\x1f\x7f]')
+_OUTPUT_ESCAPES = {"\n": "\\n", "\t": "\\t", "\r": "\\r", '"': '\\"', "\\": "\\\\"}
 
 
 def to_edn(value: Any) -> str:
-    """A value as EDN; a string that begins with a colon is a keyword, as `read_forms` gives them. Raises `TypeError`."""
+    """Serializes a value as EDN. Raises `TypeError` for an unsupported type.
+
+    A string that starts with a colon is written as a keyword, because `read_forms` represents keywords that way.
+    """
     if value is None:
         return "nil"
     if isinstance(value, bool):
-        return "true" if value else "false"
+        return str(value).lower()
     if isinstance(value, int):
         return str(value)
     if isinstance(value, float):
-        return repr(value) if math.isfinite(value) else "##NaN" if math.isnan(value) else f"##{'-' * (value < 0)}Inf"
+        return _float_to_edn(value)
     if isinstance(value, str):
-        return value if _KEYWORD.fullmatch(value) else quote_string(value)
+        if _KEYWORD.fullmatch(value):
+            return value
+        return quote_string(value)
     if isinstance(value, list | tuple):
         return f"[{' '.join(map(to_edn, value))}]"
     if isinstance(value, Mapping):
@@ -209,15 +228,31 @@ def to_edn(value: Any) -> str:
     raise TypeError(f"EDN has no form for {value!r}")
 
 
+def _float_to_edn(value: float) -> str:
+    if math.isfinite(value):
+        return repr(value)
+    if math.isnan(value):
+        return "##NaN"
+    if value < 0:
+        return "##-Inf"
+    return "##Inf"
+
+
 def quote_string(text: str) -> str:
-    """A text as a string of EDN, whatever it begins with."""
-    escaped = _TO_ESCAPE.sub(lambda found: _ESCAPED.get(found[0]) or f"\\u{ord(found[0]):04x}", text)
-    return f'"{escaped}"'
+    """Serializes the text as an EDN string, even if it starts with a colon."""
+    return f'"{_NEEDS_ESCAPE.sub(_escape_character, text)}"'
 
 
-def _hashable(value: Any) -> Any:
+def _escape_character(match: re.Match[str]) -> str:
+    character = match[0]
+    return _OUTPUT_ESCAPES.get(character) or f"\\u{ord(character):04x}"
+
+
+def _make_hashable(value: Any) -> Any:
     if isinstance(value, list):
-        return tuple(_hashable(item) for item in value)
+        return tuple(_make_hashable(item) for item in value)
     if isinstance(value, dict):
-        return tuple((key, _hashable(item)) for key, item in value.items())
-    return frozenset(value) if isinstance(value, set) else value
+        return tuple((key, _make_hashable(item)) for key, item in value.items())
+    if isinstance(value, set):
+        return frozenset(value)
+    return value

@@ -1,7 +1,7 @@
-"""The operations that etcd's robustness tests record: one JSON object after the other, in a file for each client.
+"""Reads the operations that etcd's robustness tests record: one file of concatenated JSON objects per client.
 
-Nothing is translated here: the model `etcd` knows revisions, leases and transactions, and models of single keys take what concerns
-these (`of_single_keys`).
+Requests and responses are kept as they were recorded. The `etcd` model interprets revisions, leases and transactions,
+and single-key models extract the operations that affect their key (see `to_register_operations`).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from .limits import within_budget
 from .reading import TornError
 from .source import Source
 
-_REQUESTS = {
+_REQUEST_TYPES = {
     "range": ("range", "Range"),
     "txn": ("transaction", "Txn"),
     "leaseGrant": ("lease-grant", "LeaseGrant"),
@@ -25,21 +25,20 @@ _REQUESTS = {
     "compact": ("compact", "Compact"),
     "defragment": ("defragment", "Defragment"),
 }
-"""By the type of a record: our name for the request, and where it and its answer stand."""
+"""Maps etcd's request type to our function name, and to the field of `Input` and `Output` that holds the payload."""
 _RECORD_FIELDS = ("ClientId", "Input", "Call", "Output", "Return")
 _RESPONSE_FIELDS = ("Error", "Persisted", "Revision", "ClientError", "member-id")
 
 
 def load(*sources: Source) -> History:
-    """The history of all clients, one source each: requests and answers as they were recorded, for the model `etcd`.
+    """Reads one source per client and merges them into a history. Raises `HistoryError` for a malformed record.
 
-    Intervals are closed, times nanoseconds. An operation with an error is unknown. Raises `HistoryError` for what is no request of
-    these tests.
+    Times are in nanoseconds, and intervals are closed. An operation with an error is indeterminate (`info`).
     """
     operations: list[Op] = []
     for source in sources:
         try:
-            operations += _operations(source)
+            operations += _read_operations(source)
         except HistoryError as error:
             if len(sources) == 1:
                 raise
@@ -47,63 +46,87 @@ def load(*sources: Source) -> History:
     return History.from_intervals(operations)
 
 
-def _operations(source: Source) -> Iterator[Op]:
+def _read_operations(source: Source) -> Iterator[Op]:
     line = 1
     try:
         for line, record in within_budget(jsonl.read_array_events(f"[{source.text()}]")):
-            yield _operation(record, line)
+            yield _parse_record(record, line)
     except HistoryError:
         raise
     except (TornError, ValueError, LookupError, TypeError, AttributeError) as error:
+        if isinstance(error, TornError):
+            line = error.line
         raise HistoryError(
             f"not an operation of etcd's tests ({type(error).__name__}: {error}): "
             "expected an object with ClientId, Input, Call, Output and Return",
-            error.line if isinstance(error, TornError) else line,
+            line,
         ) from None
 
 
-def _operation(record: dict[str, Any], line: int) -> Op:
-    asked, answer = record["Input"], record["Output"] or {}
-    if not isinstance(asked, dict) or "Type" not in asked:
-        raise HistoryError(
-            f"this is an operation of Porcupine whose Input, {short_repr(asked)}, has a meaning only in the test that wrote "
-            "it; Splitbrain knows only the Input of etcd's tests, which has a Type. Write each operation with the "
-            "fields client, op (a name such as put), key, value, result, status, call and return",
-            line,
-        )
-    if asked["Type"] not in _REQUESTS:
-        raise HistoryError(f"unknown type {asked['Type']!r}, expected one of {', '.join(_REQUESTS)}", line)
-    f, place = _REQUESTS[asked["Type"]]
-    request = asked.get(place) or {}
-    for step in [*(request.get("OperationsOnSuccess") or ()), *(request.get("OperationsOnFailure") or ())]:
-        if step["Type"] not in TXN_STEP_TYPES:
-            raise HistoryError(
-                f"a transaction with {step['Type']!r}: expected puts, gets and deletes ({', '.join(TXN_STEP_TYPES)})",
-                line,
-            )
-    unknown = bool(answer.get("Error") or answer.get("Persisted"))
-    told = {"Revision": answer.get("Revision"), "ClientError": answer.get("ClientError"), **(answer.get(place) or {})}
+def _parse_record(record: dict[str, Any], line: int) -> Op:
+    request = record["Input"]
+    response = record["Output"] or {}
+    _validate_request_type(request, line)
+    f, payload_field = _REQUEST_TYPES[request["Type"]]
+    payload = request.get(payload_field) or {}
+    _validate_transaction_steps(payload, line)
+
+    is_indeterminate = response.get("Error") or response.get("Persisted")
+    response_payload = {
+        "Revision": response.get("Revision"),
+        "ClientError": response.get("ClientError"),
+        **(response.get(payload_field) or {}),
+    }
+    process = int(record["ClientId"])
+    invoke_time = int(record["Call"])
+    if is_indeterminate:
+        outcome, result, return_time = INFO, None, None
+    else:
+        outcome, result, return_time = OK, _drop_zero_values(response_payload), int(record["Return"])
     return Op(
-        process=int(record["ClientId"]),
+        process=process,
         f=f,
-        value=_without_nothing(request),
-        type=INFO if unknown else OK,
-        result=None if unknown else _without_nothing(told),
-        error=answer.get("Error") or None,
+        value=_drop_zero_values(payload),
+        type=outcome,
+        result=result,
+        error=response.get("Error") or None,
         invoked=0,
-        invoke_time=int(record["Call"]),
-        return_time=None if unknown else int(record["Return"]),
-        node=answer.get("member-id") or None,
+        invoke_time=invoke_time,
+        return_time=return_time,
+        node=response.get("member-id") or None,
         line=line,
-        fields=_other_fields(record, _RECORD_FIELDS) | _other_fields(asked, {"Type", place}) or None,
-        result_fields=_other_fields(answer, {*_RESPONSE_FIELDS, place}) or None,
+        fields=_extra_fields(record, _RECORD_FIELDS) | _extra_fields(request, {"Type", payload_field}) or None,
+        result_fields=_extra_fields(response, {*_RESPONSE_FIELDS, payload_field}) or None,
     )
 
 
-def _other_fields(record: dict[str, Any], known: Collection[str]) -> dict[str, Any]:
-    return {name: content for name, content in record.items() if content and name not in known}
+def _validate_request_type(request: Any, line: int) -> None:
+    if not isinstance(request, dict) or "Type" not in request:
+        raise HistoryError(
+            f"this is an operation of Porcupine whose Input, {short_repr(request)}, has a meaning only in the test "
+            "that wrote it; Splitbrain knows only the Input of etcd's tests, which has a Type. Write each operation "
+            "with the fields client, op (a name such as put), key, value, result, status, call and return",
+            line,
+        )
+    if request["Type"] not in _REQUEST_TYPES:
+        raise HistoryError(f"unknown type {request['Type']!r}, expected one of {', '.join(_REQUEST_TYPES)}", line)
 
 
-def _without_nothing(told: dict[str, Any]) -> dict[str, Any]:
-    """What says something: absent fields are false, 0 or empty."""
-    return {name: each for name, each in told.items() if each}
+def _validate_transaction_steps(payload: dict[str, Any], line: int) -> None:
+    on_success = payload.get("OperationsOnSuccess") or ()
+    on_failure = payload.get("OperationsOnFailure") or ()
+    for step in [*on_success, *on_failure]:
+        if step["Type"] not in TXN_STEP_TYPES:
+            expected = ", ".join(TXN_STEP_TYPES)
+            raise HistoryError(
+                f"a transaction with {step['Type']!r}: expected puts, gets and deletes ({expected})", line
+            )
+
+
+def _extra_fields(record: dict[str, Any], known: Collection[str]) -> dict[str, Any]:
+    return {name: value for name, value in record.items() if value and name not in known}
+
+
+def _drop_zero_values(fields: dict[str, Any]) -> dict[str, Any]:
+    """Removes the fields that are false, 0 or empty. Go writes these values for fields that were never set."""
+    return {name: value for name, value in fields.items() if value}

@@ -1,8 +1,9 @@
-"""Pairs events at full speed, straight into columns; anything unusual is left to the general reader.
+"""The fast path for reading histories: pairs invocations with completions and writes them directly into columns.
 
-The general reader (`files.py`, `history.Pairing`) knows the special cases of all formats and has the sentences of all errors. This one
-knows usual JSON lines and EDN only, a hundred bytes and two microseconds for each operation. At the first event that it is not sure
-of it raises `DoubtfulError`, and the general reader starts over. So speed never changes what a history means; a test compares both.
+The general reader (`files.py` and `history.EventPairer`) handles the special cases of every format and produces all
+error messages. The fast path handles only ordinary JSON lines and EDN, at about 100 bytes and 2 microseconds per
+operation. It raises `FastPathError` at the first unusual event, and the general reader then starts over. The fast path
+therefore never changes the meaning of a history; a test compares the two readers.
 """
 
 from __future__ import annotations
@@ -31,26 +32,26 @@ from ..ignored import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from ..values import NONE_CODE
 from .reading import flatten_keyed_transaction
 
-_KINDS = {OK: OK_CODE, FAIL: FAIL_CODE, INFO: INFO_CODE}
-_OF_INVOCATIONS = ("invoked", "invoke_index", "invoke_time", "line")
-_OF_COMPLETIONS = {
+_TYPE_CODES = {OK: OK_CODE, FAIL: FAIL_CODE, INFO: INFO_CODE}
+_COMPLETION_DEFAULTS = {
     "result": NONE_CODE,
     "type": INFO_CODE,
     "returned": NEVER,
     "return_index": UNKNOWN,
     "return_time": UNKNOWN,
 }
-"""What completions tell, and what stands there as long as none came."""
-_RARE = ("key", "error", *OPTIONAL_FIELDS)
-"""Columns that take no memory as long as nobody gives any."""
+"""The columns that a completion fills in, with their values for an operation that has not completed."""
+_LAZY_COLUMNS = ("key", "error", *OPTIONAL_FIELDS)
+"""Many histories do not use these columns, so they are allocated only when the first value appears."""
+_INT64_BYTES = 8
 
 
 class FastPathError(Exception):
-    """An event that the general reader must look at."""
+    """The fast path cannot handle this input, so the caller must fall back to the general reader."""
 
 
 class FastEvent(msgspec.Struct, gc=False, forbid_unknown_fields=True):
-    """An event as the usual lines hold it; UNSET is what is not there, which for some fields is not the same as null."""
+    """An event with the standard fields. UNSET marks a missing field where missing and null have different meanings."""
 
     type: str
     process: int | str
@@ -65,12 +66,12 @@ class FastEvent(msgspec.Struct, gc=False, forbid_unknown_fields=True):
     node: str | UnsetType | None = UNSET
     op: str | None = None
     workload: str | None = None
-    # No decoder fills this field, because no file has such a name; `jsonl.event_of` does.
+    # Set by `jsonl.to_fast_event`. The serialized name is one that no file uses, so the decoders never fill it in.
     extra: dict[str, Any] | None = msgspec.field(default=None, name="extra fields of the event")
 
 
 class FastRunEvent(FastEvent, kw_only=True):
-    """An event of one of our runs, with the bookkeeping of `history.RUN_FIELDS`, which is not decoded."""
+    """An event recorded by the harness. Its bookkeeping fields (`history.RUN_FIELDS`) are accepted but not decoded."""
 
     worker: int
     workload: str
@@ -81,27 +82,31 @@ class FastRunEvent(FastEvent, kw_only=True):
 
 
 class FastPairing:
-    """Takes events in their order, block by block; `finish` returns the history."""
+    """Builds a history from events. Call `add_events` for each block of events in order, then call `finish`."""
 
     def __init__(self) -> None:
         self._builder = ColumnsBuilder()
-        for name in _RARE:
+        for name in _LAZY_COLUMNS:
             del self._builder.columns[name]
-        self._rows = 0
-        self._place = 0
-        self._index = -1
-        self._open: dict[int, int] = {}
+        self._row_count = 0
+        self._next_position = 0
+        self._last_index = -1
+        self._open_rows: dict[int, int] = {}  # The row of each process's pending operation.
         self._skipped = IgnoredTally()
-        self._differs = False
+        # Whether a `fail` or `info` event had a list value that differs from its invocation's value. If the values turn
+        # out to be [key value] pairs, only the general reader can split such a value.
+        self._has_differing_list_value = False
 
     def add_events(self, events: Sequence[FastEvent], lines: Iterable[int]) -> None:
-        """Takes events and the lines in which they stand. Raises `DoubtfulError`."""
-        self._make_room(len(events))
-        columns, code = self._builder.columns, self._builder.values.intern
-        opened, place, last = self._open, self._place, self._index
-        processes, names, values = (columns[name].append for name in ("process", "f", "value"))
-        asked, asked_index, asked_time, asked_line = (columns[name].append for name in _OF_INVOCATIONS)
-        row, note = self._rows, self._note
+        """Adds a block of events with their line numbers. Raises `FastPathError`."""
+        self._reserve_rows(len(events))
+        # This loop runs once per event, so attributes and bound methods are looked up in advance.
+        columns, intern = self._builder.columns, self._builder.values.intern
+        add_process, add_f, add_value = (columns[name].append for name in ("process", "f", "value"))
+        add_invoked, add_line = columns["invoked"].append, columns["line"].append
+        add_index, add_time = columns["invoke_index"].append, columns["invoke_time"].append
+        open_rows, set_lazy = self._open_rows, self._set_lazy_cell
+        row, position, last_index = self._row_count, self._next_position, self._last_index
         for event, line in zip(events, lines, strict=False):
             process = event.process
             if type(process) is not int:
@@ -110,15 +115,15 @@ class FastPairing:
                     continue
                 if not process or process[0] == ":":  # type: ignore[index]
                     raise FastPathError
-                process = NAMED_PROCESS_BASE - code(process)
+                process = NAMED_PROCESS_BASE - intern(process)
             elif not -NEVER < process < NEVER:
                 raise FastPathError
             index = event.index if event.i is UNSET else event.i
             time = event.time if event.t is UNSET else event.t
             if index is None:
                 index = UNKNOWN
-            elif last < index < NEVER:
-                last = index
+            elif last_index < index < NEVER:
+                last_index = index
             else:
                 raise FastPathError
             if time is None:
@@ -127,139 +132,154 @@ class FastPairing:
                 raise FastPathError
             if event.type == INVOKE:
                 f = event.f
-                if process in opened or type(f) is not str:
+                if process in open_rows or type(f) is not str:
                     raise FastPathError
-                opened[process] = row
-                processes(process)
-                names(self._name(f))
-                values(0 if event.value is None else code(event.value))
-                asked(place)
-                asked_index(index)
-                asked_time(time)
-                asked_line(line)
+                open_rows[process] = row
+                add_process(process)
+                add_f(self._function_code(f))
+                add_value(NONE_CODE if event.value is None else intern(event.value))
+                add_invoked(position)
+                add_index(index)
+                add_time(time)
+                add_line(line)
                 if event.key is not None:
-                    note("key", row, event.key)
+                    set_lazy("key", row, event.key)
                 if event.node is not UNSET and event.node is not None:
-                    note("node", row, event.node)
+                    set_lazy("node", row, event.node)
                 if event.op is not None:
-                    note("op", row, event.op)
+                    set_lazy("op", row, event.op)
                 if event.workload:
-                    note("workload", row, event.workload)
+                    set_lazy("workload", row, event.workload)
                 if event.extra is not None:
-                    note("fields", row, event.extra)
+                    set_lazy("fields", row, event.extra)
                 row += 1
-            elif process in opened:
-                self._complete(opened.pop(process), event, place, index, time)
+            elif process in open_rows:
+                self._complete_row(open_rows.pop(process), event, position, index, time)
             else:
                 raise FastPathError
-            place += 1
-        self._rows, self._place, self._index = row, place, last
+            position += 1
+        self._row_count, self._next_position, self._last_index = row, position, last_index
 
-    def _make_room(self, count: int) -> None:
-        """What a completion will tell of an operation, for as many rows as there can be; until then it is unknown."""
+    def _reserve_rows(self, count: int) -> None:
+        """Extends the columns that are written by row number with default values, to fit `count` more operations."""
         columns = self._builder.columns
-        missing = max(0, self._rows + count - len(columns["type"]))
-        for name, default in _OF_COMPLETIONS.items():
+        missing = max(0, self._row_count + count - len(columns["type"]))
+        for name, default in _COMPLETION_DEFAULTS.items():
             columns[name].extend(array(columns[name].typecode, [default]) * missing)
-        for name in _RARE:
+        for name in _LAZY_COLUMNS:
             if name in columns:
-                columns[name].frombytes(bytes(8 * missing))
+                columns[name].frombytes(bytes(_INT64_BYTES * missing))
 
-    def _complete(self, row: int, event: FastEvent, place: int, index: int, time: int) -> None:
-        columns, builder = self._builder.columns, self._builder
-        kind = _KINDS.get(event.type)
+    def _complete_row(self, row: int, event: FastEvent, position: int, index: int, time: int) -> None:
+        builder = self._builder
+        columns = builder.columns
+        type_code = _TYPE_CODES.get(event.type)
         if (
-            kind is None
+            type_code is None
             or (event.f is not UNSET and builder.names.get(event.f) != columns["f"][row])  # type: ignore[arg-type]
-            or (event.key is not None and not self._is_key(row, event.key))
+            or (event.key is not None and not self._has_key(row, event.key))
             or 0 <= time < columns["invoke_time"][row]
         ):
             raise FastPathError
-        columns["type"][row] = kind
+        columns["type"][row] = type_code
         columns["return_index"][row] = index
         columns["return_time"][row] = time
-        if kind != INFO_CODE:
-            columns["returned"][row] = place
-        if kind == OK_CODE or has_log_messages(event.value):
+        if type_code != INFO_CODE:
+            columns["returned"][row] = position
+        if type_code == OK_CODE or has_log_messages(event.value):
             if event.value is not None:
                 columns["result"][row] = builder.values.intern(event.value)
         elif event.value is not None and event.value != builder.values[columns["value"][row]]:
             event.extra = {**(event.extra or {}), "value": event.value}
-            self._differs |= isinstance(event.value, list)
+            self._has_differing_list_value |= isinstance(event.value, list)
         if event.extra is not None:
-            self._note("result_fields", row, event.extra)
+            self._set_lazy_cell("result_fields", row, event.extra)
         if event.error is not None:
-            self._note("error", row, event.error)
+            self._set_lazy_cell("error", row, event.error)
         if event.node is not UNSET:
-            self._note("node", row, event.node)
+            self._set_lazy_cell("node", row, event.node)
 
-    def _name(self, f: str) -> int:
-        number = self._builder.names.get(f)
-        if number is None:
-            if f.startswith(":"):
+    def _function_code(self, f: str) -> int:
+        code = self._builder.names.get(f)
+        if code is None:
+            if f.startswith(":"):  # The general reader strips the colon of a keyword.
                 raise FastPathError
-            number = self._builder.intern_function(f)
-        return number
+            code = self._builder.intern_function(f)
+        return code
 
-    def _is_key(self, row: int, key: Any) -> bool:
+    def _has_key(self, row: int, key: Any) -> bool:
         keys = self._builder.columns.get("key")
         return keys is not None and self._builder.values.intern(key) == keys[row]
 
-    def _note(self, name: str, row: int, given: Any) -> None:
-        """Notes what few histories have."""
+    def _set_lazy_cell(self, name: str, row: int, value: Any) -> None:
+        """Stores a value in one of `_LAZY_COLUMNS`, and allocates the column if this is its first value."""
         column = self._builder.columns.get(name)
         if column is None:
-            column = self._builder.columns[name] = array("q", bytes(8 * len(self._builder.columns["type"])))
-        column[row] = self._builder.values.intern(given)
-        if name in OPTIONAL_FIELDS and type(given) is str and given.startswith(":"):
+            column = self._builder.columns[name] = _zero_column(len(self._builder.columns["type"]))
+        column[row] = self._builder.values.intern(value)
+        if name in OPTIONAL_FIELDS and type(value) is str and value.startswith(":"):
             raise FastPathError
 
     def finish(self) -> History:
-        """Returns the history; [key value] pairs are split as the general reader splits them. Raises `DoubtfulError`."""
-        for name, column in self._builder.columns.items():
-            if len(column) > self._rows:
-                del self._builder.columns[name][self._rows :]
+        """Returns the history, with [key value] pairs split as in the general reader. Raises `FastPathError`."""
+        for column in self._builder.columns.values():
+            if len(column) > self._row_count:
+                del column[self._row_count :]
         for name in ("key", "error"):
             if name not in self._builder.columns:
-                self._builder.columns[name] = array("q", bytes(8 * self._rows))
+                self._builder.columns[name] = _zero_column(self._row_count)
         columns, _ = self._builder.finish()
-        first, _ = columns.values.element_codes()
-        pairs = columns.value[first[columns.value] >= 0]
-        if len(pairs) and flatten_keyed_transaction(pair := columns.values[int(pairs[0])]) is not pair:
+        if _has_keyed_transactions(columns):
             raise FastPathError
         if has_key_value_pairs(columns):
-            if self._differs:
+            if self._has_differing_list_value:
                 raise FastPathError
-            _split_keys(columns)
+            _split_key_value_pairs(columns)
         history = History.of_columns(columns)
         history.ignored = self._skipped.sorted_records()
         return history
 
 
+def _zero_column(length: int) -> array[int]:
+    return array("q", bytes(_INT64_BYTES * length))
+
+
+def _has_keyed_transactions(columns: Columns) -> bool:
+    """Checks whether the first value that is a pair has the form [key steps]; see `flatten_keyed_transaction`."""
+    first_items, _ = columns.values.element_codes()
+    pair_codes = columns.value[first_items[columns.value] >= 0]
+    if not len(pair_codes):
+        return False
+    pair = columns.values[int(pair_codes[0])]
+    return flatten_keyed_transaction(pair) is not pair
+
+
 def has_key_value_pairs(columns: Columns) -> bool:
-    """Whether values are [key value] pairs, as Jepsen's independent histories have them.
+    """Checks whether the values are [key value] pairs, as in histories from `jepsen.independent`.
 
-    Known by its reads: every invocation of a read carries [key nil], where one of a single register carries nothing, and
-    every answer to one carries its key as well: where it does not, the pairs are values.
+    The reads decide. In such a history, every read is invoked with [key nil], whereas a read of a single register has
+    no argument. Every successful read must also return a pair; otherwise the pairs are ordinary values.
     """
-    read = columns.f == columns.function_code("read")
-    if not read.any():
+    is_read = columns.f == columns.function_code("read")
+    if not is_read.any():
         return False
-    asked = columns.value[read]
-    if not asked.all():
+    arguments = columns.value[is_read]
+    if not arguments.all():
         return False
-    first, second = columns.values.element_codes()
-    answers = columns.result[read & (columns.type == OK_CODE)]
-    return bool(np.all((first[asked] >= 0) & (second[asked] == NONE_CODE)) and np.all(first[answers] >= 0))
+    first_items, second_items = columns.values.element_codes()
+    results = columns.result[is_read & (columns.type == OK_CODE)]
+    is_key_and_nil = (first_items[arguments] >= 0) & (second_items[arguments] == NONE_CODE)
+    return bool(np.all(is_key_and_nil) and np.all(first_items[results] >= 0))
 
 
-def _split_keys(columns: Columns) -> None:
-    first, second = columns.values.element_codes()
-    pairs = first[columns.value] >= 0
-    columns.key = np.where(pairs, first[columns.value], columns.key)
-    columns.value = np.where(pairs, second[columns.value], columns.value)
-    answered = first[columns.result] >= 0
-    given = first[columns.result]
-    if bool(np.any(answered & (given != NONE_CODE) & (given != columns.key))):
+def _split_key_value_pairs(columns: Columns) -> None:
+    """Moves the keys into the key column. Raises `FastPathError` if a result has another key than its invocation."""
+    first_items, second_items = columns.values.element_codes()
+    value_is_pair = first_items[columns.value] >= 0
+    columns.key = np.where(value_is_pair, first_items[columns.value], columns.key)
+    columns.value = np.where(value_is_pair, second_items[columns.value], columns.value)
+    result_keys = first_items[columns.result]
+    result_is_pair = result_keys >= 0
+    if np.any(result_is_pair & (result_keys != NONE_CODE) & (result_keys != columns.key)):
         raise FastPathError
-    columns.result = np.where(answered, second[columns.result], columns.result)
+    columns.result = np.where(result_is_pair, second_items[columns.result], columns.result)

@@ -1,8 +1,8 @@
-"""Reads histories from files: the format is found by content, and every error names the line and what was expected.
+"""Loads histories from files and detects their format from the content.
 
-Each format lives in a module of its own. A usual history is read by the quick reader of its format, straight into columns;
-one that looks unusual anywhere is read by the general reader, which gives the same history or says what is wrong with it. What
-makes a history well formed is not decided here (`history.Pairing`).
+Each format has its own module. If a format has a fast reader, it is tried first. If the input is unusual in any way,
+the general reader starts over, and either produces the same history or raises an error that gives the line number and
+the expected input. The rules for a well-formed history are in `history.EventPairer`, not here.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, TypeAlias
 
 import msgspec
 
@@ -20,7 +20,7 @@ from ..budget import BudgetMeter
 from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, Op, event_process
 from ..ignored import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from ..values import TOO_DEEP, freeze
-from . import etcd, folders, jepsen, jsonl, limo, porcupine, tables
+from . import etcd, folders, jepsen, jsonl, limo, parquet, porcupine
 from .fast_reader import FastPathError, has_key_value_pairs
 from .http_fields import apply_http_statuses
 from .limits import reading_budget, within_budget
@@ -29,346 +29,405 @@ from .reading import (
     NumberedEvents,
     TornError,
     flatten_keyed_transaction,
+    is_pair,
     is_transaction,
     pair_events,
     strip_keywords,
 )
 from .source import Source
-from .tabular import rows, sheets, timestamps, workbooks
+from .tabular import column_names, rows, sheets, timestamps, workbooks
 from .tabular.cells import normalize_event_type
 
-_HALF = re.compile(r"\\u[dD][89a-fA-F]")
-_ETCD = re.compile(r'\s*\{\s*"ClientId"\s*:')
-_ARRAY = re.compile(r'\s*(\[\s*\{\s*|\{\s*\n\s*)"')
-"""Also objects that stretch over lines, as jq writes them."""
-_PORCUPINE = re.compile(r'\s*\{\s*"(Partitions|Annotations)"\s*:')
+_SURROGATE_ESCAPE = re.compile(r"\\u[dD][89a-fA-F]")
+_ETCD_START = re.compile(r'\s*\{\s*"ClientId"\s*:')
+_PORCUPINE_START = re.compile(r'\s*\{\s*"(Partitions|Annotations)"\s*:')
+_JSON_LINES_START = re.compile(r'\{\s*"')
+_JSON_ARRAY_START = re.compile(r'\s*(\[\s*\{\s*|\{\s*\n\s*)"')
+"""Also matches a stream of multi-line objects, as jq prints them."""
+
+HistoryFileWriter: TypeAlias = Callable[[History, BinaryIO], list[str]]
+"""Writes a history to a file and returns one message for each kind of information that was lost."""
 
 
 class Format(msgspec.Struct, frozen=True):
-    """How a format is read and written.
+    """The functions that read and write one file format.
 
-    `write` says what is lost. `events` gives the events of a text, `quick` a usual history, `whole` the history of a
-    source where events are not what the format holds.
+    A format that stores events has `read_events`, and may have `read_fast` as a fast path for ordinary input. A format
+    that stores whole operations has `read_history` instead. `write` is None for a read-only format.
     """
 
     description: str
     suffix: str
-    write: Callable[[History, BinaryIO], list[str]] | None = None
+    write: HistoryFileWriter | None = None
     read_events: Callable[[str], NumberedEvents] | None = None
     read_fast: Callable[[Source], History] | None = None
     read_history: Callable[[Source], History] | None = None
 
 
-_EDN = jepsen.read_edn_events, jepsen.read_edn_fast
 FORMATS: dict[str, Format] = {
     "jsonl": Format(
-        "Splitbrain's JSON lines, one event per line", ".jsonl", jsonl.write, jsonl.read_events, jsonl.read_fast
+        "Splitbrain's JSON lines, one event per line",
+        ".jsonl",
+        write=jsonl.write,
+        read_events=jsonl.read_events,
+        read_fast=jsonl.read_fast,
     ),
-    "edn": Format("Jepsen's EDN: maps in lines, a vector or a list", ".edn", jepsen.write_edn, *_EDN),
-    "jepsen-log": Format("the lines of a Jepsen log", ".log", jepsen.write_log, jepsen.read_log_events),
+    "edn": Format(
+        "Jepsen's EDN: maps in lines, a vector or a list",
+        ".edn",
+        write=jepsen.write_edn,
+        read_events=jepsen.read_edn_events,
+        read_fast=jepsen.read_edn_fast,
+    ),
+    "jepsen-log": Format(
+        "the lines of a Jepsen log", ".log", write=jepsen.write_log, read_events=jepsen.read_log_events
+    ),
     "jepsen-txt": Format(
         "Jepsen's history.txt: process, type, function and value in columns",
         "history.txt",
-        jepsen.write_txt,
-        jepsen.read_txt_events,
+        write=jepsen.write_txt,
+        read_events=jepsen.read_txt_events,
     ),
-    "json": Format("elle-cli's JSON, one array of events", ".json", jsonl.write_array, jsonl.read_array_events),
-    "porcupine-kv": Format("logs of Porcupine's key-value tests", ".txt", jepsen.write_kv_log, *_EDN),
+    "json": Format(
+        "elle-cli's JSON, one array of events", ".json", write=jsonl.write_array, read_events=jsonl.read_array_events
+    ),
+    "porcupine-kv": Format(
+        "logs of Porcupine's key-value tests",
+        ".txt",
+        write=jepsen.write_kv_log,
+        read_events=jepsen.read_edn_events,
+        read_fast=jepsen.read_edn_fast,
+    ),
     "porcupine": Format(
-        "Porcupine's pages and their JSON", ".porcupine.json", porcupine.write, read_history=porcupine.load
+        "Porcupine's pages and their JSON", ".porcupine.json", write=porcupine.write, read_history=porcupine.load
     ),
-    "limo": Format("LiMo's logs of queues and stacks", ".hist", limo.write, limo.read_events),
+    "limo": Format("LiMo's logs of queues and stacks", ".hist", write=limo.write, read_events=limo.read_events),
     "etcd": Format("the operations of etcd's robustness tests, JSON", ".operations.json", read_history=etcd.load),
-    "parquet": Format("a Parquet table, one operation per row", ".parquet", tables.write, read_history=tables.load),
+    "parquet": Format(
+        "a Parquet table, one operation per row", ".parquet", write=parquet.write, read_history=parquet.load
+    ),
     "csv": Format("a table of operations or events, its columns named", ".csv", read_history=sheets.load_csv),
     "xlsx": Format("the same in a workbook: XLSX, XLS or ODS", ".xlsx", read_history=sheets.load_workbook),
 }
-"""The formats by name."""
 
 
 def load(
     path: str | Path, format_name: str | None = None, *, allow_torn_tail: bool = False, meter: BudgetMeter | None = None
 ) -> History:
-    """Reads the history in a file or a folder. Raises `HistoryError` if it is malformed, `OSError` if there is none.
+    """Reads the history in a file or a folder. Raises `HistoryError` if it is malformed, `OSError` if it is missing.
 
-    `format_name` is one of `FORMATS`; None recognizes the format by the content. With `allow_torn_tail`, an incomplete
-    last event is dropped with a warning. With a `meter`, reading raises `OutOfBudgetError` when its budget is used up.
+    `format_name` is a key of `FORMATS`; None detects the format from the content. With `allow_torn_tail`, an incomplete
+    last event is dropped with a warning. With a `meter`, reading raises `OutOfBudgetError` when the budget is used up.
     """
     with reading_budget(meter):
-        return load_with_format(path, format_name, allow_torn_tail=allow_torn_tail)[1]
+        _, history = load_with_format(path, format_name, allow_torn_tail=allow_torn_tail)
+    return history
 
 
 def load_with_format(
     path: str | Path, format_name: str | None = None, *, allow_torn_tail: bool = False
 ) -> tuple[str, History]:
-    """Returns the name of the format, and the history; see `load`."""
-    used = folders.history_files(Path(path))
-    if len(used) > 1:
-        name, history = "etcd", etcd.load(*map(Source, used))
+    """Returns the name of the format and the history; see `load`."""
+    history_files = folders.history_files(Path(path))
+    if len(history_files) > 1:  # Only etcd's tests spread a history over several files.
+        format_name = "etcd"
+        history = etcd.load(*map(Source, history_files))
     else:
         try:
-            source = Source(used[0])
-            name = format_name or detect_format(source)
-            history = read_source(source, name, allow_torn_tail=allow_torn_tail)
+            source = Source(history_files[0])
+            format_name = format_name or detect_format(source)
+            history = read_source(source, format_name, allow_torn_tail=allow_torn_tail)
         except HistoryError as error:
-            if used == [Path(path)]:
+            if history_files == [Path(path)]:
                 raise
-            raise HistoryError(f"{used[0].name}: {error}") from None
-    history.ignored += folders.ignored_files(Path(path), used)
-    return name, history
+            raise HistoryError(f"{history_files[0].name}: {error}") from None
+    history.ignored += folders.ignored_files(Path(path), history_files)
+    return format_name, history
 
 
 def loads(data: bytes, format_name: str | None = None, *, allow_torn_tail: bool = False) -> History:
-    """Reads the history in these bytes; see `load`."""
+    """Reads a history from bytes; see `load`."""
     return read_source(Source(data), format_name, allow_torn_tail=allow_torn_tail)
 
 
 def read_source(source: Source, format_name: str | None = None, *, allow_torn_tail: bool = False) -> History:
     if format_name is not None and format_name not in FORMATS:
         raise HistoryError(f"unknown format {format_name!r}, expected one of {', '.join(FORMATS)}")
-    chosen = FORMATS[format_name or detect_format(source)]
+    file_format = FORMATS[format_name or detect_format(source)]
     try:
-        if chosen.read_history is not None:
-            return apply_http_statuses(_with_keys_apart(chosen.read_history(source)))
-        return apply_http_statuses(_read_events(source, chosen, allow_torn_tail=allow_torn_tail))
+        if file_format.read_history is not None:
+            history = _split_keys_from_operations(file_format.read_history(source))
+        else:
+            history = _read_event_format(source, file_format, allow_torn_tail=allow_torn_tail)
+        return apply_http_statuses(history)
     except RecursionError:
         raise HistoryError(TOO_DEEP) from None
 
 
-def _read_events(source: Source, chosen: Format, *, allow_torn_tail: bool) -> History:
-    uses_other_names = _inspect_head(source, chosen)
-    if chosen.read_fast is not None and not uses_other_names:
-        with suppress(FastPathError, RecursionError):  # The general reader names the line.
-            return _settled(chosen.read_fast(source), source)
-    try:
-        return read_general(source, chosen, allow_torn_tail=allow_torn_tail)
-    except timestamps.LateFractionError:
-        return read_general(source, chosen, allow_torn_tail=allow_torn_tail, ahead=None)
-
-
-def _has_amount_as_result(event: Mapping[str, Any]) -> bool:
-    """Returns whether an update has a whole number in a field such as `result`."""
-    is_update = event.get("f") not in ("read", "get")
-    return is_update and any(type(content) is int and rows.is_result(name) for name, content in event.items())
-
-
-def _head_events(source: Source, chosen: Format) -> list[dict[str, Any]]:
-    """Returns the first events of clients, with the names that their fields have in the file."""
-    events: list[dict[str, Any]] = []
-    assert chosen.read_events is not None
-    with suppress(HistoryError, TornError, ValueError, RecursionError):  # it will be raised again
-        named = (
-            strip_keywords(event)
-            for _, event in chosen.read_events(source.head().decode(errors="ignore"))
-            if type(event) is dict
-        )
-        events += (event for event in named if event_process(event) != NEMESIS)
-    return events
-
-
-def _inspect_head(source: Source, chosen: Format) -> bool:
-    """Returns whether the first events have other names for standard fields.
-
-    Raises `HistoryError` if their values seem to be in a field with an unknown name.
-    """
-    events = _head_events(source, chosen)
-    renamed = [rows.rename_fields(event) for event in events]
-    if events and "type" in events[0] and not rows.is_row(events[0]):
-        rows.refuse_nameless_values(events)
-    return any(renamed)
-
-
-def _with_keys_apart(history: History) -> History:
-    """Splits the values of a table that are [key value] pairs, as `read_generally` does for events."""
-    columns = history.columns  # Building the columns also enforces the limit for nesting.
-    if columns.key[:1].any() or not has_key_value_pairs(columns):
-        return history
-    return History(_apart(op) for op in history).with_notes_of(history)
-
-
-def _apart(op: Op) -> Op:
-    if not (isinstance(op.value, list) and len(op.value) == 2):
-        return op
-    result = op.result[1] if isinstance(op.result, list) and len(op.result) == 2 else op.result
-    return msgspec.structs.replace(op, key=freeze(op.value[0]), value=op.value[1], result=result)
-
-
 def detect_format(source: Source) -> str:
-    """The name of the format that a source is in, by its content. Raises `HistoryError` if it looks like none."""
+    """Returns the name of the source's format. Raises `HistoryError` if the content matches no format."""
     head = source.head()
-    if head.startswith(tables.MAGIC):
+    if head.startswith(parquet.MAGIC):
         return "parquet"
     if head.startswith(workbooks.MAGICS):
         return "xlsx"
-    whole = source.fits_in_head()
-    try:
-        text = head.decode(errors="strict" if whole else "ignore")
-    except UnicodeDecodeError:
-        text = source.text(allow_torn_tail=True)  # which says what is wrong, if it is not just torn
-    return detect_text_format(source.text() if "\0" in text else text)
+    if source.fits_in_head():
+        try:
+            text = head.decode()
+        except UnicodeDecodeError:
+            text = source.text(allow_torn_tail=True)  # Raises a helpful error unless the text is merely truncated.
+    else:
+        text = head.decode(errors="ignore")  # The head may end in the middle of a character.
+    if "\0" in text:
+        text = source.text()  # Raises the error for binary data.
+    return detect_text_format(text)
 
 
 def detect_text_format(text: str) -> str:
-    """The name of the format that a text looks like. Raises `HistoryError` if it looks like none."""
-    first = next((line for line in map(str.strip, text.splitlines()) if line and not line.startswith(";")), "")
-    start = first.replace(" ", "")[:2]
-    if _ETCD.match(text):
+    """Returns the name of the text's format. Raises `HistoryError` if the text matches no format."""
+    stripped_lines = map(str.strip, text.splitlines())
+    first_line = next((line for line in stripped_lines if line and not line.startswith(";")), "")
+    if _ETCD_START.match(text):
         return "etcd"
-    if _PORCUPINE.match(text) or porcupine.PAGE.match(text):
+    if _PORCUPINE_START.match(text) or porcupine.HTML_PAGE_START.match(text):
         return "porcupine"
-    if start == '{"' or (start[:1] == "{" and first.rstrip()[1:].lstrip()[:1] == '"'):
+    if _JSON_LINES_START.match(first_line):
         return "jsonl"
-    if start[:1] not in {"{", "[", "("} and sheets.detect_separator(text):
+    if not first_line.startswith(("{", "[", "(")) and sheets.detect_separator(text):
         return "csv"
-    if limo.START.match(first):
+    if limo.LOG_START.match(first_line):
         return "limo"
-    if jepsen.COLUMNS_START.match(first):
+    if jepsen.TXT_LINE_START.match(first_line):
         return "jepsen-txt"
-    if jepsen.LOG_START.match(first):
+    if jepsen.LOG_LINE_START.match(first_line):
         return "jepsen-log"
-    if _ARRAY.match(text):
+    if _JSON_ARRAY_START.match(text):
         return "json"
-    if not first or start[:1] in {"{", "[", "(", "#"}:
+    if not first_line or first_line.startswith(("{", "[", "(", "#")):
         return "edn"
     raise HistoryError(
-        f"not a history: expected JSON lines, EDN, JSON, Jepsen log lines or a table with names of columns; this begins with {first[:40]!r}; "
-        f"known formats are {', '.join(FORMATS)}",
+        "not a history: expected JSON lines, EDN, JSON, Jepsen log lines or a table with names of columns; "
+        f"this begins with {first_line[:40]!r}; known formats are {', '.join(FORMATS)}",
         1,
     )
 
 
-def read_general(
-    source: Source, chosen: Format, *, allow_torn_tail: bool = False, ahead: int | None = timestamps.LOOKAHEAD_EVENTS
-) -> History:
-    """What the general reader makes of a source; events are read anew where their values turn out to hold keys."""
-    text = source.text(allow_torn_tail=allow_torn_tail)
-    assert chosen.read_events is not None
-    clock = timestamps.EventTimes(_plain_events(chosen.read_events(text), IgnoredTally()), ahead)
+def _read_event_format(source: Source, file_format: Format, *, allow_torn_tail: bool) -> History:
+    """Tries the format's fast reader, if it has one, and falls back to the general reader."""
+    uses_field_aliases = _inspect_head(source, file_format)
+    if file_format.read_fast is not None and not uses_field_aliases:
+        # On a RecursionError, the general reader reports which line is nested too deeply.
+        with suppress(FastPathError, RecursionError):
+            return _ensure_nanoseconds(file_format.read_fast(source), source)
+    try:
+        return read_general(source, file_format, allow_torn_tail=allow_torn_tail)
+    except timestamps.LateFractionError:
+        return read_general(source, file_format, allow_torn_tail=allow_torn_tail, lookahead=None)
 
-    def read_with(
-        timed: Callable[[NumberedEvents], NumberedEvents], build: Callable[[NumberedEvents], History]
-    ) -> History:
+
+def _inspect_head(source: Source, file_format: Format) -> bool:
+    """Returns whether the first events use aliases for standard fields, such as `register` for `key`.
+
+    Raises `HistoryError` if their values seem to be in a field with an unknown name.
+    """
+    events = _read_head_events(source, file_format)
+    was_renamed = [rows.rename_fields(event) for event in events]
+    if events and "type" in events[0] and not rows.is_row(events[0]):
+        rows.reject_unrecognized_value_field(events)
+    return any(was_renamed)
+
+
+def _read_head_events(source: Source, file_format: Format) -> list[dict[str, Any]]:
+    """Returns the client events at the start of the source, with their original field names."""
+    assert file_format.read_events is not None
+    events = []
+    # The head usually ends in the middle of an event. Real errors are raised again when the whole source is read.
+    with suppress(HistoryError, TornError, ValueError, RecursionError):
+        for _, raw_event in file_format.read_events(source.head().decode(errors="ignore")):
+            if type(raw_event) is dict:
+                event = strip_keywords(raw_event)
+                if event_process(event) != NEMESIS:
+                    events.append(event)
+    return events
+
+
+def read_general(
+    source: Source,
+    file_format: Format,
+    *,
+    allow_torn_tail: bool = False,
+    lookahead: int | None = timestamps.LOOKAHEAD_EVENTS,
+) -> History:
+    """Reads a source of events with the general reader, which handles every special case.
+
+    The time unit is inferred from the first `lookahead` events, or from all events if `lookahead` is None. If the
+    values turn out to be [key value] pairs, the events are read a second time to split them.
+    """
+    text = source.text(allow_torn_tail=allow_torn_tail)
+    assert file_format.read_events is not None
+    times = timestamps.EventTimes(_client_events(file_format.read_events(text), IgnoredTally()), lookahead)
+
+    def read_pass(build_history: Callable[[NumberedEvents], History], times: timestamps.EventTimes | None) -> History:
         warnings: list[str] = []
         skipped = IgnoredTally()
-        history = build(_events(text, chosen, timed, warnings, skipped, allow_torn_tail=allow_torn_tail))
+        events = _parse_events(text, file_format, times, warnings, skipped, allow_torn_tail=allow_torn_tail)
+        history = build_history(events)
         history.warnings = [*warnings, *history.warnings]
         history.ignored = skipped.sorted_records()
         return history
 
-    first = next(_events(text, chosen, clock.read, [], IgnoredTally(), allow_torn_tail=allow_torn_tail), None)
-    if first is not None and rows.is_row(first[1]):  # The reader of tables reads the times, whatever their names.
-        return _with_keys_apart(read_with(iter, rows.read_records))
-    history = read_with(clock.read, pair_events)
+    first_event = next(
+        _parse_events(text, file_format, times, [], IgnoredTally(), allow_torn_tail=allow_torn_tail), None
+    )
+    if first_event is not None and rows.is_row(first_event[1]):
+        # The table reader converts the times itself, whatever the names of their fields.
+        return _split_keys_from_operations(read_pass(rows.read_records, times=None))
+    history = read_pass(pair_events, times)
     if has_key_value_pairs(history.columns):
-        history = read_with(
-            clock.read, lambda events: History.paired((n, split_key_from_value(event)) for n, event in events)
-        )
-    history.warnings += clock.warnings
-    if clock.whole:
-        history = _settled(history, source)
-    history.has_separate_results = any(map(_has_amount_as_result, _head_events(source, chosen)))
+        history = read_pass(_pair_keyed_events, times)
+    history.warnings += times.warnings
+    if times.all_integers:
+        history = _ensure_nanoseconds(history, source)
+    history.has_separate_results = any(map(_has_integer_update_result, _read_head_events(source, file_format)))
     return history
 
 
-def _settled(history: History, source: Source) -> History:
-    """The history with its times in nanoseconds, as those are that we write ourselves, under the name "t"."""
-    return history if b'"t":' in source.head() else timestamps.scale_to_nanoseconds(history)
+def _has_integer_update_result(event: Mapping[str, Any]) -> bool:
+    """Returns whether the event is an update with an integer in a field such as `result`."""
+    is_update = event.get("f") not in ("read", "get")
+    return is_update and any(type(value) is int and column_names.is_result(name) for name, value in event.items())
 
 
-def _events(
+def _ensure_nanoseconds(history: History, source: Source) -> History:
+    """Converts integer times to nanoseconds. Files with a "t" field come from Splitbrain and already use them."""
+    if b'"t":' in source.head():
+        return history
+    return timestamps.scale_to_nanoseconds(history)
+
+
+def _parse_events(
     text: str,
-    chosen: Format,
-    timed: Callable[[NumberedEvents], NumberedEvents],
+    file_format: Format,
+    times: timestamps.EventTimes | None,
     warnings: list[str],
     skipped: IgnoredTally,
     *,
     allow_torn_tail: bool,
 ) -> Iterator[tuple[int, Mapping[str, Any]]]:
-    """The events of a text, named as ours are; what is wrong with the text is raised as a `HistoryError`."""
-    halves = _HALF.search(text) is not None
-    last = 0
-    assert chosen.read_events is not None
-    numbered = _with_processes(timed(_plain_events(chosen.read_events(text), skipped)))
+    """Yields the normalized client events of a text, and translates all parse errors into `HistoryError`."""
+    assert file_format.read_events is not None
+    may_have_surrogates = _SURROGATE_ESCAPE.search(text) is not None
+    events = _client_events(file_format.read_events(text), skipped)
+    if times is not None:
+        events = times.convert_events(events)
+    line = 0
     try:
-        for last, event in numbered:
-            if halves:
-                _refuse_halves(event, last)
-            yield last, event
-    except TornError as torn:
+        for line, event in _assign_missing_processes(events):
+            if may_have_surrogates:
+                _reject_lone_surrogates(event, line)
+            yield line, event
+    except TornError as error:
         if not allow_torn_tail:
-            what = f"the file is truncated: {torn} (--allow-torn-tail ignores an incomplete end)"
-            raise HistoryError(what, torn.line) from None
-        warnings.append(f"line {torn.line}: the file is truncated, its last event is ignored: {torn}")
+            message = f"the file is truncated: {error} (--allow-torn-tail ignores an incomplete end)"
+            raise HistoryError(message, error.line) from None
+        warnings.append(f"line {error.line}: the file is truncated, its last event is ignored: {error}")
     except HistoryError:
         raise
     except RecursionError:
-        raise HistoryError(TOO_DEEP, last + 1) from None
-    except ValueError as error:  # such as a number with thousands of digits
-        raise HistoryError(f"a value that can't be read: {error}", last + 1) from None
+        raise HistoryError(TOO_DEEP, line + 1) from None
+    except ValueError as error:  # For example, Python refuses to parse an integer with thousands of digits.
+        raise HistoryError(f"a value that can't be read: {error}", line + 1) from None
 
 
-def _plain_events(numbered: NumberedEvents, skipped: IgnoredTally) -> Iterator[tuple[int, dict[str, Any]]]:
+def _client_events(raw_events: NumberedEvents, skipped: IgnoredTally) -> Iterator[tuple[int, dict[str, Any]]]:
     """Yields the events of clients, normalized, and counts everything else in `skipped`."""
     result_fields = rows.ResultFields()
-    for line, event in within_budget(numbered):
-        if event is OTHER_LOG_LINE:
+    for line, raw_event in within_budget(raw_events):
+        if raw_event is OTHER_LOG_LINE:
             skipped.add(IgnoredKind.LINE, "log lines without an operation", line)
-        elif not isinstance(event, dict):
-            raise HistoryError(f"an event must be a map, this is {str(event)[:40]!r}", line)
-        elif event_process(named := _normalize_event(event)) == NEMESIS:
+            continue
+        if not isinstance(raw_event, dict):
+            raise HistoryError(f"an event must be a map, this is {str(raw_event)[:40]!r}", line)
+        event = _normalize_event(raw_event)
+        if event_process(event) == NEMESIS:
             skipped.add(IgnoredKind.EVENT, NEMESIS_EVENTS, line)
         else:
-            yield line, result_fields.apply(named)
+            yield line, result_fields.apply(event)
 
 
-def _normalize_event(event: Mapping[Any, Any]) -> dict[str, Any]:
-    """Translates an event into our names and conventions. It accepts the same words as the reader of tables."""
-    named = strip_keywords(event)
-    if "type" in named and named["type"] not in TYPES:
-        named["type"] = normalize_event_type(named["type"])
-    rows.rename_fields(named)
-    if "value" in named:
-        named["value"] = flatten_keyed_transaction(named["value"])
-    if named.get("type") == INVOKE:
-        if "f" not in named and is_transaction(named.get("value")):
-            named["f"] = "txn"  # Elle's histories leave it out: transactions are all they hold
-    elif "type" in named and timestamps.means_never(named.get("t", named.get("time"))):
-        named |= {"t": None, "type": INFO if named["type"] == OK else named["type"]}
-    return named
+def _normalize_event(raw_event: Mapping[Any, Any]) -> dict[str, Any]:
+    """Translates an event into our field names and conventions. It accepts the same aliases as the table reader."""
+    event = strip_keywords(raw_event)
+    if "type" in event and event["type"] not in TYPES:
+        event["type"] = normalize_event_type(event["type"])
+    rows.rename_fields(event)
+    if "value" in event:
+        event["value"] = flatten_keyed_transaction(event["value"])
+    if event.get("type") == INVOKE:
+        if "f" not in event and is_transaction(event.get("value")):
+            event["f"] = "txn"  # Elle's histories omit the function, because they contain only transactions.
+    elif "type" in event and timestamps.means_never(event.get("t", event.get("time"))):
+        event["t"] = None
+        if event["type"] == OK:
+            event["type"] = INFO
+    return event
 
 
-def _with_processes(numbered: Iterator[tuple[int, dict[str, Any]]]) -> Iterator[tuple[int, dict[str, Any]]]:
-    """Gives each operation a process of its own in a history of transactions that names none, as Elle's examples are.
+def _assign_missing_processes(events: Iterator[tuple[int, dict[str, Any]]]) -> Iterator[tuple[int, dict[str, Any]]]:
+    """Gives each operation a separate process if the history has transactions without processes, as Elle's examples do.
 
-    There a completion belongs to the invocation before it; and as nobody knows who asked, no two operations are taken for
-    one client's.
+    In such a history, a completion belongs to the preceding invocation. The clients are unknown, so the checker must
+    not assume that any two operations come from the same client. The first event decides whether this applies.
     """
     process = 0
-    nameless: bool | None = None
-    completions_only = False
-    for line, event in numbered:
-        if nameless is None:
-            nameless = event_process(event) is None and is_transaction(event.get("value"))
-            completions_only = event.get("type") != INVOKE
-        if nameless and event_process(event) is None:
-            process += completions_only or event.get("type") == INVOKE
+    lacks_processes: bool | None = None
+    has_only_completions = False
+    for line, event in events:
+        if lacks_processes is None:
+            lacks_processes = event_process(event) is None and is_transaction(event.get("value"))
+            has_only_completions = event.get("type") != INVOKE
+        if lacks_processes and event_process(event) is None:
+            if has_only_completions or event.get("type") == INVOKE:
+                process += 1
             yield line, {**event, "process": process}
         else:
             yield line, event
 
 
-def split_key_from_value(event: Mapping[str, Any]) -> Mapping[str, Any]:
-    """An event whose value is a [key value] pair, with the two apart."""
-    value = event.get("value")
-    if not (isinstance(value, list) and len(value) == 2):
-        return event
-    return {**event, "key": value[0], "value": value[1]}
-
-
-def _refuse_halves(event: Any, line: int) -> None:
-    """A string with half a pair of surrogates is no text: it could neither be shown nor written."""
+def _reject_lone_surrogates(event: Any, line: int) -> None:
+    """Raises `HistoryError` if a string has half of a surrogate pair, because it could not be printed or written."""
     try:
         json.dumps(event, ensure_ascii=False, default=str).encode()
     except UnicodeEncodeError as error:
-        half = f"\\u{ord(error.object[error.start]):04x}"
-        raise HistoryError(f"not text: half of a surrogate pair ({half}), expected both halves", line) from None
+        surrogate = f"\\u{ord(error.object[error.start]):04x}"
+        raise HistoryError(f"not text: half of a surrogate pair ({surrogate}), expected both halves", line) from None
+
+
+def split_key_from_value(event: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Splits a [key value] pair into the fields `key` and `value`. Other events are returned unchanged."""
+    if not is_pair(event.get("value")):
+        return event
+    key, value = event["value"]
+    return {**event, "key": key, "value": value}
+
+
+def _pair_keyed_events(events: NumberedEvents) -> History:
+    return History.paired((line, split_key_from_value(event)) for line, event in events)
+
+
+def _split_keys_from_operations(history: History) -> History:
+    """Splits [key value] pairs in a history that was read from a table, as `read_general` does for events."""
+    columns = history.columns  # Building the columns also enforces the nesting limit.
+    if columns.key[:1].any() or not has_key_value_pairs(columns):
+        return history
+    return History(_split_key_from_operation(op) for op in history).with_notes_of(history)
+
+
+def _split_key_from_operation(op: Op) -> Op:
+    if not is_pair(op.value):
+        return op
+    key, value = op.value
+    result = op.result
+    if is_pair(result):
+        result = result[1]
+    return msgspec.structs.replace(op, key=freeze(key), value=value, result=result)

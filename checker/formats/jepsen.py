@@ -1,10 +1,10 @@
-"""Histories of Jepsen: EDN in its many shapes, and lines of columns, in its `history.txt` and in its logs."""
+"""Reads and writes Jepsen's history formats: EDN, `history.txt`, and log files."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import Any, BinaryIO
 
 from msgspec import UNSET
@@ -16,20 +16,41 @@ from ..values import short_repr
 from .edn import EdnError, quote_string, read_first_form, read_forms, to_edn
 from .fast_reader import FastEvent, FastPairing, FastPathError
 from .jsonl import decode_block, to_fast_event
-from .reading import OTHER_LOG_LINE, NumberedEvents, TornError, is_transaction, numbered_lines, strip_keywords
+from .reading import (
+    OTHER_LOG_LINE,
+    NumberedEvents,
+    TornError,
+    is_transaction,
+    line_error,
+    numbered_lines,
+    strip_keywords,
+)
 from .source import Source
 from .writing import (
     can_write_keys_as_pairs,
     describe_losses,
+    format_step_names,
     iter_events,
+    remove_failures,
     renumber_processes,
-    with_step_names,
-    without_failures,
 )
+
+# Reading EDN
+
+_CLOSING_BRACKETS = {"[": "]", "(": ")"}
+_OP_TAG = "#jepsen.history.Op"
+_SPECIAL_SYNTAX = re.compile(r"[#\\(;]")
+"""Matches the EDN syntax that has no JSON equivalent: tags, sets, characters, lists and comments."""
+_SYMBOL_CHARACTER = r"[^\s\0,\[\]{}()]"
+_SYMBOLS = re.compile(rf"([{{,:A-Za-z] ?:?{_SYMBOL_CHARACTER}*+ ?(?::{_SYMBOL_CHARACTER}++)?)")
+"""Matches one or two keywords or symbols. A keyword after a brace or a comma is a field name."""
+_JSON_CONSTANTS = {"nil": "null", "true": "true", "false": "false"}
+_KEYWORD_FIELDS = ("type", "process", "f", "node", "op", "workload")
+"""The values of these fields are identifiers, so a keyword in them loses its colon."""
 
 
 def read_edn_events(text: str) -> NumberedEvents:
-    """EDN maps, in a vector or list or one after the other. Raises `HistoryError`, `TornError`."""
+    """Yields EDN maps, either top-level or inside one vector or list. Raises `HistoryError` or `TornError`."""
     try:
         yield from read_forms(text)
     except EdnError as error:
@@ -38,22 +59,16 @@ def read_edn_events(text: str) -> NumberedEvents:
         raise HistoryError(f"not EDN: {error}", error.line) from None
 
 
-_WORD = r'[^\s,{}\[\]()"\\;#]+'
-_NAMES = ("type", "process", "f", "node", "op", "workload")
-_CLOSING = {"[": "]", "(": ")"}
-_NOTHING_MORE = "\n"
-"""What no line ends with: the vector is closed, and a line after it is for the general reader."""
-_TAG = "#jepsen.history.Op"
-
-
 def read_edn_fast(source: Source) -> History:
-    """Reads a usual history: one map a line, alone or in one vector or list.
+    """Reads EDN that has one map per line, optionally inside one vector or list.
 
-    Raises `DoubtfulError` where the general reader has to look.
+    Raises `FastPathError` if the input needs the general reader.
     """
     pairing = FastPairing()
-    awaited = ""  # what closes the vector or list that began in the first line
-    first, begun = 1, False
+    has_started = False
+    closing_bracket = None  # Set if the first line opens a vector or list.
+    is_closed = False
+    first_line_number = 1
     for block in source.blocks():
         try:
             lines = block.decode().split("\n")
@@ -61,86 +76,94 @@ def read_edn_fast(source: Source) -> History:
             raise FastPathError from None
         if b"\0" in block:
             raise FastPathError
-        texts, numbers = [], []
-        for number, line in enumerate(lines, first):
+        event_texts = []
+        line_numbers = []
+        for number, line in enumerate(lines, first_line_number):
             text = line.strip()
             if not text or text[0] == ";":
                 continue
-            if not begun:
-                begun = True
-                awaited = _CLOSING.get(text[0], "")
-                text = text[1:] if awaited else text
-            if awaited:
-                text = text.rstrip(" ,")
-                if text.endswith(awaited):
-                    awaited, text = _NOTHING_MORE, text[:-1].rstrip(" ,")
-                elif awaited == _NOTHING_MORE:
+            if not has_started:
+                has_started = True
+                closing_bracket = _CLOSING_BRACKETS.get(text[0])
+                if closing_bracket:
+                    text = text[1:]
+            if closing_bracket:
+                if is_closed:
                     raise FastPathError
-            if text or not awaited:
-                texts.append(text.strip().removeprefix(_TAG))
-                numbers.append(number)
-        pairing.add_events(_events(texts), numbers)
-        first += len(lines) - 1
-    if awaited not in {"", _NOTHING_MORE}:
+                text = text.rstrip(" ,")
+                if text.endswith(closing_bracket):
+                    is_closed = True
+                    text = text[:-1].rstrip(" ,")
+            if text:
+                event_texts.append(text.strip().removeprefix(_OP_TAG))
+                line_numbers.append(number)
+        pairing.add_events(_decode_edn_lines(event_texts), line_numbers)
+        first_line_number += len(lines) - 1
+    if closing_bracket and not is_closed:
         raise FastPathError
     return pairing.finish()
 
 
-_ODD = re.compile(r"[#\\(;]")
+def _decode_edn_lines(lines: Sequence[str]) -> list[FastEvent]:
+    """Decodes one event per line.
 
-
-def _events(lines: Sequence[str]) -> list[FastEvent]:
-    """The events of lines. Those with characters, comments, tags, sets, lists or inner maps are read one by one."""
+    Simple lines are translated to JSON and decoded together. Lines with special syntax or nested maps go through the
+    much slower EDN parser, one at a time.
+    """
     text = "".join(lines)
-    odd = {
-        place: _general_event(line)
-        for place, line in enumerate(lines if text.count("{") > len(lines) or _ODD.search(text) else ())
-        if line.rfind("{") > 0 or _ODD.search(line)
-    }
-    usual = [line for place, line in enumerate(lines) if place not in odd] if odd else lines
-    events = _usual_events(usual) if usual else []
-    for place, event in odd.items():
-        events.insert(place, event)
+    complex_events = {}
+    simple_lines = lines
+    if text.count("{") > len(lines) or _SPECIAL_SYNTAX.search(text):
+        for index, line in enumerate(lines):
+            if line.rfind("{") > 0 or _SPECIAL_SYNTAX.search(line):
+                complex_events[index] = _parse_complex_line(line)
+        simple_lines = [line for index, line in enumerate(lines) if index not in complex_events]
+    events = _decode_simple_lines(simple_lines)
+    for index, event in complex_events.items():
+        events.insert(index, event)
     for event in events:
         if event.f is UNSET and event.type == INVOKE and event.process != NEMESIS:
             if not is_transaction(event.value):
                 raise FastPathError
-            event.f = "txn"  # as in Elle's histories
+            event.f = "txn"  # Elle's histories omit the function.
     return events
 
 
-_INSIDE = r"[^\s\0,\[\]{}()]"
-_WORDS = re.compile(rf"([{{,:A-Za-z] ?:?{_INSIDE}*+ ?(?::{_INSIDE}++)?)")
-"""Keywords and symbols; with the bracket or comma before it, a keyword is the name of a field."""
-_AS_JSON = {"nil": "null", "true": "true", "false": "false"}
+def _decode_simple_lines(lines: Sequence[str]) -> list[FastEvent]:
+    """Translates EDN lines to JSON by quoting keywords and symbols and inserting colons and commas, then decodes them.
 
-
-def _usual_events(lines: Sequence[str]) -> list[FastEvent]:
-    """The events of lines that become JSON if words get quotes, and colons and commas stand where JSON has them.
-
-    What is no usual EDN becomes no JSON. Strings are taken out meanwhile, so that they stay as they are.
+    Unusual EDN turns into invalid JSON, which raises `FastPathError`. String literals must not be changed, so they are
+    replaced with zero bytes during the translation.
     """
-    parts = "\n".join(lines).split('"')
-    texts = _WORDS.split("\0".join(parts[::2]))
-    texts[1::2] = map(_as_json, texts[1::2])
-    parts[::2] = "".join(texts).replace('"time":-1', '"time":null').replace(" ", ",").split("\0")
-    return decode_block('"'.join(parts).encode(), len(lines))
+    if not lines:
+        return []
+    segments = "\n".join(lines).split('"')  # The odd-numbered segments are the contents of strings.
+    pieces = _SYMBOLS.split("\0".join(segments[::2]))  # The odd-numbered pieces are the matches.
+    pieces[1::2] = map(_symbols_to_json, pieces[1::2])
+    segments[::2] = "".join(pieces).replace('"time":-1', '"time":null').replace(" ", ",").split("\0")
+    return decode_block('"'.join(segments).encode(), len(lines))
 
 
 @lru_cache(1 << 14)
-def _as_json(text: str) -> str:
-    words = text.strip("{, ").split(" ")
-    if text[0] not in "{,":
-        return ",".join(_AS_JSON.get(word, f'"{word}"') for word in words) + ("," if text[-1] == " " else "")
-    if not words[0].startswith(":"):
-        return text.replace(" ", "")  # a comma between other things
-    name = words[0][1:]
-    values = (word.removeprefix(":") if name in _NAMES else word for word in words[1:])
-    return f'{text[0]}"{name}":' + "".join(f'"{value}"' for value in values)
+def _symbols_to_json(text: str) -> str:
+    """Translates a match of `_SYMBOLS` to JSON. For example, `, :type :ok` becomes `,"type":"ok"`."""
+    symbols = text.strip("{, ").split(" ")
+    if text[0] not in "{,":  # The symbols are values.
+        json_values = ",".join(_JSON_CONSTANTS.get(symbol, f'"{symbol}"') for symbol in symbols)
+        if text[-1] == " ":
+            json_values += ","
+        return json_values
+    if not symbols[0].startswith(":"):  # The comma does not precede a field name.
+        return text.replace(" ", "")
+    field_name = symbols[0][1:]
+    values = symbols[1:]
+    if field_name in _KEYWORD_FIELDS:
+        values = [value.removeprefix(":") for value in values]
+    return f'{text[0]}"{field_name}":' + "".join(f'"{value}"' for value in values)
 
 
-def _general_event(line: str) -> FastEvent:
-    """The event in a line, read in the general way. Raises `DoubtfulError` where a field of it is not of the usual kind."""
+def _parse_complex_line(line: str) -> FastEvent:
+    """Parses a line with the EDN parser. Raises `FastPathError` unless it is one event with the usual field types."""
     try:
         ((_, form),) = read_forms(f"[{line}\n]")
         return to_fast_event(strip_keywords(form))
@@ -148,191 +171,238 @@ def _general_event(line: str) -> FastEvent:
         raise FastPathError from None
 
 
-_KEYWORD = re.compile(_WORD)
+# Writing EDN
+
+_KEYWORD_NAME = re.compile(r'[^\s,{}\[\]()"\\;#]+')
+_KV_LOG_MAX_LINE_BYTES = 4096
+"""Porcupine's tests abort on longer lines."""
 
 
 def write_edn(history: History, file: BinaryIO) -> list[str]:
-    """Writes a history as Jepsen's tools read it, a map a line; keys become [key value] where that is read back."""
-    paired = can_write_keys_as_pairs(history)
-    order = dict.fromkeys(("index", "time", "type", "process", "f", "key", "value"))
+    """Writes one map per line, as Jepsen's tools expect. Keys become [key value] pairs if those can be read back."""
+    keys_as_pairs = can_write_keys_as_pairs(history)
+    field_order = dict.fromkeys(("index", "time", "type", "process", "f", "key", "value"))
     for number, event in enumerate(iter_events(history, echo=True)):
-        event = {**order, "index": event.pop("i", number), "time": event.pop("t", -1), **event}
-        f, key = event["f"], event["key"]
-        value = with_step_names(f, event["value"], keywords=True)
-        event |= {"type": f":{event['type']}", "f": f":{f}" if _KEYWORD.fullmatch(f) else f}
-        event["value"] = [key, value] if paired else value
-        if paired or key is None:
+        index = event.pop("i", number)
+        time = event.pop("t", -1)
+        event = {**field_order, "index": index, "time": time, **event}
+        event["type"] = f":{event['type']}"
+        event["value"] = format_step_names(event["f"], event["value"], keywords=True)
+        if _KEYWORD_NAME.fullmatch(event["f"]):
+            event["f"] = f":{event['f']}"
+        if keys_as_pairs:
+            event["value"] = [event["key"], event["value"]]
+        if keys_as_pairs or event["key"] is None:
             del event["key"]
-        entries = ", ".join(f"{_keyword(name)} {to_edn(part)}" for name, part in event.items())
+        entries = ", ".join(f"{_format_field_name(name)} {to_edn(value)}" for name, value in event.items())
         file.write(f"{{{entries}}}\n".encode())
     return []
 
 
-def _keyword(name: str) -> str:
-    """Writes the name of a field as a keyword, or as a string if no keyword can hold it."""
-    return f":{name}" if _KEYWORD.fullmatch(name) else quote_string(name)
+def _format_field_name(name: str) -> str:
+    """Formats a field name as a keyword, or as a string if it is not a valid keyword."""
+    if _KEYWORD_NAME.fullmatch(name):
+        return f":{name}"
+    return quote_string(name)
 
 
 def write_kv_log(history: History, file: BinaryIO) -> list[str]:
-    """Writes a log as Porcupine's key-value tests read it: strings only, a missing key is the empty one, and all have quotes.
+    """Writes the EDN subset that Porcupine's key-value tests read, and returns the loss messages.
 
-    Operations that failed are left out, and gets that were never answered: Porcupine would take them for gets of the empty string.
+    Keys and values must be strings and are always quoted. A missing key reads as the empty string. Failed operations
+    are omitted, and so are indeterminate gets, because Porcupine would assume that they returned the empty string.
     """
-    name = "porcupine-kv"
-    history, warnings = without_failures(history, name)
+    format_name = "porcupine-kv"
+    history, losses = remove_failures(history, format_name)
     for event in iter_events(History(op for op in history if op.type == OK or op.f != "get"), echo=True):
-        kind, f, key, value = (event.get(part) for part in ("type", "f", "key", "value"))
+        event_type, f, key, value = (event.get(name) for name in ("type", "f", "key", "value"))
         if not isinstance(key, str) or not isinstance(value, str | None) or f not in {"get", "put", "append"}:
             raise HistoryError(
-                f"{name} can't hold {f} of key {key!r} with {value!r}: expected get, put or append of strings"
+                f"{format_name} can't hold {f} of key {key!r} with {value!r}: expected get, put or append of strings"
             )
-        told = "nil" if kind == INVOKE and f == "get" else quote_string(value or "")
-        line = f"{{:process {event['process']}, :type :{kind}, :f :{f}, :key {quote_string(key)}, :value {told}}}\n".encode()
-        if len(line) > _LONGEST:
+        if event_type == INVOKE and f == "get":
+            value_text = "nil"
+        else:
+            value_text = quote_string(value or "")
+        line = (
+            f"{{:process {event['process']}, :type :{event_type}, :f :{f}, "
+            f":key {quote_string(key)}, :value {value_text}}}\n"
+        ).encode()
+        if len(line) > _KV_LOG_MAX_LINE_BYTES:
             raise HistoryError(
-                f"{name} holds lines of {_LONGEST:,} bytes at most, which {f} of key {short_repr(key)} exceeds"
+                f"{format_name} holds lines of {_KV_LOG_MAX_LINE_BYTES:,} bytes at most, "
+                f"which {f} of key {short_repr(key)} exceeds"
             )
-        if kind != INFO:
+        if event_type != INFO:
             file.write(line)
-    return warnings
+    return losses
 
 
-_LONGEST = 4096
-"""Porcupine's tests stop at longer lines."""
+# Reading logs and history.txt
 
-
-_LEVEL = r"\b(?:INFO|WARN|DEBUG|ERROR)\b"
+_LOG_LEVEL = r"\b(?:INFO|WARN|DEBUG|ERROR)\b"
 _LOGGER = r"jepsen\.(?:util|print)"
-LOG_START = re.compile(rf"^(?:[^\[{{(]*|[0-9][0-9-]* [0-9:,.]+\{{\w+\}}\s+){_LEVEL}")
-"""How a line of a log begins: in the file of a run with its time and {GMT}, on the console with the level."""
-_LOG_LINE = re.compile(
-    rf"^.*?{_LEVEL}.*?(?: - (?:{_LOGGER}:? )?|\b{_LOGGER}:? (?:- )?)(?P<process>-?[0-9]+|:nemesis)\s+:(?P<rest>\S(?s:.*))$"
+LOG_LINE_START = re.compile(rf"^(?:[^\[{{(]*|[0-9][0-9-]* [0-9:,.]+\{{\w+\}}\s+){_LOG_LEVEL}")
+"""Lines on the console start with the log level. Lines in `jepsen.log` start with a timestamp and `{GMT}`."""
+_LOG_EVENT = re.compile(
+    rf"^.*?{_LOG_LEVEL}.*?(?: - (?:{_LOGGER}:? )?|\b{_LOGGER}:? (?:- )?)"
+    r"(?P<process>-?[0-9]+|:nemesis)\s+:(?P<rest>\S(?s:.*))$"
 )
-_SPEAKS_OF_AN_EVENT = re.compile(rf"^.*?{_LEVEL}.*?(?:\b{_LOGGER}\b| - ).*?:(?:invoke|ok|fail|info)\s")
-COLUMNS_START = re.compile(rf"^\s*:?[\w.-]+\s+:(?:{'|'.join(TYPES)})\s+:?[^\s:]")
-"""How a line of a `history.txt` begins."""
-_COLUMNS = re.compile(r"^\s*:?(?P<process>[\w.-]+)\s+:(?P<rest>\S(?s:.*))$")
-_WITH_ERROR = re.compile(r"\s:(?:fail|info)(?:(?:\t[^\t]*){3}| )")
+_LOOKS_LIKE_LOG_EVENT = re.compile(rf"^.*?{_LOG_LEVEL}.*?(?:\b{_LOGGER}\b| - ).*?:(?:invoke|ok|fail|info)\s")
+TXT_LINE_START = re.compile(rf"^\s*:?[\w.-]+\s+:(?:{'|'.join(TYPES)})\s+:?[^\s:]")
+_TXT_EVENT = re.compile(r"^\s*:?(?P<process>[\w.-]+)\s+:(?P<rest>\S(?s:.*))$")
+_EVENT_WITH_ERROR = re.compile(r"\s:(?:fail|info)(?:(?:\t[^\t]*){3}| )")
 
 
-def _whole_lines(text: str, start: re.Pattern[str]) -> Iterator[tuple[int, str, bool]]:
-    """The lines, each with the further lines of its error: messages of databases have several."""
-    first, whole, last = 1, "", False
-    for number, line, last in numbered_lines(text):  # noqa: B007 - the last one counts
-        if not start.match(line) and _WITH_ERROR.search(whole):
-            whole = f"{whole.removesuffix(chr(13))}\n{line}"
+def _join_continuation_lines(text: str, line_start: re.Pattern[str]) -> Iterator[tuple[int, str, bool]]:
+    """Yields (line number, entry, is_last) like `numbered_lines`, but keeps multi-line error messages in one entry."""
+    entry = ""
+    entry_line_number = 1
+    for number, line, _ in numbered_lines(text):
+        if not line_start.match(line) and _EVENT_WITH_ERROR.search(entry):
+            entry = entry.removesuffix("\r") + "\n" + line
             continue
         if number > 1:
-            yield first, whole, False
-        first, whole = number, line
-    yield first, whole, last
+            yield entry_line_number, entry, False
+        entry = line
+        entry_line_number = number
+    yield entry_line_number, entry, True
 
 
 def read_log_events(text: str) -> NumberedEvents:
-    """Log lines such as `INFO  jepsen.util - 0 :invoke :read nil`; other lines are `OTHER_LOG_LINE`.
+    """Yields the events in a Jepsen log, and `OTHER_LOG_LINE` for each line without an event.
 
-    With the thread, as Jepsen writes them since 0.1: `INFO [time] jepsen worker 0 - jepsen.util 0 :invoke :read nil` on the
-    console, `time{GMT} INFO [jepsen worker 0] jepsen.util: 0 :invoke :read nil` in the file of a run.
+    Three layouts are recognized: the oldest one, and those of the console and of `jepsen.log` since Jepsen 0.1.
+
+        INFO  jepsen.util - 0 :invoke :read nil
+        INFO [time] jepsen worker 0 - jepsen.util 0 :invoke :read nil
+        time{GMT} INFO [jepsen worker 0] jepsen.util: 0 :invoke :read nil
     """
-    found = False
-    for number, line, last in _whole_lines(text, LOG_START):
-        match = _LOG_LINE.match(line)
-        if match is None or match["process"] == f":{NEMESIS}":
-            if last and not line.endswith("\n") and LOG_START.match(line):
-                raise TornError(number, f"expected a whole log line, this is {line[:40]!r}")
-            if match is None and _SPEAKS_OF_AN_EVENT.match(line):
-                raise HistoryError(
-                    f"a line with an event that can't be read, expected 'jepsen.util - 0 :invoke :read nil', this is {line[:80]!r}",
-                    number,
-                )
-            if line.strip():
-                yield number, OTHER_LOG_LINE if match is None else {"process": NEMESIS}
-            continue
-        found = True
-        yield number, _event(match, number, last=last)
-    if text.strip() and not found:
+    has_client_events = False
+    for number, line, is_last in _join_continuation_lines(text, LOG_LINE_START):
+        match = _LOG_EVENT.match(line)
+        if match is not None and match["process"] != f":{NEMESIS}":
+            has_client_events = True
+            yield number, _parse_event_line(match, number, is_last=is_last)
+        elif is_last and not line.endswith("\n") and LOG_LINE_START.match(line):
+            raise TornError(number, f"expected a whole log line, this is {line[:40]!r}")
+        elif match is not None:
+            yield number, {"process": NEMESIS}
+        elif _LOOKS_LIKE_LOG_EVENT.match(line):
+            raise HistoryError(
+                "a line with an event that can't be read, expected 'jepsen.util - 0 :invoke :read nil', "
+                f"this is {line[:80]!r}",
+                number,
+            )
+        elif line.strip():
+            yield number, OTHER_LOG_LINE
+    if text.strip() and not has_client_events:
         raise HistoryError(
             "no event in the whole log, expected lines such as 'INFO  jepsen.util - 0 :invoke :read nil'", 1
         )
 
 
 def read_txt_events(text: str) -> NumberedEvents:
-    """The lines of a `history.txt`, such as `0 :invoke :read nil`: process, type, function, value and maybe an error."""
-    for number, line, last in _whole_lines(text, COLUMNS_START):
+    """Yields the events in a `history.txt`. A line has a process, a type, a function, a value and an optional error."""
+    for number, line, is_last in _join_continuation_lines(text, TXT_LINE_START):
         if not line.strip():
             continue
-        match = _COLUMNS.match(line)
+        match = _TXT_EVENT.match(line)
         if match is None:
-            what = f"expected a process, a type, a function and a value, such as '0 :invoke :read nil', this is {line[:40]!r}"
-            raise TornError(number, what) if last else HistoryError(what, number)
+            message = (
+                "expected a process, a type, a function and a value, such as '0 :invoke :read nil', "
+                f"this is {line[:40]!r}"
+            )
+            raise line_error(message, number, is_last=is_last)
         if match["process"] == NEMESIS:
             yield number, {"process": NEMESIS}
         else:
-            yield number, _event(match, number, last=last)
+            yield number, _parse_event_line(match, number, is_last=is_last)
 
 
-def _event(match: re.Match[str], number: int, *, last: bool) -> dict[str, Any]:
-    process = match["process"]
+def _parse_event_line(match: re.Match[str], number: int, *, is_last: bool) -> dict[str, Any]:
     try:
-        kind, f, value, error = _parts_of(match["rest"])
+        event_type, f, value, error = _split_event_fields(match["rest"])
     except (EdnError, ValueError):
-        what = f"expected ':type :f value' after the process, this is {match['rest'][:40]!r}"
-        raise (TornError(number, what) if last else HistoryError(what, number)) from None
-    event = {
-        "process": int(process) if re.fullmatch("-?[0-9]+", process) else process,
-        "type": kind,
-        "f": f,
-        "value": value,
-    }
-    return {**event, "error": error} if error else event
+        message = f"expected ':type :f value' after the process, this is {match['rest'][:40]!r}"
+        raise line_error(message, number, is_last=is_last) from None
+    event = {"process": match["process"], "type": event_type, "f": f, "value": value}
+    if re.fullmatch("-?[0-9]+", match["process"]):
+        event["process"] = int(match["process"])
+    if error:
+        event["error"] = error
+    return event
 
 
-def _parts_of(text: str) -> tuple[str, str, Any, str]:
-    """Type, function, value and error of an event. Raises `ValueError` where there are fewer than three, `EdnError`.
+def _split_event_fields(text: str) -> tuple[str, str, Any, str | None]:
+    """Returns an event's type, function, value and error. Raises `ValueError` or `EdnError` if the text is malformed.
 
-    Jepsen writes tabs between them, and no value has one. Where these became spaces, the error is what follows the value.
+    Jepsen separates the fields with tabs, which never occur inside a value. If the tabs were converted to spaces, the
+    error is the text after the value.
     """
-    tabs = text.count("\t") > 1
-    kind, f, told, *error = text.split("\t", 3) if tabs else text.split(None, 2)
-    value, more = read_first_form(told)
-    if more.strip() and (tabs or kind in {INVOKE, OK}):
+    has_tabs = text.count("\t") > 1
+    if has_tabs:
+        event_type, f, value_text, *error_field = text.split("\t", 3)
+    else:
+        event_type, f, value_text, *error_field = text.split(None, 2)
+    value, trailing_text = read_first_form(value_text)
+    if trailing_text.strip() and (has_tabs or event_type in {INVOKE, OK}):
         raise ValueError
-    return kind.strip(), f.strip(), value, "".join([more, *error]).strip()
+    error = "".join([trailing_text, *error_field]).strip()
+    return event_type.strip(), f.strip(), value, error or None
 
 
-def _write_lines(history: History, file: BinaryIO, name: str, before: str) -> list[str]:
-    """Writes such lines, each with some text before it, and says what is lost."""
-    paired = can_write_keys_as_pairs(history)
-    if not paired and history.columns.key.any():
-        raise HistoryError(f"{name} can hold keys only if every operation has one and reads have no other value")
-    history, renamed = renumber_processes(history, name)
-    for event in iter_events(history, echo=True):
-        process, f = event["process"], event["f"]
-        if not _KEYWORD.fullmatch(f):
-            raise HistoryError(f"{name} can't hold the function {f!r}")
-        value = with_step_names(f, event.get("value"), keywords=True)
-        told = to_edn([event["key"], value] if paired else value)
-        file.write(f"{before}{process}\t:{event['type']}\t:{f}\t{told}\n".encode())
-    return [*describe_losses(history, name), *renamed]
+# Writing logs and history.txt
+
+
+def write_txt(history: History, file: BinaryIO) -> list[str]:
+    """Writes a `history.txt` and returns the loss messages."""
+    return _write_event_lines(history, file, "jepsen-txt", prefix="")
 
 
 def write_log(history: History, file: BinaryIO) -> list[str]:
-    """Writes the lines of a log; one of a register is written as Porcupine's tests read it.
+    """Writes a Jepsen log and returns the loss messages. A register history is adapted for Porcupine's tests.
 
-    These take a failed cas for one that met another value, and know no other failures: what failed otherwise would stay open.
+    Those tests assume that a failed cas found a different value. They do not recognize any other failure, and would
+    treat such an operation as still pending. These other failed operations are therefore omitted.
     """
+    prefix = "INFO  jepsen.util - "
     register = Register()
-    write = partial(_write_lines, name="jepsen-log", before="INFO  jepsen.util - ")
     if not register.functions.issuperset(history.functions()):
-        return write(history, file)
-    kept = History(op for op in history if op.type != FAIL or register.observes(op))
-    told = write(kept, file)
-    if len(kept) < len(history):
-        told.append(f"jepsen-log: {len(history) - len(kept):,} failed operations are left out, which changes nothing")
-    values = (each for op in kept for each in (op.value if op.f == "cas" else (op.value, op.result)))
-    if not all(each is None or (is_integer(each) and each >= 0) for each in values):
-        told.append("jepsen-log: Porcupine's tests read only values that are whole numbers from 0, and skip all others")
-    return told
+        return _write_event_lines(history, file, "jepsen-log", prefix)
+    filtered_history = History(op for op in history if op.type != FAIL or register.observes(op))
+    losses = _write_event_lines(filtered_history, file, "jepsen-log", prefix)
+    omitted_count = len(history) - len(filtered_history)
+    if omitted_count:
+        losses.append(f"jepsen-log: {omitted_count:,} failed operations are left out, which changes nothing")
+    if not all(value is None or (is_integer(value) and value >= 0) for value in _register_values(filtered_history)):
+        losses.append(
+            "jepsen-log: Porcupine's tests read only values that are whole numbers from 0, and skip all others"
+        )
+    return losses
 
 
-write_txt = partial(_write_lines, name="jepsen-txt", before="")
+def _register_values(history: History) -> Iterator[Any]:
+    for op in history:
+        if op.f == "cas":
+            yield from op.value
+        else:
+            yield op.value
+            yield op.result
+
+
+def _write_event_lines(history: History, file: BinaryIO, format_name: str, prefix: str) -> list[str]:
+    """Writes one line of tab-separated fields per event, each after `prefix`. Returns the loss messages."""
+    keys_as_pairs = can_write_keys_as_pairs(history)
+    if not keys_as_pairs and history.columns.key.any():
+        raise HistoryError(f"{format_name} can hold keys only if every operation has one and reads have no other value")
+    history, renumbering_messages = renumber_processes(history, format_name)
+    for event in iter_events(history, echo=True):
+        f = event["f"]
+        if not _KEYWORD_NAME.fullmatch(f):
+            raise HistoryError(f"{format_name} can't hold the function {f!r}")
+        value = format_step_names(f, event.get("value"), keywords=True)
+        if keys_as_pairs:
+            value = [event["key"], value]
+        file.write(f"{prefix}{event['process']}\t:{event['type']}\t:{f}\t{to_edn(value)}\n".encode())
+    return [*describe_losses(history, format_name), *renumbering_messages]

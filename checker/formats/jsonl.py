@@ -1,4 +1,4 @@
-"""Events as JSON: our own format, one object a line, and elle-cli's, one array."""
+"""Reads and writes events as JSON: Splitbrain's format with one object per line, and elle-cli's single array."""
 
 from __future__ import annotations
 
@@ -13,60 +13,91 @@ import msgspec
 
 from ..history import EVENT_FIELDS, History, HistoryError, extra_fields
 from .fast_reader import FastEvent, FastPairing, FastPathError, FastRunEvent
-from .reading import NumberedEvents, TornError, numbered_lines
+from .reading import NumberedEvents, TornError, line_error, numbered_lines
 from .source import Source
-from .tabular.rows import is_result, is_time, rename_fields
-from .writing import iter_events, require_json, with_step_names
+from .tabular.column_names import is_result, is_time
+from .tabular.rows import rename_fields
+from .writing import format_step_names, iter_events, require_json
+
+_HIGH_PRECISION_NUMBER = re.compile(r"[1-9]\d{8,}\.\d{7}")
+"""Matches a number that has more significant digits than a float can store."""
+_OBJECT_START = re.compile(r"\s*\{")
+_SEPARATOR = re.compile(r"[\s,]*")
+_EVENT_DECODERS = msgspec.json.Decoder(FastEvent), msgspec.json.Decoder(FastRunEvent)
+_MAP_DECODER = msgspec.json.Decoder(dict[str, Any])
 
 
 def read_events(text: str) -> NumberedEvents:
-    """The events of a text, each with its line. Raises `HistoryError`, or `TornError` where the last line is no whole one."""
-    for number, line, last in numbered_lines(text):
+    """Yields one event per line. Raises `HistoryError` for invalid JSON, or `TornError` if it is in the last line."""
+    for number, line, is_last in numbered_lines(text):
         if not line.strip():
             continue
         try:
-            yield number, _exact(json.loads(line, parse_constant=constant_to_edn), line)
+            yield number, _restore_precise_times(json.loads(line, parse_constant=constant_to_edn), line)
         except ValueError as error:
-            what = f"expected one JSON object per line, this is {line[:40]!r} ({error})"
-            if last:
-                raise TornError(number, what) from None
-            raise HistoryError(what, number) from None
+            message = f"expected one JSON object per line, this is {line[:40]!r} ({error})"
+            raise line_error(message, number, is_last=is_last) from None
 
 
-_LONG = re.compile(r"[1-9]\d{8,}\.\d{7}")
-
-
-def _exact(event: Any, text: str) -> Any:
-    """The event with times of more digits than a float has, such as seconds since 1970 with nanoseconds, as they were written."""
-    if isinstance(event, dict) and _LONG.search(text):
-        whole = json.loads(text, parse_float=Decimal, parse_constant=constant_to_edn)
-        event |= {name: number for name, number in whole.items() if isinstance(number, Decimal) and is_time(name)}
+def _restore_precise_times(event: Any, text: str) -> Any:
+    """Re-parses times as `Decimal` if a float would round them, as with epoch seconds that have nine decimals."""
+    if isinstance(event, dict) and _HIGH_PRECISION_NUMBER.search(text):
+        exact_event = json.loads(text, parse_float=Decimal, parse_constant=constant_to_edn)
+        event |= {name: value for name, value in exact_event.items() if isinstance(value, Decimal) and is_time(name)}
     return event
 
 
 def constant_to_edn(name: str) -> str:
-    """NaN and the infinities as EDN writes them: as floats NaN would differ from itself."""
+    """Turns NaN and the infinities into strings such as `##NaN`, because a float NaN would not equal itself."""
     return f"##{name}"
 
 
 def read_fast(source: Source) -> History:
-    """Reads a usual history. Raises `DoubtfulError` where the general reader has to look."""
+    """Reads ordinary JSON lines. Raises `FastPathError` if the input needs the general reader."""
     pairing = FastPairing()
-    line = 1
+    first_line = 1
     for block in source.blocks():
         if b"\r" in block:
             block = block.replace(b"\r\n", b"\n")
-        lines = block.count(b"\n") + (not block.endswith(b"\n"))
-        pairing.add_events(decode_block(block, lines), range(line, line + lines))
-        line += lines
+        line_count = block.count(b"\n")
+        if not block.endswith(b"\n"):
+            line_count += 1
+        pairing.add_events(decode_block(block, line_count), range(first_line, first_line + line_count))
+        first_line += line_count
     return pairing.finish()
+
+
+def decode_block(block: bytes, line_count: int) -> list[FastEvent]:
+    """Decodes a block that has exactly one event per line. Raises `FastPathError` for any other block."""
+    try:
+        if not block.isascii():
+            block.decode()  # msgspec does not validate the UTF-8 of fields that it skips.
+        events = list(_decode_lines(block))
+    except (ValueError, RecursionError):  # msgspec's errors and UnicodeDecodeError are all ValueErrors.
+        raise FastPathError from None
+    # msgspec also accepts empty lines, two objects on a line, and objects that span lines; the general reader must
+    # handle these. If every line starts with "{" and ends with "}", no object can span lines, because "}" followed by
+    # "{" is not valid JSON inside an object.
+    opening_count = block.count(b"\n{") + block.startswith(b"{")
+    closing_count = block.count(b"}\n") + block.endswith(b"}")
+    if not len(events) == opening_count == closing_count == line_count:
+        raise FastPathError
+    return events
+
+
+def _decode_lines(block: bytes) -> Sequence[FastEvent]:
+    """Decodes a block with the fastest decoder that accepts all of its fields."""
+    for decoder in _EVENT_DECODERS:
+        with suppress(msgspec.ValidationError):
+            return decoder.decode_lines(block)
+    return [to_fast_event(fields) for fields in _MAP_DECODER.decode_lines(block)]
 
 
 def to_fast_event(fields: dict[str, Any]) -> FastEvent:
     """Converts an event that may have extra fields.
 
-    Raises `ValueError` for a field of an unusual type, and `DoubtfulError` if an extra field may be a standard one under
-    another name.
+    Raises `ValueError` if a field has an unusual type, and `FastPathError` if an extra field may be an alias of a
+    standard field.
     """
     event = msgspec.convert({name: fields[name] for name in EVENT_FIELDS.intersection(fields)}, FastEvent)
     event.extra = extra_fields(fields)
@@ -75,37 +106,8 @@ def to_fast_event(fields: dict[str, Any]) -> FastEvent:
     return event
 
 
-_DECODERS = msgspec.json.Decoder(FastEvent), msgspec.json.Decoder(FastRunEvent)
-_MAP_DECODER = msgspec.json.Decoder(dict[str, Any])
-
-
-def _decode_lines(block: bytes) -> Sequence[FastEvent]:
-    """Decodes with the fastest decoder that knows all fields of the block."""
-    for decoder in _DECODERS:
-        with suppress(msgspec.ValidationError):
-            return decoder.decode_lines(block)
-    return [to_fast_event(fields) for fields in _MAP_DECODER.decode_lines(block)]
-
-
-def decode_block(block: bytes, lines: int) -> list[FastEvent]:
-    """The events of a block, one a line."""
-    try:
-        if not block.isascii():
-            block.decode()  # what no event asks for is text, too
-        found = list(_decode_lines(block))
-    except (ValueError, RecursionError):  # both kinds of error of msgspec and UnicodeDecodeError are ValueErrors
-        raise FastPathError from None
-    # An object may stretch over lines, two may share one, lines may be empty: those are told apart elsewhere. Where each
-    # line begins an object and ends one, a line's end inside of an object would stand between } and {, which is no JSON.
-    begun = block.count(b"\n{") + block.startswith(b"{")
-    ended = block.count(b"}\n") + block.endswith(b"}")
-    if not len(found) == begun == ended == lines:
-        raise FastPathError
-    return found
-
-
 def write(history: History, file: BinaryIO) -> list[str]:
-    """Writes a history; nothing is lost. Raises `HistoryError` for what JSON can't hold."""
+    """Writes JSON lines, which lose no information. Raises `HistoryError` for a value that JSON cannot represent."""
     encoder = msgspec.json.Encoder()
     for event in iter_events(history):
         require_json(event)
@@ -113,50 +115,55 @@ def write(history: History, file: BinaryIO) -> list[str]:
     return []
 
 
-_OBJECT = re.compile(r"\s*\{")
-_GAP = re.compile(r"[\s,]*")
-
-
 def read_array_events(text: str) -> NumberedEvents:
-    """The events of an array, or objects that stretch over lines, each with its line. Raises `HistoryError`, `TornError`."""
+    """Yields the events in a JSON array or in a stream of multi-line objects. Raises `HistoryError` or `TornError`."""
     decoder = json.JSONDecoder(parse_constant=constant_to_edn)
-    alone = _OBJECT.match(text) is not None
-    position = text.index("[") + 1 if "[" in text and not alone else 0
-    counted, line = 0, 1
+    is_array = _OBJECT_START.match(text) is None
+    position = 0
+    if is_array and "[" in text:
+        position = text.index("[") + 1
+    line = 1
+    lines_counted_until = 0
     while True:
-        match = _GAP.match(text, position)
-        position = match.end() if match else position
-        line += text.count("\n", counted, position)
-        counted = position
-        if position >= len(text) and alone:
-            return
+        if separator := _SEPARATOR.match(text, position):
+            position = separator.end()
+        line += text.count("\n", lines_counted_until, position)
+        lines_counted_until = position
         if position >= len(text):
-            raise TornError(line, "expected ']' at the end of the array")
-        if text[position] == "]" and not alone:
+            if is_array:
+                raise TornError(line, "expected ']' at the end of the array")
+            return
+        if is_array and text[position] == "]":
             if text[position + 1 :].strip():
                 raise HistoryError("text after the end of the array", line)
             return
         try:
-            event, after = decoder.raw_decode(text, position)
-            event, position = _exact(event, text[position:after]), after
+            event, end = decoder.raw_decode(text, position)
+            event = _restore_precise_times(event, text[position:end])
         except ValueError as error:
-            at = error.pos if isinstance(error, json.JSONDecodeError) else position
-            if not text[at:].strip() or "Unterminated" in str(error):
+            if isinstance(error, json.JSONDecodeError):
+                position = error.pos
+            if not text[position:].strip() or "Unterminated" in str(error):
                 raise TornError(line, f"the last object does not end ({error})") from None
             raise HistoryError(f"expected a JSON object ({error})", line) from None
+        position = end
         yield line, event
 
 
 def write_array(history: History, file: BinaryIO) -> list[str]:
-    """Writes a history, an event a line, and says what is lost. Raises `HistoryError` for what JSON can't hold."""
+    """Writes a JSON array with one event per line. Raises `HistoryError` for a value that JSON cannot represent."""
     encoder = msgspec.json.Encoder()
-    opening = b"["
+    prefix = b"["
     for number, event in enumerate(iter_events(history, echo=True)):
         require_json(event)
-        value = with_step_names(event["f"], event.get("value"), keywords=False)
-        renamed = {"index": event.pop("i", number), "time": event.pop("t", None), **event, "value": value}
-        kept = {name: part for name, part in renamed.items() if name == "value" or part is not None}
-        file.write(opening + encoder.encode(kept))
-        opening = b",\n"
-    file.write(b"[]\n" if opening == b"[" else b"]\n")
+        index = event.pop("i", number)
+        time = event.pop("t", None)
+        value = format_step_names(event["f"], event.get("value"), keywords=False)
+        fields = {"index": index, "time": time, **event, "value": value}
+        fields = {name: content for name, content in fields.items() if name == "value" or content is not None}
+        file.write(prefix + encoder.encode(fields))
+        prefix = b",\n"
+    if prefix == b"[":  # The history is empty.
+        file.write(prefix)
+    file.write(b"]\n")
     return []

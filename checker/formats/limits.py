@@ -1,7 +1,7 @@
 """Limits the size of the input, and enforces the budget of a check while a history is read.
 
-The meter is a context variable because the loops that have to look at it are spread over all parsers, down to the
-elements of a single EDN vector.
+The budget meter is a context variable because the loops that must check it are spread over all parsers, down to the
+loop over the elements of a single EDN vector.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _METER: ContextVar[BudgetMeter | None] = ContextVar("reading meter", default=Non
 
 @contextmanager
 def reading_budget(meter: BudgetMeter | None) -> Iterator[None]:
-    """Makes the readers raise `OutOfBudgetError` when the meter's seconds or bytes are used up."""
+    """Makes the readers raise `OutOfBudgetError` when the meter's time or memory limit is exceeded."""
     token = _METER.set(meter)
     try:
         yield
@@ -42,7 +42,7 @@ def check_budget() -> None:
 
 
 def require_memory(size_bytes: int) -> None:
-    """Raises `OutOfBudgetError` if a step that cannot be interrupted would take more memory than the budget has."""
+    """Raises `OutOfBudgetError` if a step that cannot be interrupted would exceed the memory budget."""
     meter = _METER.get()
     if meter is not None and meter.budget.bytes is not None and size_bytes > meter.budget.bytes:
         raise OutOfBudgetError(
@@ -52,7 +52,7 @@ def require_memory(size_bytes: int) -> None:
 
 
 def within_budget(items: Iterable[_Item]) -> Iterator[_Item]:
-    """Yields the items and checks the budget now and then."""
+    """Yields the items and checks the budget after every `ITEMS_PER_BUDGET_CHECK` of them."""
     for count, item in enumerate(items, 1):
         if count % ITEMS_PER_BUDGET_CHECK == 0:
             check_budget()

@@ -1,4 +1,4 @@
-"""Porcupine's pages and the JSON from which they are drawn (visualization.go)."""
+"""Reads and writes Porcupine's HTML visualizations and the JSON data inside them (see its visualization.go)."""
 
 from __future__ import annotations
 
@@ -18,11 +18,17 @@ from .tabular.cells import is_failure_word
 from .writing import require_json
 
 NEVER = 2**63 - 1
-"""The end of an operation that never returned: Go's greatest int64."""
+"""The end time of an operation that never returned: Go's `math.MaxInt64`."""
+_POSITION_SPACING = 100
+"""Porcupine draws consecutive events this far apart, which leaves room for the labels."""
 
 
 class PageOperation(msgspec.Struct, frozen=True):
-    """An operation as the page shows it: `start` and `end` are places that order, the original ones are times to be read."""
+    """An operation on the page.
+
+    `start` and `end` only determine the order of the events. `original_start` and `original_end` are the times that the
+    page displays.
+    """
 
     client: int
     start: int
@@ -34,7 +40,7 @@ class PageOperation(msgspec.Struct, frozen=True):
 
 
 class PageAnnotation(msgspec.Struct, frozen=True):
-    """A note on the page, from one place to another; `more` are its other fields, as the page names them."""
+    """An annotation that spans two positions on the page. `fields` has its other fields, under Porcupine's names."""
 
     start: int
     end: int
@@ -42,94 +48,120 @@ class PageAnnotation(msgspec.Struct, frozen=True):
 
 
 class PagePartition(msgspec.Struct, frozen=True):
-    """One object: its operations, and orders of some of them, longest first, as steps of `Index` and `StateDescription`."""
+    """The operations on one object, and their partial linearizations, longest first.
+
+    Each step of a partial linearization has the fields `Index` and `StateDescription`.
+    """
 
     operations: Sequence[PageOperation]
     partials: Sequence[Sequence[dict[str, Any]]] = ()
 
 
-def build_visualization(partitions: Sequence[PagePartition], marks: Sequence[PageAnnotation] = ()) -> dict[str, Any]:
-    """The content of the file. The page draws places by their rank, a hundred apart, so that all notes find room."""
-    spans: list[PageOperation | PageAnnotation] = [
-        *marks,
-        *(each for partition in partitions for each in partition.operations),
-    ]
-    places = {place for each in spans for place in (each.start, each.end)}
-    ranks = {place: 100 * rank for rank, place in enumerate(sorted(places))}
+def build_visualization(
+    partitions: Sequence[PagePartition], annotations: Sequence[PageAnnotation] = ()
+) -> dict[str, Any]:
+    """Returns the JSON data of a page. Positions are replaced by their rank, so that events are evenly spaced."""
+    spans: list[PageOperation | PageAnnotation] = list(annotations)
+    for partition in partitions:
+        spans += partition.operations
+    positions = sorted({span.start for span in spans} | {span.end for span in spans})
+    page_positions = {position: _POSITION_SPACING * rank for rank, position in enumerate(positions)}
     return {
-        "Partitions": [
-            {
-                "History": [
-                    {
-                        "ClientId": each.client,
-                        "Start": ranks[each.start],
-                        "OriginalStart": str(each.original_start),
-                        "End": ranks[each.end],
-                        "OriginalEnd": str(each.original_end),
-                        "Description": each.description,
-                        "Metadata": each.metadata,
-                    }
-                    for each in partition.operations
-                ],
-                "PartialLinearizations": [list(partial) for partial in partition.partials],
-                "Largest": _largest(partition.partials),
-            }
-            for partition in partitions
+        "Partitions": [_partition_to_json(partition, page_positions) for partition in partitions],
+        "Annotations": [
+            {"Start": page_positions[annotation.start], "End": page_positions[annotation.end], **annotation.fields}
+            for annotation in annotations
         ],
-        "Annotations": [{"Start": ranks[mark.start], "End": ranks[mark.end], **mark.fields} for mark in marks],
     }
 
 
-def _largest(partials: Sequence[Sequence[dict[str, Any]]]) -> dict[str, int]:
-    """By operation: the first, so the longest, of the orders that hold it."""
-    found: dict[int, int] = {}
+def _partition_to_json(partition: PagePartition, page_positions: dict[int, int]) -> dict[str, Any]:
+    return {
+        "History": [
+            {
+                "ClientId": operation.client,
+                "Start": page_positions[operation.start],
+                "OriginalStart": str(operation.original_start),
+                "End": page_positions[operation.end],
+                "OriginalEnd": str(operation.original_end),
+                "Description": operation.description,
+                "Metadata": operation.metadata,
+            }
+            for operation in partition.operations
+        ],
+        "PartialLinearizations": [list(partial) for partial in partition.partials],
+        "Largest": _find_longest_partials(partition.partials),
+    }
+
+
+def _find_longest_partials(partials: Sequence[Sequence[dict[str, Any]]]) -> dict[str, int]:
+    """Maps each operation's index to the first, and therefore longest, partial linearization that contains it."""
+    longest: dict[int, int] = {}
     for number, partial in enumerate(partials):
         for step in partial:
-            found.setdefault(step["Index"], number)
-    return {str(index): found[index] for index in sorted(found)}
+            longest.setdefault(step["Index"], number)
+    return {str(index): longest[index] for index in sorted(longest)}
 
 
 def write(history: History, file: BinaryIO) -> list[str]:
-    """Writes a history as a page to look at; what its descriptions leave out stands in each operation's metadata, as JSON.
+    """Writes the JSON data of a page. Raises `HistoryError` if the format cannot represent the history.
 
-    Operations that failed are shown, too; only a reader of the metadata knows that they did nothing. Raises `HistoryError`.
+    Each operation is also stored in full in its metadata, as JSON, so no information is lost. Failed operations appear
+    on the page too; only a program that reads the metadata can tell that they had no effect.
     """
-    groups: dict[Any, list[PageOperation]] = {}
+    operations_by_key: dict[Any, list[PageOperation]] = {}
     for op in history:
-        groups.setdefault(op.key, []).append(_shown(op))
-    content = build_visualization([PagePartition(operations) for operations in groups.values()])
+        operations_by_key.setdefault(op.key, []).append(_to_page_operation(op))
+    content = build_visualization([PagePartition(operations) for operations in operations_by_key.values()])
     file.write(msgspec.json.encode(content) + b"\n")
     return []
 
 
-def _shown(op: Op) -> PageOperation:
+def _to_page_operation(op: Op) -> PageOperation:
     if not isinstance(op.process, int):
         raise HistoryError(f"porcupine numbers its clients: it can't hold the process {op.process!r}", op.line)
-    facts = msgspec.structs.asdict(op)
-    facts["key"] = thaw(op.key)
-    facts = {name: fact for name, fact in facts.items() if name != "line" and fact is not None}
-    require_json(facts, op.line)
-    given = ", ".join(json.dumps(part) for part in (facts.get("key"), op.value) if part is not None)
-    answer = {OK: "" if op.result is None else f" -> {json.dumps(op.result)}", FAIL: " failed", INFO: " -> unknown"}[
-        op.type
-    ]
+    metadata = msgspec.structs.asdict(op)
+    metadata["key"] = thaw(op.key)
+    metadata = {name: value for name, value in metadata.items() if name != "line" and value is not None}
+    require_json(metadata, op.line)
+    if op.returned is None:
+        end = original_end = NEVER
+    else:
+        end = op.returned
+        original_end = _time_or_position(op.return_time, op.returned)
     return PageOperation(
         client=op.process,
         start=op.invoked,
-        end=NEVER if op.returned is None else op.returned,
-        original_start=op.invoked if op.invoke_time is None else op.invoke_time,
-        original_end=NEVER if op.returned is None else op.returned if op.return_time is None else op.return_time,
-        description=f"{op.f}({given}){answer}",
-        metadata=msgspec.json.encode(facts).decode(),
+        end=end,
+        original_start=_time_or_position(op.invoke_time, op.invoked),
+        original_end=original_end,
+        description=_describe_operation(op),
+        metadata=msgspec.json.encode(metadata).decode(),
     )
 
 
-PAGE = re.compile(r"\s*<!doctype html>.*<title>Porcupine</title>", re.DOTALL | re.IGNORECASE)
-_DATA = re.compile(rb"^\s*const data = (\{.*\})\s*$", re.MULTILINE)
-_DESCRIPTION = re.compile(r"(?P<f>\w+)\((?P<given>.*?)\)(?:\s*->\s*(?P<result>.*))?")
-_ONE = re.compile(r"""\s*('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|[^,\s'"][^,]*?)\s*(?:,|$)""")
+def _time_or_position(time: int | None, position: int) -> int:
+    if time is None:
+        return position
+    return time
 
 
+def _describe_operation(op: Op) -> str:
+    arguments = ", ".join(json.dumps(argument) for argument in (thaw(op.key), op.value) if argument is not None)
+    call = f"{op.f}({arguments})"
+    if op.type == FAIL:
+        return f"{call} failed"
+    if op.type == INFO:
+        return f"{call} -> unknown"
+    if op.result is None:
+        return call
+    return f"{call} -> {json.dumps(op.result)}"
+
+
+HTML_PAGE_START = re.compile(r"\s*<!doctype html>.*<title>Porcupine</title>", re.DOTALL | re.IGNORECASE)
+_EMBEDDED_DATA = re.compile(rb"^\s*const data = (\{.*\})\s*$", re.MULTILINE)
+_DESCRIPTION = re.compile(r"(?P<f>\w+)\((?P<arguments>.*?)\)(?:\s*->\s*(?P<result>.*))?")
+_LITERAL = re.compile(r"""\s*('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|[^,\s'"][^,]*?)\s*(?:,|$)""")
 _REVISION = re.compile(r", rev: (\d+)$")
 """etcd's tests add the revision to each response."""
 _VERSIONED_OUTCOMES = {"OK": OK, "ErrVersion": FAIL, "ErrNoKey": FAIL, "ErrMaybe": INFO}
@@ -137,99 +169,132 @@ _VERSIONED_OUTCOMES = {"OK": OK, "ErrVersion": FAIL, "ErrNoKey": FAIL, "ErrMaybe
 
 
 def load(source: Source) -> History:
-    """Reads a page's operations from our own metadata, or from descriptions such as `put('x') -> ok`.
+    """Reads an HTML page or its JSON data. Raises `HistoryError`.
 
-    Partitions are keys if there are several. Intervals are closed, as Porcupine's are. Raises `HistoryError`.
+    Operations are restored from the metadata if Splitbrain wrote the file, and otherwise parsed from descriptions such
+    as `put('x') -> ok`. If there are several partitions, each becomes a key. Intervals are closed, as in Porcupine.
     """
     data = b"".join(source.blocks())
-    page = _DATA.search(data)
+    if embedded_data := _EMBEDDED_DATA.search(data):
+        data = embedded_data[1]
     try:
-        content = msgspec.json.decode(page[1] if page else data)
-        partitions = content["Partitions"]
-        rows = [(key, row) for key, partition in enumerate(partitions) for row in partition["History"]]
+        content = msgspec.json.decode(data)
+        rows = _list_rows(content["Partitions"])
         spans = [(int(row["Start"]), int(row["End"])) for _, row in rows]
-        operations = [_operation(key if len(partitions) > 1 else None, row) for key, row in within_budget(rows)]
-        annotations = len(content.get("Annotations") or ())
+        operations = []
+        all_from_metadata = True
+        for key, row in within_budget(rows):
+            op = _restore_from_metadata(row)
+            if op is None:
+                all_from_metadata = False
+                op = _parse_row(row, key)
+            operations.append(op)
+        annotation_count = len(content.get("Annotations") or ())
     except HistoryError:
         raise
     except (ValueError, LookupError, TypeError) as error:
         expected = '{"Partitions": [{"History": [...]}]}'
         raise HistoryError(f"not a page of Porcupine: expected {expected} ({type(error).__name__}: {error})") from None
-    if all(is_complete for _, is_complete in operations):
-        history = History(op for op, _ in operations)
+    if all_from_metadata:  # The metadata includes each operation's position.
+        history = History(operations)
     else:
-        history = _ordered([op for op, _ in operations], spans)
-    if annotations:
-        history.ignored.append(Ignored(IgnoredKind.EVENT, "annotations of the page", annotations))
+        history = _order_by_page_position(operations, spans)
+    if annotation_count:
+        history.ignored.append(Ignored(IgnoredKind.EVENT, "annotations of the page", annotation_count))
     return history
 
 
-def _ordered(operations: list[Op], spans: Sequence[tuple[int, int]]) -> History:
-    """Orders the operations as the page draws them."""
-    pairs = list(zip(operations, spans, strict=True))
-    if all(start == 100 * (op.invoke_time or 0) for op, (start, _) in pairs):  # The times only count the events.
+def _list_rows(partitions: Sequence[dict[str, Any]]) -> list[tuple[int | None, dict[str, Any]]]:
+    """Returns the rows of all partitions, each with its key: the partition's index, or None if there is only one."""
+    rows: list[tuple[int | None, dict[str, Any]]] = []
+    for index, partition in enumerate(partitions):
+        key = None
+        if len(partitions) > 1:
+            key = index
+        rows += [(key, row) for row in partition["History"]]
+    return rows
+
+
+def _order_by_page_position(operations: list[Op], spans: Sequence[tuple[int, int]]) -> History:
+    intervals: list[tuple[int, int | None]] = []
+    times_are_counters = True  # Some tests number their events instead of recording times.
+    for op, (start, end) in zip(operations, spans, strict=True):
+        if start != _POSITION_SPACING * (op.invoke_time or 0):
+            times_are_counters = False
+        if op.type == INFO:
+            intervals.append((start, None))
+        else:
+            intervals.append((start, end))
+    if times_are_counters:
         operations = [msgspec.structs.replace(op, invoke_time=None, return_time=None) for op in operations]
-    return History.placed(operations, [(start, None if op.type == INFO else end) for op, (start, end) in pairs])
+    return History.placed(operations, intervals)
 
 
-def _operation(key: int | None, row: dict[str, Any]) -> tuple[Op, bool]:
-    """Returns the operation of a row, and whether it comes from our own metadata, which includes its position."""
+def _restore_from_metadata(row: dict[str, Any]) -> Op | None:
+    """Returns the operation that `write` stored in the row's metadata, or None if another program wrote the row."""
     try:
-        facts = msgspec.json.decode(row.get("Metadata") or "")
-        if isinstance(facts, dict) and {"f", "invoked", "process"} <= facts.keys():
-            return msgspec.convert({**facts, "key": freeze(facts.get("key"))}, Op), True
+        metadata = msgspec.json.decode(row.get("Metadata") or "")
+        if isinstance(metadata, dict) and {"f", "invoked", "process"} <= metadata.keys():
+            return msgspec.convert({**metadata, "key": freeze(metadata.get("key"))}, Op)
     except msgspec.MsgspecError:
-        pass  # metadata of another writer
-    op = _described(row["Description"].strip(), key)
-    kind = INFO if int(row["OriginalEnd"]) >= NEVER else op.type
-    return msgspec.structs.replace(
-        op,
-        process=int(row["ClientId"]),
-        type=kind,
-        result=op.result if kind == OK else None,
-        invoke_time=int(row["OriginalStart"]),
-        return_time=None if kind == INFO else int(row["OriginalEnd"]),
-        fields={"Metadata": row["Metadata"]} if row.get("Metadata") else None,
-    ), False
+        return None
+    return None
 
 
-def _described(description: str, key: int | None) -> Op:
+def _parse_row(row: dict[str, Any], key: int | None) -> Op:
+    op = _parse_description(row["Description"].strip(), key)
+    end_time = int(row["OriginalEnd"])
+    op = msgspec.structs.replace(
+        op, process=int(row["ClientId"]), invoke_time=int(row["OriginalStart"]), return_time=end_time
+    )
+    if row.get("Metadata"):
+        op = msgspec.structs.replace(op, fields={"Metadata": row["Metadata"]})
+    if op.type == INFO or end_time >= NEVER:
+        op = msgspec.structs.replace(op, type=INFO, result=None, return_time=None)
+    return op
+
+
+def _parse_description(description: str, key: int | None) -> Op:
     """Parses a description into an operation that has no process and no times yet."""
     match = _DESCRIPTION.fullmatch(description)
     if match is None:
         raise HistoryError(f"expected a description such as put('x') -> ok, this is {description[:40]!r}")
-    f, arguments = match["f"], _literals(match["given"])
-    revision = _REVISION.search(match["result"] or "")
-    response = _REVISION.sub("", match["result"] or "ok")
-    has_key = (len(arguments) > 1 and f in {"put", "append"}) or (f == "get" and arguments)
-    values = arguments[1:] if has_key else arguments
-    op = Op(
-        process=0,
-        f=f,
-        key=freeze(arguments[0]) if has_key else key,
-        value=values[0] if len(values) == 1 else values or None,
-        invoked=0,
-        result_fields={"rev": int(revision[1])} if revision else None,
-    )
+    op = _parse_call(match["f"], _parse_literals(match["arguments"]), key)
+    response = match["result"] or "ok"
+    if revision := _REVISION.search(response):
+        op = msgspec.structs.replace(op, result_fields={"rev": int(revision[1])})
+        response = _REVISION.sub("", response)
     if response.startswith("(") and response.endswith(")"):
-        return _with_tuple_response(op, _literals(response[1:-1]), description)
+        return _with_tuple_response(op, _parse_literals(response[1:-1]), description)
     if response == "fail":
         return msgspec.structs.replace(op, type=FAIL)
     if response == "?" or response.startswith("err: ") or is_failure_word(response):
         return op
-    return msgspec.structs.replace(op, type=OK, result=None if response == "ok" else _literal(response))
+    if response == "ok":
+        return msgspec.structs.replace(op, type=OK)
+    return msgspec.structs.replace(op, type=OK, result=_parse_literal(response))
+
+
+def _parse_call(f: str, arguments: list[Any], key: Any) -> Op:
+    """Builds an indeterminate operation. The first argument of a key-value function replaces the partition's key."""
+    if (f in {"put", "append"} and len(arguments) > 1) or (f == "get" and arguments):
+        key = freeze(arguments[0])
+        arguments = arguments[1:]
+    if len(arguments) == 1:
+        value = arguments[0]
+    else:
+        value = arguments or None
+    return Op(process=0, f=f, key=key, value=value, invoked=0)
 
 
 def _with_tuple_response(op: Op, response: list[Any], description: str) -> Op:
     """Reads the response of a versioned key-value server. Raises `HistoryError` for any other tuple."""
     match op.f, op.value, response:
         case "put", [value, version], [str(status)] if status in _VERSIONED_OUTCOMES and str(version).isdecimal():
-            return msgspec.structs.replace(
-                op,
-                value={"value": value, "version": int(version)},
-                type=_VERSIONED_OUTCOMES[status],
-                error=None if status == "OK" else status,
-            )
+            op = msgspec.structs.replace(op, value={"value": value, "version": int(version)})
+            if status == "OK":
+                return msgspec.structs.replace(op, type=OK)
+            return msgspec.structs.replace(op, type=_VERSIONED_OUTCOMES[status], error=status)
         case "get", None, [value, version, "OK"] if str(version).isdecimal():
             return msgspec.structs.replace(op, type=OK, result={"value": value, "version": int(version)})
         case "get", None, [_, _, "ErrNoKey"]:
@@ -240,18 +305,18 @@ def _with_tuple_response(op: Op, response: list[Any], description: str) -> Op:
     )
 
 
-def _literals(text: str) -> list[Any]:
-    return [_literal(match[1]) for match in _ONE.finditer(text)]
+def _parse_literals(text: str) -> list[Any]:
+    return [_parse_literal(match[1]) for match in _LITERAL.finditer(text)]
 
 
-def _literal(text: str) -> Any:
-    """A value of a description: a quoted string, a number, or nothing at all."""
-    stripped = text.strip()
-    if stripped[:1] == stripped[-1:] == "'" and len(stripped) > 1:
-        return re.sub(r"\\(.)", r"\1", stripped[1:-1])
-    if stripped in {"nil", "null", "<nil>"}:
+def _parse_literal(text: str) -> Any:
+    """Parses a single-quoted string, nil, or a JSON value. Any other text is returned as a string."""
+    text = text.strip()
+    if len(text) > 1 and text[0] == text[-1] == "'":
+        return re.sub(r"\\(.)", r"\1", text[1:-1])
+    if text in {"nil", "null", "<nil>"}:
         return None
     try:
-        return json.loads(stripped)
+        return json.loads(text)
     except ValueError:
-        return stripped
+        return text

@@ -19,7 +19,7 @@ BLOCK_BYTES = 1 << 20
 HEAD_BYTES = 1 << 16
 GZIP_MAGIC = b"\x1f\x8b"
 _BYTE_ORDER_MARK = b"\xef\xbb\xbf"
-_WIDE = re.compile(
+_WIDE_ENCODING = re.compile(
     rb"(?P<utf_32>\xff\xfe\0\0|\0\0\xfe\xff)|(?P<utf_16>\xff\xfe|\xfe\xff)"
     rb"|(?P<utf_16_le>[\t-~]\0)|(?P<utf_16_be>\0[\t-~])"
 )
@@ -34,37 +34,41 @@ class Source:
 
         UTF-16 and UTF-32, as PowerShell and Excel write them, are converted to UTF-8, which all readers expect.
         """
-        self.name = "" if isinstance(data, bytes) else str(data)
-        if not isinstance(data, bytes) and not Path(data).is_file():
-            data = _read_pipe(Path(data))
+        self.name = ""
+        if not isinstance(data, bytes):
+            self.name = str(data)
+            if not Path(data).is_file():
+                data = _read_pipe(Path(data))
         self._data = data
-        self._is_gzip = False
-        self._is_gzip = self._first_bytes(len(GZIP_MAGIC)) == GZIP_MAGIC
-        wide = _WIDE.match(self._first_bytes(4))
-        if wide is not None and wide.lastgroup is not None:
+        self._is_gzip = False  # The magic number must be read without decompression.
+        self._is_gzip = self._read_prefix(len(GZIP_MAGIC)) == GZIP_MAGIC
+        encoding_match = _WIDE_ENCODING.match(self._read_prefix(4))
+        if encoding_match is not None and encoding_match.lastgroup is not None:
+            encoding = encoding_match.lastgroup
             try:
-                self._data = self.read_bytes().decode(wide.lastgroup).encode()
+                self._data = self.read_bytes().decode(encoding).encode()
             except UnicodeDecodeError as error:
-                name = wide.lastgroup.replace("_", "-").upper()
+                name = encoding.replace("_", "-").upper()
                 raise HistoryError(f"not text: it begins as {name}, but byte {error.start} does not fit") from None
             self._is_gzip = False
 
     def head(self) -> bytes:
         """Returns enough of the first bytes to recognize the format."""
-        return self._first_bytes(HEAD_BYTES).removeprefix(_BYTE_ORDER_MARK)
+        return self._read_prefix(HEAD_BYTES).removeprefix(_BYTE_ORDER_MARK)
 
     def fits_in_head(self) -> bool:
-        return len(self._first_bytes(HEAD_BYTES + 1)) <= HEAD_BYTES
+        return len(self._read_prefix(HEAD_BYTES + 1)) <= HEAD_BYTES
 
     def read_bytes(self) -> bytes:
         """Returns all bytes of a binary format."""
-        return _concatenate(self._chunks())
+        return _concatenate(self._read_chunks())
 
     def blocks(self) -> Iterator[bytes]:
-        """Yields blocks of whole lines, without a byte order mark. The last line may lack its end."""
+        """Yields blocks of whole lines, without a byte order mark. The last line may lack its newline."""
         pending: list[bytes] = []
-        for number, raw_chunk in enumerate(self._text_chunks()):
-            chunk = raw_chunk if number else raw_chunk.removeprefix(_BYTE_ORDER_MARK)
+        for number, chunk in enumerate(self._read_text_chunks()):
+            if number == 0:
+                chunk = chunk.removeprefix(_BYTE_ORDER_MARK)
             end = chunk.rfind(b"\n") + 1
             if end:
                 yield b"".join([*pending, chunk[:end]])
@@ -74,8 +78,11 @@ class Source:
             yield rest
 
     def text(self, *, allow_torn_tail: bool = False) -> str:
-        """Returns all bytes as text; a torn tail may end inside a character. Raises `HistoryError` for other data."""
-        data = _concatenate(self._text_chunks())
+        """Returns all bytes as text. Raises `HistoryError` if they are not text.
+
+        With `allow_torn_tail`, an incomplete character at the end is dropped.
+        """
+        data = _concatenate(self._read_text_chunks())
         try:
             text = data.decode("utf-8-sig")
         except UnicodeDecodeError as error:
@@ -94,34 +101,48 @@ class Source:
 
     @contextmanager
     def _open(self) -> Iterator[io.BufferedIOBase]:
-        with io.BytesIO(self._data) if isinstance(self._data, bytes) else open(self._data, "rb") as file:
+        with self._open_raw() as file:
             try:
-                yield gzip.GzipFile(fileobj=file) if self._is_gzip else file
+                if self._is_gzip:
+                    yield gzip.GzipFile(fileobj=file)
+                else:
+                    yield file
             except (EOFError, zlib.error, gzip.BadGzipFile) as error:
                 raise HistoryError(
                     f"the gzip data is truncated or damaged ({error}): zcat unpacks the part that is intact"
                 ) from None
 
-    def _first_bytes(self, count: int) -> bytes:
+    def _open_raw(self) -> io.BytesIO | io.BufferedReader:
+        if isinstance(self._data, bytes):
+            return io.BytesIO(self._data)
+        return open(self._data, "rb")
+
+    def _read_prefix(self, count: int) -> bytes:
         with self._open() as file:
             return file.read(count)
 
-    def _chunks(self) -> Iterator[bytes]:
+    def _read_chunks(self) -> Iterator[bytes]:
         with self._open() as file:
             while chunk := file.read(BLOCK_BYTES):
                 if len(chunk) == BLOCK_BYTES:
                     limits.check_budget()
                 yield chunk
 
-    def _text_chunks(self) -> Iterator[bytes]:
+    def _read_text_chunks(self) -> Iterator[bytes]:
         """Yields the chunks, and raises `HistoryError` as soon as a line exceeds the limit."""
         line_bytes = 0
-        for number, chunk in enumerate(self._chunks()):
-            line_end = b"\n" if b"\n" in chunk else b"\r"
+        for number, chunk in enumerate(self._read_chunks()):
+            line_end = b"\n"
+            if line_end not in chunk:
+                line_end = b"\r"
             first_end = chunk.find(line_end)
-            line_bytes += len(chunk) if first_end < 0 else first_end
+            if first_end < 0:
+                line_bytes += len(chunk)
+            else:
+                line_bytes += first_end
             if line_bytes > limits.MAX_LINE_BYTES:
-                raise limits.long_line_error(1 + sum(before.count(b"\n") for before in islice(self._chunks(), number)))
+                earlier_lines = sum(earlier_chunk.count(b"\n") for earlier_chunk in islice(self._read_chunks(), number))
+                raise limits.long_line_error(earlier_lines + 1)
             if first_end >= 0:
                 line_bytes = len(chunk) - chunk.rfind(line_end) - 1
             yield chunk
@@ -134,7 +155,7 @@ def _concatenate(chunks: Iterator[bytes]) -> bytes:
 
 
 def _read_pipe(path: Path) -> bytes:
-    """Reads a file that can be read only once. Waiting for its writer uses up memory of the budget, but no seconds."""
+    """Buffers a file that can be read only once. This counts against the memory budget, but not the time budget."""
     buffer = io.BytesIO()
     CLOCK.pause()
     try:

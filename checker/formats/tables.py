@@ -1,91 +1,94 @@
-"""Histories as tables: pandas data frames and Parquet files, one row an operation.
+"""Converts histories to and from pandas data frames.
 
-pandas and pyarrow are loaded when a table is made or read: a checker that only checks would wait for them twice as long.
+pandas is imported on first use, because importing it and pyarrow would double the checker's startup time.
 """
 
 from __future__ import annotations
 
-import importlib
-import io
 import json
 from collections.abc import Collection, Iterator
-from typing import Any, BinaryIO
+from typing import Any
 
 import msgspec
 import numpy as np
 
-from ..columns import EXTRA_FIELDS, NAMED_PROCESS_BASE, NEVER, OPTIONAL_FIELDS, UNKNOWN, Columns
+from ..columns import EXTRA_FIELDS, NEVER, OPTIONAL_FIELDS
 from ..history import EVENT_FIELDS, INFO, OK, TYPES, History, HistoryError, Op, split_result
-from ..ignored import Ignored, IgnoredKind
-from ..values import ValueTable, freeze, thaw
-from .edn import read_forms, to_edn
+from ..values import freeze, thaw
 from .http_fields import apply_http_statuses
-from .limits import require_memory, within_budget
-from .source import Source
+from .limits import within_budget
 from .tabular.cells import normalize_cell
-from .tabular.rows import TableRow, is_header, read_table
+from .tabular.column_names import is_header
+from .tabular.rows import TableRow, read_table
 from .tabular.timestamps import means_never
 
-MAGIC = b"PAR1"
-_VALUES = ("key", "value", "result", "error")
-_NUMBERS = ("invoked", "returned", "invoke_index", "return_index", "invoke_time", "return_time")
-_COLUMNS = ("process", "f", *_VALUES, "type", *_NUMBERS, *OPTIONAL_FIELDS)
-_TYPES = TYPES[1:]
-_EVENT = frozenset({"i", "t", "type", "process", "f", "key", "value"})
-"""The columns by which a table of events is told: a run's history.parquet, one row an event."""
-_MARK = b"splitbrain"
-_CELL_BYTES = 8
+VALUE_COLUMNS = ("key", "value", "result", "error")
+INTEGER_COLUMNS = ("invoked", "returned", "invoke_index", "return_index", "invoke_time", "return_time")
+ALL_COLUMNS = ("process", "f", *VALUE_COLUMNS, "type", *INTEGER_COLUMNS, *OPTIONAL_FIELDS)
+OUTCOMES = TYPES[1:]
+"""The event types without `invoke`, in the order of their codes in `Columns.type`."""
+_EVENT_TABLE_COLUMNS = frozenset({"i", "t", "type", "process", "f", "key", "value"})
+"""These columns identify a table with one row per event, such as the `history.parquet` of a run."""
 
 
 def to_frame(history: History) -> Any:
-    """The history as a pandas `DataFrame`, in the order of invocations.
+    """Returns the history as a pandas `DataFrame` with one row per operation, in invocation order.
 
-    Columns: process, f, key, value, result, error, type (ok, fail, info), invoked and returned (places in the order of
-    events), invoke_index, return_index, invoke_time, return_time (nanoseconds), node, op, workload, and fields and
-    result_fields if any operation has extra fields. What is not known is None
-    in columns of objects and missing (`pandas.NA`) in columns of numbers.
+    The columns are process, f, key, value, result, error, type (ok, fail or info), invoked and returned (positions in
+    the event order), invoke_index, return_index, invoke_time, return_time (nanoseconds), node, op and workload. The
+    columns fields and result_fields are present only if an operation has extra fields. Unknown values are None in
+    object columns and `pandas.NA` in integer columns.
     """
-    pandas = importlib.import_module("pandas")
-    operations = [
-        {**msgspec.structs.asdict(op), "key": thaw(op.key), "workload": op.workload or None} for op in history
-    ]
-    table = {name: pandas.Series([op[name] for op in operations], dtype=object) for name in _COLUMNS}
+    import pandas as pd
+
+    rows = [{**msgspec.structs.asdict(op), "key": thaw(op.key), "workload": op.workload or None} for op in history]
+    table = {name: pd.Series([row[name] for row in rows], dtype=object) for name in ALL_COLUMNS}
     for name in EXTRA_FIELDS:
         if table[name].isna().all():
             del table[name]
-    for name in ("process", *_NUMBERS):
+    for name in ("process", *INTEGER_COLUMNS):
         if all(value is None or (type(value) is int and abs(value) < NEVER) for value in table[name]):
             table[name] = table[name].astype("Int64")
-    return pandas.DataFrame(table)
+    return pd.DataFrame(table)
 
 
 def from_frame(frame: Any) -> History:
-    """The history that a data frame holds, one row an operation, in any order; or one row an event, as a run's history.parquet.
+    """Reads a history from a data frame. Raises `HistoryError`, with the row number (from 1) as the line.
 
-    Needs `process`, `f` and `type`, and the order of events: `invoked` and `returned` as places of which no two are equal, or
-    `invoke_time` and `return_time` as closed intervals. All other columns of `to_frame` may be missing. An operation without a
-    return is unknown (info). Other tables are read by the names that people give their columns (`rows`). Raises
-    `HistoryError`, with the number of the row as its line (from 1).
+    Three layouts are accepted:
+
+    - One row per operation, in any order, with the columns of `to_frame`. `process`, `f` and `type` are required, and
+      so is one way to order the events: `invoked` and `returned` as distinct positions, or `invoke_time` and
+      `return_time` as closed intervals. An operation without a return is indeterminate (`info`).
+    - One row per event, as in the `history.parquet` of a run.
+    - Any other table whose column names `tabular.column_names` recognizes.
     """
     names = set(map(str, frame.columns))
-    if names >= _EVENT:
-        return _of_events(frame)
+    if names >= _EVENT_TABLE_COLUMNS:
+        return History.paired((line, _row_to_event(row, line)) for line, row in _iter_rows(frame))
     if not {"invoked", "invoke_time"} & names and is_header(frame.columns):
-        rows = [TableRow(line, list(row.values())) for line, row in _rows(frame)]
-        return apply_http_statuses(read_table([TableRow(0, list(frame.columns)), *rows], 0))
-    places = "invoked" in names
-    needed = {"process", "f", "type"} | ({"invoked", "returned"} if places else {"invoke_time", "return_time"})
-    if not needed <= names:
+        header = TableRow(0, list(frame.columns))
+        rows = [TableRow(line, list(row.values())) for line, row in _iter_rows(frame)]
+        return apply_http_statuses(read_table([header, *rows], 0))
+
+    has_positions = "invoked" in names
+    if has_positions:
+        required = {"process", "f", "type", "invoked", "returned"}
+    else:
+        required = {"process", "f", "type", "invoke_time", "return_time"}
+    if missing := required - names:
         raise HistoryError(
-            f"a table of a history needs the columns process, f, type, and invoked and returned, or invoke_time and "
-            f"return_time; it lacks {', '.join(sorted(needed - names))}"
+            "a table of a history needs the columns process, f, type, and invoked and returned, or invoke_time and "
+            f"return_time; it lacks {', '.join(sorted(missing))}"
         )
-    operations = [_operation(row, line) for line, row in _rows(frame)]
-    return History(operations) if places else History.from_intervals(operations)
+    operations = [_row_to_operation(row, line) for line, row in _iter_rows(frame)]
+    if has_positions:
+        return History(operations)
+    return History.from_intervals(operations)
 
 
-def _rows(frame: Any) -> Iterator[tuple[int, dict[Any, Any]]]:
-    """The rows with their numbers, from 1; what is missing is None."""
+def _iter_rows(frame: Any) -> Iterator[tuple[int, dict[Any, Any]]]:
+    """Yields each row with its number, starting at 1. Missing values become None."""
     cells = frame.astype(object)
     cells = cells.where(cells.notna(), None)
     names = list(frame.columns)
@@ -93,15 +96,11 @@ def _rows(frame: Any) -> Iterator[tuple[int, dict[Any, Any]]]:
         yield number, dict(zip(names, row, strict=True))
 
 
-def _of_events(frame: Any) -> History:
-    """The history in a table of events, in their order: values and errors are JSON, and what was no text among the keys as well.
+def _row_to_event(row: dict[str, Any], line: int) -> dict[str, Any]:
+    """Converts a row of an event table, in which values, errors and non-string keys are stored as JSON.
 
-    A key stays the text that it is written as: 7 and "7" are one, which no run has side by side.
+    Keys are not decoded, so 7 and "7" become the same key. No run uses both.
     """
-    return History.paired((line, _event(row, line)) for line, row in _rows(frame))
-
-
-def _event(row: dict[str, Any], line: int) -> dict[str, Any]:
     event = {name: cell for name, cell in row.items() if name in EVENT_FIELDS and cell is not None}
     event = {name: cell for name, cell in event.items() if cell != "" or name in {"f", "key"}}
     event |= _extra_cells(row, EVENT_FIELDS)
@@ -118,153 +117,34 @@ def _event(row: dict[str, Any], line: int) -> dict[str, Any]:
 
 
 def _extra_cells(row: dict[Any, Any], known: Collection[str]) -> dict[str, Any]:
-    """Returns the filled cells of the other columns. Cells that are neither numbers nor text become text."""
-    return {
-        str(name): cell if isinstance(cell, str | int | float) else str(cell)
-        for name, cell in row.items()
-        if name not in known and normalize_cell(cell)
-    }
+    """Returns the non-empty cells outside the `known` columns. Cells that are neither numbers nor text become text."""
+    extra = {}
+    for name, cell in row.items():
+        if name not in known and normalize_cell(cell):
+            if not isinstance(cell, str | int | float):
+                cell = str(cell)
+            extra[str(name)] = cell
+    return extra
 
 
-def _operation(row: dict[str, Any], line: int) -> Op:
-    facts = {name: value for name, value in row.items() if value is not None and name in _COLUMNS}
-    if extra := _extra_cells(row, _COLUMNS):
-        facts["fields"] = {**facts.get("fields", {}), **extra}
-    if facts.get("type") == OK and means_never(facts.get("return_time")):
-        facts["type"] = INFO
-        del facts["return_time"]
-        facts["result"], facts["result_fields"] = split_result(INFO, facts.get("value"), facts.get("result"))
-    for name in ("process", *_NUMBERS):
-        value = facts.get(name)
+def _row_to_operation(row: dict[str, Any], line: int) -> Op:
+    fields = {name: value for name, value in row.items() if value is not None and name in ALL_COLUMNS}
+    if extra := _extra_cells(row, ALL_COLUMNS):
+        fields["fields"] = {**fields.get("fields", {}), **extra}
+    if fields.get("type") == OK and means_never(fields.get("return_time")):
+        fields["type"] = INFO
+        del fields["return_time"]
+        fields["result"], fields["result_fields"] = split_result(INFO, fields.get("value"), fields.get("result"))
+    for name in ("process", *INTEGER_COLUMNS):
+        value = fields.get(name)
         if isinstance(value, np.integer) or (isinstance(value, float) and value.is_integer()):
-            facts[name] = int(value)  # a column of numbers with gaps is one of floats in pandas
-    if facts.get("type") not in _TYPES or not isinstance(facts.get("f"), str) or "process" not in facts:
-        raise HistoryError(f"expected a process, a function and a type ({', '.join(_TYPES)}), this is {row}", line)
-    if facts["type"] == INFO:
-        facts.pop("returned", None)
-    elif not ({"returned"} <= facts.keys() or {"return_time"} <= facts.keys()):
-        raise HistoryError(f"an operation that ended as {facts['type']} needs a time of its return", line)
-    facts["key"] = freeze(facts.get("key"))
-    return Op(**{"invoked": 0, **facts})
-
-
-def write(history: History, file: BinaryIO) -> list[str]:
-    """Writes a Parquet file; keys, values, results and errors are EDN texts, so that 6 and "6" stay apart.
-
-    Raises `HistoryError` for numbers beyond 64 bits and times with fractions.
-    """
-    arrow, parquet = importlib.import_module("pyarrow"), importlib.import_module("pyarrow.parquet")
-    columns = history.columns
-    if history.kept:
-        op = next(iter(history.kept.values()))
-        raise HistoryError(
-            f"parquet holds whole numbers of 64 bits: {op.f} of process {op.process!r} has others", op.line
-        )
-    texts = arrow.array(
-        [None, *(to_edn(columns.values[code]) for code in range(1, len(columns.values)))], arrow.string()
-    )
-    table: dict[str, Any] = {
-        "process": _processes(arrow, columns),
-        "f": _coded(arrow, columns.f, arrow.array(columns.names, arrow.string())),
-    }
-    for name in (*_VALUES, *OPTIONAL_FIELDS):
-        codes = getattr(columns, name)
-        if codes is not None:
-            table[name] = _coded(arrow, codes, texts)
-    table["type"] = _coded(arrow, columns.type, arrow.array(list(_TYPES)))
-    for name in _NUMBERS:
-        numbers = getattr(columns, name)
-        table[name] = arrow.array(numbers, mask=numbers == (NEVER if name == "returned" else UNKNOWN))
-    whole = arrow.table(table)
-    parquet.write_table(whole.replace_schema_metadata({_MARK: b"operations, values as EDN"}), file)
-    return []
-
-
-def _processes(arrow: Any, columns: Columns) -> Any:
-    """Numbers; texts as other values are where a process has a name."""
-    if bool(np.all(columns.process > NAMED_PROCESS_BASE)):
-        return columns.process
-    numbers, places = np.unique(columns.process, return_inverse=True)
-    texts = arrow.array([to_edn(columns.decode_process(number)) for number in numbers.tolist()], arrow.string())
-    return arrow.DictionaryArray.from_arrays(arrow.array(places.astype(np.int32)), texts)
-
-
-def _coded(arrow: Any, codes: Any, dictionary: Any) -> Any:
-    """A column of texts by number; those that the dictionary has as missing are missing."""
-    used, places = np.unique(codes, return_inverse=True)
-    texts = dictionary.take(arrow.array(used))
-    missing = texts.is_null().to_numpy(zero_copy_only=False)
-    shifted = np.cumsum(~missing) - 1  # a dictionary in Parquet can't hold what is missing, places can
-    indices = arrow.array(shifted[places].astype(np.int32), mask=missing[places])
-    return arrow.DictionaryArray.from_arrays(indices, texts.drop_null())
-
-
-def load(source: Source) -> History:
-    """The history in a Parquet file: one of ours, or a table as `from_frame` takes it. Raises `HistoryError`."""
-    arrow, parquet = importlib.import_module("pyarrow"), importlib.import_module("pyarrow.parquet")
-    try:
-        data = source.read_bytes()
-        metadata = parquet.read_metadata(io.BytesIO(data))
-        require_memory(metadata.num_rows * metadata.num_columns * _CELL_BYTES)
-        table = parquet.read_table(io.BytesIO(data))
-    except (arrow.ArrowException, OSError) as error:
-        raise HistoryError(f"not a Parquet file, or an incomplete one: {error}") from None
-    if _MARK in (table.schema.metadata or {}):
-        try:
-            columns = _columns(table)
-        except (ValueError, LookupError, AttributeError, arrow.ArrowException) as error:
-            raise HistoryError(f"a Parquet file of Splitbrain that was changed later: {error}") from None
-        if not (np.all(columns.invoked < columns.returned) and np.all(columns.invoked[:-1] <= columns.invoked[1:])):
-            raise HistoryError("a Parquet file of Splitbrain that was changed later: its operations are out of order")
-        history = History.of_columns(columns)
-        added = [name for name in table.column_names if name not in _COLUMNS]
-        history.ignored = [Ignored(IgnoredKind.FIELD, name, len(table) - table[name].null_count) for name in added]
-        return history
-    return from_frame(table.to_pandas())
-
-
-def _columns(table: Any) -> Columns:
-    """The columns of a table that `write` made."""
-    values = ValueTable()
-    processes = table["process"]
-    if hasattr(processes.type, "value_type"):
-        texts, places = _decoded(processes)
-        known = [_read(text) for text in texts[:-1]]
-        numbers = [each if isinstance(each, int) else NAMED_PROCESS_BASE - values.intern(each) for each in known]
-        processes = np.array(numbers, dtype=np.int64)[places]
-    else:
-        processes = processes.to_numpy()
-    arrays: dict[str, Any] = {
-        "process": processes,
-        "line": np.full(len(table), UNKNOWN, dtype=np.int64),
-    }
-    names, arrays["f"] = _decoded(table["f"])
-    kinds, types = _decoded(table["type"])
-    arrays["type"] = np.array([_TYPES.index(kind) for kind in kinds[:-1]], dtype=np.int8)[types]
-    for name in (*_VALUES, *OPTIONAL_FIELDS):
-        if name in table.column_names:
-            texts, places = _decoded(table[name])
-            codes = [values.intern(None if text is None else _read(text)) for text in texts]
-            arrays[name] = np.array(codes, dtype=np.int64)[places]
-    for name in _NUMBERS:
-        arrays[name] = table[name].fill_null(NEVER if name == "returned" else UNKNOWN).to_numpy()
-    return Columns(names=names[:-1], values=values, **arrays)
-
-
-def _decoded(column: Any) -> tuple[list[Any], Any]:
-    """The dictionary of a column, and the places in it."""
-    whole = (
-        column.combine_chunks().dictionary_encode()
-        if not hasattr(column.type, "value_type")
-        else column.unify_dictionaries().combine_chunks()
-    )
-    chunk = whole.chunk(0) if hasattr(whole, "chunk") and hasattr(whole, "num_chunks") else whole
-    texts = [*chunk.dictionary.to_pylist(), None]
-    return texts, chunk.indices.fill_null(len(texts) - 1).to_numpy(zero_copy_only=False).astype(np.int64)
-
-
-def _read(text: str) -> Any:
-    if text.isascii() and text.isdigit():
-        return int(text)
-    ((_, value),) = read_forms(f"[{text}\n]")
-    return value
+            fields[name] = int(value)  # pandas stores an integer column with missing values as floats.
+    if fields.get("type") not in OUTCOMES or not isinstance(fields.get("f"), str) or "process" not in fields:
+        raise HistoryError(f"expected a process, a function and a type ({', '.join(OUTCOMES)}), this is {row}", line)
+    if fields["type"] == INFO:
+        fields.pop("returned", None)
+    elif "returned" not in fields and "return_time" not in fields:
+        raise HistoryError(f"an operation that ended as {fields['type']} needs a time of its return", line)
+    fields["key"] = freeze(fields.get("key"))
+    fields.setdefault("invoked", 0)
+    return Op(**fields)

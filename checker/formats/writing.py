@@ -1,4 +1,4 @@
-"""What the writers of all formats share: the events of a history in their order, and what a format can't hold."""
+"""Helpers that all writers share: turning operations back into events, and reporting what a format loses."""
 
 from __future__ import annotations
 
@@ -16,129 +16,167 @@ from .fast_reader import has_key_value_pairs
 from .reading import is_transaction
 
 ECHOED_FUNCTIONS = frozenset({"write", "put", "cas", "append", "add", "insert", "enqueue", "push"})
-"""Updates whose answer repeats what was asked, in histories of Jepsen's kind: there a write answered with nil has written nil."""
+"""In Jepsen's histories, the completion of these updates repeats the argument.
+
+Jepsen's tools rely on this: they would conclude that a write which completes with nil has written nil.
+"""
 
 
 def iter_events(history: History, *, echo: bool = False) -> Iterator[dict[str, Any]]:
-    """The events of a history in their order, named as ours are; what is None is left out.
+    """Yields the events of a history in order, with Splitbrain's field names. Fields that are None are omitted.
 
-    With `echo` the updates that were answered with nothing are answered with their value (`ECHOED`).
-    Operations of which places are equal run at once, so invocations come first. Raises `HistoryError` for a history that no
-    reader would take back, such as one with two open operations of one process.
+    With `echo`, an update without a result completes with its argument (see `ECHOED_FUNCTIONS`). Events at the same
+    position are concurrent, so invocations come before completions. Raises `HistoryError` if the events could not be
+    read back, for example because a process has two pending operations.
     """
     if has_key_value_pairs(history.columns):
         raise HistoryError("every read has the value [key nil], so the file would be read as a history with keys")
-    rows, ends = _ordered(history.columns)
+    rows, is_completion = _sort_events(history.columns)
     operations = iter(history)
-    open_: dict[int, Op] = {}
+    pending: dict[int, Op] = {}
     latest_row: dict[int | str, int] = {}
-    for row, end in zip(rows.tolist(), ends.tolist(), strict=True):
-        if end:
-            if row in open_:
-                yield _completion(open_.pop(row), echo=echo)
+    for row, completes in zip(rows.tolist(), is_completion.tolist(), strict=True):
+        if completes:
+            if row in pending:
+                yield _completion_event(pending.pop(row), echo=echo)
             continue
         op = next(operations)
-        before = open_.pop(latest_row.get(op.process, -1), None)
-        if before is not None and before.type != INFO:
-            raise HistoryError(
-                f"process {op.process} invokes {op.f} while another of its operations is open: "
-                "such a history could not be read back",
-                op.line,
-            )
-        if before is not None:  # A process that continues has given up on its previous operation.
-            yield _completion(before, echo=echo)
+        previous = pending.pop(latest_row.get(op.process, -1), None)
+        if previous is not None:
+            if previous.type != INFO:
+                raise HistoryError(
+                    f"process {op.process} invokes {op.f} while another of its operations is open: "
+                    "such a history could not be read back",
+                    op.line,
+                )
+            # A process that continues has given up on its previous operation.
+            yield _completion_event(previous, echo=echo)
         latest_row[op.process] = row
-        open_[row] = op
-        yield _event(op, ends=False)
+        pending[row] = op
+        yield _invocation_event(op)
 
 
-def _completion(op: Op, *, echo: bool) -> dict[str, Any]:
-    if echo and op.result is None and op.type == OK and op.f in ECHOED_FUNCTIONS:
-        op = msgspec.structs.replace(op, result=op.value)
-    return _event(op, ends=True)
+def _sort_events(columns: Columns) -> tuple[Integers, npt.NDArray[np.bool_]]:
+    """Returns two arrays in event order: the row of each event's operation, and whether the event is a completion."""
+    completed_rows = np.flatnonzero(columns.returned < NEVER)
+    info_rows = _rows_with_info_event(columns)
+    rows = np.concatenate([np.arange(len(columns)), completed_rows, info_rows])
+    positions = np.concatenate(
+        [columns.invoked, columns.returned[completed_rows], _info_event_positions(columns, info_rows)]
+    )
+    is_completion = np.arange(len(rows)) >= len(columns)
+    order = np.lexsort((is_completion, positions))
+    return rows[order], is_completion[order]
 
 
-def _ordered(columns: Columns) -> tuple[Integers, npt.NDArray[np.bool_]]:
-    """The rows of the events in their order, and which of these are completions."""
-    answered = np.flatnonzero(columns.returned < NEVER)
-    told = (columns.return_index != UNKNOWN) | (columns.return_time != UNKNOWN) | (columns.error != NONE_CODE)
-    told |= columns.result != NONE_CODE
-    if columns.result_fields is not None:
-        told |= columns.result_fields != NONE_CODE
-    unanswered = np.flatnonzero((columns.type == INFO_CODE) & told)  # but a completion said so, in this order
-    unanswered = unanswered[np.lexsort((columns.return_time[unanswered], columns.return_index[unanswered]))]
-    rows = np.concatenate([np.arange(len(columns)), answered, unanswered])
-    places = np.concatenate([columns.invoked, columns.returned[answered], _gaps(columns, unanswered)])
-    ends = np.arange(len(rows)) >= len(columns)
-    order = np.lexsort((ends, places))
-    return rows[order], ends[order]
+def _rows_with_info_event(columns: Columns) -> Integers:
+    """Returns the rows of the indeterminate operations that had an `info` event, in the order of those events.
 
-
-def _gaps(columns: Columns, rows: Integers) -> Integers:
-    """A place for each completion that says "unknown": those that pairing events left free, as far as they go.
-
-    Nothing depends on these places but that they come after the invocation; in a history of events these are the old ones.
+    The event itself is not stored, but any data that only a completion can supply shows that there was one.
     """
-    taken = np.concatenate([columns.invoked, columns.returned[columns.returned < NEVER]])
-    last = int(taken.max(initial=-1)) + 1
-    free = np.setdiff1d(np.arange(min(last, 2 * len(taken) + len(rows))), taken)
-    if len(free) < len(rows):
-        free = np.concatenate([free, np.arange(last, last + len(rows) - len(free))])
-    places = free[: len(rows)]
-    return np.where(places > columns.invoked[rows], places, last + len(rows))
+    has_completion_data = (
+        (columns.return_index != UNKNOWN)
+        | (columns.return_time != UNKNOWN)
+        | (columns.error != NONE_CODE)
+        | (columns.result != NONE_CODE)
+    )
+    if columns.result_fields is not None:
+        has_completion_data |= columns.result_fields != NONE_CODE
+    rows = np.flatnonzero((columns.type == INFO_CODE) & has_completion_data)
+    return rows[np.lexsort((columns.return_time[rows], columns.return_index[rows]))]
 
 
-def _event(op: Op, *, ends: bool) -> dict[str, Any]:
-    """The completion of an operation, or its invocation."""
-    event = {
-        "i": op.return_index if ends else op.invoke_index,
-        "t": op.return_time if ends else op.invoke_time,
-        "type": op.type if ends else INVOKE,
+def _info_event_positions(columns: Columns, rows: Integers) -> Integers:
+    """Chooses a position for the `info` event of each row: first the unused positions, then new ones at the end.
+
+    The only requirement is that an `info` event comes after its invocation. If the history was built from events, the
+    unused positions are exactly the original positions of the `info` events.
+    """
+    used = np.concatenate([columns.invoked, columns.returned[columns.returned < NEVER]])
+    end = int(used.max(initial=-1)) + 1
+    unused = np.setdiff1d(np.arange(min(end, 2 * len(used) + len(rows))), used)
+    if len(unused) < len(rows):
+        unused = np.concatenate([unused, np.arange(end, end + len(rows) - len(unused))])
+    positions = unused[: len(rows)]
+    return np.where(positions > columns.invoked[rows], positions, end + len(rows))
+
+
+def _invocation_event(op: Op) -> dict[str, Any]:
+    event = _common_fields(op, op.invoke_index, op.invoke_time, INVOKE, op.value)
+    event |= as_event_fields(op.fields or {})
+    return {name: value for name, value in event.items() if value is not None}
+
+
+def _completion_event(op: Op, *, echo: bool) -> dict[str, Any]:
+    result = op.result
+    if result is None and (op.type != OK or (echo and op.f in ECHOED_FUNCTIONS)):
+        result = op.value
+    event = _common_fields(op, op.return_index, op.return_time, op.type, result)
+    event["error"] = op.error
+    event |= op.result_fields or {}
+    return {name: value for name, value in event.items() if value is not None}
+
+
+def _common_fields(op: Op, index: int | None, time: int | None, event_type: str, value: Any) -> dict[str, Any]:
+    """Returns the standard fields of an event, in the order in which they are written."""
+    return {
+        "i": index,
+        "t": time,
+        "type": event_type,
         "process": op.process,
         "node": op.node,
         "f": op.f,
         "key": thaw(op.key),
-        "value": op.result if ends and (op.type == OK or op.result is not None) else op.value,
+        "value": value,
         "op": op.op,
         "workload": op.workload or None,
-        "error": op.error if ends else None,
+        "error": None,
     }
-    event |= (op.result_fields or {}) if ends else as_event_fields(op.fields or {})
-    return {name: part for name, part in event.items() if part is not None}
 
 
-def describe_losses(history: History, name: str) -> list[str]:
-    """What a format that has only processes, functions, keys, values and types would lose, in sentences."""
+def describe_losses(history: History, format_name: str) -> list[str]:
+    """Returns the loss messages for a format that stores only processes, functions, keys, values and types."""
     columns = history.columns
-    optional = {"a node": columns.node, "an identifier": columns.op, "a workload": columns.workload}
-    optional |= {"the extra fields of an invocation": columns.fields}
-    optional |= {"the extra fields of a completion": columns.result_fields}
-    masks = {
+    affected_rows = {
         "the index of its events": (columns.invoke_index != UNKNOWN) | (columns.return_index != UNKNOWN),
         "times": (columns.invoke_time != UNKNOWN) | (columns.return_time != UNKNOWN),
         "an error": columns.error != NONE_CODE,
-        **{part: codes != NONE_CODE for part, codes in optional.items() if codes is not None},
     }
+    optional_columns = {
+        "a node": columns.node,
+        "an identifier": columns.op,
+        "a workload": columns.workload,
+        "the extra fields of an invocation": columns.fields,
+        "the extra fields of a completion": columns.result_fields,
+    }
+    for label, codes in optional_columns.items():
+        if codes is not None:
+            affected_rows[label] = codes != NONE_CODE
     return [
-        f"{name} does not hold {part}: {mask.sum():,} of {len(history):,} operations lose it"
-        for part, mask in masks.items()
+        f"{format_name} does not hold {label}: {mask.sum():,} of {len(history):,} operations lose it"
+        for label, mask in affected_rows.items()
         if mask.any()
     ]
 
 
-def without_failures(history: History, name: str) -> tuple[History, list[str]]:
-    """The history for a format that numbers its processes and has no failures, and what is lost."""
-    history, renamed = renumber_processes(history, name)
-    history, continued = _with_new_process_after_info(history, name)
-    warnings = [*describe_losses(history, name), *renamed, *continued]
-    failed = sum(op.type == FAIL for op in history)
-    if failed:
-        warnings.append(f"{name} can't hold failed operations: {failed:,} are left out, which changes nothing")
+def remove_failures(history: History, format_name: str) -> tuple[History, list[str]]:
+    """Adapts a history to a format that has numeric process IDs and no `fail` or `info` events.
+
+    Returns the adapted history and all loss messages.
+    """
+    history, renumbering_messages = renumber_processes(history, format_name)
+    history, info_messages = _start_new_process_after_info(history, format_name)
+    losses = [*describe_losses(history, format_name), *renumbering_messages, *info_messages]
+    failure_count = sum(op.type == FAIL for op in history)
+    if failure_count:
+        losses.append(
+            f"{format_name} can't hold failed operations: {failure_count:,} are left out, which changes nothing"
+        )
         history = History(op for op in history if op.type != FAIL)
-    return history, warnings
+    return history, losses
 
 
-def _with_new_process_after_info(history: History, name: str) -> tuple[History, list[str]]:
+def _start_new_process_after_info(history: History, format_name: str) -> tuple[History, list[str]]:
     """Renumbers the processes that continue after an `info`, for formats in which that operation never returns."""
     first_unused = next_number = int(history.columns.process.max(initial=0)) + 1
     numbers: dict[int | str, int | str] = {}
@@ -150,37 +188,40 @@ def _with_new_process_after_info(history: History, name: str) -> tuple[History, 
             next_number += 1
     if not any(int(op.process) >= first_unused for op in operations):
         return history, []
-    return History(operations), [f"{name} gives a process a new number after an operation with an unknown outcome"]
+    message = f"{format_name} gives a process a new number after an operation with an unknown outcome"
+    return History(operations), [message]
 
 
-def renumber_processes(history: History, name: str) -> tuple[History, list[str]]:
-    """The history for a format that numbers its processes: those with names, or numbers below zero, become others; and the sentence on it."""
+def renumber_processes(history: History, format_name: str) -> tuple[History, list[str]]:
+    """Renumbers all processes from 0 if any has a name or a negative number. Returns the history and a loss message."""
     if np.all(history.columns.process >= 0):
         return history, []
     numbers: dict[int | str, int] = {}
     for op in history:
         numbers.setdefault(op.process, len(numbers))
-    renamed = History(msgspec.structs.replace(op, process=numbers[op.process]) for op in history)
-    first = next(iter(numbers))
-    return renamed, [
-        f"{name} numbers its processes: they are numbered in the order in which they began, {first!r} as 0"
-    ]
+    renumbered = History(msgspec.structs.replace(op, process=numbers[op.process]) for op in history)
+    first_process = next(iter(numbers))
+    message = (
+        f"{format_name} numbers its processes: they are numbered in the order in which they began, "
+        f"{first_process!r} as 0"
+    )
+    return renumbered, [message]
 
 
 def can_write_keys_as_pairs(history: History) -> bool:
-    """Whether values written as [key value], Jepsen's way, would be read back as keys and values."""
+    """Checks whether the reader would recognize the keys if values were written as Jepsen's [key value] pairs."""
     columns = history.columns
-    asked = columns.value[columns.f == columns.function_code("read")]
-    return bool(len(asked) and np.all(columns.key != NONE_CODE) and np.all(asked == NONE_CODE))
+    read_arguments = columns.value[columns.f == columns.function_code("read")]
+    return bool(len(read_arguments) and np.all(columns.key != NONE_CODE) and np.all(read_arguments == NONE_CODE))
 
 
 def require_json(value: Any, line: int | None = None) -> None:
-    """Raises `HistoryError` for a value that JSON would change: a set, or a map whose keys are no strings."""
+    """Raises `HistoryError` for a value that JSON would change, such as a set or a map with non-string keys."""
     if isinstance(value, Mapping):
-        strange = next((key for key in value if not isinstance(key, str)), None)
-        if strange is not None:
-            raise HistoryError(f"JSON can't hold a map with the key {strange!r}: its keys are strings", line)
-        value = [*value.values()]
+        invalid_key = next((key for key in value if not isinstance(key, str)), None)
+        if invalid_key is not None:
+            raise HistoryError(f"JSON can't hold a map with the key {invalid_key!r}: its keys are strings", line)
+        value = list(value.values())
     if isinstance(value, list | tuple):
         for item in value:
             require_json(item, line)
@@ -188,9 +229,17 @@ def require_json(value: Any, line: int | None = None) -> None:
         raise HistoryError(f"JSON can't hold {value!r}: expected numbers, strings, lists and maps", line)
 
 
-def with_step_names(f: str, value: Any, *, keywords: bool) -> Any:
-    """The steps of a transaction with their names as keywords, as EDN has them, or as plain strings, as JSON has them."""
+def format_step_names(f: str, value: Any, *, keywords: bool) -> Any:
+    """Turns the step names of a transaction into keywords (for EDN) or plain strings (for JSON).
+
+    A value that is not a transaction is returned unchanged.
+    """
     if f != "txn" or not is_transaction(value):
         return value
-    names = [step[0].removeprefix(":") for step in value]
-    return [[f":{name}" if keywords else name, *step[1:]] for name, step in zip(names, value, strict=True)]
+    steps = []
+    for name, *arguments in value:
+        name = name.removeprefix(":")
+        if keywords:
+            name = f":{name}"
+        steps.append([name, *arguments])
+    return steps

@@ -1,4 +1,4 @@
-"""What a cell of a table means, as people and spreadsheets write it: a value, or how an operation ended."""
+"""Parses table cells, as people and spreadsheets write them, into values and event types."""
 
 from __future__ import annotations
 
@@ -13,123 +13,137 @@ from typing import Any
 from ...history import FAIL, INFO, INVOKE, OK
 from ..edn import EdnError, read_first_form
 
-_NOTHING = frozenset({"", "nil", "<nil>", "(nil)", "null", "none"})
-_TRUTH = {"true": True, "false": False}
-_WHOLE = re.compile(r"[+-]?(0|[1-9]\d*)(\.0+)?")
-_FRACTION = re.compile(r"[+-]?\d+\.\d+")
-_GROUPED = re.compile(r"-?[1-9]\d{0,2}([.,' \u202f]\d{3})+")
-"""Numbers that some read with separators of thousands, and others with a fraction."""
-_BROKEN = frozenset({"#DIV/0!", "#N/A", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!"})
-_EXPONENT = re.compile(r"[+-]?\d([.,](?P<digits>\d+))?E(?P<exponent>[+-]\d+)")
-"""Numbers as spreadsheets shorten them; an identifier such as 12e4 is none."""
-_SHORTENED = 11
-"""From this exponent on spreadsheets write numbers with fewer digits than they have."""
-_ENDS = {
+_NULL_WORDS = frozenset({"", "nil", "<nil>", "(nil)", "null", "none"})
+_BOOLEANS = {"true": True, "false": False}
+_INTEGER = re.compile(r"[+-]?(0|[1-9]\d*)(\.0+)?")
+_DECIMAL = re.compile(r"[+-]?\d+\.\d+")
+_GROUPED_DIGITS = re.compile(r"-?[1-9]\d{0,2}([.,' \u202f]\d{3})+")
+"""Matches numbers such as 1.250, whose separator marks thousands in some locales and a fraction in others."""
+_SPREADSHEET_ERRORS = frozenset({"#DIV/0!", "#N/A", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!"})
+_SCIENTIFIC = re.compile(r"[+-]?\d([.,](?P<digits>\d+))?E(?P<exponent>[+-]\d+)")
+"""Matches scientific notation as spreadsheets write it. It does not match an identifier such as 12e4."""
+_MIN_LOSSY_EXPONENT = 11
+"""Spreadsheets drop digits when they export a number with this exponent or a larger one."""
+_EVENT_TYPES = {
     **dict.fromkeys(("invoke", "invoked", "invocation", "call", "request", "start", "begin"), INVOKE),
     **dict.fromkeys(("ok", "success", "succeeded", "successful", "done", "completed", "return", "response"), OK),
-    **dict.fromkeys(("fail",), FAIL),
+    "fail": FAIL,
     **dict.fromkeys(("info", "unknown", "indeterminate", "timeout", "timed out", "pending"), INFO),
 }
-_UNCLEAR = frozenset({"failed", "failure", "error"})
+_AMBIGUOUS_FAILURES = frozenset({"failed", "failure", "error"})
+"""These words do not show whether the operation had no effect (`fail`) or may have had one (`info`)."""
 
 
 class CellError(ValueError):
-    """A cell that can't be read for certain; says what would be clear."""
+    """A cell is ambiguous or malformed. The message explains how to write it unambiguously."""
 
 
 def normalize_cell(cell: Any) -> str:
-    """A cell as plain text in small letters, for words such as names of functions."""
-    return "" if cell is None else unicodedata.normalize("NFKC", str(cell)).strip().casefold()
+    """Returns a cell as stripped, lowercase text, for comparing it with known words. An empty cell gives ""."""
+    if cell is None:
+        return ""
+    return unicodedata.normalize("NFKC", str(cell)).strip().casefold()
 
 
 def parse_value(cell: Any) -> Any:
-    """The value in a cell: a number, a truth value, nothing, a list or map in JSON, Python or EDN, else its text. Raises `CellError`."""
+    """Parses a number, a boolean, null, or a collection in JSON, Python or EDN syntax. Other text stays a string.
+
+    Raises `CellError` if the cell is ambiguous.
+    """
     if isinstance(cell, float) and cell.is_integer():
-        return int(cell)  # spreadsheets know no other numbers
+        return int(cell)  # Spreadsheets store all numbers as floats.
     if not isinstance(cell, str):
         return cell
     text = unicodedata.normalize("NFC", cell).replace("\u00a0", " ").strip()
-    # Numbers as keyboards for other scripts write them.
-    plain = unicodedata.normalize("NFKC", text).replace("\u2212", "-")
-    if _GROUPED.fullmatch(plain):
-        raise CellError(
-            f"{text!r} may mean {re.sub(r'[^0-9-]', '', plain)} or a fraction: write numbers without separators of thousands"
-        )
-    if text in _BROKEN:
+    # Input methods for other scripts produce full-width digits and the Unicode minus sign.
+    number_text = unicodedata.normalize("NFKC", text).replace("\u2212", "-")
+    if _GROUPED_DIGITS.fullmatch(number_text):
+        digits = re.sub(r"[^0-9-]", "", number_text)
+        raise CellError(f"{text!r} may mean {digits} or a fraction: write numbers without separators of thousands")
+    if text in _SPREADSHEET_ERRORS:
         raise CellError(f"{text} is an error of the spreadsheet, not a value")
-    if text.casefold() in _NOTHING:
+    if text.casefold() in _NULL_WORDS:
         return None
-    if text.casefold() in _TRUTH:
-        return _TRUTH[text.casefold()]
-    if _WHOLE.fullmatch(plain):
-        return int(plain.partition(".")[0])
-    if _FRACTION.fullmatch(plain):
-        return float(plain)
-    if (whole := parse_scientific(plain)) is not None:
-        return parse_value(float(whole))
-    return _composed(text) if text[0] in '[{("#' and len(text) > 1 else text
+    if text.casefold() in _BOOLEANS:
+        return _BOOLEANS[text.casefold()]
+    if _INTEGER.fullmatch(number_text):
+        return int(number_text.partition(".")[0])
+    if _DECIMAL.fullmatch(number_text):
+        return float(number_text)
+    if (number := parse_scientific(number_text)) is not None:
+        return parse_value(float(number))
+    if text[0] in '[{("#' and len(text) > 1:
+        return _parse_literal(text)
+    return text
 
 
 def parse_extra_value(cell: Any) -> Any:
-    """Reads a cell of an extra column. An ambiguous cell stays text, because most models never look at it."""
+    """Parses a cell of an extra column. An ambiguous cell stays text, because most models never look at it."""
     try:
         value = parse_value(cell)
     except CellError:
         return cell
-    return str(value) if isinstance(value, date | time | timedelta) else value
+    if isinstance(value, date | time | timedelta):
+        return str(value)
+    return value
 
 
 def parse_scientific(text: str) -> Decimal | None:
-    """The number that a spreadsheet has written with an exponent; None for any other text. Raises `CellError`."""
-    match = _EXPONENT.fullmatch(text)
+    """Parses a number such as 1.5E+03, or returns None for other text. Raises `CellError` if digits were lost."""
+    match = _SCIENTIFIC.fullmatch(text)
     if match is None:
         return None
-    if int(match["exponent"]) >= _SHORTENED > len(match["digits"] or ""):
+    if int(match["exponent"]) >= _MIN_LOSSY_EXPONENT > len(match["digits"] or ""):
         raise CellError(
             f"{text} has lost digits in a spreadsheet: format the column as text or as a number, and save it again"
         )
     return Decimal(text.replace(",", "."))
 
 
-def _composed(text: str) -> Any:
-    """A list, a map or a quoted text; what is none of them stays as it is."""
-    for read in (json.loads, ast.literal_eval):
+def _parse_literal(text: str) -> Any:
+    """Parses a collection or a quoted string as JSON, Python or EDN. Returns the text itself if all three fail."""
+    for parse in (json.loads, ast.literal_eval):
         try:
-            value = read(text)
+            value = parse(text)
         except (ValueError, SyntaxError, RecursionError, MemoryError):
             continue
-        return list(value) if isinstance(value, tuple) else value
+        if isinstance(value, tuple):
+            return list(value)
+        return value
     try:
-        value, rest = read_first_form(text)
+        value, trailing_text = read_first_form(text)
     except (EdnError, ValueError, RecursionError):
         return text
-    return text if rest.strip() else value
+    if trailing_text.strip():
+        return text
+    return value
 
 
 def is_status_word(cell: Any) -> bool:
-    """Whether a cell may say how an operation ended, or that it began."""
+    """Checks whether a cell could be an event type or a status, such as "call", "ok" or "failed"."""
     word = normalize_cell(cell).removeprefix(":")
-    return word in _ENDS or word in _UNCLEAR
+    return word in _EVENT_TYPES or word in _AMBIGUOUS_FAILURES
 
 
 def is_failure_word(cell: Any) -> bool:
-    """Whether an answer may be none, but say that the operation went wrong."""
+    """Checks whether a cell suggests that the operation did not succeed, as "error" and "timeout" do."""
     word = normalize_cell(cell).removeprefix(":")
-    return word in _UNCLEAR or _ENDS.get(word) in {FAIL, INFO}
+    return word in _AMBIGUOUS_FAILURES or _EVENT_TYPES.get(word) in {FAIL, INFO}
 
 
 def normalize_event_type(word: Any) -> Any:
-    """Translates a word such as "call" or "timeout" into the type of an event. Other values are returned unchanged."""
-    return _ENDS.get(normalize_cell(word), word)
+    """Translates a word such as "call" or "timeout" into an event type. Other values are returned unchanged."""
+    return _EVENT_TYPES.get(normalize_cell(word), word)
 
 
 def parse_event_type(cell: Any) -> str:
-    """The type of an event: invoke, ok, fail or info. Raises `CellError`."""
+    """Returns invoke, ok, fail or info. Raises `CellError` if the cell is unknown or ambiguous."""
     word = normalize_cell(cell).removeprefix(":")
-    if word == "true":  # of a column "success"
+    if word == "true":  # The column has a name such as "success".
         return OK
-    if word not in _ENDS:
+    if word not in _EVENT_TYPES:
         raise CellError(
-            f"{str(cell)!r} does not say how the operation ended: expected ok, fail (it certainly did nothing) or info (the outcome is unknown)"
+            f"{str(cell)!r} does not say how the operation ended: expected ok, fail (it certainly did nothing) or "
+            "info (the outcome is unknown)"
         )
-    return _ENDS[word]
+    return _EVENT_TYPES[word]

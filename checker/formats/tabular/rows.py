@@ -1,9 +1,10 @@
-"""Tables of operations as people keep them: a row an operation with its start and its end, or a row an event."""
+"""Builds a history from a table with one row per operation or per event, and applies column aliases to events.
+
+Events in JSON and EDN may use the same field names as tables do, so both kinds of input get the same verdict.
+"""
 
 from __future__ import annotations
 
-import re
-import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import chain
@@ -26,97 +27,93 @@ from .cells import (
     parse_extra_value,
     parse_value,
 )
+from .column_names import Column, assign_roles, is_header, is_known, is_result, is_start_time, parse_column_name
 from .timestamps import (
     UNITS,
     Timestamp,
     means_never,
     parse_timestamp,
-    refuse_separators,
+    reject_thousands_separators,
     thousands_point_example,
     to_nanoseconds,
 )
 
-_T = TypeVar("_T")
-_VALUES = ("process", "key", "value", "result", "error")
 MAX_HEADER_SEARCH_ROWS = 50
-"""So many rows may stand above the names of the columns: titles, and details of an export."""
+"""The header must be among this many rows. The rows above it may hold a title or details of an export."""
+
+_VALUE_ROLES = ("process", "key", "value", "result", "error")
+"""The cells of these columns are parsed with `parse_value`."""
+_ROLES_BY_EVENT_FIELD = {
+    "process": ("process",),
+    "f": ("f",),
+    "time": ("time",),
+    "error": ("error",),
+    "key": ("key", "object"),
+    "value": ("value", "result", "content"),
+}
+"""For each standard event field, the roles whose aliases can replace it, in order of preference."""
+_BUILTIN_FIELD_ALIASES = {"process": "client", "time": "t"}
+"""`History` understands these field names without renaming."""
+_EVENT_TYPE_WITH_VALUE = {"write": INVOKE, "put": INVOKE, "read": OK, "get": OK, "dequeue": OK, "pop": OK}
+"""The functions that make no sense without a value, and the type of the event that carries the value."""
+_QUERY_FUNCTIONS = frozenset({"read", "get", "dequeue", "pop", "poll", "peek", "generate", "drain", "txn"})
+"""Many tables put the result of these functions in the value column."""
+_UPDATE_FUNCTIONS = ECHOED_FUNCTIONS | {"set", "increment", "incr", "inc", "decrement", "decr", "dec"}
+"""For these functions, the value column always holds the argument."""
+
+_T = TypeVar("_T")
 
 
-class TableRow(NamedTuple):
-    """A row with its number, from 1."""
-
-    number: int
-    cells: Sequence[Any]
-
-
-def find_header(rows: Sequence[TableRow]) -> int | None:
-    """The place of the row that names the columns; None if there is none."""
-    return next((place for place, row in enumerate(rows[:MAX_HEADER_SEARCH_ROWS]) if is_header(row.cells)), None)
-
-
-def read_table(rows: Sequence[TableRow], heading_index: int, *, decimal_comma: bool = False) -> History:
-    """Reads a table whose columns are named in the given row. Raises `HistoryError`.
-
-    `decimal_comma` says that the table probably comes from a locale in which a point separates thousands.
-    """
-    heading = rows[heading_index].cells
-    width = header_width(heading)
-    body = [
-        _fitted(row, width) for row in within_budget(rows[heading_index + 1 :]) if any(map(normalize_cell, row.cells))
-    ]
-    history = _Table(body, heading[:width], decimal_comma=decimal_comma).history()
-    above = [row.number for row in rows[:heading_index] if any(map(normalize_cell, row.cells))]
-    if above:
-        history.ignored.insert(0, Ignored(IgnoredKind.LINE, "text above the column names", len(above), above[0]))
-    return history
-
-
-def header_width(heading: Sequence[Any]) -> int:
-    """Returns the number of columns up to the last one that has a name."""
-    return max(number for number, cell in enumerate(heading, 1) if normalize_cell(cell))
-
-
-def is_result(name: str) -> bool:
-    """Whether a field or column of this name holds results."""
-    return _part(name)[0] == "result"
-
-
-def is_time(name: str) -> bool:
-    """Whether a field or column of this name holds times."""
-    return _part(name)[0] in {"start", "end", "time"}
-
-
-def is_known(name: str) -> bool:
-    """Whether a field or column of this name holds something else than the name of an object."""
-    return _part(name)[0] not in {"", "object"} or normalize_cell(name) in _BESIDE or is_status_name(name)
+# Events
 
 
 def is_row(event: Mapping[str, Any]) -> bool:
-    """Whether an object is to be read as a row: it is a whole operation, or an event that calls its type by another name than ours."""
+    """Checks whether a JSON or EDN object must be read as a table row instead of as an event.
+
+    This is the case if it describes a whole operation, or if it is an event whose `type` field has another name.
+    """
     if "type" not in event and is_header(list(event)):
         return True
-    return event.get("type") != INVOKE and any(_part(name)[0] == "start" for name in event)
+    return event.get("type") != INVOKE and any(map(is_start_time, event))
 
 
 def rename_fields(event: dict[str, Any]) -> bool:
-    """Gives the fields of an event our names, such as `key` for `register`, and returns whether it renamed any."""
-    renamed = False
-    for name, ours in _other_names(tuple(name for name, part in event.items() if part is not None)).items():
-        # An update's "result": "OK" is a status, which stays an extra field.
+    """Replaces aliases with standard field names in place, such as `register` with `key`. Returns whether it did."""
+    was_renamed = False
+    present_names = tuple(name for name, value in event.items() if value is not None)
+    for alias, standard_name in _find_aliases(present_names).items():
         if (
-            ours == "value"
+            standard_name == "value"
             and event["type"] != INVOKE
             and event.get("f") in ECHOED_FUNCTIONS
-            and is_status_word(event[name])
+            and is_status_word(event[alias])
         ):
-            continue
-        event[ours] = event.pop(name)
-        renamed = True
-    return renamed
+            continue  # An update's "result": "OK" is a status, which stays an extra field.
+        event[standard_name] = event.pop(alias)
+        was_renamed = True
+    return was_renamed
+
+
+@lru_cache(1 << 10)
+def _find_aliases(names: tuple[str, ...]) -> dict[str, str]:
+    """Maps each of an event's field names that is an unambiguous alias to the standard name."""
+    names_by_role: dict[str | None, list[str]] = {}
+    for name in names:
+        role, _ = parse_column_name(name)
+        names_by_role.setdefault(role, []).append(name)
+    if "type" not in names or "start" in names_by_role:  # The table reader handles such an object; see `is_row`.
+        return {}
+    aliases = {}
+    for standard_name, roles in _ROLES_BY_EVENT_FIELD.items():
+        candidates = next((names_by_role[role] for role in roles if role in names_by_role), [])
+        has_standard_field = standard_name in names or _BUILTIN_FIELD_ALIASES.get(standard_name) in names
+        if len(candidates) == 1 and not has_standard_field:
+            aliases[candidates[0]] = standard_name
+    return aliases
 
 
 class ResultFields:
-    """Takes a field such as `result` for the value of a completion whose `value` only repeats the argument.
+    """Uses a field such as `result` as the value of a completion whose `value` only repeats the argument.
 
     The rows of a table are read in the same way.
     """
@@ -125,198 +122,253 @@ class ResultFields:
         self._arguments: dict[str, Any] = {}
 
     def apply(self, event: dict[str, Any]) -> dict[str, Any]:
-        """Takes the next event, changes it if necessary, and returns it."""
+        """Takes the next event, changes it in place if necessary, and returns it."""
         if event.get("type") == INVOKE:
             self._arguments[str(event_process(event))] = event.get("value")
             return event
         argument = self._arguments.pop(str(event_process(event)), None)
-        names = _result_names(tuple(event))
+        names = _find_result_names(tuple(event))
         if len(names) == 1 and argument is not None and event.get("value") == argument:
             result = event[names[0]]
-            if not is_status_word(result) and (result is not None or str(event.get("f")) not in _QUERIES):
+            if not is_status_word(result) and (result is not None or str(event.get("f")) not in _QUERY_FUNCTIONS):
                 event["value"] = event.pop(names[0])
         return event
 
 
 @lru_cache(1 << 10)
-def _result_names(names: tuple[str, ...]) -> list[str]:
+def _find_result_names(names: tuple[str, ...]) -> list[str]:
     return [name for name in names if is_result(name)]
 
 
-@lru_cache(1 << 10)
-def _other_names(names: tuple[str, ...]) -> dict[str, str]:
-    found: dict[str, list[str]] = {}
-    for name in names:
-        found.setdefault(_part(name)[0], []).append(name)
-    renamed: dict[str, str] = {}
-    if "type" not in names or "start" in found:
-        return renamed
-    for ours, parts in _PARTS_OF_EVENTS.items():
-        fields = next((found[part] for part in parts if part in found), [])
-        if len(fields) == 1 and {ours, _SHORT.get(ours)}.isdisjoint(names):
-            renamed[fields[0]] = ours
-    return renamed
+def reject_unrecognized_value_field(events: Sequence[Mapping[str, Any]]) -> None:
+    """Raises `HistoryError` if the values of writes or reads seem to be in a field with an unknown name.
+
+    Without this check, all of those values would silently be read as nil.
+    """
+    functions_with_values = {event.get("f") for event in events if "value" in event}
+    for f, event_type in _EVENT_TYPE_WITH_VALUE.items():
+        candidates = [event for event in events if event.get("f") == f and event.get("type") in {None, event_type}]
+        if any("value" in event for event in candidates):
+            continue
+        # A field that other functions have in addition to their value must mean something else.
+        other_functions = functions_with_values - {f}
+        unrelated_names = set(chain.from_iterable(event for event in events if event.get("f") in other_functions))
+        for name in chain.from_iterable(candidates):
+            if name in unrelated_names or is_known(name):
+                continue
+            if event_type == OK:
+                raise HistoryError(f"no {f} has an answer: if {name!r} holds it, name it 'result', otherwise remove it")
+            raise HistoryError(f"no {f} has a value: if {name!r} holds it, name it 'value', otherwise remove it")
 
 
-def refuse_nameless_values(events: Sequence[Mapping[str, Any]]) -> None:
-    """Raises `HistoryError` where no write, or no read, has a value, but a field that may hold it under another name: all would be nil."""
-    valued = {event.get("f") for event in events if "value" in event}
-    for f, ending in _VALUED.items():
-        own = [event for event in events if event.get("f") == f and event.get("type") in {None, ending}]
-        others = {name for event in events if event.get("f") in valued - {f} for name in event}
-        name = next((name for event in own for name in event if name not in others and not is_known(name)), None)
-        if name is not None and not any("value" in event for event in own):
-            what = "an answer" if ending == OK else "a value"
-            ours = "result" if ending == OK else "value"
-            raise HistoryError(f"no {f} has {what}: if {name!r} holds it, name it {ours!r}, otherwise remove it")
+# Tables
 
 
-def read_records(numbered: Iterable[tuple[int, Mapping[str, Any]]]) -> History:
-    """The history of objects that are rows, each with its line. Raises `HistoryError`."""
-    records = list(numbered)
-    heading = list(dict.fromkeys(name for _, record in records for name in record))
-    rows = [TableRow(line, [record.get(name) for name in heading]) for line, record in within_budget(records)]
-    return _Table(rows, heading, typed=True).history()
+class TableRow(NamedTuple):
+    """A row of a table. Row numbers start at 1."""
+
+    number: int
+    cells: Sequence[Any]
+
+    def is_blank(self) -> bool:
+        return not any(map(normalize_cell, self.cells))
 
 
-def _fitted(row: TableRow, width: int) -> TableRow:
-    """A row with as many cells as there are columns; one with others was cut, or has a separator in a value."""
-    cells = [*row.cells]
+def find_header(rows: Sequence[TableRow]) -> int | None:
+    """Returns the index of the row that names the columns, or None if there is no such row."""
+    for index, row in enumerate(rows[:MAX_HEADER_SEARCH_ROWS]):
+        if is_header(row.cells):
+            return index
+    return None
+
+
+def header_width(header: Sequence[Any]) -> int:
+    """Returns the number of columns up to the last one that has a name."""
+    return max(number for number, cell in enumerate(header, 1) if normalize_cell(cell))
+
+
+def read_table(rows: Sequence[TableRow], header_index: int, *, decimal_comma: bool = False) -> History:
+    """Reads a table whose columns are named in `rows[header_index]`. Raises `HistoryError`.
+
+    `decimal_comma` means that the table probably comes from a locale in which a point separates thousands.
+    """
+    header = rows[header_index].cells
+    width = header_width(header)
+    body = [_trim_row(row, width) for row in within_budget(rows[header_index + 1 :]) if not row.is_blank()]
+    history = _TableReader(body, header[:width], decimal_comma=decimal_comma).read_history()
+    lines_above = [row.number for row in rows[:header_index] if not row.is_blank()]
+    if lines_above:
+        ignored = Ignored(IgnoredKind.LINE, "text above the column names", len(lines_above), lines_above[0])
+        history.ignored.insert(0, ignored)
+    return history
+
+
+def read_records(numbered_records: Iterable[tuple[int, Mapping[str, Any]]]) -> History:
+    """Reads JSON or EDN objects, each with its line number, as the rows of a table. Raises `HistoryError`."""
+    records = list(numbered_records)
+    header = list(dict.fromkeys(chain.from_iterable(record for _, record in records)))
+    rows = [TableRow(line, [record.get(name) for name in header]) for line, record in within_budget(records)]
+    return _TableReader(rows, header, typed_cells=True).read_history()
+
+
+def _trim_row(row: TableRow, width: int) -> TableRow:
+    """Removes empty cells beyond the last column. Raises `HistoryError` if the row still has the wrong length."""
+    cells = list(row.cells)
     while len(cells) > width and not normalize_cell(cells[-1]):
         cells.pop()
-    if len(cells) != width:
-        mend = (
-            "put values that hold a separator in quotes" if len(cells) > width else "keep the separators of empty cells"
-        )
-        raise HistoryError(f"a row with {len(cells)} cells under {width} names of columns: {mend}", row.number)
-    return TableRow(row.number, cells)
+    if len(cells) == width:
+        return TableRow(row.number, cells)
+    if len(cells) > width:
+        advice = "put values that hold a separator in quotes"
+    else:
+        advice = "keep the separators of empty cells"
+    raise HistoryError(f"a row with {len(cells)} cells under {width} names of columns: {advice}", row.number)
 
 
-class _Table:
-    """The rows under a heading, as columns by the part of an operation that they hold; `typed` cells are values, not their texts."""
+class _TableReader:
+    """Converts the rows below a header into a history. With `typed_cells`, the cells are values and are not parsed."""
 
     def __init__(
-        self, rows: Sequence[TableRow], heading: Sequence[Any], *, typed: bool = False, decimal_comma: bool = False
+        self,
+        rows: Sequence[TableRow],
+        header: Sequence[Any],
+        *,
+        typed_cells: bool = False,
+        decimal_comma: bool = False,
     ) -> None:
-        self._rows, self._typed, self._decimal_comma = rows, typed, decimal_comma
-        self._columns, self._unused = columns_of(heading, [row.cells for row in rows])
-        self._heading = ", ".join(str(cell) for cell in heading if normalize_cell(cell))
+        self._rows = rows
+        self._typed_cells = typed_cells
+        self._decimal_comma = decimal_comma
+        self._columns, self._extra_columns = assign_roles(header, [row.cells for row in rows])
+        self._header_text = ", ".join(str(cell) for cell in header if normalize_cell(cell))
         self._warnings: list[str] = []
-        # A result column counts even if all its cells are empty.
-        status = self._columns.get("type")
-        self._has_results = any(
-            is_result(str(name)) and (status is None or status.place != place) for place, name in enumerate(heading)
-        )
-        if self._results_are_http_statuses():
-            self._set_aside("result")
-            self._has_results = False
+        # A result column counts even if all its cells are empty, but not if it turned out to hold the status.
+        result_positions = {position for position, name in enumerate(header) if is_result(str(name))}
+        if "type" in self._columns:
+            result_positions.discard(self._columns["type"].position)
+        self._has_result_column = bool(result_positions)
+        if self._are_results_http_statuses():
+            self._treat_as_extra("result")
+            self._has_result_column = False
         self._http_columns = [
-            column for column in self._unused if is_status_name(column.name) and self._has_http_statuses(column)
+            column for column in self._extra_columns if is_status_name(column.name) and self._has_http_statuses(column)
         ]
 
-    def _has_http_statuses(self, column: Column) -> bool:
-        return are_http_statuses(cell for row in self._rows if normalize_cell(cell := row.cells[column.place]))
-
-    def _results_are_http_statuses(self) -> bool:
-        """Returns whether the result column holds statuses even for reads, whose values are in another column."""
-        f, value, result = (self._columns.get(part) for part in ("f", "value", "result"))
-        if f is None or result is None or not is_status_name(result.name) or not self._has_http_statuses(result):
-            return False
-        if value is None:  # The results would be taken for the written values, which may be in an unknown column.
-            codes = {status_code(row.cells[result.place]) for row in self._rows} - {None}
-            has_unknown_column = not all(is_known(column.name) for column in self._unused)
-            return has_unknown_column and 200 in codes and codes <= USUAL_STATUSES
-        if any(normalize_cell(row.cells[value.place]) == "200" for row in self._rows):
-            return False
-        reads = (row.cells for row in self._rows if normalize_cell(row.cells[f.place]) in {"get", "read"})
-        return any(
-            normalize_cell(cells[value.place]) and normalize_cell(cells[result.place]) == "200" for cells in reads
-        )
-
-    def history(self) -> History:
-        """The history, of events if there are invocations among them, else of whole operations."""
+    def read_history(self) -> History:
+        """Reads the rows as events if any of them is an invocation, and otherwise as whole operations."""
         if not self._rows:
             return History(())
         if "f" not in self._columns:
             raise HistoryError(
-                f"no column has the function, such as read or write: name it 'function'. The columns are {self._heading}"
+                "no column has the function, such as read or write: name it 'function'. "
+                f"The columns are {self._header_text}"
             )
-        endings = self._read("type", parse_event_type)
-        if INVOKE in endings:
-            self._set_aside("start", "end")
-            history = pair_events(self._events(endings))
+        event_types = self._parse_column("type", parse_event_type)
+        if INVOKE in event_types:
+            self._treat_as_extra("start", "end")
+            history = pair_events(self._read_events(event_types))
         else:
-            self._set_aside("time")
-            history = self._operations(endings)
+            self._treat_as_extra("time")
+            history = self._read_operations(event_types)
         history.warnings += self._warnings
         history.has_separate_results = {"value", "result"} <= self._columns.keys()
-        refuse_nameless_values(list(self._named(endings)) if self._unused else [])
+        if self._extra_columns:
+            reject_unrecognized_value_field(list(self._iter_filled_cells(event_types)))
         return history
 
-    def _set_aside(self, *parts: str) -> None:
-        """Turns the columns that have no meaning in this kind of table into extra columns."""
-        self._unused += [self._columns.pop(part) for part in parts if part in self._columns]
+    def _has_http_statuses(self, column: Column) -> bool:
+        cells = (row.cells[column.position] for row in self._rows)
+        return are_http_statuses(filter(normalize_cell, cells))
 
-    def _named(self, endings: Sequence[str | None]) -> Iterator[dict[str, Any]]:
-        """What is in each row, as in an event; whole operations have no type."""
-        names = {column.place: "value" if part == "result" else part for part, column in self._columns.items()}
-        names |= {column.place: column.name for column in self._unused}
-        for row, f, ending in zip(self._rows, self._read("f", normalize_cell), endings, strict=True):
-            event = {name: row.cells[place] for place, name in names.items() if normalize_cell(row.cells[place])}
-            if self._has_results and "result" not in self._columns and f in _QUERIES:
-                event.setdefault("value", None)  # The result column is there, and all results are nil.
-            yield {**event, "f": f, "type": ending if INVOKE in endings else None}
+    def _are_results_http_statuses(self) -> bool:
+        """Checks whether the result column holds HTTP statuses even for reads, whose values are in another column."""
+        f, value, result = (self._columns.get(role) for role in ("f", "value", "result"))
+        if f is None or result is None or not is_status_name(result.name) or not self._has_http_statuses(result):
+            return False
+        if value is None:  # The results would be mistaken for the written values, which may be in an unknown column.
+            codes = {status_code(row.cells[result.position]) for row in self._rows} - {None}
+            has_unknown_column = not all(is_known(column.name) for column in self._extra_columns)
+            return has_unknown_column and 200 in codes and codes <= USUAL_STATUSES
+        if any(normalize_cell(row.cells[value.position]) == "200" for row in self._rows):
+            return False  # 200 occurs as a value, so a read could really return it.
+        reads = (row.cells for row in self._rows if normalize_cell(row.cells[f.position]) in {"get", "read"})
+        return any(
+            normalize_cell(cells[value.position]) and normalize_cell(cells[result.position]) == "200" for cells in reads
+        )
 
-    def _events(self, endings: Sequence[str | None]) -> Iterator[tuple[int, dict[str, Any]]]:
-        parts = dict(zip(_VALUES, self._values(), strict=True))
-        (times,), functions = self._times("time"), self._read("f", normalize_cell)
-        has_results = {f for f, result in zip(functions, parts["result"], strict=True) if result is not None}
-        if self._has_results:
-            has_results |= set(functions) - _QUERIES
-        for index, (row, ending) in enumerate(within_budget(zip(self._rows, endings, strict=True))):
-            event = {name: cells[index] for name, cells in parts.items()}
-            result, f = event.pop("result"), functions[index]
-            if ending != INVOKE and (result is not None or (f is not None and f in has_results)):
+    def _treat_as_extra(self, *roles: str) -> None:
+        """Turns the columns with roles that have no meaning in this kind of table into extra columns."""
+        self._extra_columns += [self._columns.pop(role) for role in roles if role in self._columns]
+
+    def _iter_filled_cells(self, event_types: Sequence[str | None]) -> Iterator[dict[str, Any]]:
+        """Yields the non-empty cells of each row under the field names of events. Whole operations have no type."""
+        names = {column.position: role for role, column in self._columns.items()}
+        if "result" in self._columns:
+            names[self._columns["result"].position] = "value"
+        names |= {column.position: column.name for column in self._extra_columns}
+        if INVOKE not in event_types:
+            event_types = [None] * len(self._rows)
+        all_results_are_nil = self._has_result_column and "result" not in self._columns
+        for row, f, event_type in zip(self._rows, self._parse_column("f", normalize_cell), event_types, strict=True):
+            event = {name: row.cells[index] for index, name in names.items() if normalize_cell(row.cells[index])}
+            if all_results_are_nil and f in _QUERY_FUNCTIONS:
+                event.setdefault("value", None)
+            yield {**event, "f": f, "type": event_type}
+
+    def _read_events(self, event_types: Sequence[str | None]) -> Iterator[tuple[int, dict[str, Any]]]:
+        cells_by_role = {role: self._parse_value_column(role) for role in _VALUE_ROLES}
+        (times,) = self._parse_time_columns("time")
+        functions = self._parse_column("f", normalize_cell)
+        functions_with_results = _functions_with_results(functions, cells_by_role["result"])
+        if self._has_result_column:
+            functions_with_results |= set(functions) - _QUERY_FUNCTIONS
+        for index, (row, event_type) in enumerate(within_budget(zip(self._rows, event_types, strict=True))):
+            event = {role: cells[index] for role, cells in cells_by_role.items()}
+            result = event.pop("result")
+            f = functions[index]
+            if event_type != INVOKE and (result is not None or (f is not None and f in functions_with_results)):
                 event["value"] = result
-            event |= {"type": ending, "time": times[index], "value": flatten_keyed_transaction(event["value"])}
+            event |= {"type": event_type, "time": times[index], "value": flatten_keyed_transaction(event["value"])}
             if f:
                 event["f"] = f
-            if ending == OK and "time" in self._columns and means_never(row.cells[self._columns["time"].place]):
+            if event_type == OK and "time" in self._columns and means_never(row.cells[self._columns["time"].position]):
                 event["type"] = INFO
             yield row.number, event | as_event_fields(self._extra_fields(row) or {})
 
-    def _operations(self, endings: Sequence[str | None]) -> History:
-        missing = [part for part in ("start", "end") if part not in self._columns]
+    def _read_operations(self, statuses: Sequence[str | None]) -> History:
+        missing = [role for role in ("start", "end") if role not in self._columns]
         if missing:
             raise HistoryError(
                 f"no column has the time of each operation's {' and '.join(missing)}, and both times are needed to "
                 f"know what ran concurrently: add a column {' and a column '.join(map(repr, missing))}. "
-                f"The columns are {self._heading}"
+                f"The columns are {self._header_text}"
             )
-        processes, keys, values, results, errors = self._values()
-        functions, (starts, ends) = self._read("f", normalize_cell), self._times("start", "end")
-        has_results = {f for f, result in zip(functions, results, strict=True) if result is not None}
+        processes, keys, values, results, errors = map(self._parse_value_column, _VALUE_ROLES)
+        functions = self._parse_column("f", normalize_cell)
+        starts, ends = self._parse_time_columns("start", "end")
+        functions_with_results = _functions_with_results(functions, results)
         operations = []
         for index, (row, f) in enumerate(within_budget(zip(self._rows, functions, strict=True))):
             if f is None:
                 raise HistoryError(
                     "an operation without a function: remove rows that are not operations, such as totals", row.number
                 )
-            value, result = flatten_keyed_transaction(values[index]), flatten_keyed_transaction(results[index])
-            if f not in has_results and self._value_is_result(f):
+            value = flatten_keyed_transaction(values[index])
+            result = flatten_keyed_transaction(results[index])
+            if f not in functions_with_results and self._is_result_in_value_column(f):
                 result = value
             elif "value" not in self._columns and f in ECHOED_FUNCTIONS and not isinstance(result, bool):
                 value = result
-            kind = self._outcome(row, endings[index], ends[index], result, errors[index])
-            start, end = _interval(row, kind, starts[index], ends[index])
-            result, result_fields = split_result(kind, value, result)
+            outcome = self._determine_outcome(row, statuses[index], ends[index], result, errors[index])
+            start, end = _validate_interval(row, outcome, starts[index], ends[index])
+            result, result_fields = split_result(outcome, value, result)
             operations.append(
                 Op(
-                    process=self._process(processes[index], index),
+                    process=self._determine_process(processes[index], index),
                     f=f,
                     key=freeze(keys[index]),
                     value=value,
-                    type=kind,
+                    type=outcome,
                     result=result,
                     error=errors[index],
                     invoked=0,
@@ -329,229 +381,137 @@ class _Table:
             )
         return History.from_intervals(operations)
 
-    def _outcome(self, row: TableRow, status: str | None, end: int | None, result: Any, error: Any) -> str:
+    def _determine_outcome(self, row: TableRow, status: str | None, end: int | None, result: Any, error: Any) -> str:
         """Returns ok, fail or info. Raises `HistoryError` if an operation without a status may have failed."""
-        if status == OK and means_never(row.cells[self._columns["end"].place]):
+        if status == OK and means_never(row.cells[self._columns["end"].position]):
             return INFO
         if status is not None:
             return status
         if end is None:
             return INFO
-        if any(normalize_cell(row.cells[column.place]) for column in self._http_columns):
-            return OK  # `apply_http_statuses` decides
-        if "type" not in self._columns and (error or is_failure_word(result)):
-            evidence = f"the error {error!r}" if error else f"the answer {result!r}"
-            raise HistoryError(
-                f"{evidence} may say that the operation failed: add a column 'status' with ok, fail (it certainly did "
-                "nothing) or info (the outcome is unknown)",
-                row.number,
-            )
-        return OK
+        if any(normalize_cell(row.cells[column.position]) for column in self._http_columns):
+            return OK  # `apply_http_statuses` sets the real outcome later.
+        if "type" in self._columns:
+            return OK
+        if error:
+            evidence = f"the error {error!r}"
+        elif is_failure_word(result):
+            evidence = f"the answer {result!r}"
+        else:
+            return OK
+        raise HistoryError(
+            f"{evidence} may say that the operation failed: add a column 'status' with ok, fail (it certainly did "
+            "nothing) or info (the outcome is unknown)",
+            row.number,
+        )
 
-    def _value_is_result(self, f: str) -> bool:
+    def _is_result_in_value_column(self, f: str) -> bool:
         """Decides whether the value column holds the results of a function that has none in a result column."""
-        if self._has_results:
-            return f in _QUERIES
-        return f not in _UPDATES
+        if self._has_result_column:
+            return f in _QUERY_FUNCTIONS
+        return f not in _UPDATE_FUNCTIONS
 
     def _extra_fields(self, row: TableRow) -> dict[str, Any] | None:
-        """Returns the filled cells of the columns that are no standard part of an operation."""
+        """Returns the row's non-empty cells in the extra columns, or None if there are none."""
         extra = {}
-        for column in self._unused:
-            cell = row.cells[column.place]
-            if not self._typed:
+        for column in self._extra_columns:
+            cell = row.cells[column.position]
+            if not self._typed_cells:
                 cell = parse_extra_value(cell)
             if cell is not None:
                 extra[column.name] = cell
         return extra or None
 
-    def _process(self, process: Any, place: int) -> int | str:
-        """Who asked; where nobody noted it, no two operations are taken for one client's."""
+    def _determine_process(self, process: Any, row_index: int) -> int | str:
+        """Validates a process cell. Without a process column, each operation gets a separate process."""
         if "process" not in self._columns:
-            return place
+            return row_index
         if isinstance(process, int | str) and not isinstance(process, bool):
             return process
-        raise HistoryError(f"{process!r} is not a process: expected a number or a name", self._rows[place].number)
+        raise HistoryError(f"{process!r} is not a process: expected a number or a name", self._rows[row_index].number)
 
-    def _values(self) -> list[Sequence[Any]]:
-        """The columns of `_VALUES`."""
-        if not self._typed:
-            return [self._read(part, parse_value) for part in _VALUES]
-        places = [self._columns[part].place if part in self._columns else None for part in _VALUES]
-        return [[None if place is None else row.cells[place] for row in self._rows] for place in places]
+    def _parse_value_column(self, role: str) -> Sequence[Any]:
+        if self._typed_cells and role in self._columns:
+            position = self._columns[role].position
+            return [row.cells[position] for row in self._rows]
+        return self._parse_column(role, parse_value)
 
-    def _read(self, part: str, read: Callable[[Any], _T]) -> Sequence[_T | None]:
-        """The cells of a column; None for empty ones and where there is no such column. Raises `HistoryError`."""
-        column = self._columns.get(part)
+    def _parse_column(self, role: str, parse: Callable[[Any], _T]) -> Sequence[_T | None]:
+        """Parses each cell of a column. Empty cells and a missing column give None. Raises `HistoryError`."""
+        column = self._columns.get(role)
         if column is None:
             return [None] * len(self._rows)
-        found: list[_T | None] = []
+        values: list[_T | None] = []
         for row in within_budget(self._rows):
-            cell = row.cells[column.place]
+            cell = row.cells[column.position]
+            if not normalize_cell(cell):
+                values.append(None)
+                continue
             try:
-                found.append(read(cell) if normalize_cell(cell) else None)
+                values.append(parse(cell))
             except CellError as error:
                 raise HistoryError(f"column {column.name!r}: {error}", row.number) from None
-        return found
+        return values
 
-    def _times(self, *parts: str) -> Sequence[Sequence[int | None]]:
-        """Times in nanoseconds; those of several columns can be compared."""
-        units = [column.unit for part in parts if (column := self._columns.get(part)) is not None]
+    def _parse_time_columns(self, *roles: str) -> Sequence[Sequence[int | None]]:
+        """Returns the times of each role in nanoseconds. The columns are converted together, to stay comparable."""
+        columns = [self._columns[role] for role in roles if role in self._columns]
+        units_ns = [column.unit_ns for column in columns]
         try:
-            columns = [self._read(part, parse_timestamp if part == "start" else _end_of) for part in parts]
-            if not self._typed:
-                refuse_separators(chain.from_iterable(columns))
-            times, tick = to_nanoseconds(columns, units or [None])
+            timestamps = [self._parse_column(role, _TIME_PARSERS[role]) for role in roles]
+            if not self._typed_cells:
+                reject_thousands_separators(chain.from_iterable(timestamps))
+            times, inferred_unit = to_nanoseconds(timestamps, units_ns or [None])
         except CellError as error:
             raise HistoryError(str(error)) from None
-        self._warnings += tick.warnings()
-        if not self._typed and units and all(unit is not None and unit < UNITS["s"] for unit in units):
-            self._check_thousands([self._columns[part] for part in parts if part in self._columns])
+        self._warnings += inferred_unit.warnings()
+        if not self._typed_cells and columns and all(unit is not None and unit < UNITS["s"] for unit in units_ns):
+            self._check_thousands_separators(columns)
         return times
 
-    def _check_thousands(self, columns: Sequence[Column]) -> None:
-        """Asks or warns if 1.500 ms may mean 1500 ms. The order of the operations is the same in both readings."""
-        example = thousands_point_example(row.cells[column.place] for row in self._rows for column in columns)
+    def _check_thousands_separators(self, columns: Sequence[Column]) -> None:
+        """Raises an error or warns if 1.500 ms may mean 1500 ms. Both readings give the same order of operations."""
+        example = thousands_point_example(row.cells[column.position] for row in self._rows for column in columns)
         if example is None:
             return
-        doubt = f"the time {example} may mean {example.replace('.', '')} or a fraction"
+        problem = f"the time {example} may mean {example.replace('.', '')} or a fraction"
         if self._decimal_comma:
             raise HistoryError(
-                f"{doubt}: write the times without separators of thousands, or give fractions a fourth digit",
+                f"{problem}: write the times without separators of thousands, or give fractions a fourth digit",
                 self._rows[0].number,
             )
-        self._warnings.append(f"{doubt}: a fraction was assumed, which matters only for times in messages")
+        self._warnings.append(f"{problem}: a fraction was assumed, which matters only for times in messages")
 
 
-def _end_of(cell: Any) -> Timestamp | None:
-    return None if means_never(cell) else parse_timestamp(cell)
+def _functions_with_results(functions: Sequence[str | None], results: Sequence[Any]) -> set[str | None]:
+    return {f for f, result in zip(functions, results, strict=True) if result is not None}
 
 
-def _interval(row: TableRow, kind: str, start: int | None, end: int | None) -> tuple[int, int | None]:
-    """When an operation began and ended; None: nobody knows. Raises `HistoryError`."""
+def _parse_end_time(cell: Any) -> Timestamp | None:
+    if means_never(cell):
+        return None
+    return parse_timestamp(cell)
+
+
+_TIME_PARSERS: dict[str, Callable[[Any], Timestamp | None]] = {
+    "start": parse_timestamp,
+    "end": _parse_end_time,
+    "time": _parse_end_time,
+}
+
+
+def _validate_interval(row: TableRow, outcome: str, start: int | None, end: int | None) -> tuple[int, int | None]:
+    """Returns an operation's start and end. An indeterminate operation has no end. Raises `HistoryError`."""
     if start is None:
         raise HistoryError("an operation without a start", row.number)
-    if kind == INFO:
+    if outcome == INFO:
         return start, None
-    if end is None and kind == OK:
-        raise HistoryError("an operation that ended as ok needs an end", row.number)
-    if end is not None and end < start:
+    if end is None:
+        if outcome == OK:
+            raise HistoryError("an operation that ended as ok needs an end", row.number)
+        return start, start
+    if end < start:
         raise HistoryError(
             "an operation that ended before it started: if the times pass midnight, add the date", row.number
         )
-    return start, start if end is None else end
-
-
-_NAMES: Mapping[str, frozenset[str]] = {
-    part: frozenset(names.split())
-    for part, names in {
-        "process": "process processid pid client clientid thread threadid worker workerid session sessionid user actor connection",
-        "f": "f function func fn op operation action method command cmd",
-        "key": "key register object item variable var",
-        "object": "k queue lock mutex topic table account",
-        "value": "value val input argument arguments arg args written newvalue",
-        "content": "v data payload",
-        "result": "result output response answer reply returned returnvalue readvalue ret retval res",
-        "type": "type status outcome event eventtype success successful succeeded ok",
-        "start": "start starttime started startedat begin begintime began invoke invoked invoketime invocation call calltime sent",
-        "end": "end endtime ended endedat finish finished finishedat finishtime complete completed completedat completetime return returntime received",
-        "time": "time timestamp ts t at datetime",
-        "error": "error exception errormessage",
-    }.items()
-}
-_PARTS = {name: part for part, names in _NAMES.items() for name in names}
-_UNIT = re.compile(rf"(?:[\s_.-]+|\s*[(\[]\s*)({'|'.join(UNITS)})\s*[)\]]?$")
-_OWN = {"process", "f", "key", "type", "error"}
-"""Parts that our own tables name so: there a second column that could be one is something else, such as `op`, an identifier."""
-_WEAKER = {"object": "key", "content": "value"}
-"""Names that mean such a part only where no other column does."""
-_PARTS_OF_EVENTS = {
-    **{part: (part,) for part in ("process", "f", "time", "error")},
-    "key": ("key", "object"),
-    "value": ("value", "result", "content"),
-}
-"""The fields of events that may have other names, and the parts that these then stand for."""
-_SHORT = {"process": "client", "time": "t"}
-"""The other names that events have for them anyway."""
-_BESIDE = {"i", "index", "node", "op", "workload", "server", "host", "replica", "region", "zone"}
-"""What events have besides, and who answered: these tell no objects apart."""
-_VALUED = {"write": INVOKE, "put": INVOKE, "read": OK, "get": OK, "dequeue": OK, "pop": OK}
-"""Functions that are nothing without a value, and the events that bring it."""
-_QUERIES = frozenset({"read", "get", "dequeue", "pop", "poll", "peek", "generate", "drain", "txn"})
-"""Functions whose result many tables keep in the value column."""
-_UPDATES = ECHOED_FUNCTIONS | {"set", "increment", "incr", "inc", "decrement", "decr", "dec"}
-"""Functions whose value is always the argument."""
-_PLACES = {"invoked": "start", "returned": "end"}
-"""The order of events in tables of ours, which have times besides."""
-
-
-class Column(NamedTuple):
-    """A column: where it stands, what it is called, and the unit of its times in nanoseconds."""
-
-    place: int
-    name: str
-    unit: int | None = None
-
-
-def is_header(row: Sequence[Any]) -> bool:
-    """Whether a row names the columns of a table of operations: three of their parts at least."""
-    return len({_part(str(cell))[0] for cell in row if normalize_cell(cell)} - {""}) > 2
-
-
-def columns_of(heading: Sequence[Any], rows: Sequence[Sequence[Any]]) -> tuple[dict[str, Column], list[Column]]:
-    """The columns by the part of an operation that they hold, and those that hold none.
-
-    Raises `HistoryError` where two may hold the same part.
-    """
-    names = [
-        str(cell).strip() if normalize_cell(cell) else f"column {number}" for number, cell in enumerate(heading, 1)
-    ]
-    if names_places := set(_PLACES) <= set(names):
-        names = ["" if re.fullmatch(r"(invoke|return)_(index|time)", name) else name for name in names]
-    found: dict[str, list[Column]] = {}
-    for place, name in enumerate(names):
-        cells = [row[place] for row in within_budget(rows) if normalize_cell(row[place])]
-        if name and cells:
-            part, unit = _part(name)
-            part = _PLACES[name] if names_places and name in _PLACES else _by_content(part, name, cells)
-            found.setdefault(part, []).append(Column(place, name, unit))
-    unused = found.pop("", [])
-    for weaker, part in _WEAKER.items():
-        columns = found.pop(weaker, [])
-        if part in found:
-            unused += columns
-        elif columns:
-            found[part] = columns
-    chosen = {}
-    for part, columns in found.items():
-        own = [column for column in columns if part in _OWN and column.name == part]
-        if len(columns) > 1 and len(own) != 1:
-            both = " and ".join(repr(column.name) for column in columns)
-            raise HistoryError(
-                f"the columns {both} may both be the {_WORDS.get(part, part)} of an operation: "
-                "rename or remove those that are not"
-            )
-        chosen[part] = (own or columns)[0]
-        unused += [column for column in columns if column != chosen[part]]
-    return chosen, unused
-
-
-_WORDS = {"f": "function", "type": "status"}
-
-
-@lru_cache(1 << 10)
-def _part(name: Any) -> tuple[str, int | None]:
-    """The part of an operation that a name stands for, empty if none, and the unit in it."""
-    plain = unicodedata.normalize("NFKC", normalize_cell(name))
-    unit = _UNIT.search(plain)
-    compact = re.sub(r"[\W_]", "", plain[: unit.start()] if unit else plain)
-    return _PARTS.get(compact, ""), UNITS[unit[1]] if unit else None
-
-
-def _by_content(part: str, name: str, cells: Sequence[Any]) -> str:
-    """People write the function under "type" and the status under "result": the cells show which it is."""
-    if part == "type" and is_status_name(name) and are_http_statuses(cells):
-        return ""  # an extra column, which `apply_http_statuses` reads
-    if part in {"f", "result"} and all(map(is_status_word, cells)):
-        return "type"
-    return "f" if normalize_cell(name) == "type" and not any(map(is_status_word, cells)) else part
+    return start, end

@@ -1,7 +1,8 @@
-"""Times as people and programs write them, in whole nanoseconds: numbers of any unit, dates, times of day.
+"""Converts times to integer nanoseconds. A time may be a number in any unit, a date with a time, or a time of day.
 
-Numbers since 1970 show their unit by their size, each by itself: clients in several languages have several. All others are read with one
-unit. No digit is cut off: two events that follow each other keep their order.
+The unit of a Unix timestamp is inferred from its magnitude, separately for each value, because clients in different
+languages use different units. All other numbers in a history share one unit. No digits are dropped, so consecutive
+events keep their order.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal, InvalidOperation
-from itertools import islice
+from enum import StrEnum
+from itertools import chain, islice
 from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
@@ -27,118 +29,172 @@ from ...values import Integers
 from ..reading import NumberedEvents, TornError
 from .cells import CellError, normalize_cell, parse_scientific
 
-UNITS = {"ns": 1, "us": 1_000, "µs": 1_000, "ms": 1_000_000, "s": 1_000_000_000, "sec": 1_000_000_000}
-"""Nanoseconds by the units that names of columns have."""
-for _short, _long in (("ns", "nanoseconds"), ("us", "microseconds"), ("ms", "milliseconds"), ("s", "seconds")):
-    UNITS[_long] = UNITS[_short]
-_CLOCK = re.compile(r"(?P<day>\d{4}([-/])\d\d\2\d\d[T ])?\d\d:\d\d:\d\d([.,]\d{1,9})?(?(day)(Z|[+-]\d\d:?\d\d)?)")
-_THOUSANDS = re.compile(r"[1-9]\d{0,2}\.\d{3}")
-_MAY_MEAN_NEVER = re.compile(r"\s*(9[.,]?(223|007)|1[.,]?844|[+#]*inf)", re.IGNORECASE)
-_SINCE_1970 = [second * 1000**power for power in range(4) for second in (1_260_000_000, 2_200_000_000)]
-"""Where the years 2009 to 2039 begin and end in seconds, milliseconds, microseconds and nanoseconds: a number in them counts from 1970."""
-_SHOWN = np.array([0, UNITS["s"], 0, UNITS["ms"], 0, UNITS["us"], 0, UNITS["ns"], 0])
-"""The units between these numbers; 0: none."""
-_FASTEST = 10_000
-"""Events that follow each other faster than in so many nanoseconds are not those of a store: the unit is another one."""
-_SLOWEST = 10
-"""Events that follow each other slower than in so many seconds are not counted in seconds."""
-_COUNTED = 4
-"""Whole numbers that grow by no more than this from event to event count the events."""
+_MICROSECOND = 1_000
+_MILLISECOND = 1_000_000
+_SECOND = 1_000_000_000
+UNITS = {
+    "ns": 1,
+    "us": _MICROSECOND,
+    "µs": _MICROSECOND,
+    "ms": _MILLISECOND,
+    "s": _SECOND,
+    "sec": _SECOND,
+    "nanoseconds": 1,
+    "microseconds": _MICROSECOND,
+    "milliseconds": _MILLISECOND,
+    "seconds": _SECOND,
+}
+"""The length in nanoseconds of each unit that may appear in a column name."""
+LOOKAHEAD_EVENTS = 1000
+"""The time unit of a history is inferred from this many events."""
 
-Timestamp: TypeAlias = tuple[str, Decimal]
-"""A time of some kind: a plain number, or nanoseconds of a clock."""
-_NUMBERS = "numbers"
+_CLOCK_TIME = re.compile(r"(?P<day>\d{4}([-/])\d\d\2\d\d[T ])?\d\d:\d\d:\d\d([.,]\d{1,9})?(?(day)(Z|[+-]\d\d:?\d\d)?)")
+_THOUSANDS_WITH_POINT = re.compile(r"[1-9]\d{0,2}\.\d{3}")
+_MAY_MEAN_NEVER = re.compile(r"\s*(9[.,]?(223|007)|1[.,]?844|[+#]*inf)", re.IGNORECASE)
+
+_EPOCH_RANGE_SECONDS = (1_260_000_000, 2_200_000_000)
+"""A number is assumed to be a Unix timestamp if it falls into this range, the years 2009 to 2039, in some unit."""
+_EPOCH_RANGE_BOUNDS = [bound * 1000**power for power in range(4) for bound in _EPOCH_RANGE_SECONDS]
+"""The bounds of that range in seconds, milliseconds, microseconds and nanoseconds, in ascending order."""
+_EPOCH_UNITS_NS = np.array([0, _SECOND, 0, _MILLISECOND, 0, _MICROSECOND, 0, 1, 0])
+"""The unit of a number that falls before, between or after those bounds. 0 means that it is not a Unix timestamp."""
+
+_MIN_PLAUSIBLE_INTERVAL_NS = 10_000
+"""No real store produces events at shorter average intervals, so such times cannot be in nanoseconds."""
+_MAX_PLAUSIBLE_INTERVAL_SECONDS = 10
+"""If events would be further apart than this on average, their times are not in seconds."""
+_MAX_COUNTER_STEP = 4
+"""Integers that grow by at most this much per event are a counter, not a clock."""
+
+
+class TimestampKind(StrEnum):
+    """Only timestamps of the same kind can be compared. The values appear in error messages."""
+
+    NUMBER = "numbers"
+    TIME_OF_DAY = "times of day"
+    LOCAL = "local times"
+    WITH_ZONE = "times with a zone"
+
+
+Timestamp: TypeAlias = tuple[TimestampKind, Decimal]
+"""A parsed time. The number is in an unknown unit for `TimestampKind.NUMBER`, and otherwise in nanoseconds."""
 
 
 class TimeUnit(NamedTuple):
-    """How many nanoseconds 1 is in times that name no unit; `guess` is the name of the unit where it may be another one.
+    """The unit of numeric times.
 
-    0: all count from 1970, and each shows its own unit.
+    `nanoseconds` is None if all times are Unix timestamps, each in the unit that its magnitude implies. `guessed_name`
+    is set if the unit is only a guess that the user should be warned about.
     """
 
-    nanoseconds: int = 1
-    guess: str = ""
+    nanoseconds: int | None = 1
+    guessed_name: str | None = None
 
-    def of(self, number: Decimal) -> int:
-        """A time in nanoseconds. Raises `CellError` for one that does not count from 1970 as the others do."""
-        unit = self.nanoseconds or int(_SHOWN[bisect_right(_SINCE_1970, number)])
-        if not unit:
+    def convert(self, number: Decimal) -> int:
+        """Returns the time in nanoseconds. Raises `CellError` if it should be a Unix timestamp but is not."""
+        unit_ns = self.nanoseconds or int(_EPOCH_UNITS_NS[bisect_right(_EPOCH_RANGE_BOUNDS, number)])
+        if not unit_ns:
             raise CellError(f"the time {number} can't be compared with the others, which count from 1970")
-        return int(number * unit)
+        return int(number * unit_ns)
 
     def warnings(self) -> list[str]:
-        if not self.guess:
+        if self.guessed_name is None:
             return []
-        return [f"the times name no unit: {self.guess} were assumed, which matters only for times in messages"]
+        return [f"the times name no unit: {self.guessed_name} were assumed, which matters only for times in messages"]
 
 
-def _shown(numbers: npt.NDArray[Any]) -> Integers:
-    """The unit that each of these shows as a time since 1970; 0: none."""
-    return _SHOWN[np.searchsorted(_SINCE_1970, numbers, side="right")]
+def _epoch_units_ns(numbers: npt.NDArray[Any]) -> Integers:
+    """Returns the unit of each number as a Unix timestamp, or 0 for a number that is not one."""
+    return _EPOCH_UNITS_NS[np.searchsorted(_EPOCH_RANGE_BOUNDS, numbers, side="right")]
 
 
-def infer_unit(numbers: npt.NDArray[Any], *, pointed: bool = False) -> TimeUnit:
-    """The unit of times that are plain numbers; `pointed`: some are written with a decimal point.
+def infer_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = False) -> TimeUnit:
+    """Infers the unit of numeric times. `has_decimal_point` means that at least one was written with a point.
 
-    Times since 1970 show it by their size. Others are seconds if any of them has a fraction, and else nanoseconds, unless events would
-    then follow each other at a speed that is none of a store.
+    Unix timestamps are recognized by their magnitude. Other times are seconds if they have fractions, and otherwise
+    nanoseconds. If that would imply an implausible event rate, they are milliseconds.
     """
-    interval = (numbers.max() - numbers.min()) / len(numbers)
-    fractions = pointed and bool(interval < _SLOWEST or np.any(numbers % 1))  # 1.0 and 2.0 are seconds, too
-    shown = {*np.unique(_shown(numbers)).tolist()}
-    # One unit alone may also be the nanoseconds of a machine that has just started; microseconds would be those of one that has run for weeks.
-    if 0 not in shown and (fractions or interval < _FASTEST or len(shown) > 1 or shown <= {UNITS["us"], UNITS["ns"]}):
-        return TimeUnit(0)
-    if fractions and interval < _SLOWEST:
-        return TimeUnit(UNITS["s"], "" if interval * UNITS["ms"] < _FASTEST else "seconds")
-    slow = _COUNTED < interval < _FASTEST and numbers.max() < UNITS["s"]
-    return TimeUnit(UNITS["ms"], "milliseconds") if fractions or slow else TimeUnit()
+    mean_interval = (numbers.max() - numbers.min()) / len(numbers)
+    could_be_seconds = mean_interval < _MAX_PLAUSIBLE_INTERVAL_SECONDS
+    too_fast_for_nanoseconds = mean_interval < _MIN_PLAUSIBLE_INTERVAL_NS
+    # Times such as 1.0 and 2.0 count as fractional too, provided that they could be seconds.
+    is_fractional = has_decimal_point and bool(could_be_seconds or np.any(numbers % 1))
+
+    epoch_units = set(np.unique(_epoch_units_ns(numbers)).tolist())
+    if 0 not in epoch_units:
+        # Numbers that look like Unix seconds or milliseconds could also be the nanoseconds since a recent boot, so they
+        # need more evidence. To look like Unix microseconds, the machine would have to be up for weeks.
+        is_unambiguous = len(epoch_units) > 1 or epoch_units <= {_MICROSECOND, 1}
+        if is_unambiguous or is_fractional or too_fast_for_nanoseconds:
+            return TimeUnit(nanoseconds=None)
+    if is_fractional and could_be_seconds:
+        if mean_interval * _MILLISECOND < _MIN_PLAUSIBLE_INTERVAL_NS:  # Milliseconds would be implausibly fast.
+            return TimeUnit(_SECOND)
+        return TimeUnit(_SECOND, "seconds")
+    if is_fractional or (too_fast_for_nanoseconds and mean_interval > _MAX_COUNTER_STEP and numbers.max() < _SECOND):
+        return TimeUnit(_MILLISECOND, "milliseconds")
+    return TimeUnit()
 
 
-def _tick_of(moments: Sequence[Timestamp]) -> TimeUnit:
-    numbers = [number for kind, number in moments if kind == _NUMBERS]
+def _infer_timestamp_unit(timestamps: Iterable[Timestamp]) -> TimeUnit:
+    numbers = _plain_numbers(timestamps)
     if not numbers:
         return TimeUnit()
-    pointed = any(int(number.as_tuple().exponent) < 0 for number in numbers)
-    return infer_unit(np.array(numbers, dtype=float), pointed=pointed)
+    has_decimal_point = any(_decimal_places(number) > 0 for number in numbers)
+    return infer_unit(np.array(numbers, dtype=float), has_decimal_point=has_decimal_point)
+
+
+def _plain_numbers(timestamps: Iterable[Timestamp | None]) -> list[Decimal]:
+    return [number for kind, number in filter(None, timestamps) if kind == TimestampKind.NUMBER]
+
+
+def _decimal_places(number: Decimal) -> int:
+    return -int(number.as_tuple().exponent)
 
 
 def to_nanoseconds(
-    columns: Sequence[Sequence[Timestamp | None]], units: Sequence[int | None]
+    columns: Sequence[Sequence[Timestamp | None]], units_ns: Sequence[int | None]
 ) -> tuple[list[list[int | None]], TimeUnit]:
-    """The times in some columns as nanoseconds, so that they can be compared; `units` are what the names of the columns say.
+    """Converts time columns to nanoseconds. `units_ns` has the unit from each column's name, or None.
 
-    Also the unit that numbers without one have. Raises `CellError`.
+    Returns the converted columns and the unit that was inferred for columns without one. Raises `CellError` if the
+    times cannot be compared with each other.
     """
-    moments = [moment for column in columns for moment in column if moment is not None]
-    kinds = {kind for kind, _ in moments}
-    if len(kinds) > 1 or (None in units and set(units) != {None}):
-        what = " and ".join(sorted(kinds)) if len(kinds) > 1 else "one column names its unit, another does not"
-        raise CellError(f"times that can't be compared: {what}")
-    tick = _tick_of(moments) if None in units else TimeUnit()
-    ticks = [TimeUnit(unit) if unit and kinds == {_NUMBERS} else tick for unit in units]
-    return [
-        [None if moment is None else each.of(moment[1]) for moment in column]
-        for column, each in zip(columns, ticks, strict=True)
-    ], tick
+    timestamps = [timestamp for timestamp in chain.from_iterable(columns) if timestamp is not None]
+    kinds = {kind for kind, _ in timestamps}
+    if len(kinds) > 1:
+        raise CellError(f"times that can't be compared: {' and '.join(sorted(kinds))}")
+    inferred_unit = TimeUnit()
+    if None in units_ns:
+        if set(units_ns) != {None}:
+            raise CellError("times that can't be compared: one column names its unit, another does not")
+        inferred_unit = _infer_timestamp_unit(timestamps)
+    converted_columns = []
+    for column, unit_ns in zip(columns, units_ns, strict=True):
+        unit = inferred_unit
+        if unit_ns and kinds == {TimestampKind.NUMBER}:
+            unit = TimeUnit(unit_ns)
+        converted_columns.append([None if timestamp is None else unit.convert(timestamp[1]) for timestamp in column])
+    return converted_columns, inferred_unit
 
 
-def refuse_separators(moments: Iterable[Timestamp | None]) -> None:
-    """Raises `CellError` where one number in a text has three digits behind its point, and all others have no point."""
-    numbers = [moment[1] for moment in moments if moment is not None and moment[0] == _NUMBERS]
-    digits = {-int(number.as_tuple().exponent) for number in numbers}
-    if 3 in digits and digits - {3} == {0}:
-        number = next(number for number in numbers if number.as_tuple().exponent == -3)
+def reject_thousands_separators(timestamps: Iterable[Timestamp | None]) -> None:
+    """Raises `CellError` if some numbers have exactly three decimals and all others have none, as in 999 and 1.500."""
+    numbers = _plain_numbers(timestamps)
+    if set(map(_decimal_places, numbers)) == {0, 3}:
+        example = next(number for number in numbers if _decimal_places(number) == 3)
         raise CellError(
-            f"{number} may mean {str(number).replace('.', '')} or a fraction: write times without separators of thousands, or all "
-            "with the same number of digits"
+            f"{example} may mean {str(example).replace('.', '')} or a fraction: write times without separators of "
+            "thousands, or all with the same number of digits"
         )
 
 
 def thousands_point_example(cells: Iterable[Any]) -> str | None:
     """Returns the first time if all are written like 1.500, so that their points may separate thousands."""
     texts = [str(cell).strip() for cell in cells if normalize_cell(cell) and not means_never(cell)]
-    return texts[0] if texts and all(map(_THOUSANDS.fullmatch, texts)) else None
+    if texts and all(map(_THOUSANDS_WITH_POINT.fullmatch, texts)):
+        return texts[0]
+    return None
 
 
 def means_never(end: Any) -> bool:
@@ -152,110 +208,146 @@ def means_never(end: Any) -> bool:
             return False
     if not isinstance(end, int | float):
         return False
-    # Floats and spreadsheets keep only the first digits of the 64-bit limits.
+    # 2**53 - 1 is JavaScript's largest safe integer. Floats and spreadsheets keep only the first digits of the 64-bit
+    # limits, so those are compared approximately.
     return end in {math.inf, 2**53 - 1} or any(0.999999 * limit < end < 1.000001 * limit for limit in (2**63, 2**64))
 
 
 def parse_timestamp(cell: Any) -> Timestamp:
-    """The time in a cell. Raises `CellError`."""
+    """Parses a number, a date with a time, or a time of day. Raises `CellError`."""
     if isinstance(cell, datetime | date | time | timedelta):
-        return _of_clock(cell)
+        return _from_datetime_object(cell)
     text = unicodedata.normalize("NFKC", str(cell)).strip()
     try:
-        number = (parse_scientific(text) if isinstance(cell, str) else None) or Decimal(text)
+        number = None
+        if isinstance(cell, str):
+            number = parse_scientific(text)
+        number = number or Decimal(text)
         if number.is_finite():
-            return _NUMBERS, number
+            return TimestampKind.NUMBER, number
     except InvalidOperation:
         pass
-    match = _CLOCK.fullmatch(text)
-    fraction = re.search(r"[.,](\d+)", text)
-    plain = re.sub(r"[.,]\d+", "", text).replace("/", "-")
     try:
-        if match is None:
-            raise ValueError
-        kind, number = _of_clock(datetime.fromisoformat(plain) if match["day"] else time.fromisoformat(plain))
+        return _parse_clock_time(text)
     except ValueError:
         raise CellError(
-            f"{text!r} is not a time: expected a number with a decimal point, or a time with seconds such as 2024-01-31 12:00:05.250"
+            f"{text!r} is not a time: expected a number with a decimal point, or a time with seconds such as "
+            "2024-01-31 12:00:05.250"
         ) from None
-    return kind, number + (0 if fraction is None else int(fraction[1].ljust(9, "0")))
 
 
-def _of_clock(moment: datetime | date | time | timedelta) -> Timestamp:
-    kind, span = "times of day", moment
-    if isinstance(moment, time):
-        span = datetime.combine(date.min, moment) - datetime.min  # noqa: DTZ901 - only the difference counts
-    elif isinstance(moment, datetime):
-        kind = "local times" if moment.tzinfo is None else "times with a zone"
-        span = moment - datetime(1970, 1, 1, tzinfo=moment.tzinfo and UTC)
-    if not isinstance(span, timedelta):
-        raise CellError(f"{moment} is a date without a time")
-    below = getattr(moment, "nanosecond", 0)  # those of pandas have more digits
-    return kind, Decimal(span // timedelta(microseconds=1) * 1000 + below)
+def _parse_clock_time(text: str) -> Timestamp:
+    """Parses an ISO 8601 time with an optional date. Raises `ValueError`."""
+    match = _CLOCK_TIME.fullmatch(text)
+    if match is None:
+        raise ValueError(text)
+    # `datetime` stops at microseconds, so the fraction of a second is parsed separately.
+    without_fraction = re.sub(r"[.,]\d+", "", text).replace("/", "-")
+    if match["day"]:
+        kind, nanoseconds = _from_datetime_object(datetime.fromisoformat(without_fraction))
+    else:
+        kind, nanoseconds = _from_datetime_object(time.fromisoformat(without_fraction))
+    if fraction := re.search(r"[.,](\d+)", text):
+        nanoseconds += int(fraction[1].ljust(9, "0"))
+    return kind, nanoseconds
 
 
-LOOKAHEAD_EVENTS = 1000
-"""So many events show which unit the times of a history have."""
+def _from_datetime_object(value: datetime | date | time | timedelta) -> Timestamp:
+    if isinstance(value, timedelta):
+        kind = TimestampKind.TIME_OF_DAY
+        elapsed = value
+    elif isinstance(value, time):
+        kind = TimestampKind.TIME_OF_DAY
+        elapsed = datetime.combine(date.min, value) - datetime.min  # noqa: DTZ901 - only the difference is used
+    elif not isinstance(value, datetime):
+        raise CellError(f"{value} is a date without a time")
+    elif value.tzinfo is None:
+        kind = TimestampKind.LOCAL
+        elapsed = value - datetime(1970, 1, 1)  # noqa: DTZ001 - the value has no zone either
+    else:
+        kind = TimestampKind.WITH_ZONE
+        elapsed = value - datetime(1970, 1, 1, tzinfo=UTC)
+    extra_nanoseconds = getattr(value, "nanosecond", 0)  # A pandas Timestamp is more precise than a datetime.
+    return kind, Decimal(elapsed // timedelta(microseconds=1) * _MICROSECOND + extra_nanoseconds)
 
 
 class LateFractionError(Exception):
-    """The first times are whole numbers, and a later one is not: only all of them show the unit."""
+    """A fractional time appeared after the lookahead saw only integers. The unit must be inferred from all events."""
 
 
 class EventTimes:
-    """Gives events their times as whole nanoseconds if some are fractions or texts; whole numbers alone stay as they are (`settled`)."""
+    """Converts the times of events to integer nanoseconds if any of them is fractional or a string.
 
-    def __init__(self, events: NumberedEvents, ahead: int | None = LOOKAHEAD_EVENTS) -> None:
-        """Looks at so many of these events (None: all), which are read once more for the history itself."""
-        given: list[Any] = []
-        moments: list[Timestamp] = []
-        with suppress(HistoryError, TornError, ValueError, RecursionError):  # it will be raised again
-            given += (time for _, event in islice(events, ahead) if (time := _time_in(event)) is not None)
-            moments += map(parse_timestamp, given)
-        self.whole = all(type(time) is int for time in given)
-        self._kind = moments[0][0] if moments else _NUMBERS
-        self._tick = TimeUnit() if self.whole else _tick_of(moments)
-        self.warnings = self._tick.warnings()
+    If all times are integers, they are left unchanged, and `scale_to_nanoseconds` converts them afterwards.
+    """
 
-    def read(self, events: NumberedEvents) -> NumberedEvents:
-        """The events with their times. Raises `HistoryError` for one that can't be compared with the others, `LateFractionError`."""
+    def __init__(self, events: NumberedEvents, lookahead: int | None = LOOKAHEAD_EVENTS) -> None:
+        """Infers the unit from the first `lookahead` events, or from all if it is None. This consumes `events`."""
+        raw_times = []
+        timestamps = []
+        # Any error is raised again, with its line number, when the history itself is read.
+        with suppress(HistoryError, TornError, ValueError, RecursionError):
+            for _, event in islice(events, lookahead):
+                raw_time = _event_time(event)
+                if raw_time is not None:
+                    raw_times.append(raw_time)
+            for raw_time in raw_times:
+                timestamps.append(parse_timestamp(raw_time))
+        self.all_integers = all(type(raw_time) is int for raw_time in raw_times)
+        self._kind = TimestampKind.NUMBER
+        if timestamps:
+            self._kind, _ = timestamps[0]
+        self._unit = TimeUnit()
+        if not self.all_integers:
+            self._unit = _infer_timestamp_unit(timestamps)
+        self.warnings = self._unit.warnings()
+
+    def convert_events(self, events: NumberedEvents) -> NumberedEvents:
+        """Yields the events with their converted time in the field `t`.
+
+        Raises `HistoryError` if a time cannot be compared with the first ones, and `LateFractionError`.
+        """
         for line, event in events:
-            given = _time_in(event)
-            if given is None or (self.whole and type(given) is int):  # as nearly always
+            raw_time = _event_time(event)
+            if raw_time is None or (self.all_integers and type(raw_time) is int):  # This is the common case.
                 yield line, event
                 continue
             try:
-                kind, number = parse_timestamp(given)
-                time = self._tick.of(number)
+                kind, number = parse_timestamp(raw_time)
+                time_ns = self._unit.convert(number)
             except CellError as error:
                 raise HistoryError(str(error), line) from None
-            if self.whole and kind == _NUMBERS:
+            if self.all_integers and kind == TimestampKind.NUMBER:
                 raise LateFractionError
             if kind != self._kind:
                 raise HistoryError(
-                    f"the time {given} can't be compared with the first ones: write all in one way", line
+                    f"the time {raw_time} can't be compared with the first ones: write all in one way", line
                 )
-            yield line, {**event, "t": time}
+            yield line, {**event, "t": time_ns}
 
 
-def _time_in(event: dict[str, Any]) -> Any:
+def _event_time(event: dict[str, Any]) -> Any:
     return event.get("t", event.get("time"))
 
 
 def scale_to_nanoseconds(history: History) -> History:
-    """The same history, its whole numbers as nanoseconds if they are none and nobody numbered the events.
+    """Infers the unit of a history's integer times and converts them to nanoseconds.
 
-    Recorders that number the events, as Jepsen's and ours do, write nanoseconds.
+    A history whose events have indices is returned unchanged, because the recorders that write indices (Jepsen and
+    Splitbrain) also write nanoseconds.
     """
     columns = history.columns
     if not len(columns) or history.kept or not can_order_by_time(columns):
         return history
-    times = np.concatenate([columns.invoke_time, columns.return_time[columns.return_time != UNKNOWN]])
-    tick = infer_unit(times)
-    if tick.nanoseconds != 1:
-        for name in ("invoke_time", "return_time"):
-            column = getattr(columns, name)
-            setattr(columns, name, np.where(column == UNKNOWN, UNKNOWN, column * (tick.nanoseconds or _shown(column))))
-        history = History.of_columns(columns).with_notes_of(history)
-        history.warnings += tick.warnings()
+    unit = infer_unit(np.concatenate([columns.invoke_time, columns.return_time[columns.return_time != UNKNOWN]]))
+    if unit.nanoseconds == 1:
+        return history
+    columns.invoke_time = _scale_column(columns.invoke_time, unit)
+    columns.return_time = _scale_column(columns.return_time, unit)
+    history = History.of_columns(columns).with_notes_of(history)
+    history.warnings += unit.warnings()
     return history
+
+
+def _scale_column(times: Integers, unit: TimeUnit) -> Integers:
+    return np.where(times == UNKNOWN, UNKNOWN, times * (unit.nanoseconds or _epoch_units_ns(times)))

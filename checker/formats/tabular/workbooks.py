@@ -6,7 +6,6 @@ gigabyte. The zipped formats are therefore measured first, and an XLSX file with
 
 from __future__ import annotations
 
-import importlib
 import io
 import re
 import zipfile
@@ -21,9 +20,10 @@ from .rows import TableRow
 ZIP_MAGIC = b"PK\x03\x04"
 MAGICS = (ZIP_MAGIC, b"\xd0\xcf\x11\xe0")
 _CELL_BYTES = 32
-"""What calamine allocates for each cell of the rectangle."""
+"""calamine allocates this many bytes for each cell of the rectangle, even an empty one."""
 _SMALL_AREA = 100_000
 _MAX_AREA_PER_FILLED_CELL = 4
+"""A sheet is rewritten if its rectangle exceeds `_SMALL_AREA` by more than this many cells per filled cell."""
 
 _XLSX_DATA = re.compile(rb"<((?:\w+:)?)sheetData\b[^>/]*>")
 _XLSX_TAG = re.compile(rb"<(?:\w+:)?(row|c)(?=[\s/>])([^<>]*)>")
@@ -35,9 +35,12 @@ _ODS_REPEATED = re.compile(rb"""-repeated\s*=\s*["'](\d{1,18})["']""")
 
 def read_sheets(data: bytes) -> dict[str, list[TableRow]]:
     """Returns the rows that have content, by the name of their sheet. Raises `HistoryError`."""
-    calamine: Any = importlib.import_module("python_calamine")
+    import python_calamine as calamine
+
     try:
-        compacted = _compact_archive(data) if data.startswith(ZIP_MAGIC) else None
+        compacted = None
+        if data.startswith(ZIP_MAGIC):
+            compacted = _compact_archive(data)
         workbook = calamine.load_workbook(io.BytesIO(compacted or data))
         return {
             name: _filled_rows(workbook.get_sheet_by_name(name), has_row_numbers=compacted is not None)
@@ -54,8 +57,12 @@ def _filled_rows(sheet: Any, *, has_row_numbers: bool) -> list[TableRow]:
     rows = []
     # `iter_rows` begins with the first row of the sheet, even if that is empty.
     for number, cells in enumerate(limits.within_budget(sheet.iter_rows()), 1):
-        if cells.count("") < len(cells):
-            rows.append(TableRow(int(cells[0]), cells[1:]) if has_row_numbers else TableRow(number, cells))
+        if cells.count("") == len(cells):
+            continue
+        if has_row_numbers:
+            rows.append(TableRow(int(cells[0]), cells[1:]))
+        else:
+            rows.append(TableRow(number, cells))
     return rows
 
 
@@ -74,19 +81,23 @@ def _compact_archive(data: bytes) -> bytes | None:
         size = sum(member.file_size for member in archive.infolist())
         if size > limits.MAX_WORKBOOK_BYTES:
             raise HistoryError(
-                f"the workbook unpacks to {size:,} bytes, more than the limit of {limits.MAX_WORKBOOK_BYTES >> 30} GiB: "
-                "save the table as CSV"
+                f"the workbook unpacks to {size:,} bytes, more than the limit of "
+                f"{limits.MAX_WORKBOOK_BYTES >> 30} GiB: save the table as CSV"
             )
         limits.require_memory(size)
         members = {member.filename: archive.read(member) for member in archive.infolist()}
     _require_ods_areas(members.get("content.xml", b""))
     sheets = [name for name, content in members.items() if _XLSX_DATA.search(content)]
-    if not any([_has_large_gaps(members[name]) for name in sheets]):  # noqa: C419 - measures every sheet
+    # `_has_large_gaps` also enforces the size limit, so it must run for every sheet.
+    sparse_sheets = [name for name in sheets if _has_large_gaps(members[name])]
+    if not sparse_sheets:
         return None
     copy = io.BytesIO()
     with zipfile.ZipFile(copy, "w") as archive:
         for name, content in members.items():
-            archive.writestr(name, _without_gaps(content) if name in sheets else content)
+            if name in sheets:
+                content = _remove_gaps(content)
+            archive.writestr(name, content)
     return copy.getvalue()
 
 
@@ -104,16 +115,27 @@ def _xlsx_cells(sheet: bytes) -> Iterator[_Cell]:
     for tag in limits.within_budget(_XLSX_TAG.finditer(sheet)):
         reference = _XLSX_REFERENCE.search(tag[2])
         if tag[1] == b"row":
-            row, column = int(reference[2]) if reference else row + 1, 0
+            if reference:
+                row = int(reference[2])
+            else:
+                row += 1
+            column = 0
             continue
-        column = _column_number(reference[1]) if reference else column + 1
-        if not tag[2].endswith(b"/"):
-            yield _Cell(int(reference[2]) if reference else row, column, tag)
+        if reference:
+            cell_row = int(reference[2])
+            column = _column_number(reference[1])
+        else:
+            cell_row = row
+            column += 1
+        if not tag[2].endswith(b"/"):  # A self-closing tag is an empty cell.
+            yield _Cell(cell_row, column, tag)
 
 
 def _has_large_gaps(sheet: bytes) -> bool:
-    """Raises `HistoryError` if the sheet is too large even without its empty rows and columns."""
-    rows, columns, filled = set(), set(), 0
+    """Checks whether a sheet is mostly empty. Raises `HistoryError` if it is too large even without the gaps."""
+    rows = set()
+    columns = set()
+    filled = 0
     for cell in _xlsx_cells(sheet):
         rows.add(cell.row)
         columns.add(cell.column)
@@ -123,7 +145,7 @@ def _has_large_gaps(sheet: bytes) -> bool:
     return area > min(limits.MAX_SHEET_CELLS, _SMALL_AREA + _MAX_AREA_PER_FILLED_CELL * filled)
 
 
-def _without_gaps(sheet: bytes) -> bytes:
+def _remove_gaps(sheet: bytes) -> bytes:
     """Rewrites a sheet without its empty rows and columns. A new first column holds the original row numbers."""
     by_row: dict[int, list[_Cell]] = {}
     for cell in _xlsx_cells(sheet):
@@ -166,12 +188,14 @@ def _require_ods_areas(content: bytes) -> None:
     """Measures the sheets of an ODS file, in which one element can stand for any number of equal rows or cells."""
     row = column = width = 0
     for tag in limits.within_budget(_ODS_TAG.finditer(content)):
-        repeated = _ODS_REPEATED.search(tag[2])
-        count = int(repeated[1]) if repeated else 1
+        count = 1
+        if repeated := _ODS_REPEATED.search(tag[2]):
+            count = int(repeated[1])
         if tag[1] == b"table":
             row = width = 0
         elif tag[1] == b"table-row":
-            row, column = row + count, 0
+            row += count
+            column = 0
         else:
             column += count
             if b"value" in tag[2]:
