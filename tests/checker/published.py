@@ -1,7 +1,7 @@
-"""Published histories with their verdicts: a folder that holds `verdicts.csv` (file, model, verdict) is checked row by row.
+"""Checks a folder of published histories against the verdicts in its `verdicts.csv` (columns: file, model, verdict).
 
-From the root of the clone: `.venv/bin/python -m tests.checker.published FOLDER [--seconds 60]` prints one line a history and a
-summary; its exit status is 1 if any verdict contradicts its label.
+Run `.venv/bin/python -m tests.checker.published FOLDER [--seconds 60]` from the root of the repository. It prints one
+line per history and a summary, and exits with status 1 if any verdict contradicts its label.
 """
 
 from __future__ import annotations
@@ -25,24 +25,24 @@ from splitbrain.checker.models.base import ModelError
 from splitbrain.checker.models.catalog import make_model
 from splitbrain.checker.verdict import UNKNOWN
 
-MODEL_OF = {
+MODEL_NAMES = {
     "cas-register(init nil; jepsen log)": "cas-register",
     "kv get/put/append per key (init empty string)": "kv",
     "register r/w unique values": "register",
     "set": "grow-only-set",
 }
-"""What a label calls a model, where `--model` has another name for it."""
+"""Maps the model descriptions in `verdicts.csv` to the names that `--model` accepts, where the two differ."""
 REFUSED = "refused"
 
 
 class PublishedResult(NamedTuple):
-    """One history of the folder. `label` is valid, invalid, or empty where nobody knows; `seconds` include loading."""
+    """The result for one history. `label` is valid, invalid, or None if unknown. `seconds` includes loading."""
 
     file: str
     model: str
-    label: str
+    label: str | None
     verdict: str
-    way: str
+    algorithm: str
     operations: int
     seconds: float
     check_seconds: float
@@ -50,76 +50,92 @@ class PublishedResult(NamedTuple):
 
     @property
     def agrees(self) -> bool:
-        """Whether nothing contradicts the label: no verdict contradicts none, and is told with its reason."""
-        return self.verdict in {UNKNOWN, REFUSED} or not self.label or self.verdict == self.label
+        """Whether the verdict is consistent with the label. A missing verdict or label contradicts nothing."""
+        return self.verdict in {UNKNOWN, REFUSED} or self.label is None or self.verdict == self.label
 
 
 def check_folder(folder: Path, budget: Budget) -> Iterator[PublishedResult]:
-    """Checks all histories that `verdicts.csv` of the folder names."""
+    """Checks every history that the folder's `verdicts.csv` lists."""
     with (folder / "verdicts.csv").open(encoding="utf-8", newline="") as file:
         for line in csv.DictReader(file):
-            model = MODEL_OF.get(line["model"], line["model"])
-            if not model.startswith("("):  # results that lie beside a history
-                yield row(folder / line["file"], line["file"], model, label_of(line["verdict"]), budget)
+            model = MODEL_NAMES.get(line["model"], line["model"])
+            if not model.startswith("("):  # Such a row lists a result file, not a history.
+                yield check_history(folder / line["file"], line["file"], model, parse_label(line["verdict"]), budget)
 
 
-def label_of(words: str) -> str:
-    """The labels say true, false (and why) or unlabelled."""
-    return {"true": "valid", "false": "invalid"}.get(words.split(maxsplit=1)[0], "")
+def parse_label(text: str) -> str | None:
+    """Translates a label, which starts with "true", "false" or "unlabelled", into a verdict."""
+    return {"true": "valid", "false": "invalid"}.get(text.split(maxsplit=1)[0])
 
 
-def row(path: Path, name: str, model: str, label: str, budget: Budget) -> PublishedResult:
-    """Checks one history; a file or a model that is refused is a row like any other."""
+def check_history(path: Path, name: str, model: str, label: str | None, budget: Budget) -> PublishedResult:
+    """Checks one history. If the file or the model is rejected, the result has the verdict `REFUSED`."""
     gc.collect()
-    began = time.process_time()
+    start = time.process_time()
     try:
-        # The command refuses a history in which nothing was tested; as a history it is one, and valid.
         history = files.load(path)
-        verdict = check_file(path, model, budget=budget) if len(history) else check(history, make_model(model))
+        if len(history):
+            verdict = check_file(path, model, budget=budget)
+        else:  # `check_file` rejects an empty history, but such a history is valid.
+            verdict = check(history, make_model(model))
     except (HistoryError, ModelError) as error:
-        return PublishedResult(name, model, label, REFUSED, "", 0, time.process_time() - began, 0.0, str(error))
-    took = time.process_time() - began
+        return PublishedResult(name, model, label, REFUSED, "", 0, time.process_time() - start, 0.0, str(error))
+    elapsed_seconds = time.process_time() - start
     return PublishedResult(
-        name, model, label, verdict.verdict, verdict.way, verdict.operations, took, verdict.seconds, verdict.reason
+        name,
+        model,
+        label,
+        verdict.verdict,
+        verdict.way,
+        verdict.operations,
+        elapsed_seconds,
+        verdict.seconds,
+        verdict.reason,
     )
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Prints the table; 1 if a verdict is wrong."""
+    """Prints a Markdown table of the results. Returns 1 if any verdict is wrong."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("folder", type=Path)
     parser.add_argument("--seconds", type=float, default=60.0, help="the budget of each history")
-    given = parser.parse_args(arguments)
-    found: list[PublishedResult] = []
-    print(
-        "| history | model | label | verdict | way | operations | with loading | checking |\n|---|---|---|---|---|---|---|---|"
-    )
-    for each in check_folder(given.folder, Budget(seconds=given.seconds)):
-        found.append(each)
-        mark = "" if each.agrees else " **WRONG**"
-        print(
-            f"| {each.file} | {each.model} | {each.label} | {each.verdict}{mark} | {each.way} | {each.operations:,} "
-            f"| {each.seconds:.3f} s | {each.check_seconds:.4f} s |",
-            flush=True,
-        )
-    print("\n" + summary(found))
-    return 0 if all(each.agrees for each in found) else 1
+    options = parser.parse_args(arguments)
+    results: list[PublishedResult] = []
+    print("| history | model | label | verdict | way | operations | with loading | checking |")
+    print("|---|---|---|---|---|---|---|---|")
+    for result in check_folder(options.folder, Budget(seconds=options.seconds)):
+        results.append(result)
+        print(format_row(result), flush=True)
+    print("\n" + summarize(results))
+    if all(result.agrees for result in results):
+        return 0
+    return 1
 
 
-def summary(found: list[PublishedResult]) -> str:
-    """How many agree, which do not, which are unknown and why."""
-    labelled = [each for each in found if each.label]
-    agreeing = sum(each.verdict == each.label for each in labelled)
-    undecided = [each for each in found if each.verdict in {UNKNOWN, REFUSED}]
-    first = (
-        f"{len(found)} histories, {len(labelled)} labelled: {agreeing} agree, "
-        f"{sum(not each.agrees for each in found)} contradict, {len(undecided)} without a verdict; median "
-        f"{statistics.median(each.check_seconds for each in found) * 1e3:.2f} ms, most "
-        f"{max(each.check_seconds for each in found):.3f} s of checking."
+def format_row(result: PublishedResult) -> str:
+    verdict = result.verdict
+    if not result.agrees:
+        verdict += " **WRONG**"
+    return (
+        f"| {result.file} | {result.model} | {result.label or ''} | {verdict} | {result.algorithm} | "
+        f"{result.operations:,} | {result.seconds:.3f} s | {result.check_seconds:.4f} s |"
     )
-    lines = [first]
-    lines += [f"wrong: {each.file}: {each.verdict}, not {each.label}" for each in found if not each.agrees]
-    lines += [f"{each.verdict}: {each.file} ({each.model}): {each.reason}" for each in undecided]
+
+
+def summarize(results: list[PublishedResult]) -> str:
+    """Returns the totals, followed by one line for each wrong or missing verdict."""
+    labelled = [result for result in results if result.label]
+    agreeing = sum(result.verdict == result.label for result in labelled)
+    undecided = [result for result in results if result.verdict in {UNKNOWN, REFUSED}]
+    totals = (
+        f"{len(results)} histories, {len(labelled)} labelled: {agreeing} agree, "
+        f"{sum(not result.agrees for result in results)} contradict, {len(undecided)} without a verdict; median "
+        f"{statistics.median(result.check_seconds for result in results) * 1e3:.2f} ms, most "
+        f"{max(result.check_seconds for result in results):.3f} s of checking."
+    )
+    lines = [totals]
+    lines += [f"wrong: {result.file}: {result.verdict}, not {result.label}" for result in results if not result.agrees]
+    lines += [f"{result.verdict}: {result.file} ({result.model}): {result.reason}" for result in undecided]
     return "\n".join(lines)
 
 

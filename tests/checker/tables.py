@@ -1,4 +1,4 @@
-"""Models that are random small tables of steps, as users may write them, and histories of objects that behave like that."""
+"""Generates random models as small transition tables, like user-defined models, and histories for those models."""
 
 from __future__ import annotations
 
@@ -7,118 +7,146 @@ from random import Random
 from splitbrain.checker.history import FAIL, INFO, OK, History, Op
 from splitbrain.checker.models.base import NOTHING, Effect, Model, State
 
-Row = tuple[int | None, ...]
-"""What a function makes of each state; None: it is illegal there."""
+Transitions = tuple[int | None, ...]
+"""The next state for each current state of one function. None means that the function is illegal in that state."""
 
 
-class Table(Model):
-    """A model whose functions are rows of a table. What it declares is true; it may declare nothing, as most users' models do."""
+class TableModel(Model):
+    """A model with one table row per function.
+
+    It declares effects and read-only or blind functions only on request, because most users' models declare neither.
+    """
 
     name, init = "table", 0
 
-    def __init__(self, rows: list[Row], *, effects: bool = False, kinds: bool = False) -> None:
+    def __init__(self, rows: list[Transitions], *, effects: bool = False, kinds: bool = False) -> None:
         self.rows = {f"f{number}": row for number, row in enumerate(rows)}
         self.functions = frozenset(self.rows)
-        self._effects, self._kinds = effects, kinds
+        self._declares_effects = effects
+        self._declares_kinds = kinds
 
     def step(self, state: State, op: Op) -> State | None:
         return self.rows[op.f][state]  # type: ignore[no-any-return]
 
     def readonly(self, op: Op) -> bool:
-        return self._kinds and all(after in (None, state) for state, after in enumerate(self.rows[op.f]))
+        return self._declares_kinds and all(
+            next_state in (None, state) for state, next_state in enumerate(self.rows[op.f])
+        )
 
     def blind(self, op: Op) -> bool:
-        return self._kinds and None not in self.rows[op.f] and len(set(self.rows[op.f])) == 1
+        return self._declares_kinds and None not in self.rows[op.f] and len(set(self.rows[op.f])) == 1
 
     def effect(self, op: Op) -> Effect | None:
-        return effect_of(self.rows[op.f]) if self._effects else None
+        if self._declares_effects:
+            return to_effect(self.rows[op.f])
+        return None
 
 
-class Silent(Table):
-    """The same without a word about effects: only then is what its operations do learned from columns."""
+class TableModelWithoutEffects(TableModel):
+    """A table model that does not override `effect`. Only for such a model does the checker infer the effects."""
 
     effect = Model.effect
 
 
-def effect_of(row: Row) -> Effect | None:
-    """The assignment form of a function, None if it has none."""
-    legal = [state for state, after in enumerate(row) if after is not None]
+def to_effect(row: Transitions) -> Effect | None:
+    """Returns the function in assignment form (a required state and a new state), or None if it has no such form."""
+    legal = [state for state, next_state in enumerate(row) if next_state is not None]
     if not legal:
         return Effect("a state that there is not", NOTHING)
     changes = any(row[state] != state for state in legal)
     if len(legal) == 1:
-        return Effect(legal[0], row[legal[0]] if changes else NOTHING)
+        if changes:
+            return Effect(legal[0], row[legal[0]])
+        return Effect(legal[0], NOTHING)
     if len(legal) < len(row):
         return None
     if not changes:
         return Effect(NOTHING, NOTHING)
-    return Effect(NOTHING, row[0]) if len(set(row)) == 1 else None
+    if len(set(row)) == 1:
+        return Effect(NOTHING, row[0])
+    return None
 
 
-def random_row(draw: Random, states: int) -> Row:
-    """A function of one of the kinds that models have: one that changes nothing, a write, a read, a cas, a partial one, or any."""
-    kind = draw.choice(["ping", "write", "read", "cas", "partial read", "partial write", "any"])
-    mine, other = draw.randrange(states), draw.randrange(states)
-    whole = range(states)
+def make_row(transitions: dict[int, int], states: int) -> Transitions:
+    return tuple(transitions.get(state) for state in range(states))
+
+
+def random_row(rng: Random, states: int) -> Transitions:
+    """Returns a random function: a no-op, a write, a read, a cas, a partial read or write, or an arbitrary one."""
+    kind = rng.choice(["ping", "write", "read", "cas", "partial read", "partial write", "any"])
+    target = rng.randrange(states)
+    other = rng.randrange(states)
+    all_states = range(states)
     if kind == "ping":
-        return tuple(whole)
+        return tuple(all_states)
     if kind == "write":
-        return tuple(mine for _ in whole)
+        return tuple(target for _ in all_states)
     if kind == "read":
-        return tuple(state if state == mine else None for state in whole)
+        return make_row({target: target}, states)
     if kind == "cas":
-        return tuple(other if state == mine else None for state in whole)
+        return make_row({target: other}, states)
     if kind == "partial read":
-        return tuple(state if draw.random() < 0.6 else None for state in whole)
+        return make_row({state: state for state in all_states if rng.random() < 0.6}, states)
     if kind == "partial write":
-        return tuple(mine if draw.random() < 0.6 else None for _ in whole)
-    return tuple(draw.choice([None, *whole]) for _ in whole)
+        return make_row({state: target for state in all_states if rng.random() < 0.6}, states)
+    return tuple(rng.choice([None, *all_states]) for _ in all_states)
 
 
-def random_model(draw: Random) -> Table:
-    """2 to 4 states, 3 to 6 functions; in a third of them each function has assignment form, so that near-linear ways apply."""
-    states = draw.randint(2, 4)
-    plain = draw.random() < 1 / 3
-    rows: list[Row] = []
-    count = draw.randint(3, 6)
+def random_model(rng: Random) -> TableModel:
+    """Returns a model with 2 to 4 states and 3 to 6 functions.
+
+    In a third of the models, every function has assignment form, so that the near-linear algorithms apply.
+    """
+    states = rng.randint(2, 4)
+    only_assignments = rng.random() < 1 / 3
+    rows: list[Transitions] = []
+    count = rng.randint(3, 6)
     while len(rows) < count:
-        row = random_row(draw, states)
-        if not plain or effect_of(row) is not None:
+        row = random_row(rng, states)
+        if not only_assignments or to_effect(row) is not None:
             rows.append(row)
-    if draw.random() < 0.5:
-        return Silent(rows, kinds=draw.random() < 0.3)
-    return Table(rows, effects=True, kinds=draw.random() < 0.5)
+    if rng.random() < 0.5:
+        return TableModelWithoutEffects(rows, kinds=rng.random() < 0.3)
+    return TableModel(rows, effects=True, kinds=rng.random() < 0.5)
 
 
-def history(draw: Random, model: Table, most: int = 9) -> list[Op]:
-    """A few operations of an object that behaves like the table, of which some are then exchanged for others: often invalid."""
-    clients, ticks = draw.randint(1, 5), draw.choice([1, 3, 8])
-    free = [0] * clients
-    asked = []
-    for number in range(draw.randint(1, most)):
-        client = draw.randrange(clients)
-        begin = free[client] + draw.randrange(3)
-        effect = begin + draw.randrange(ticks)
-        end = effect + draw.randrange(ticks)
-        free[client] = end + draw.randint(0, 1)
-        asked.append((effect, draw.random(), number, begin, end))
-    lost, wrong = draw.choice([0.0, 0.2, 0.5]), draw.choice([0.0, 0.2, 0.5])
-    state, names, operations = 0, sorted(model.rows), []
-    for _, luck, number, begin, end in sorted(asked):
+def random_history(rng: Random, model: TableModel, max_operations: int = 9) -> list[Op]:
+    """Simulates a few operations on the model and changes some functions at random, which often makes it invalid."""
+    clients = rng.randint(1, 5)
+    max_delay = rng.choice([1, 3, 8])
+    idle_from = [0] * clients
+    calls = []
+    for number in range(rng.randint(1, max_operations)):
+        client = rng.randrange(clients)
+        begin = idle_from[client] + rng.randrange(3)
+        effect_time = begin + rng.randrange(max_delay)
+        end = effect_time + rng.randrange(max_delay)
+        idle_from[client] = end + rng.randint(0, 1)
+        calls.append((effect_time, rng.random(), number, begin, end))
+    info_probability = rng.choice([0.0, 0.2, 0.5])
+    corruption_probability = rng.choice([0.0, 0.2, 0.5])
+    state = 0
+    names = sorted(model.rows)
+    operations = []
+    for _, coin, number, begin, end in sorted(calls):
         legal = [name for name in names if model.rows[name][state] is not None]
-        f = draw.choice(legal or names)
-        kind = FAIL if f not in legal or draw.random() < 0.05 else INFO if draw.random() < lost else OK
-        if kind == OK or (kind == INFO and luck < 0.5):
+        f = rng.choice(legal or names)
+        return_time: int | None = end
+        if f not in legal or rng.random() < 0.05:
+            outcome = FAIL
+        elif rng.random() < info_probability:
+            outcome = INFO
+            return_time = None
+        else:
+            outcome = OK
+        if outcome == OK or (outcome == INFO and coin < 0.5):
             state = model.rows[f][state]  # type: ignore[assignment]
-        if kind == OK and draw.random() < wrong:
-            f = draw.choice(names)
-        operations.append(
-            Op(process=number, f=f, type=kind, invoked=0, invoke_time=begin, return_time=None if kind == INFO else end)
-        )
+        if outcome == OK and rng.random() < corruption_probability:
+            f = rng.choice(names)
+        operations.append(Op(process=number, f=f, type=outcome, invoked=0, invoke_time=begin, return_time=return_time))
     return list(History.from_intervals(operations))
 
 
-def random_model_and_history(draw: Random) -> tuple[Table, list[Op]]:
-    """A model and a history of it."""
-    model = random_model(draw)
-    return model, history(draw, model)
+def random_model_and_history(rng: Random) -> tuple[TableModel, list[Op]]:
+    model = random_model(rng)
+    return model, random_history(rng, model)

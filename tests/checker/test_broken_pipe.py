@@ -1,4 +1,4 @@
-"""`python -m splitbrain.checker FILE | head -1`: who reads the verdict may go away before it is written."""
+"""Tests that the checker tolerates a closed stdout, as in `python -m splitbrain.checker FILE | head -1`."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from pathlib import Path
 import pytest
 
 
-@pytest.mark.parametrize("more", [[], ["--json"]])
-def test_a_reader_that_goes_away_changes_no_status(more: list[str], tmp_path: Path) -> None:
+@pytest.mark.parametrize("options", [[], ["--json"]])
+def test_closed_stdout_does_not_change_the_exit_status(options: list[str], tmp_path: Path) -> None:
     path = tmp_path / "h"
     path.write_text('{"type":"invoke","process":1,"f":"read"}\n{"type":"ok","process":1,"f":"read","value":7}\n')
-    reading, writing = os.pipe()
-    os.close(reading)
-    done = subprocess.run(
-        [sys.executable, "-m", "splitbrain.checker", str(path), "--model", "register", *more],
-        stdout=writing,
+    read_fd, write_fd = os.pipe()
+    os.close(read_fd)
+    process = subprocess.run(
+        [sys.executable, "-m", "splitbrain.checker", str(path), "--model", "register", *options],
+        stdout=write_fd,
         stderr=subprocess.PIPE,
         text=True,
         check=False,
     )
-    os.close(writing)
-    assert (done.returncode, done.stderr) == (1, "")
+    os.close(write_fd)
+    assert (process.returncode, process.stderr) == (1, "")

@@ -1,4 +1,4 @@
-"""A history as columns: the same operations, one code for each value, and no coercion on the way."""
+"""Tests the columnar form of a history: it preserves operations and gives each distinct value one code."""
 
 from __future__ import annotations
 
@@ -47,35 +47,39 @@ OPERATIONS = st.builds(
 )
 
 
+# The health check for slow data generation fails spuriously on a busy machine.
+SETTINGS = settings(deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
+
+
 @pytest.mark.thorough("checker")
-@settings(deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])  # machines are slow at times
+@SETTINGS
 @given(st.lists(OPERATIONS, max_size=6))
-def test_columns_give_back_the_operations_that_they_were_made_of(operations: list[Op]) -> None:
-    """Whatever a history may hold: numbers beyond 64 bits, times with fractions, a time of -1, processes with names."""
-    listed = History(operations)
+def test_operations_round_trip_through_columns(operations: list[Op]) -> None:
+    """Includes numbers beyond 64 bits, fractional times, a time of -1, and named processes."""
+    from_list = History(operations)
     builder = HistoryBuilder()
     for op in operations:
         builder.add(op)
-    built = builder.finish()
-    assert list(built) == list(listed.operations)
-    assert [repr(op) for op in built] == [repr(op) for op in listed]
-    assert built.operations[1:3] == listed.operations[1:3]
-    assert built.workloads() == listed.workloads()
+    from_columns = builder.finish()
+    assert list(from_columns) == list(from_list.operations)
+    assert [repr(op) for op in from_columns] == [repr(op) for op in from_list]
+    assert from_columns.operations[1:3] == from_list.operations[1:3]
+    assert from_columns.workloads() == from_list.workloads()
     for name in ("", "register", "counter"):
-        assert list(built.of_workload(name)) == list(listed.of_workload(name))
+        assert list(from_columns.of_workload(name)) == list(from_list.of_workload(name))
 
 
-@settings(deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])  # machines are slow at times
+@SETTINGS
 @given(st.lists(st.one_of(VALUES, NUMERIC), max_size=8))
-def test_values_share_a_code_if_and_only_if_they_are_the_same(values: list[Any]) -> None:
+def test_values_share_a_code_if_and_only_if_they_are_equal(values: list[Any]) -> None:
     table = ValueTable()
     codes = [table.intern(value) for value in values]
     for value, code in zip(values, codes, strict=True):
         assert freeze(thaw(freeze(value))) == freeze(value)
         assert freeze(table[code]) == freeze(value) == table.frozen_value(code)
         assert table.find_code(value) == code
-        for other, its in zip(values, codes, strict=True):
-            assert (freeze(value) == freeze(other)) == (code == its)
+        for other, other_code in zip(values, codes, strict=True):
+            assert (freeze(value) == freeze(other)) == (code == other_code)
     first, second = table.element_codes()
     assert len(first) == len(second) == len(table)
     for code in range(len(table)):
@@ -86,20 +90,26 @@ def test_values_share_a_code_if_and_only_if_they_are_the_same(values: list[Any])
             assert (first[code], second[code]) == (-1, -1)
 
 
-ALIKE: list[tuple[Any, Any]] = [(["set", [1]], {1}), (["map", []], {}), (1, True), ("1", 1), (0, None)]
-# In Python -1 and -2 have one hash, so lists of them have, too.
-ALIKE += [([[-1]], [[-2]]), ([["append", "x", -1]], [["append", "x", -2]])]
+SIMILAR_VALUES: list[tuple[Any, Any]] = [(["set", [1]], {1}), (["map", []], {}), (1, True), ("1", 1), (0, None)]
+# In Python, -1 and -2 have the same hash, and so do sequences that differ only in these numbers.
+SIMILAR_VALUES += [([[-1]], [[-2]]), ([["append", "x", -1]], [["append", "x", -2]])]
 
 
-@pytest.mark.parametrize("one,other", ALIKE)
-def test_what_only_looks_alike_has_codes_of_its_own(one: Any, other: Any) -> None:
+@pytest.mark.parametrize("one,other", SIMILAR_VALUES)
+def test_similar_but_distinct_values_get_distinct_codes(one: Any, other: Any) -> None:
     table = ValueTable()
     assert table.intern(one) != table.intern(other)
     assert (table.intern(one), table.intern(other)) == (table.find_code(one), table.find_code(other))
     assert freeze(one) != freeze(other)
 
 
-def test_the_columns_say_what_the_operations_say() -> None:
+def value_or(value: int | None, default: int) -> int:
+    if value is None:
+        return default
+    return value
+
+
+def test_columns_match_the_fields_of_the_operations() -> None:
     history = register_history(Random(4), operations=300, clients=5, unanswered=0.05)
     columns = history.columns
     values = columns.values
@@ -107,11 +117,9 @@ def test_the_columns_say_what_the_operations_say() -> None:
         assert (columns.process[row], columns.names[columns.f[row]]) == (op.process, op.f)
         assert (values[columns.value[row]], values[columns.result[row]]) == (op.value, op.result)
         assert (columns.type[row] == OK_CODE) == (op.type == "ok")
-        assert (columns.invoked[row], columns.returned[row]) == (
-            op.invoked,
-            NEVER if op.returned is None else op.returned,
-        )
-        assert columns.line[row] == (UNKNOWN if op.line is None else op.line)
+        assert columns.invoked[row] == op.invoked
+        assert columns.returned[row] == value_or(op.returned, NEVER)
+        assert columns.line[row] == value_or(op.line, UNKNOWN)
     assert columns.type.dtype == np.int8
     assert {column.dtype for name, column in columns.arrays().items() if column is not None and name != "type"} == {
         np.dtype(np.int64)
@@ -120,10 +128,10 @@ def test_the_columns_say_what_the_operations_say() -> None:
     assert columns.function_code("append") == -1
 
 
-def test_an_operation_is_asked_for_by_its_place() -> None:
+def test_columnar_operations_support_indexing_and_slicing() -> None:
     history = register_history(Random(1), operations=20, clients=3)
-    built = History.of_columns(history.columns)
-    assert built.operations[-1] == history.operations[-1]
-    assert built.operations[::2] == history.operations[::2]
+    from_columns = History.of_columns(history.columns)
+    assert from_columns.operations[-1] == history.operations[-1]
+    assert from_columns.operations[::2] == history.operations[::2]
     with pytest.raises(IndexError):
-        built.operations[len(history)]
+        from_columns.operations[len(history)]

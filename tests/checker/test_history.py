@@ -1,4 +1,4 @@
-"""Histories: what is refused, how events pair, in which order they stand, and that a recorder's lines survive."""
+"""Tests how histories validate, pair and order events, and how `HistoryWriter` records them."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from splitbrain.checker.history import History, HistoryError, Op, freeze
 from splitbrain.checker.recorder import HistoryWriter
 
 
-def event(kind: str, process: Any = 0, f: str = "write", value: Any = 1, **more: Any) -> dict[str, Any]:
-    return {"type": kind, "process": process, "f": f, "value": value, **more}
+def event(event_type: str, process: Any = 0, f: str = "write", value: Any = 1, **fields: Any) -> dict[str, Any]:
+    return {"type": event_type, "process": process, "f": f, "value": value, **fields}
 
 
 @pytest.mark.parametrize(
-    "events,line,sentence",
+    "events,line,message",
     [
         ([event("invoke"), event("invoke")], 2, r"process 0 invokes write while its write \(line 1\) is still open"),
         ([event("ok")], 1, "ok of process 0 completes nothing: expected an invoke"),
@@ -37,26 +37,24 @@ def event(kind: str, process: Any = 0, f: str = "write", value: Any = 1, **more:
         (["write"], 1, "an event must be a map"),
     ],
 )
-def test_what_is_not_well_formed_is_refused_with_its_line(events: list[Any], line: int, sentence: str) -> None:
-    """Each refusal has the line number and what was expected."""
-    with pytest.raises(HistoryError, match=sentence) as refused:
+def test_malformed_events_are_rejected_with_the_line_number(events: list[Any], line: int, message: str) -> None:
+    with pytest.raises(HistoryError, match=message) as raised:
         History.from_events(events)
-    assert refused.value.line == line
-    assert str(refused.value).startswith(f"line {line}: ")
+    assert raised.value.line == line
+    assert str(raised.value).startswith(f"line {line}: ")
 
 
-def test_events_of_the_nemesis_are_passed_over() -> None:
+def test_nemesis_events_are_skipped() -> None:
     history = History.from_events([event("info", process="nemesis", f="partition"), event("invoke"), event("ok")])
     assert [op.f for op in history] == ["write"]
 
 
-def test_an_invocation_without_completion_never_returned() -> None:
-    """An invoke without a completion is info."""
+def test_invocation_without_completion_is_indeterminate() -> None:
     history = History.from_events([event("invoke", process=3), event("invoke", process=4), event("info", process=4)])
     assert [(op.process, op.type, op.returned) for op in history] == [(3, "info", None), (4, "info", None)]
 
 
-def test_an_operation_keeps_what_was_asked_and_what_came_back() -> None:
+def test_operation_combines_the_fields_of_invocation_and_completion() -> None:
     history = History.from_events(
         [event("invoke", 1, "read", None, i=7, t=100, key="k"), event("ok", 1, "read", 5, i=9, t=250, node="n2")]
     )
@@ -78,14 +76,14 @@ def test_an_operation_keeps_what_was_asked_and_what_came_back() -> None:
 
 
 def test_at_equal_times_invocations_come_before_returns() -> None:
-    """Intervals are closed: a return and an invoke at the same stamp are concurrent."""
+    """Intervals are closed, so a return and an invocation with the same timestamp are concurrent."""
     first = Op(process=0, f="write", value=1, type="ok", invoked=0, invoke_time=0, return_time=5)
     second = Op(process=1, f="read", type="ok", result=None, invoked=0, invoke_time=5, return_time=9)
     one, two = History.from_intervals([first, second]).operations
     assert two.invoked < (one.returned or 0)
 
 
-def test_the_order_is_that_of_the_events_whatever_their_times_say() -> None:
+def test_event_order_takes_precedence_over_timestamps() -> None:
     history = History.from_events(
         [event("invoke", t=50), event("ok", t=60), event("invoke", 1, t=10), event("ok", 1, t=20)]
     )
@@ -99,12 +97,12 @@ def test_values_of_different_types_differ(a: Any, b: Any) -> None:
     assert freeze(a) != freeze(b)
 
 
-def test_equal_values_freeze_alike() -> None:
+def test_equal_values_have_equal_frozen_forms() -> None:
     assert freeze({"b": [1, {"c": None}], "a": 2}) == freeze({"a": 2, "b": (1, {"c": None})})
 
 
-def test_each_event_is_on_disk_when_it_was_recorded(tmp_path: Path) -> None:
-    """Each line is flushed, so that the file survives kill -9 of the harness."""
+def test_writer_flushes_each_event(tmp_path: Path) -> None:
+    """The file must be complete even if the harness is killed with SIGKILL."""
     path = tmp_path / "history.jsonl"
     writer = HistoryWriter(path)
     assert writer.append(event("invoke", t=1)) == {"i": 0, **event("invoke", t=1)}
@@ -115,7 +113,7 @@ def test_each_event_is_on_disk_when_it_was_recorded(tmp_path: Path) -> None:
     writer.close()
 
 
-def test_the_recorder_refuses_what_is_not_well_formed_and_writes_nothing_of_it(tmp_path: Path) -> None:
+def test_writer_rejects_a_malformed_event_without_writing_it(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     writer = HistoryWriter(path)
     writer.append(event("invoke"))
@@ -123,14 +121,14 @@ def test_the_recorder_refuses_what_is_not_well_formed_and_writes_nothing_of_it(t
         writer.append(event("invoke"))
     writer.append(event("ok"))
     writer.close()
-    assert [op.type for op in History.from_events(_lines(path))] == ["ok"]
+    assert [op.type for op in History.from_events(read_events(path))] == ["ok"]
 
 
-def _lines(path: Path) -> list[dict[str, Any]]:
+def read_events(path: Path) -> list[dict[str, Any]]:
     return [json.loads(line) for line in path.read_text().splitlines()]
 
 
-def test_clients_may_have_names_and_are_processes() -> None:
+def test_processes_may_have_names_and_be_given_as_client() -> None:
     events = [event("invoke", "alice"), event("ok", "alice"), {"client": 5, "type": "invoke", "f": "read"}]
     history = History.from_events(events)
     assert [op.process for op in history] == ["alice", 5]
@@ -139,6 +137,6 @@ def test_clients_may_have_names_and_are_processes() -> None:
     assert [op.process for op in again] == ["alice", 5]
 
 
-def test_a_history_is_opened_whatever_its_format(tmp_path: Path) -> None:
+def test_open_detects_the_format(tmp_path: Path) -> None:
     (tmp_path / "h").write_text("0 :invoke :write 3\n0 :ok :write 3\n")
     assert [(op.f, op.value) for op in History.open(tmp_path / "h")] == [("write", 3)]

@@ -1,4 +1,4 @@
-"""Tests that every part of the input is used or listed, and that a verdict never rests on a guess."""
+"""Tests that every part of the input is either used or listed as ignored, and that no verdict depends on a guess."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ EVENTS: list[dict[str, Any]] = [
     {"process": 1, "type": "invoke", "f": "read", "ttl": None},
     {"process": 1, "type": "ok", "f": "read", "value": 1},
 ]
-LISTED = {
+EXPECTED_IGNORED = {
     "field 'ttl' (2 operations, first in line 1)",
     "field 'trace id' (line 1)",
     "results of failed or indeterminate operations (line 4)",
@@ -39,7 +39,7 @@ LISTED = {
 }
 
 
-def save(path: Path, events: list[dict[str, Any]]) -> Path:
+def write_events(path: Path, events: list[dict[str, Any]]) -> Path:
     path.write_text("".join(f"{json.dumps(event)}\n" for event in events))
     return path
 
@@ -49,30 +49,34 @@ def extra_fields(history: History) -> list[Any]:
 
 
 def test_unused_fields_and_events_are_listed_for_a_whole_and_for_a_followed_file(tmp_path: Path) -> None:
-    path = save(tmp_path / "history.jsonl", EVENTS)
+    path = write_events(tmp_path / "history.jsonl", EVENTS)
     verdicts: list[Verdict] = [check_file(path)]
     verdicts += [follow_file(FollowOptions(path, model, idle_seconds=0.0)) for model in (None, make_model("register"))]
     for verdict in verdicts:
-        assert (verdict.verdict, set(verdict.ignored_lines())) == ("valid", LISTED)
+        assert (verdict.verdict, set(verdict.ignored_lines())) == ("valid", EXPECTED_IGNORED)
 
 
 def test_both_commands_print_the_list_and_include_it_in_json(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    save(tmp_path / "history.jsonl", EVENTS)
+    write_events(tmp_path / "history.jsonl", EVENTS)
     (tmp_path / "watch.json").touch()
     assert main([str(tmp_path)]) == 0
-    assert {f"ignored: {line}" for line in [*LISTED, "file watch.json"]} < set(capsys.readouterr().out.splitlines())
+    assert {f"ignored: {line}" for line in [*EXPECTED_IGNORED, "file watch.json"]} < set(
+        capsys.readouterr().out.splitlines()
+    )
     assert main([str(tmp_path), "--json"]) == 0
     assert {"kind": "field", "name": "ttl", "count": 2, "line": 1} in json.loads(capsys.readouterr().out)["ignored"]
     with pytest.raises(typer.Exit):
         check_command.command([tmp_path])
-    assert {f"ignored  {line}" for line in [*LISTED, "file watch.json"]} < set(capsys.readouterr().out.splitlines())
+    assert {f"ignored  {line}" for line in [*EXPECTED_IGNORED, "file watch.json"]} < set(
+        capsys.readouterr().out.splitlines()
+    )
 
 
 def test_a_field_that_first_appears_late_in_a_long_history_is_listed(tmp_path: Path) -> None:
     reads = [{"process": 1, "type": "invoke", "f": "read"}, {"process": 1, "type": "ok", "f": "read"}] * OPS_PER_BLOCK
-    history = load(save(tmp_path / "history.jsonl", [*reads, *EVENTS]))
+    history = load(write_events(tmp_path / "history.jsonl", [*reads, *EVENTS]))
     assert Ignored(IgnoredKind.FIELD, "ttl", 2, 2 * OPS_PER_BLOCK + 1) in find_unused_fields(
         history, make_model("register")
     )
@@ -80,7 +84,7 @@ def test_a_field_that_first_appears_late_in_a_long_history_is_listed(tmp_path: P
 
 @pytest.mark.parametrize("target", ["copy.jsonl", "copy.edn", "copy.json", "copy.parquet", "copy.porcupine.json"])
 def test_extra_fields_survive_conversion(tmp_path: Path, target: str) -> None:
-    path = save(tmp_path / "history.jsonl", EVENTS)
+    path = write_events(tmp_path / "history.jsonl", EVENTS)
     assert "not converted: events of the nemesis (line 3)" in convert(path, tmp_path / target).lost
     assert extra_fields(load(tmp_path / target)) == [
         ({"ttl": 30}, {"trace id": "a"}),
@@ -94,16 +98,16 @@ def test_only_operations_with_extra_fields_have_those_keys_in_json() -> None:
     assert first.as_dict().keys() - last.as_dict().keys() == {"fields", "result_fields"}
 
 
-def test_a_runs_own_history_has_nothing_to_list() -> None:
+def test_nothing_is_ignored_in_a_history_recorded_by_the_harness() -> None:
     assert check_file(ROOT / "results/sample", workload="register").ignored == []
 
 
-def test_unnamed_columns_and_unused_times_are_fields() -> None:
+def test_unnamed_columns_and_unused_times_become_extra_fields() -> None:
     history = loads(b",op,value,time,start,end\n7,write,1,noon,1,2\n")
     assert extra_fields(history) == [({"column 1": 7, "time": "noon"}, None)]
 
 
-def test_other_lines_of_a_log_are_listed() -> None:
+def test_log_lines_without_operations_are_listed() -> None:
     lines = ["jepsen.db - starting", "jepsen.util - 0 :invoke :read nil", "jepsen.util - :nemesis :info :start nil"]
     history = loads("".join(f"INFO  {line}\n" for line in lines).encode())
     assert [ignored.describe() for ignored in history.ignored] == [
@@ -112,7 +116,7 @@ def test_other_lines_of_a_log_are_listed() -> None:
     ]
 
 
-def test_the_watches_in_a_report_of_etcd_are_listed(tmp_path: Path) -> None:
+def test_etcd_watch_files_are_listed(tmp_path: Path) -> None:
     for client in (1, 2, 3):
         (tmp_path / f"client-{client}").mkdir()
         (tmp_path / f"client-{client}/watch.json").write_text("{}")
@@ -121,43 +125,46 @@ def test_the_watches_in_a_report_of_etcd_are_listed(tmp_path: Path) -> None:
     assert [ignored.describe() for ignored in load(tmp_path).ignored] == ["file client-*/watch.json (3 files)"]
 
 
-def rows(column: str, *calls: str) -> str:
-    """Makes a table of calls such as "write,1,7" (function, value, extra column), one after the other."""
+def make_table(column: str, *calls: str) -> str:
+    """Returns a CSV table of sequential calls such as "write,1,7" (function, value, extra column)."""
     lines = [f"{call},ok,{2 * number},{2 * number + 1}\n" for number, call in enumerate(calls)]
     return f"op,value,{column},status,start,end\n{''.join(lines)}"
 
 
 @pytest.mark.parametrize(
-    "table,question",
+    "table,message",
     [
-        (rows("epoch", "write,5,0", "read,5,0", "read,nil,1"), "valid if 'epoch' tells objects apart, and invalid if"),
-        (rows("bucket", "write,5,a", "read,5,b"), "invalid if 'bucket' tells objects apart, and valid if"),
-        (rows("err", "write,5,", "write,6,full", "read,5,"), "line 3: .* is valid if such operations failed"),
-        (rows("error", "write,6,full", "read,6,"), "line 2: .* is invalid if such operations failed"),
+        (
+            make_table("epoch", "write,5,0", "read,5,0", "read,nil,1"),
+            "valid if 'epoch' tells objects apart, and invalid if",
+        ),
+        (make_table("bucket", "write,5,a", "read,5,b"), "invalid if 'bucket' tells objects apart, and valid if"),
+        (make_table("err", "write,5,", "write,6,full", "read,5,"), "line 3: .* is valid if such operations failed"),
+        (make_table("error", "write,6,full", "read,6,"), "line 2: .* is invalid if such operations failed"),
     ],
 )
-def test_a_verdict_that_depends_on_the_meaning_of_a_field_is_a_question(
-    tmp_path: Path, table: str, question: str
+def test_check_is_rejected_if_the_verdict_depends_on_the_meaning_of_a_field(
+    tmp_path: Path, table: str, message: str
 ) -> None:
     (tmp_path / "history.csv").write_text(table)
-    with pytest.raises(HistoryError, match=question):
+    with pytest.raises(HistoryError, match=message):
         check_file(tmp_path / "history.csv", "register")
 
 
 @pytest.mark.parametrize(
     "table,verdict",
     [
-        (rows("latency_ms", "write,5,0", "read,5,0", "read,nil,1"), "invalid"),
-        (rows("colour", "write,5,red", "read,5,red", "read,5,blue"), "valid"),
-        (rows("bucket", "write,5,a", "read,5,a", "write,6,b"), "valid"),
+        (make_table("latency_ms", "write,5,0", "read,5,0", "read,nil,1"), "invalid"),
+        (make_table("colour", "write,5,red", "read,5,red", "read,5,blue"), "valid"),
+        (make_table("bucket", "write,5,a", "read,5,a", "write,6,b"), "valid"),
     ],
 )
-def test_other_fields_raise_no_question(tmp_path: Path, table: str, verdict: str) -> None:
+def test_fields_that_cannot_change_the_verdict_are_accepted(tmp_path: Path, table: str, verdict: str) -> None:
     (tmp_path / "history.csv").write_text(table)
     assert check_file(tmp_path / "history.csv", "register").verdict == verdict
 
 
-def test_a_guessed_model_that_allows_more_than_another_likely_one_is_a_question(tmp_path: Path) -> None:
+def test_guessed_model_is_rejected_if_a_stricter_likely_model_disagrees(tmp_path: Path) -> None:
     path = tmp_path / "history.csv"
     path.write_text("client,op,start,end\na,lock,1,2\nb,unlock,3,4\n")
     with pytest.raises(ModelError, match="valid for model mutex and invalid for model owner-lock"):
@@ -169,43 +176,45 @@ def test_a_guessed_model_that_allows_more_than_another_likely_one_is_a_question(
 def test_a_write_that_timed_out_may_take_effect_after_the_clients_later_operations(tmp_path: Path, target: str) -> None:
     steps = [("invoke", "put", "a"), ("info", "put", None), ("invoke", "put", "b"), ("ok", "put", None)]
     steps += [("invoke", "get", None), ("ok", "get", "b"), ("invoke", "get", None), ("ok", "get", "a")]
-    events = [{"process": 0, "type": kind, "f": f, "key": "x", "value": value} for kind, f, value in steps]
-    path = save(tmp_path / "history.jsonl", events)
+    events = [{"process": 0, "type": event_type, "f": f, "key": "x", "value": value} for event_type, f, value in steps]
+    path = write_events(tmp_path / "history.jsonl", events)
     convert(path, tmp_path / target)
     assert check_file(path).verdict == check_file(tmp_path / target).verdict == "valid"
     assert follow_file(FollowOptions(path, None, idle_seconds=0.0)).verdict == "valid"
-    assert check_file(save(path, [*events, *events[4:6]])).verdict == "invalid"
+    assert check_file(write_events(path, [*events, *events[4:6]])).verdict == "invalid"
 
 
 @pytest.mark.parametrize(
-    "calls,status",
+    "calls,status,verdict",
     [
-        ([("lock", None, True), ("lock", None, False), ("unlock", None, None), ("lock", None, True)], 0),
-        ([("increment", 1, 1), ("increment", 1, 2), ("increment", 1, 2), ("increment", 1, 3)], 1),
-        ([("write", 0, None), ("cas", [0, 1], False), ("read", None, 0)], 1),
+        ([("lock", None, True), ("lock", None, False), ("unlock", None, None), ("lock", None, True)], 0, "valid"),
+        ([("increment", 1, 1), ("increment", 1, 2), ("increment", 1, 2), ("increment", 1, 3)], 1, "invalid"),
+        ([("write", 0, None), ("cas", [0, 1], False), ("read", None, 0)], 1, "invalid"),
     ],
 )
-def test_following_checks_the_results_of_updates_too(tmp_path: Path, calls: list[Any], status: int) -> None:
+def test_following_checks_the_results_of_updates_too(
+    tmp_path: Path, calls: list[Any], status: int, verdict: str
+) -> None:
     events = []
     for f, argument, result in calls:
         events.append({"process": 0, "type": "invoke", "f": f, "value": argument})
         events.append({"process": 0, "type": "ok", "f": f, "value": result})
-    path = save(tmp_path / "history.jsonl", events)
+    path = write_events(tmp_path / "history.jsonl", events)
     assert main([str(path)]) == main([str(path), "--follow", "--idle", "0"]) == status
-    assert follow_file(FollowOptions(path, None, idle_seconds=0.0)).verdict == ("invalid" if status else "valid")
+    assert follow_file(FollowOptions(path, None, idle_seconds=0.0)).verdict == verdict
 
 
-def test_the_library_lists_what_the_command_lists(tmp_path: Path) -> None:
-    history = History.open(save(tmp_path / "history.jsonl", EVENTS))
-    assert sorted(check(history, make_model("register")).ignored_lines()) == sorted(LISTED)
+def test_library_and_command_list_the_same_ignored_items(tmp_path: Path) -> None:
+    history = History.open(write_events(tmp_path / "history.jsonl", EVENTS))
+    assert sorted(check(history, make_model("register")).ignored_lines()) == sorted(EXPECTED_IGNORED)
 
 
-def test_following_finds_the_versioned_model_by_a_late_function(tmp_path: Path) -> None:
+def test_following_switches_to_the_versioned_model_on_a_late_function(tmp_path: Path) -> None:
     events: list[dict[str, Any]] = [
         {"process": 0, "type": "invoke", "f": "put", "value": "a"},
         {"process": 0, "type": "ok", "f": "put", "etag": "e1"},
         {"process": 0, "type": "invoke", "f": "head"},
         {"process": 0, "type": "ok", "f": "head", "etag": "e0"},
     ]
-    verdict = follow_file(FollowOptions(save(tmp_path / "history.jsonl", events), None, idle_seconds=0.0))
+    verdict = follow_file(FollowOptions(write_events(tmp_path / "history.jsonl", events), None, idle_seconds=0.0))
     assert (verdict.model, verdict.verdict) == ("versioned", "invalid")

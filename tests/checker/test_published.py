@@ -1,4 +1,4 @@
-"""Published histories have the verdicts that their labels say: Porcupine's, which are kept here, and those of a given folder."""
+"""Tests that published histories get their labelled verdicts: Porcupine's logs, and an optional external folder."""
 
 from __future__ import annotations
 
@@ -10,31 +10,30 @@ import pytest
 
 from splitbrain.checker.budget import Budget
 
-KEPT = Path(__file__).parent / "porcupine"
-"""The etcd and key-value logs of Porcupine's tests (MIT; its licence lies beside them)."""
-GIVEN = os.environ.get("SPLITBRAIN_HISTORIES", "")
+PORCUPINE_LOGS = Path(__file__).parent / "porcupine"
+"""The etcd and key-value logs from Porcupine's tests. The folder includes their MIT licence."""
+EXTERNAL_HISTORIES = os.environ.get("SPLITBRAIN_HISTORIES", "")
 
 
 @pytest.mark.thorough("checker")
-def test_the_logs_of_porcupine_have_their_verdicts() -> None:
-    """The Porcupine etcd logs (MIT, with attribution, kept in tests) run in CI."""
-    found = list(published.check_folder(KEPT, Budget(seconds=60)))
-    assert len(found) == 53
-    assert [each for each in found if each.verdict != each.label] == []
+def test_porcupine_logs_get_their_labelled_verdicts() -> None:
+    results = list(published.check_folder(PORCUPINE_LOGS, Budget(seconds=60)))
+    assert len(results) == 53
+    assert [result for result in results if result.verdict != result.label] == []
 
 
-def test_each_kept_log_is_listed_with_its_licence_beside_it() -> None:
-    """A log that nobody lists would prove nothing."""
-    listed = {line.split(",")[0] for line in (KEPT / "verdicts.csv").read_text().splitlines()[1:]}
-    assert listed == {path.name for path in KEPT.iterdir()} - {"verdicts.csv", "LICENSE.md"}
-    assert "The MIT License" in (KEPT / "LICENSE.md").read_text()
+def test_every_porcupine_log_is_listed_and_the_licence_is_included() -> None:
+    """A log that is missing from `verdicts.csv` would never be checked."""
+    listed = {line.split(",")[0] for line in (PORCUPINE_LOGS / "verdicts.csv").read_text().splitlines()[1:]}
+    assert listed == {path.name for path in PORCUPINE_LOGS.iterdir()} - {"verdicts.csv", "LICENSE.md"}
+    assert "The MIT License" in (PORCUPINE_LOGS / "LICENSE.md").read_text()
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not GIVEN, reason="SPLITBRAIN_HISTORIES names no folder of labelled histories")
-def test_the_histories_of_a_given_folder_have_their_verdicts() -> None:
-    """No verdict is wrong, and unknown ones are listed with their reason."""
-    found = list(published.check_folder(Path(GIVEN), Budget(seconds=60)))
-    assert [each for each in found if not each.agrees] == []
-    assert all(each.reason for each in found if each.verdict not in {"valid", "invalid"})
-    assert sum(each.verdict in {"valid", "invalid"} for each in found) > 0.99 * len(found)
+@pytest.mark.skipif(not EXTERNAL_HISTORIES, reason="SPLITBRAIN_HISTORIES names no folder of labelled histories")
+def test_external_histories_get_their_labelled_verdicts() -> None:
+    """No verdict may be wrong, and every history without a verdict must have a reason."""
+    results = list(published.check_folder(Path(EXTERNAL_HISTORIES), Budget(seconds=60)))
+    assert [result for result in results if not result.agrees] == []
+    assert all(result.reason for result in results if result.verdict not in {"valid", "invalid"})
+    assert sum(result.verdict in {"valid", "invalid"} for result in results) > 0.99 * len(results)

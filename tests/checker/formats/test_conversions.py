@@ -1,4 +1,4 @@
-"""Conversions: there and back nothing changes, and what a format can't hold is refused or named."""
+"""Tests conversions between formats: round trips preserve the history, and losses are reported or rejected."""
 
 from __future__ import annotations
 
@@ -19,21 +19,23 @@ from splitbrain.checker.formats.convert import Conversion, convert, format_for_f
 from splitbrain.checker.formats.files import FORMATS, load, loads
 from splitbrain.checker.history import History, HistoryError, Op
 
-HOLD_ALL = ("jsonl", "edn", "json", "porcupine", "parquet")
-"""The formats that hold all that an event of ours can say; the others say what they lose."""
+LOSSLESS_FORMATS = ("jsonl", "edn", "json", "porcupine", "parquet")
+"""These formats store every field of an event. The other formats report what they lose."""
 
 
-def shapes(history: History) -> list[str]:
-    """The operations without their lines, which are a file's."""
+def operation_reprs(history: History) -> list[str]:
+    """Returns the operations as text, without their line numbers, which differ between files."""
     return [repr(msgspec.structs.replace(op, line=None)) for op in history]
 
 
-def answer(op: Op) -> Any:
-    """The answer; Jepsen's tools are told that an update without one answered its value."""
-    return op.value if op.type == "ok" and op.result is None else op.result
+def echoed_result(op: Op) -> Any:
+    """Returns the result as Jepsen's formats store it: an update without a result returns its argument."""
+    if op.type == "ok" and op.result is None:
+        return op.value
+    return op.result
 
 
-def in_format(history: History, name: str) -> bytes:
+def serialize(history: History, name: str) -> bytes:
     write = FORMATS[name].write
     assert write is not None
     file = io.BytesIO()
@@ -41,45 +43,47 @@ def in_format(history: History, name: str) -> bytes:
     return file.getvalue()
 
 
-WORDS = st.sampled_from(["", "a", ":a", "nil", "##NaN", 'a"b', "x 1 y", "\\", ";", "é\U0001f600", "\x07"])
+STRINGS = st.sampled_from(["", "a", ":a", "nil", "##NaN", 'a"b', "x 1 y", "\\", ";", "é\U0001f600", "\x07"])
 VALUES: st.SearchStrategy[Any] = st.recursive(
     st.one_of(
-        st.none(), st.booleans(), st.integers(-3, 1 << 65), WORDS, st.floats(allow_nan=False, allow_infinity=False)
+        st.none(), st.booleans(), st.integers(-3, 1 << 65), STRINGS, st.floats(allow_nan=False, allow_infinity=False)
     ),
-    lambda inner: st.one_of(st.lists(inner, max_size=3), st.dictionaries(WORDS, inner, max_size=2)),
+    lambda inner: st.one_of(st.lists(inner, max_size=3), st.dictionaries(STRINGS, inner, max_size=2)),
     max_leaves=5,
 )
 
 
 @st.composite
 def event_lists(draw: st.DrawFn) -> list[dict[str, Any]]:
-    """Well-formed events of some processes with all that an event of ours can say, and values of every kind."""
-    random = Random(draw(st.integers(0, 1 << 16)))
+    """Draws well-formed events that use every standard field and values of every type."""
+    rng = Random(draw(st.integers(0, 1 << 16)))
     keyed = draw(st.booleans())
-    asked: dict[int, dict[str, Any]] = {}
+    pending: dict[int, dict[str, Any]] = {}
     events: list[dict[str, Any]] = []
-    processes, following = [0, 1, 2], 3
+    processes = [0, 1, 2]
+    next_process = 3
     for i in range(draw(st.integers(0, 9))):
-        place = random.randrange(3)
-        process = processes[place]
-        more = {"node": random.choice(["n1", "n2"]), "i": 2 * i, "t": 7 * i}
-        if process in asked:
-            kind = random.choice(["ok", "ok", "fail", "info"])
-            error = {} if kind == "ok" else {"error": draw(st.sampled_from([":timeout", ["x", 1], "gone"]))}
-            events.append({**asked.pop(process), **more, "type": kind, "value": draw(VALUES), **error})
-            if kind == "info":
-                processes[place], following = following, following + 1
+        slot = rng.randrange(3)
+        process = processes[slot]
+        common_fields = {"node": rng.choice(["n1", "n2"]), "i": 2 * i, "t": 7 * i}
+        if process in pending:
+            event_type = rng.choice(["ok", "ok", "fail", "info"])
+            error = {}
+            if event_type != "ok":
+                error["error"] = draw(st.sampled_from([":timeout", ["x", 1], "gone"]))
+            events.append({**pending.pop(process), **common_fields, "type": event_type, "value": draw(VALUES), **error})
+            if event_type == "info":
+                processes[slot] = next_process
+                next_process += 1
         else:
-            f = random.choice(["read", "write", "cas"])
-            event = {
-                "process": process,
-                "type": "invoke",
-                "f": f,
-                "value": None if f == "read" else draw(VALUES),
-                **more,
-            }
-            event |= {"op": f"o{i}", "workload": "register"} | ({"key": random.choice(["k", 7])} if keyed else {})
-            asked[process] = event
+            f = rng.choice(["read", "write", "cas"])
+            event: dict[str, Any] = {"process": process, "type": "invoke", "f": f, "value": None, **common_fields}
+            if f != "read":
+                event["value"] = draw(VALUES)
+            event |= {"op": f"o{i}", "workload": "register"}
+            if keyed:
+                event["key"] = rng.choice(["k", 7])
+            pending[process] = event
             events.append(event)
     return events
 
@@ -87,18 +91,18 @@ def event_lists(draw: st.DrawFn) -> list[dict[str, Any]]:
 @pytest.mark.thorough("checker/formats", "checker/history.py")
 @settings(max_examples=60, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
 @given(event_lists())
-def test_there_and_back_nothing_changes(events: list[dict[str, Any]]) -> None:
-    """Both ways, for each pair of formats that can hold everything."""
+def test_round_trip_through_lossless_formats_preserves_operations(events: list[dict[str, Any]]) -> None:
+    """Covers every ordered pair of lossless formats."""
     history = History.from_events(events)
-    written = {name: loads(in_format(history, name), name) for name in HOLD_ALL}
-    for name, read in written.items():
-        assert shapes(read) == shapes(history), name
-        for other in HOLD_ALL:
-            assert shapes(loads(in_format(read, other), other)) == shapes(history), (name, other)
+    histories_by_format = {name: loads(serialize(history, name), name) for name in LOSSLESS_FORMATS}
+    for name, reloaded in histories_by_format.items():
+        assert operation_reprs(reloaded) == operation_reprs(history), name
+        for other in LOSSLESS_FORMATS:
+            assert operation_reprs(loads(serialize(reloaded, other), other)) == operation_reprs(history), (name, other)
 
 
-@pytest.mark.parametrize("name", HOLD_ALL)
-def test_what_was_written_is_known_by_its_content(name: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", LOSSLESS_FORMATS)
+def test_format_of_written_file_is_detected_from_content(name: str, tmp_path: Path) -> None:
     history = History.from_events(
         [
             {"process": 0, "type": "invoke", "f": "append", "key": "k", "value": 1},
@@ -106,9 +110,9 @@ def test_what_was_written_is_known_by_its_content(name: str, tmp_path: Path) -> 
         ]
     )
     path = tmp_path / "history"
-    path.write_bytes(in_format(history, name))
-    found = load(path)
-    assert [(op.f, op.key, op.value, op.type) for op in found] == [("append", "k", 1, "ok")]
+    path.write_bytes(serialize(history, name))
+    loaded = load(path)
+    assert [(op.f, op.key, op.value, op.type) for op in loaded] == [("append", "k", 1, "ok")]
 
 
 EDN = """{:process 0, :type :invoke, :f :txn, :value [[:append 1 2] [:r 1 nil]], :index 0, :time 5}
@@ -116,30 +120,30 @@ EDN = """{:process 0, :type :invoke, :f :txn, :value [[:append 1 2] [:r 1 nil]],
 """
 
 
-def test_steps_of_transactions_are_keywords_in_edn_and_strings_in_json() -> None:
-    """`[:append 253 1]` in EDN, `["append",253,1]` in the JSON that elle-cli accepts."""
-    as_json = in_format(loads(EDN.encode()), "json")
+def test_transaction_steps_are_keywords_in_edn_and_strings_in_json() -> None:
+    """EDN has `[:append 253 1]`, while elle-cli expects `["append",253,1]` in JSON."""
+    as_json = serialize(loads(EDN.encode()), "json")
     assert json.loads(as_json)[1]["value"] == [["append", 1, 2], ["r", 1, [2]]]
-    assert shapes(loads(in_format(loads(as_json), "edn"))) == shapes(loads(EDN.encode()))
+    assert operation_reprs(loads(serialize(loads(as_json), "edn"))) == operation_reprs(loads(EDN.encode()))
 
 
-def test_keys_become_pairs_in_edn_where_that_is_read_back() -> None:
-    """In keyed workloads the value is a tuple: read [k nil] -> [k v], write [k v]."""
+def test_edn_writes_keys_as_pairs_only_if_they_can_be_read_back() -> None:
+    """The reader recognizes [key value] pairs by reads of [key nil], so a history without reads needs `:key`."""
     events = [
         {"process": 0, "type": "invoke", "f": "write", "key": 3, "value": 1},
         {"process": 0, "type": "ok", "f": "write", "key": 3, "value": 1},
         {"process": 0, "type": "invoke", "f": "read", "key": 3},
         {"process": 0, "type": "ok", "f": "read", "key": 3, "value": 1},
     ]
-    text = in_format(History.from_events(events), "edn").decode()
+    text = serialize(History.from_events(events), "edn").decode()
     assert ":f :read, :value [3 nil]" in text
     assert [(op.key, op.result) for op in loads(text.encode())] == [(3, 1), (3, 1)]
-    only_writes = in_format(History.from_events(events[:2]), "edn").decode()
+    only_writes = serialize(History.from_events(events[:2]), "edn").decode()
     assert ":key 3, :value 1" in only_writes
     assert [(op.key, op.value) for op in loads(only_writes.encode())] == [(3, 1)]
 
 
-LOSSY = [
+STACK_EVENTS = [
     {"process": 0, "type": "invoke", "f": "push", "value": 5, "i": 0, "t": 1, "node": "n1"},
     {"process": 0, "type": "ok", "f": "push", "i": 1, "t": 2, "node": "n1"},
     {"process": 1, "type": "invoke", "f": "pop", "i": 2, "t": 3},
@@ -152,17 +156,17 @@ LOSSY = [
 ]
 
 
-def converted(
+def convert_events(
     tmp_path: Path, events: list[dict[str, Any]], target: str, name: str | None = None
 ) -> tuple[Conversion, History]:
-    source, place = tmp_path / "source.jsonl", tmp_path / target
+    source = tmp_path / "source.jsonl"
     source.write_bytes(b"".join(msgspec.json.encode(event) + b"\n" for event in events))
-    done = convert(source, place, None, name)
-    return done, load(place)
+    conversion = convert(source, tmp_path / target, None, name)
+    return conversion, load(tmp_path / target)
 
 
-def test_what_a_log_of_limo_loses_is_named(tmp_path: Path) -> None:
-    done, history = converted(tmp_path, LOSSY, "stack.hist")
+def test_limo_conversion_reports_lost_information(tmp_path: Path) -> None:
+    conversion, history = convert_events(tmp_path, STACK_EVENTS, "stack.hist")
     assert (tmp_path / "stack.hist").read_text() == (
         "# @object atomic-stack\n[0] call push(5)\n[0] return\n[1] call pop\n[1] return 5\n"
         "[3] call pop\n[3] return empty\n[4] call push(-7)\n"
@@ -173,7 +177,7 @@ def test_what_a_log_of_limo_loses_is_named(tmp_path: Path) -> None:
         ("pop", None, "ok", None),
         ("push", -7, "info", None),
     ]
-    assert done.lost == [
+    assert conversion.lost == [
         "limo does not hold the index of its events: 5 of 5 operations lose it",
         "limo does not hold times: 5 of 5 operations lose it",
         "limo does not hold an error: 1 of 5 operations lose it",
@@ -182,47 +186,51 @@ def test_what_a_log_of_limo_loses_is_named(tmp_path: Path) -> None:
     ]
 
 
-def test_a_jepsen_log_keeps_what_it_can(tmp_path: Path) -> None:
-    done, history = converted(tmp_path, LOSSY, "jepsen.log")
+def test_jepsen_log_conversion_keeps_operations_and_reports_losses(tmp_path: Path) -> None:
+    conversion, history = convert_events(tmp_path, STACK_EVENTS, "jepsen.log")
     assert [(op.process, op.f, op.value, op.type, op.result) for op in history] == [
-        (op.process, op.f, op.value, op.type, answer(op)) for op in History.from_events(LOSSY)
+        (op.process, op.f, op.value, op.type, echoed_result(op)) for op in History.from_events(STACK_EVENTS)
     ]
-    assert [loss.split(":")[0] for loss in done.lost] == [
-        f"jepsen-log does not hold {what}" for what in ("the index of its events", "times", "an error", "a node")
+    assert [loss.split(":")[0] for loss in conversion.lost] == [
+        f"jepsen-log does not hold {label}" for label in ("the index of its events", "times", "an error", "a node")
     ]
 
 
-def test_a_log_of_porcupines_tests_holds_strings(tmp_path: Path) -> None:
+def test_porcupine_kv_log_round_trips_string_values(tmp_path: Path) -> None:
     events = [
         {"process": 9, "type": "invoke", "f": "append", "key": "0", "value": "x 9 0 y"},
         {"process": 9, "type": "ok", "f": "append", "key": "0", "value": "x 9 0 y"},
         {"process": 1, "type": "invoke", "f": "get", "key": "0"},
         {"process": 1, "type": "ok", "f": "get", "key": "0", "value": "x 9 0 y"},
     ]
-    done, history = converted(tmp_path, events, "kv.txt")
+    conversion, history = convert_events(tmp_path, events, "kv.txt")
     assert (tmp_path / "kv.txt").read_text().splitlines()[0] == (
         '{:process 9, :type :invoke, :f :append, :key "0", :value "x 9 0 y"}'
     )
-    assert shapes(history) == shapes(History.from_events(events))
-    assert done.lost == []
+    assert operation_reprs(history) == operation_reprs(History.from_events(events))
+    assert conversion.lost == []
 
 
-def asked(process: int, f: str, value: Any = None, kind: str = "ok", **more: Any) -> list[dict[str, Any]]:
-    """An operation of key x that is over before the next one begins."""
-    event = {"process": process, "f": f, "key": more.pop("key", None)}
-    return [{**event, "type": "invoke", "value": value}, {**event, "type": kind, **more}]
+def operation_events(
+    process: int, f: str, value: Any = None, event_type: str = "ok", **fields: Any
+) -> list[dict[str, Any]]:
+    """Returns the invocation and the completion of one operation. Extra arguments go into the completion."""
+    event = {"process": process, "f": f, "key": fields.pop("key", None)}
+    return [{**event, "type": "invoke", "value": value}, {**event, "type": event_type, **fields}]
 
 
-def test_porcupines_tests_read_their_key_value_logs_as_they_are_meant(tmp_path: Path) -> None:
-    """A missing key is the empty string there, all strings have quotes, and what never ended ends last, gets as well."""
+def test_porcupine_kv_log_follows_porcupines_conventions(tmp_path: Path) -> None:
+    """A missing key reads as the empty string, and all strings are quoted. Porcupine completes pending operations at
+    the end, even gets, so indeterminate gets must be omitted.
+    """
     events = [
-        *asked(0, "get", key="x"),
-        *asked(0, "put", ":a", key="x"),
-        *asked(1, "get", kind="info", key="x"),
-        *asked(2, "append", "b", kind="info", key="x"),
-        *asked(3, "put", "c", kind="fail", key="x"),
+        *operation_events(0, "get", key="x"),
+        *operation_events(0, "put", ":a", key="x"),
+        *operation_events(1, "get", event_type="info", key="x"),
+        *operation_events(2, "append", "b", event_type="info", key="x"),
+        *operation_events(3, "put", "c", event_type="fail", key="x"),
     ]
-    converted(tmp_path, events, "kv.txt")
+    convert_events(tmp_path, events, "kv.txt")
     assert (tmp_path / "kv.txt").read_text().splitlines() == [
         '{:process 0, :type :invoke, :f :get, :key "x", :value nil}',
         '{:process 0, :type :ok, :f :get, :key "x", :value ""}',
@@ -233,20 +241,20 @@ def test_porcupines_tests_read_their_key_value_logs_as_they_are_meant(tmp_path: 
     with pytest.raises(
         HistoryError, match="porcupine-kv holds lines of 4,096 bytes at most, which put of key 'x' exceeds"
     ):
-        converted(tmp_path, asked(0, "put", "a" * 4100, key="x"), "kv.txt")
+        convert_events(tmp_path, operation_events(0, "put", "a" * 4100, key="x"), "kv.txt")
 
 
-def test_porcupines_tests_read_logs_of_registers_as_they_are_meant(tmp_path: Path) -> None:
-    """They know a failed cas as one that met another value, and no other failure: that operation would stay open."""
+def test_register_log_omits_failures_that_porcupine_would_misread(tmp_path: Path) -> None:
+    """Porcupine assumes that a failed cas found another value, and treats any other failed operation as pending."""
     events = [
-        *asked(0, "write", 1),
-        *asked(0, "read", kind="fail", error="timeout"),
-        *asked(0, "write", 2, "fail"),
-        *asked(0, "cas", [1, 2], "fail"),
-        *asked(0, "cas", [3, 4], "fail", error=["cas-mismatch", 1]),
-        *asked(0, "cas", [1, 5]),
+        *operation_events(0, "write", 1),
+        *operation_events(0, "read", event_type="fail", error="timeout"),
+        *operation_events(0, "write", 2, "fail"),
+        *operation_events(0, "cas", [1, 2], "fail"),
+        *operation_events(0, "cas", [3, 4], "fail", error=["cas-mismatch", 1]),
+        *operation_events(0, "cas", [1, 5]),
     ]
-    done, _ = converted(tmp_path, events, "jepsen.log")
+    conversion, _ = convert_events(tmp_path, events, "jepsen.log")
     assert [line.partition(" - ")[2] for line in (tmp_path / "jepsen.log").read_text().splitlines()] == [
         "0\t:invoke\t:write\t1",
         "0\t:ok\t:write\t1",
@@ -255,133 +263,143 @@ def test_porcupines_tests_read_logs_of_registers_as_they_are_meant(tmp_path: Pat
         "0\t:invoke\t:cas\t[1 5]",
         "0\t:ok\t:cas\t[1 5]",
     ]
-    assert done.lost[1:] == ["jepsen-log: 3 failed operations are left out, which changes nothing"]
-    done, _ = converted(tmp_path, asked(0, "write", "a"), "jepsen.log")
-    assert done.lost == [
+    assert conversion.lost[1:] == ["jepsen-log: 3 failed operations are left out, which changes nothing"]
+    conversion, _ = convert_events(tmp_path, operation_events(0, "write", "a"), "jepsen.log")
+    assert conversion.lost == [
         "jepsen-log: Porcupine's tests read only values that are whole numbers from 0, and skip all others"
     ]
 
 
 @pytest.mark.parametrize("target", ["history.edn", "history.json", "history.txt"])
-def test_an_update_without_an_answer_is_no_write_of_nothing_to_jepsens_tools(target: str, tmp_path: Path) -> None:
-    """Knossos takes the value of an answer for what was asked."""
-    _, history = converted(
-        tmp_path, [*asked(0, "write", 1), *asked(0, "cas", [1, 2]), *asked(0, "read", value=None)], target
+def test_update_without_result_echoes_its_argument_in_jepsen_formats(target: str, tmp_path: Path) -> None:
+    """Knossos takes the argument of an update from its completion, so nil there would mean a write of nil."""
+    _, history = convert_events(
+        tmp_path,
+        [
+            *operation_events(0, "write", 1),
+            *operation_events(0, "cas", [1, 2]),
+            *operation_events(0, "read", value=None),
+        ],
+        target,
     )
     assert [op.result for op in history] == [1, [1, 2], None]
 
 
 @pytest.mark.parametrize(
-    "events,target,sentence",
+    "events,target,message",
     [
-        ([{**LOSSY[0], "value": "5"}], "a.hist", "LiMo's logs can't hold '5'"),
-        ([{**LOSSY[0], "value": "empty"}], "a.hist", "LiMo's logs can't hold 'empty'"),
-        ([{**LOSSY[0], "key": 1}], "a.hist", "a log of LiMo holds one object, but this history has keys"),
-        ([{**LOSSY[0], "key": 1}], "a.log", "jepsen-log can hold keys only if every operation has one"),
-        (LOSSY[:1], "a.txt", "porcupine-kv can't hold push of key None with 5"),
+        ([{**STACK_EVENTS[0], "value": "5"}], "a.hist", "LiMo's logs can't hold '5'"),
+        ([{**STACK_EVENTS[0], "value": "empty"}], "a.hist", "LiMo's logs can't hold 'empty'"),
+        ([{**STACK_EVENTS[0], "key": 1}], "a.hist", "a log of LiMo holds one object, but this history has keys"),
+        ([{**STACK_EVENTS[0], "key": 1}], "a.log", "jepsen-log can hold keys only if every operation has one"),
+        (STACK_EVENTS[:1], "a.txt", "porcupine-kv can't hold push of key None with 5"),
         (
-            [{**LOSSY[0], "t": 1 << 62}],
+            [{**STACK_EVENTS[0], "t": 1 << 62}],
             "a.parquet",
             "parquet holds whole numbers of 64 bits: push of process 0 has others",
         ),
-        (LOSSY, "a.operations.json", "can't write the format 'etcd', expected one of jsonl"),
-        (LOSSY, "a", "has no known ending: expected one of .jsonl"),
+        (STACK_EVENTS, "a.operations.json", "can't write the format 'etcd', expected one of jsonl"),
+        (STACK_EVENTS, "a", "has no known ending: expected one of .jsonl"),
     ],
 )
-def test_what_can_not_be_held_is_refused_and_leaves_nothing(
-    events: list[dict[str, Any]], target: str, sentence: str, tmp_path: Path
+def test_unrepresentable_history_is_rejected_and_leaves_no_files(
+    events: list[dict[str, Any]], target: str, message: str, tmp_path: Path
 ) -> None:
-    with pytest.raises(HistoryError) as refused:
-        converted(tmp_path, events, target)
-    assert sentence in str(refused.value)
+    with pytest.raises(HistoryError) as raised:
+        convert_events(tmp_path, events, target)
+    assert message in str(raised.value)
     assert [path.name for path in tmp_path.iterdir()] == ["source.jsonl"]
 
 
-def test_only_a_regular_file_is_replaced_and_a_link_stays(tmp_path: Path) -> None:
-    """A rename would put a file in the place of a device: /dev/stdout of the machine."""
+def test_target_must_be_a_regular_file_and_symlinks_are_kept(tmp_path: Path) -> None:
+    """Renaming the output into place must never replace a device such as /dev/stdout."""
     pipe, folder, link, loop = (tmp_path / name for name in ("pipe", "folder", "link", "loop"))
     os.mkfifo(pipe)
     folder.mkdir()
     loop.symlink_to(loop)
-    for target, sentence in ((pipe, "not a regular file"), (folder, "not a regular file"), (loop, "back to itself")):
-        with pytest.raises(HistoryError, match=sentence):
-            converted(tmp_path, LOSSY, target.name, "jsonl")
+    for target, message in ((pipe, "not a regular file"), (folder, "not a regular file"), (loop, "back to itself")):
+        with pytest.raises(HistoryError, match=message):
+            convert_events(tmp_path, STACK_EVENTS, target.name, "jsonl")
     link.symlink_to(pipe)
     with pytest.raises(HistoryError, match="is not a regular file"):
-        converted(tmp_path, LOSSY, "link", "jsonl")
+        convert_events(tmp_path, STACK_EVENTS, "link", "jsonl")
     assert pipe.is_fifo()
-    for content in ("old", None):  # a link may name what is not there yet
+    for content in ("old", None):  # A symlink may point to a file that does not exist yet.
         real = folder / f"real-{content}"
         link.unlink()
         link.symlink_to(real)
         if content:
             real.write_text(content)
-        converted(tmp_path, LOSSY, "link", "jsonl")
+        convert_events(tmp_path, STACK_EVENTS, "link", "jsonl")
         assert link.is_symlink()
         assert '"invoke"' in real.read_text()
     assert sorted(path.name for path in folder.iterdir()) == ["real-None", "real-old"]
 
 
-@pytest.mark.parametrize("value,what", [("{0 1}", "a map with the key 0"), ("#{1}", r"(frozenset\()?\{1\}")])
+@pytest.mark.parametrize("value,label", [("{0 1}", "a map with the key 0"), ("#{1}", r"(frozenset\()?\{1\}")])
 @pytest.mark.parametrize("name", ["jsonl", "json", "porcupine"])
-def test_json_refuses_what_it_would_change(value: str, what: str, name: str) -> None:
+def test_json_formats_reject_values_that_json_would_change(value: str, label: str, name: str) -> None:
     history = loads(f"{{:process 0, :type :invoke, :f :add, :value {value}}}\n".encode())
-    with pytest.raises(HistoryError, match=f"JSON can't hold {what}"):
-        in_format(history, name)
-    assert shapes(loads(in_format(history, "parquet"))) == shapes(history)
+    with pytest.raises(HistoryError, match=f"JSON can't hold {label}"):
+        serialize(history, name)
+    assert operation_reprs(loads(serialize(history, "parquet"))) == operation_reprs(history)
 
 
-def test_the_end_of_a_name_tells_the_format() -> None:
-    assert {each.suffix: format_for_filename(f"x{each.suffix}") for each in FORMATS.values()} == {
-        each.suffix: name for name, each in FORMATS.items()
+def test_target_format_is_chosen_by_suffix() -> None:
+    assert {file_format.suffix: format_for_filename(f"x{file_format.suffix}") for file_format in FORMATS.values()} == {
+        file_format.suffix: name for name, file_format in FORMATS.items()
     }
 
 
-def test_histories_of_intervals_that_touch_are_written_as_running_at_once() -> None:
-    """Intervals are closed: a return and an invoke at the same stamp are concurrent."""
+def test_touching_intervals_survive_conversion() -> None:
+    """Intervals are closed, so a return and an invocation with the same timestamp are concurrent."""
     history = list_history(Random(3), operations=60, clients=4)
-    for name in HOLD_ALL:
-        read = loads(in_format(history, name), name)
-        assert [(op.f, op.key, op.value, answer(op)) for op in read] == [
-            (op.f, op.key, op.value, answer(op)) for op in history
+    for name in LOSSLESS_FORMATS:
+        reloaded = loads(serialize(history, name), name)
+        assert [(op.f, op.key, op.value, echoed_result(op)) for op in reloaded] == [
+            (op.f, op.key, op.value, echoed_result(op)) for op in history
         ]
 
 
-def test_a_frame_holds_what_the_history_holds() -> None:
+def test_data_frame_round_trips_and_rejects_incomplete_tables() -> None:
     pandas = pytest.importorskip("pandas")
-    history = History.from_events(LOSSY)
+    history = History.from_events(STACK_EVENTS)
     frame = history.to_frame()
     assert list(frame["type"]) == ["ok", "ok", "fail", "ok", "info"]
     assert frame["returned"].isna().tolist() == [False, False, False, False, True]
-    assert shapes(History.from_frame(frame)) == shapes(history)
-    assert shapes(History.from_frame(frame.sample(frac=1, random_state=1))) == shapes(history)
-    few = frame[["process", "f", "value", "result", "type", "invoke_time", "return_time"]]
-    assert [(op.f, op.value, op.type) for op in History.from_frame(few)] == [
+    assert operation_reprs(History.from_frame(frame)) == operation_reprs(history)
+    assert operation_reprs(History.from_frame(frame.sample(frac=1, random_state=1))) == operation_reprs(history)
+    minimal_frame = frame[["process", "f", "value", "result", "type", "invoke_time", "return_time"]]
+    assert [(op.f, op.value, op.type) for op in History.from_frame(minimal_frame)] == [
         (op.f, op.value, op.type) for op in history
     ]
-    for broken, sentence in (
+    for bad_frame, message in (
         (frame.drop(columns="type"), "it lacks type"),
         (frame.assign(type="done"), r"line 1: expected a process, a function and a type \(ok, fail, info\)"),
         (frame.assign(returned=pandas.NA, return_time=pandas.NA), "ended as ok needs a time of its return"),
     ):
-        with pytest.raises(HistoryError, match=sentence):
-            History.from_frame(broken)
+        with pytest.raises(HistoryError, match=message):
+            History.from_frame(bad_frame)
 
 
-def test_a_keyed_history_becomes_a_file_a_key_or_is_told_to_be_mixed_up(tmp_path: Path) -> None:
-    """elle-cli and Jepsen's checkers judge one object, whatever its operations say of keys."""
+def test_keyed_history_is_split_per_key_or_gets_a_warning(tmp_path: Path) -> None:
+    """elle-cli and Jepsen's checkers ignore keys and treat the whole history as one object."""
     events = [
-        {"process": place, "type": kind, "f": "write", "key": key, "value": place}
-        for place, key in enumerate(["a/b", 7, "7", "7"])
-        for kind in ("invoke", "ok")
+        {"process": number, "type": event_type, "f": "write", "key": key, "value": number}
+        for number, key in enumerate(["a/b", 7, "7", "7"])
+        for event_type in ("invoke", "ok")
     ]
     for target in ("h.json", "h.edn"):
-        done, _ = converted(tmp_path, events, target)
-        assert any("would treat all keys as one object" in lost for lost in done.lost)
+        conversion, _ = convert_events(tmp_path, events, target)
+        assert any("would treat all keys as one object" in lost for lost in conversion.lost)
     source = tmp_path / "source.jsonl"
-    done = convert(source, tmp_path / "of-{key}.edn")
+    conversion = convert(source, tmp_path / "of-{key}.edn")
     names = {"of-a%2Fb.edn": [0], "of-7.edn": [1], "of-%227%22.edn": [2, 3]}
-    assert (done.files, done.lost, done.operations) == ([str(tmp_path / name) for name in names], [], 4)
+    assert (conversion.files, conversion.lost, conversion.operations) == (
+        [str(tmp_path / name) for name in names],
+        [],
+        4,
+    )
     for name, values in names.items():
         assert [(op.key, op.value) for op in load(tmp_path / name)] == [(None, value) for value in values]
     source.write_text(source.read_text().replace('"value":3', '"value":"x y"'))
@@ -390,23 +408,23 @@ def test_a_keyed_history_becomes_a_file_a_key_or_is_told_to_be_mixed_up(tmp_path
     assert not list(tmp_path.glob("*log-*"))
 
 
-def test_named_processes_are_kept_or_refused() -> None:
+def test_named_processes_are_preserved_or_rejected() -> None:
     history = History.from_events([{"process": "alice", "type": "invoke", "f": "push", "value": 1}])
     for name in ("jsonl", "edn", "json", "parquet"):
-        assert [op.process for op in loads(in_format(history, name), name)] == ["alice"]
+        assert [op.process for op in loads(serialize(history, name), name)] == ["alice"]
     with pytest.raises(HistoryError, match="'alice'"):
-        in_format(history, "porcupine")
+        serialize(history, "porcupine")
 
 
-def test_clients_with_names_get_numbers_where_a_format_counts_them(tmp_path: Path) -> None:
+def test_named_processes_are_renumbered_for_formats_with_numeric_processes(tmp_path: Path) -> None:
     events = [
-        {"process": name, "type": kind, "f": "write", "value": 1}
+        {"process": name, "type": event_type, "f": "write", "value": 1}
         for name in ("bob", 0, "al")
-        for kind in ("invoke", "ok")
+        for event_type in ("invoke", "ok")
     ]
     (tmp_path / "a.jsonl").write_text("\n".join(map(json.dumps, events)))
-    done = convert(tmp_path / "a.jsonl", tmp_path / "a.log")
-    assert done.lost == [
+    conversion = convert(tmp_path / "a.jsonl", tmp_path / "a.log")
+    assert conversion.lost == [
         "jepsen-log numbers its processes: they are numbered in the order in which they began, 'bob' as 0"
     ]
     assert [op.process for op in load(tmp_path / "a.log")] == [0, 1, 2]

@@ -19,17 +19,17 @@ from splitbrain.checker.formats.edn import to_edn
 from splitbrain.checker.formats.files import load
 from splitbrain.checker.history import freeze
 
-NOTHING, NUMBER, FLAG = st.none(), st.integers(0, 2), st.booleans()
-# For each model: the arguments and the results of its functions.
+NONE, NUMBER, FLAG = st.none(), st.integers(0, 2), st.booleans()
+# For each model and function: a strategy for the argument and one for the result.
 CALLS: dict[str, dict[str, tuple[st.SearchStrategy[Any], st.SearchStrategy[Any]]]] = {
     "cas-register": {
-        "read": (NOTHING, NOTHING | NUMBER),
-        "write": (NUMBER, NOTHING | NUMBER | FLAG),
-        "cas": (st.lists(NUMBER, min_size=2, max_size=2), NOTHING | FLAG),
+        "read": (NONE, NONE | NUMBER),
+        "write": (NUMBER, NONE | NUMBER | FLAG),
+        "cas": (st.lists(NUMBER, min_size=2, max_size=2), NONE | FLAG),
     },
-    "counter": {"read": (NOTHING, NUMBER), "increment": (NUMBER, NOTHING | NUMBER)},
-    "mutex": {"lock": (NOTHING, NOTHING | FLAG), "unlock": (NOTHING, NOTHING | FLAG)},
-    "queue": {"enqueue": (NUMBER, NOTHING | FLAG), "dequeue": (NOTHING, NOTHING | NUMBER)},
+    "counter": {"read": (NONE, NUMBER), "increment": (NUMBER, NONE | NUMBER)},
+    "mutex": {"lock": (NONE, NONE | FLAG), "unlock": (NONE, NONE | FLAG)},
+    "queue": {"enqueue": (NUMBER, NONE | FLAG), "dequeue": (NONE, NONE | NUMBER)},
 }
 
 
@@ -65,11 +65,14 @@ def histories(draw: st.DrawFn) -> tuple[str, list[Call]]:
     return model, calls
 
 
-def events_of(calls: list[Call], *, result_field: bool = False) -> list[dict[str, Any]]:
+def to_events(calls: list[Call], *, result_field: bool = False) -> list[dict[str, Any]]:
     events = []
     for call in calls:
         common = {"process": call.client, "f": call.op, "key": call.key}
-        response = {"value": call.value, "result": call.result} if result_field else {"value": call.result}
+        if result_field:
+            response = {"value": call.value, "result": call.result}
+        else:
+            response = {"value": call.result}
         events.append({**common, "type": "invoke", "time": call.start, "value": call.value, "tag": call.tag})
         events.append({**common, "type": call.status, "time": call.end, **response})
     return sorted(events, key=lambda event: event["time"])
@@ -88,11 +91,11 @@ def as_json_lines(rows: list[dict[str, Any]]) -> str:
 
 
 def as_edn(events: list[dict[str, Any]]) -> str:
-    return "".join(to_edn({f":{name}": part for name, part in event.items()}) + "\n" for event in events)
+    return "".join(to_edn({f":{name}": value for name, value in event.items()}) + "\n" for event in events)
 
 
-def outcome(path: Path, model: str | None) -> Hashable:
-    """Returns the operations as they were read, with the verdict and what it ignored, or the kind of refusal."""
+def load_and_check(path: Path, model: str | None) -> Hashable:
+    """Returns the parsed operations with the verdict and the ignored items, or with the type of the error."""
     operations = freeze([(op.process, op.f, op.key, op.value, op.type, op.result, op.fields) for op in load(path)])
     try:
         verdict = check_file(path, model, workers=1)
@@ -110,23 +113,26 @@ def test_tables_and_event_streams_with_the_same_content_get_the_same_verdict(
     model, calls = history
     rows = [call._asdict() for call in calls]
     texts = {
-        "events.jsonl": as_json_lines(events_of(calls)),
-        "events.edn": as_edn(events_of(calls)),
-        "events.csv": as_csv(events_of(calls)),
-        "events-with-result.jsonl": as_json_lines(events_of(calls, result_field=True)),
-        "events-with-result.csv": as_csv(events_of(calls, result_field=True)),
+        "events.jsonl": as_json_lines(to_events(calls)),
+        "events.edn": as_edn(to_events(calls)),
+        "events.csv": as_csv(to_events(calls)),
+        "events-with-result.jsonl": as_json_lines(to_events(calls, result_field=True)),
+        "events-with-result.csv": as_csv(to_events(calls, result_field=True)),
         "operations.jsonl": as_json_lines(rows),
         "operations.csv": as_csv(rows),
     }
     folder = tmp_path_factory.mktemp("history")
+    model_name: str | None = model
+    if guess_model:
+        model_name = None
     outcomes = {}
     for name, text in texts.items():
         (folder / name).write_text(text)
-        outcomes[name] = outcome(folder / name, None if guess_model else model)
+        outcomes[name] = load_and_check(folder / name, model_name)
     assert outcomes == dict.fromkeys(texts, outcomes["events.jsonl"])
 
 
-def test_events_may_use_the_words_and_the_case_that_tables_may(tmp_path: Path) -> None:
+def test_events_accept_the_same_status_words_and_capitalization_as_tables(tmp_path: Path) -> None:
     events = [
         {"process": 0, "type": "call", "f": "Write", "value": 1, "time": 1},
         {"process": 0, "type": "timeout", "f": "Write", "time": 2},

@@ -1,4 +1,4 @@
-"""Formats of other tools: what their operations mean here, and how what is wrong with a file is said."""
+"""Tests the readers for other tools' formats: LiMo, etcd's robustness tests, Porcupine, Elle and Jepsen's logs."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ STACK = """# A small one
 TEX = "\\call{1}{\\push{b}}\n\\ret{1}\n\\call{2}{\\pop}\n\\ret[b]{2}\n"
 
 
-def test_logs_of_limo() -> None:
-    """Logs of a queue and of a stack; a taking that found nothing answers None, as the model of a stack asks."""
+def test_limo_logs_are_read_in_plain_and_tex_syntax() -> None:
+    """A pop that returns "empty" has the result None, as the stack model expects."""
     assert detect_text_format(STACK) == "limo"
     assert [(op.process, op.f, op.value, op.type, op.result) for op in loads(STACK.encode())] == [
         (1, "push", "a", "ok", None),
@@ -45,12 +45,14 @@ def test_logs_of_limo() -> None:
     assert [(op.f, op.value, op.result) for op in loads(TEX.encode())] == [("push", "b", None), ("pop", None, "b")]
 
 
-def etcd(client: int, input_: dict[str, Any], call: int, back: int, **output: Any) -> str:
-    """An operation as etcd's tests record it: indented, one object after the other."""
-    return json.dumps({"ClientId": client, "Input": input_, "Call": call, "Output": output, "Return": back}, indent=2)
+def etcd_record(client: int, input_: dict[str, Any], call_time: int, return_time: int, **output: Any) -> str:
+    """Returns an operation as indented JSON, as etcd's tests record it."""
+    return json.dumps(
+        {"ClientId": client, "Input": input_, "Call": call_time, "Output": output, "Return": return_time}, indent=2
+    )
 
 
-def put(key: str, value: Any, conditions: Any = None) -> dict[str, Any]:
+def put_request(key: str, value: Any, conditions: Any = None) -> dict[str, Any]:
     step = {"Type": "put-operation", "Put": {"Key": key, "Value": value}}
     return {
         "Type": "txn",
@@ -58,31 +60,41 @@ def put(key: str, value: Any, conditions: Any = None) -> dict[str, Any]:
     }
 
 
-def get(key: str, **more: Any) -> dict[str, Any]:
-    return {"Type": "range", "Range": {"Start": key, "End": "", "Limit": 0, "KeysOnly": False, "Revision": 0, **more}}
+def range_request(key: str, **fields: Any) -> dict[str, Any]:
+    return {"Type": "range", "Range": {"Start": key, "End": "", "Limit": 0, "KeysOnly": False, "Revision": 0, **fields}}
 
 
 ETCD = "\n".join(
     [
-        etcd(1, put("a", {"Value": "7"}), 10, 20, Txn={"Failure": False, "Results": [{}]}, **{"member-id": "82"}),
-        etcd(2, get("a"), 20, 30, Range={"KVs": [{"Key": "a", "Value": {"Value": "7"}, "ModRevision": 2}], "Count": 1}),
-        etcd(1, put("a", {"Hash": 99}, [{"Key": "a", "ExpectedRevision": 2}]), 40, 50, Txn={"Failure": True}),
-        etcd(2, get("b"), 60, 70, Range={"KVs": None, "Count": 0}),
-        etcd(3, put("a", {"Value": "8"}), 80, 99, Error="context deadline exceeded"),
-        etcd(2, {"Type": "leaseGrant", "LeaseGrant": {"LeaseID": 1}}, 81, 82),
-        etcd(2, get("a", Revision=1), 83, 84, Range={"KVs": None}),
+        etcd_record(
+            1, put_request("a", {"Value": "7"}), 10, 20, Txn={"Failure": False, "Results": [{}]}, **{"member-id": "82"}
+        ),
+        etcd_record(
+            2,
+            range_request("a"),
+            20,
+            30,
+            Range={"KVs": [{"Key": "a", "Value": {"Value": "7"}, "ModRevision": 2}], "Count": 1},
+        ),
+        etcd_record(
+            1, put_request("a", {"Hash": 99}, [{"Key": "a", "ExpectedRevision": 2}]), 40, 50, Txn={"Failure": True}
+        ),
+        etcd_record(2, range_request("b"), 60, 70, Range={"KVs": None, "Count": 0}),
+        etcd_record(3, put_request("a", {"Value": "8"}), 80, 99, Error="context deadline exceeded"),
+        etcd_record(2, {"Type": "leaseGrant", "LeaseGrant": {"LeaseID": 1}}, 81, 82),
+        etcd_record(2, range_request("a", Revision=1), 83, 84, Range={"KVs": None}),
     ]
 )
 
 
-def test_operations_of_etcds_tests() -> None:
-    """Requests and answers stay as they are; operations with an error are unknown. Models of values take what concerns single keys."""
+def test_etcd_operations_are_read_unchanged() -> None:
+    """An operation with an error is indeterminate. The register model uses the operations on single keys."""
     assert detect_text_format(ETCD) == "etcd"
     history = loads(ETCD.encode())
-    found = {"KVs": [{"Key": "a", "Value": {"Value": "7"}, "ModRevision": 2}], "Count": 1}
+    range_response = {"KVs": [{"Key": "a", "Value": {"Value": "7"}, "ModRevision": 2}], "Count": 1}
     assert [(op.process, op.f, op.type, op.result) for op in history] == [
         (1, "transaction", "ok", {"Results": [{}]}),
-        (2, "range", "ok", found),
+        (2, "range", "ok", range_response),
         (1, "transaction", "ok", {"Failure": True}),
         (2, "range", "ok", {}),
         (3, "transaction", "info", None),
@@ -92,15 +104,15 @@ def test_operations_of_etcds_tests() -> None:
     first, second = history.operations[:2]
     assert (first.node, first.return_time, second.value) == ("82", 20, {"Start": "a"})
     assert first.returned is not None
-    assert second.invoked < first.returned  # intervals are closed
+    assert second.invoked < first.returned  # Intervals are closed.
     assert check(history, make_model("register")).verdict == "valid"
 
 
-def test_the_files_of_all_clients_in_a_report_of_etcd_are_one_history(tmp_path: Path) -> None:
+def test_etcd_client_files_are_merged_into_one_history(tmp_path: Path) -> None:
     read = {"KVs": [{"Key": "a", "Value": {"Value": "7"}, "ModRevision": 2}], "Count": 1}
     for client, record in (
-        (2, etcd(2, get("a"), 20, 30, Range=read)),
-        (10, etcd(10, put("a", {"Value": "7"}), 1, 2, Txn={"Failure": False, "Results": [{}]})),
+        (2, etcd_record(2, range_request("a"), 20, 30, Range=read)),
+        (10, etcd_record(10, put_request("a", {"Value": "7"}), 1, 2, Txn={"Failure": False, "Results": [{}]})),
     ):
         (tmp_path / f"client-{client}").mkdir()
         (tmp_path / f"client-{client}" / "operations.json").write_text(record)
@@ -113,7 +125,7 @@ def test_the_files_of_all_clients_in_a_report_of_etcd_are_one_history(tmp_path: 
         load(tmp_path)
 
 
-def page(*rows: tuple[int, int, int, str], end: str = "99", metadata: str = "") -> str:
+def porcupine_page(*rows: tuple[int, int, int, str], end: str = "99", metadata: str = "") -> str:
     history = [
         {
             "ClientId": client,
@@ -121,19 +133,21 @@ def page(*rows: tuple[int, int, int, str], end: str = "99", metadata: str = "") 
             "End": stop,
             "OriginalStart": "5",
             "OriginalEnd": end,
-            "Description": says,
+            "Description": description,
             "Metadata": metadata,
         }
-        for client, start, stop, says in rows
+        for client, start, stop, description in rows
     ]
     return json.dumps(
         {"Partitions": [{"History": history, "PartialLinearizations": [], "Largest": {}}], "Annotations": []}
     )
 
 
-def test_pages_of_porcupine() -> None:
-    """Places give the order, the original ones are times; a result that is not known has no end."""
-    text = page((0, 0, 800, "put('x', 'a b')"), (1, 100, 300, "get('x') -> 'a b'"), (2, 300, 400, "cas(1, 2) -> ok"))
+def test_porcupine_page_is_read_from_descriptions() -> None:
+    """`Start` and `End` give the order, `OriginalStart` and `OriginalEnd` the times. MaxInt64 means no end."""
+    text = porcupine_page(
+        (0, 0, 800, "put('x', 'a b')"), (1, 100, 300, "get('x') -> 'a b'"), (2, 300, 400, "cas(1, 2) -> ok")
+    )
     assert detect_text_format(text) == "porcupine"
     history = loads(text.encode())
     assert [(op.process, op.f, op.key, op.value, op.type, op.result) for op in history] == [
@@ -141,17 +155,17 @@ def test_pages_of_porcupine() -> None:
         (1, "get", "x", None, "ok", "a b"),
         (2, "cas", None, [1, 2], "ok", None),
     ]
-    one, two = history.operations[1:]
-    assert one.returned is not None
-    assert two.invoked < one.returned
-    assert (one.invoke_time, one.return_time) == (5, 99)
-    unknown = loads(page((0, 0, 800, "write(3)"), end=str(2**63 - 1)).encode())
+    get_op, cas_op = history.operations[1:]
+    assert get_op.returned is not None
+    assert cas_op.invoked < get_op.returned
+    assert (get_op.invoke_time, get_op.return_time) == (5, 99)
+    unknown = loads(porcupine_page((0, 0, 800, "write(3)"), end=str(2**63 - 1)).encode())
     assert [(op.value, op.type, op.returned) for op in unknown] == [(3, "info", None)]
 
 
-def test_answers_on_pages_say_how_an_operation_ended() -> None:
-    """Porcupine's own tests write "fail" and "unknown", etcd's add revisions and errors."""
-    says = {
+def test_porcupine_responses_determine_the_outcome() -> None:
+    """Porcupine's own tests write "fail" and "unknown". etcd's tests add revisions and errors."""
+    expected_outcomes = {
         "cas(1, 2) -> fail": ("fail", None),
         "cas(1, 2) -> unknown": ("info", None),
         'get("a") -> "5", rev: 7': ("ok", "5"),
@@ -159,12 +173,12 @@ def test_answers_on_pages_say_how_an_operation_ended() -> None:
         'put("a", "5") -> err: "timeout"': ("info", None),
         "read() -> 'fail'": ("ok", "fail"),
     }
-    for text, expected in says.items():
-        (op,) = loads(page((0, 0, 800, text)).encode())
+    for text, expected in expected_outcomes.items():
+        (op,) = loads(porcupine_page((0, 0, 800, text)).encode())
         assert (op.type, op.result) == expected
 
 
-def test_a_page_of_a_versioned_store_has_values_versions_and_status_codes() -> None:
+def test_porcupine_page_of_a_versioned_store_has_values_versions_and_status_codes() -> None:
     expected = {
         "put('k', 'a', '0') -> ('OK')": ({"value": "a", "version": 0}, "ok", None, None),
         "put('k', 'a', '3') -> ('ErrVersion')": ({"value": "a", "version": 3}, "fail", None, "ErrVersion"),
@@ -173,20 +187,20 @@ def test_a_page_of_a_versioned_store_has_values_versions_and_status_codes() -> N
         "get('k') -> ('', '0', 'ErrNoKey')": (None, "ok", None, None),
     }
     for text, parts in expected.items():
-        (op,) = loads(page((0, 0, 800, text)).encode())
+        (op,) = loads(porcupine_page((0, 0, 800, text)).encode())
         assert (op.value, op.type, op.result, op.error) == parts
     with pytest.raises(HistoryError, match="has several parts, and the page does not say what they mean"):
-        loads(page((0, 0, 800, "get('k') -> ('a', true)")).encode())
+        loads(porcupine_page((0, 0, 800, "get('k') -> ('a', true)")).encode())
 
 
-def test_operations_of_another_porcupine_test_are_refused_for_their_input() -> None:
+def test_porcupine_operations_with_an_unknown_input_type_are_rejected() -> None:
     record = {"ClientId": 0, "Input": {"Op": 1, "Key": "k"}, "Call": 10, "Output": {"Err": "OK"}, "Return": 20}
     with pytest.raises(HistoryError, match="has a meaning only in the test that wrote it"):
         loads(json.dumps(record).encode())
 
 
-def test_the_page_itself_holds_its_history() -> None:
-    data = page((0, 0, 300, "put('x', '<b>')"), (1, 100, 200, "get('x') -> '<b>'")).replace("<", "\\u003c")
+def test_history_is_extracted_from_porcupines_html() -> None:
+    data = porcupine_page((0, 0, 300, "put('x', '<b>')"), (1, 100, 200, "get('x') -> '<b>'")).replace("<", "\\u003c")
     text = (
         "<!doctype html>\n<html>\n<head><title>Porcupine</title></head>\n<script>\n"
         f"const other = {{}}\n\n      const data = {data}\n\n      render(data)\n</script>\n</html>\n"
@@ -195,8 +209,8 @@ def test_the_page_itself_holds_its_history() -> None:
     assert [(op.f, op.value, op.result) for op in loads(text.encode())] == [("put", "<b>", None), ("get", None, "<b>")]
 
 
-def test_events_that_were_counted_have_no_times() -> None:
-    content = json.loads(page((0, 0, 300, "write(1)"), (1, 100, 200, "read() -> 1")))
+def test_porcupine_event_counters_are_not_treated_as_times() -> None:
+    content = json.loads(porcupine_page((0, 0, 300, "write(1)"), (1, 100, 200, "read() -> 1")))
     for row in content["Partitions"][0]["History"]:
         row |= {"OriginalStart": str(row["Start"] // 100), "OriginalEnd": str(row["End"] // 100)}
     assert [(op.invoke_time, op.return_time) for op in loads(json.dumps(content).encode())] == [(None, None)] * 2
@@ -210,7 +224,7 @@ ELLE = """{:index 0 :type :invoke, :value [[:append 1 1]]}
 
 
 def test_transactions_need_neither_a_function_nor_a_process() -> None:
-    """Elle's own examples leave both out: a completion belongs to the invocation before it, and no client is known."""
+    """Elle's examples omit both. A completion belongs to the preceding invocation, and each gets a new process."""
     history = loads(ELLE.encode())
     assert [(op.process, op.f, op.type, op.result) for op in history] == [
         (1, "txn", "ok", [[":append", 1, 1]]),
@@ -223,7 +237,7 @@ def test_transactions_need_neither_a_function_nor_a_process() -> None:
 
 
 @pytest.mark.parametrize(
-    "name,text,line,sentence",
+    "name,text,line,message",
     [
         ("limo", STACK.replace("call pop()", "pops"), 7, r"expected '\[1\] call push\(5\)', .* this is '\[1\] pops'"),
         ("limo", STACK.replace("[1] return", "[9] return", 1), 5, "ok of process 9 completes nothing"),
@@ -236,7 +250,12 @@ def test_transactions_need_neither_a_function_nor_a_process() -> None:
             "a transaction with 'watch': expected puts, gets and deletes",
         ),
         ("etcd", ETCD.replace('"leaseGrant"', '"elect"', 1), None, "unknown type 'elect'"),
-        ("porcupine", page((0, 0, 1, "put")), None, r"expected a description such as put\('x'\) -> ok, this is 'put'"),
+        (
+            "porcupine",
+            porcupine_page((0, 0, 1, "put")),
+            None,
+            r"expected a description such as put\('x'\) -> ok, this is 'put'",
+        ),
         ("porcupine", '{"Partitions": 5}', None, "not a page of Porcupine: expected"),
         ("porcupine", '{"Partitions": [{"History": [', None, "not a page of Porcupine: expected"),
         ("parquet", "PAR1 and no more", None, "not a Parquet file, or an incomplete one"),
@@ -248,18 +267,16 @@ def test_transactions_need_neither_a_function_nor_a_process() -> None:
         ),
     ],
 )
-def test_a_wrong_file_is_refused(name: str, text: str, line: int | None, sentence: str) -> None:
-    """Exit 2 with the file, the line, what is wrong, what was expected."""
-    with pytest.raises(HistoryError, match=sentence) as refused:
+def test_malformed_file_is_rejected(name: str, text: str, line: int | None, message: str) -> None:
+    with pytest.raises(HistoryError, match=message) as raised:
         loads(text.encode(), name)
     if line is not None:
-        assert refused.value.line == line
+        assert raised.value.line == line
 
 
 @pytest.mark.parametrize("name", sorted(FORMATS))
 @pytest.mark.parametrize("data", [b"\xff\xfe", b"{", b"[[[", b"\0", b'{"a":', b"PAR1", b"hello\n", b"7", b'"x', b"()"])
-def test_no_bytes_whatever_make_a_reader_stumble(name: str, data: bytes) -> None:
-    """Nothing but a history or a `HistoryError` comes of it."""
+def test_readers_raise_only_history_error_on_garbage(name: str, data: bytes) -> None:
     with contextlib.suppress(HistoryError):
         assert isinstance(loads(data, name), History)
 
@@ -272,7 +289,7 @@ INFO [2024-01-06 15:07:52,700] jepsen worker 1 - jepsen.util 1  :invoke :read   
 INFO [2024-01-06 15:07:52,701] node n1 - maelstrom.process Received {:type=>"echo", :msg_id=>1} :ok
 WARN [2024-01-06 15:07:53,700] jepsen worker 1 - jepsen.util 1\t:info\t:read\tnil\t:net-timeout
 """
-RUN_FILE = """2024-01-06 15:07:52,655{GMT}\tINFO\t[jepsen test runner] jepsen.core: Relative time begins now
+LOG_FILE = """2024-01-06 15:07:52,655{GMT}\tINFO\t[jepsen test runner] jepsen.core: Relative time begins now
 2024-01-06 15:07:52,664{GMT}\tINFO\t[jepsen worker 0] jepsen.util: 0\t:invoke\t:write\t1
 2024-01-06 15:07:52,664{GMT}\tINFO\t[jepsen nemesis] jepsen.util: :nemesis\t:info\t:start\tnil
 2024-01-06 15:07:52,666{GMT}\tINFO\t[jepsen worker 0] jepsen.util: 0\t:ok\t:write\t1
@@ -281,9 +298,9 @@ RUN_FILE = """2024-01-06 15:07:52,655{GMT}\tINFO\t[jepsen test runner] jepsen.co
 """
 
 
-@pytest.mark.parametrize("text", [CONSOLE, RUN_FILE, RUN_FILE.replace("jepsen.util", "jepsen.print")])
-def test_logs_of_jepsen_with_threads(text: str) -> None:
-    """As Jepsen writes them today, on the console and into the file of a run; times and lines that tell of no event are passed over."""
+@pytest.mark.parametrize("text", [CONSOLE, LOG_FILE, LOG_FILE.replace("jepsen.util", "jepsen.print")])
+def test_jepsen_logs_with_thread_names_are_read(text: str) -> None:
+    """Covers the console and `jepsen.log` layouts of current Jepsen. Lines without events are skipped."""
     assert detect_text_format(text) == "jepsen-log"
     assert [(op.process, op.f, op.value, op.type, op.result) for op in loads(text.encode())] == [
         (0, "write", 1, "ok", 1),
@@ -291,15 +308,15 @@ def test_logs_of_jepsen_with_threads(text: str) -> None:
     ]
 
 
-@pytest.mark.parametrize("text", [CONSOLE, RUN_FILE])
+@pytest.mark.parametrize("text", [CONSOLE, LOG_FILE])
 @pytest.mark.parametrize("before, after", [("\t:ok\t", ":ok\t"), ("0\t:ok", "zero\t:ok"), ("0\t:ok", ":ok")])
-def test_a_line_of_a_log_that_tells_of_an_event_is_never_skipped(text: str, before: str, after: str) -> None:
-    """A write whose answer was passed over would be unanswered, and might never have happened."""
+def test_malformed_event_line_in_a_log_is_never_skipped(text: str, before: str, after: str) -> None:
+    """If the completion of a write were skipped, the write would become indeterminate and could hide a violation."""
     with pytest.raises(HistoryError, match="line 4: a line with an event that can't be read"):
         loads(text.replace(before, after, 1).encode())
 
 
-SEVERAL_LINES = """0\t:invoke\t:write\t1
+MULTI_LINE_ERROR = """0\t:invoke\t:write\t1
 0\t:info\t:write\t1\t[:psql ERROR: duplicate key value
   Detail: Key (k)=(1) already exists.
 
@@ -309,16 +326,16 @@ SEVERAL_LINES = """0\t:invoke\t:write\t1
 """
 
 
-@pytest.mark.parametrize("before", ["", "2026-03-20 10:00:00,123{GMT}\tINFO\t[jepsen worker 0] jepsen.print: "])
-def test_errors_of_several_lines(before: str) -> None:
-    text = re.sub(r"^(?=\d\t)", before.replace("\\", "\\\\"), SEVERAL_LINES, flags=re.MULTILINE)
+@pytest.mark.parametrize("prefix", ["", "2026-03-20 10:00:00,123{GMT}\tINFO\t[jepsen worker 0] jepsen.print: "])
+def test_multi_line_error_messages_are_joined(prefix: str) -> None:
+    text = re.sub(r"^(?=\d\t)", prefix.replace("\\", "\\\\"), MULTI_LINE_ERROR, flags=re.MULTILINE)
     assert loads(text.replace("\n", "\r\n").encode()).operations[0].error == loads(text.encode()).operations[0].error
     first, second = loads(text.encode())
     assert first.error == "[:psql ERROR: duplicate key value\n  Detail: Key (k)=(1) already exists.\n\n  Hint: 0 rows]"
     assert (second.result, second.line) == (1, 6)
 
 
-def test_a_strange_line_behind_an_answer_is_no_error_of_it() -> None:
+def test_stray_line_after_an_ok_event_is_rejected() -> None:
     with pytest.raises(HistoryError, match="line 3: expected a process, a type, a function and a value"):
         loads(b"0\t:invoke\t:write\t1\n0\t:ok\t:write\t1\nhello\n")
 
@@ -331,8 +348,8 @@ KEYED = """{:process 0, :type :invoke, :f :txn, :value [7 [[:write 0 3] [:write 
 
 
 @pytest.mark.parametrize("model", ["txn", "rw-register"])
-def test_transactions_of_independent_keys(model: str) -> None:
-    """Key 0 of 8 is not key 0 of 7."""
+def test_transactions_with_independent_keys_are_flattened(model: str) -> None:
+    """Key 0 under the outer key 8 is a different object than key 0 under the outer key 7."""
     history = loads((KEYED % "nil").encode())
     assert [op.value for op in history] == [[[":write", [7, 0], 3], [":write", [7, 1], 4]], [[":read", [8, 0], None]]]
     assert check(history, make_model(model)).verdict == "valid"

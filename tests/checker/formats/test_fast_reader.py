@@ -1,4 +1,4 @@
-"""The quick readers: the same history as the general reader's, or none at all."""
+"""Tests that the fast readers either return the same history as the general reader or raise `FastPathError`."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ from splitbrain.checker.formats.source import Source
 from splitbrain.checker.formats.tabular.timestamps import scale_to_nanoseconds
 from splitbrain.checker.history import HistoryError, Op
 
-WORDS = st.sampled_from(["", "a", ":a", "nil", "##NaN", 'a"b', "x 1 y", "\\", ";", "{", "é", "\x07"])
+STRINGS = st.sampled_from(["", "a", ":a", "nil", "##NaN", 'a"b', "x 1 y", "\\", ";", "{", "é", "\x07"])
 VALUES: st.SearchStrategy[Any] = st.recursive(
     st.one_of(
-        st.none(), st.booleans(), st.integers(-3, 1 << 65), WORDS, st.floats(allow_nan=False, allow_infinity=False)
+        st.none(), st.booleans(), st.integers(-3, 1 << 65), STRINGS, st.floats(allow_nan=False, allow_infinity=False)
     ),
-    lambda inner: st.one_of(st.lists(inner, max_size=3), st.dictionaries(WORDS, inner, max_size=2)),
+    lambda inner: st.one_of(st.lists(inner, max_size=3), st.dictionaries(STRINGS, inner, max_size=2)),
     max_leaves=5,
 )
 KEYED = st.tuples(st.sampled_from(["k", 7, None]), st.one_of(st.none(), st.integers(0, 2))).map(list)
 STEPS = st.lists(st.sampled_from([[":append", 1, 2], [":r", 1, None], [":r", 1, [1, 2]], ["w", 3]]), max_size=3)
-MORE: dict[str, st.SearchStrategy[Any]] = {
+UNUSUAL_FIELDS: dict[str, st.SearchStrategy[Any]] = {
     "key": st.sampled_from(["k", 1, True, None, [1]]),
     "error": st.sampled_from([None, ":timeout", [":timeout", "no answer"], "x", {"a": 1}]),
     "node": st.sampled_from(["n1", ":n2", None, 5, ""]),
@@ -50,27 +50,34 @@ MORE: dict[str, st.SearchStrategy[Any]] = {
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[dict[str, Any]]:
-    """Events of a few processes, mostly well formed; some with a field that is not."""
+    """Draws the events of a few processes. Most are well formed, but some have an unusual or invalid field."""
     values = draw(st.sampled_from([st.integers(0, 3), VALUES, KEYED, STEPS]))
-    random = Random(draw(st.integers(0, 1 << 16)))
-    asked: dict[int, dict[str, Any]] = {}
+    rng = Random(draw(st.integers(0, 1 << 16)))
+    pending: dict[int, dict[str, Any]] = {}
     events: list[dict[str, Any]] = []
-    following = 3
+    next_process = 3
     processes = [0, 1, 2]
     for index in range(draw(st.integers(0, 10))):
-        place = random.randrange(3)
-        process = processes[place]
-        if process in asked:
-            kind = random.choice(["ok", "ok", "fail", "info"])
-            begun = asked.pop(process)
-            value = begun["value"] if random.random() < 0.5 else draw(values)
-            events.append({**begun, "type": kind, "value": value, "index": index, "time": index * 10})
-            if kind == "info":
-                processes[place], following = following, following + 1
+        slot = rng.randrange(3)
+        process = processes[slot]
+        if process in pending:
+            event_type = rng.choice(["ok", "ok", "fail", "info"])
+            invocation = pending.pop(process)
+            if rng.random() < 0.5:
+                value = invocation["value"]
+            else:
+                value = draw(values)
+            events.append({**invocation, "type": event_type, "value": value, "index": index, "time": index * 10})
+            if event_type == "info":
+                processes[slot] = next_process
+                next_process += 1
         else:
-            f = random.choice(["read", "read", "write"])
-            value = [random.choice(["k", 7]), None] if f == "read" and values is KEYED else draw(values)
-            asked[process] = {
+            f = rng.choice(["read", "read", "write"])
+            if f == "read" and values is KEYED:
+                value = [rng.choice(["k", 7]), None]
+            else:
+                value = draw(values)
+            pending[process] = {
                 "process": process,
                 "type": "invoke",
                 "f": f,
@@ -78,131 +85,134 @@ def histories(draw: st.DrawFn) -> list[dict[str, Any]]:
                 "index": index,
                 "time": index * 10,
             }
-            events.append(asked[process])
-    for _ in range(draw(st.integers(0, 2)) if events else 0):
-        place = draw(st.integers(0, len(events) - 1))
-        name = draw(st.sampled_from(sorted(MORE)))
-        events[place] = {**events[place], name: draw(MORE[name])}
+            events.append(pending[process])
+    if events:
+        for _ in range(draw(st.integers(0, 2))):
+            index = draw(st.integers(0, len(events) - 1))
+            name = draw(st.sampled_from(sorted(UNUSUAL_FIELDS)))
+            events[index] = {**events[index], name: draw(UNUSUAL_FIELDS[name])}
     for name in draw(st.sets(st.sampled_from(["f", "index", "time", "value", "process"]), max_size=1)):
         events = [{key: value for key, value in event.items() if key != name} for event in events]
     return events
 
 
-def shown(op: Op) -> str:
-    """An operation as text, whole numbers without a fraction: a table of values gives 0 for 0.0 if 0 came first."""
+def normalized_repr(op: Op) -> str:
+    """Returns the operation as text, with 0.0 as 0, because the value table returns whichever it stored first."""
     return repr(
-        msgspec.structs.replace(op, **{name: whole(getattr(op, name)) for name in ("key", "value", "result", "error")})
+        msgspec.structs.replace(
+            op, **{name: floats_to_ints(getattr(op, name)) for name in ("key", "value", "result", "error")}
+        )
     )
 
 
-def whole(value: Any) -> Any:
+def floats_to_ints(value: Any) -> Any:
     if isinstance(value, list | tuple):
-        return type(value)(map(whole, value))
+        return type(value)(map(floats_to_ints, value))
     if isinstance(value, dict):
-        return {key: whole(each) for key, each in value.items()}
-    return int(value) if isinstance(value, float) and value.is_integer() else value
+        return {key: floats_to_ints(item) for key, item in value.items()}
+    if isinstance(value, float) and value.is_integer():
+        return int(value)
+    return value
 
 
-def outcome(text: str, name: str) -> tuple[list[str], str]:
-    """The operations that the general reader finds, or its error."""
+def run_general_reader(text: str, name: str) -> tuple[list[str], str | None]:
+    """Returns the general reader's operations and its error message, if any."""
     try:
         history = read_general(Source(text.encode()), FORMATS[name])
     except HistoryError as error:
         return [], str(error)
-    return [shown(op) for op in history], ""
+    return [normalized_repr(op) for op in history], None
 
 
-def agree(text: str, name: str) -> bool:
-    """Whether the quick reader took the text; if it did, it found what the general one finds."""
-    quick = FORMATS[name].read_fast
-    assert quick is not None
+def compare_readers(text: str, name: str) -> bool:
+    """Returns whether the fast reader accepts the text. If it does, asserts that the general reader agrees."""
+    read_fast = FORMATS[name].read_fast
+    assert read_fast is not None
     try:
-        history = quick(Source(text.encode()))
-        found = [shown(op) for op in (history if '"t":' in text else scale_to_nanoseconds(history))]
+        history = read_fast(Source(text.encode()))
     except FastPathError:
         return False
-    assert (found, "") == outcome(text, name)
+    if '"t":' not in text:
+        history = scale_to_nanoseconds(history)
+    assert ([normalized_repr(op) for op in history], None) == run_general_reader(text, name)
     return True
 
 
-SLOWLY = settings(max_examples=300, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
+MANY_EXAMPLES = settings(max_examples=300, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
 
 
 def edn_line(event: dict[str, Any]) -> str:
-    keywords = {"type", "f", "process"}
-    pairs = (
-        f":{key} :{str(value).removeprefix(':')}"
-        if key in keywords and isinstance(value, str)
-        else f":{key} {to_edn(value)}"
-        for key, value in event.items()
-    )
-    return "{" + ", ".join(pairs) + "}"
+    entries = []
+    for name, value in event.items():
+        if name in {"type", "f", "process"} and isinstance(value, str):
+            entries.append(f":{name} :{value.removeprefix(':')}")
+        else:
+            entries.append(f":{name} {to_edn(value)}")
+    return "{" + ", ".join(entries) + "}"
 
 
-def test_a_value_that_equals_an_earlier_one_is_read_alike() -> None:
-    asked = [
+def test_readers_agree_on_equal_ints_and_floats() -> None:
+    invocations = [
         {"process": n, "type": "invoke", "f": "read", "value": value} for n, value in enumerate([0, 0.0, [1], [1.0]])
     ]
-    assert agree("\n".join(map(json.dumps, asked)), "jsonl")
+    assert compare_readers("\n".join(map(json.dumps, invocations)), "jsonl")
 
 
-@SLOWLY
+@MANY_EXAMPLES
 @given(histories(), st.sampled_from(["\n", "\n\n", "\r\n", ""]))
-def test_json_lines_are_read_alike(events: list[dict[str, Any]], end: str) -> None:
-    agree("\n".join(json.dumps(event) for event in events) + end, "jsonl")
+def test_readers_agree_on_random_json_lines(events: list[dict[str, Any]], end: str) -> None:
+    compare_readers("\n".join(json.dumps(event) for event in events) + end, "jsonl")
 
 
-@SLOWLY
+@MANY_EXAMPLES
 @given(histories(), st.sampled_from(["\n", "\n\n; end", "\n]", "}", "]", ")"]), st.sampled_from(["", "[", "("]))
-def test_edn_is_read_alike(events: list[dict[str, Any]], end: str, begin: str) -> None:
-    agree(begin + "\n".join(map(edn_line, events)) + end, "edn")
+def test_readers_agree_on_random_edn(events: list[dict[str, Any]], end: str, begin: str) -> None:
+    compare_readers(begin + "\n".join(map(edn_line, events)) + end, "edn")
 
 
-def usual(count: int) -> list[dict[str, Any]]:
+def ordinary_events(count: int) -> list[dict[str, Any]]:
     events = []
     for number in range(count):
-        asked = {
+        fields = {
             "process": number % 7,
             "f": "cas",
             "value": [number, number + 1],
             "index": 2 * number,
             "time": 5 * number,
         }
-        events += [{"type": "invoke", **asked}, {"type": "ok", **asked, "index": 2 * number + 1}]
+        events += [{"type": "invoke", **fields}, {"type": "ok", **fields, "index": 2 * number + 1}]
     return events
 
 
-@pytest.mark.parametrize("name,line", [("jsonl", json.dumps), ("edn", edn_line)])
-def test_usual_histories_are_read_quickly(name: str, line: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else the tests above would hold for a reader that is never sure."""
-    monkeypatch.setattr(source, "BLOCK_BYTES", 100)  # so that lines and operations stretch over blocks
-    events = usual(50)
-    assert agree("\n".join(map(line, events)) + "\n", name)
-    assert agree("\ufeff" + "\n".join(map(line, events)), name)
+@pytest.mark.parametrize("name,format_event", [("jsonl", json.dumps), ("edn", edn_line)])
+def test_fast_reader_accepts_ordinary_histories(name: str, format_event: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without this test, the tests above would also pass for a fast reader that always falls back."""
+    monkeypatch.setattr(source, "BLOCK_BYTES", 100)  # Makes lines and operations span several blocks.
+    events = ordinary_events(50)
+    assert compare_readers("\n".join(map(format_event, events)) + "\n", name)
+    assert compare_readers("\ufeff" + "\n".join(map(format_event, events)), name)
     if name == "edn":
-        assert agree("[" + ",\n".join(map(line, events)) + "]\n", name)
-        assert agree("; so\n(" + "\n #jepsen.history.Op".join(map(line, events)) + "\n)", name)
-    assert agree("\r\n".join(map(line, events)), name)
-    given_more = [
-        {**event, "error": [":timeout", "late"], "node": "n1"} if n % 9 == 1 else event
-        for n, event in enumerate(events)
-    ]
-    assert agree("\n".join(map(line, given_more)), name)
+        assert compare_readers("[" + ",\n".join(map(format_event, events)) + "]\n", name)
+        assert compare_readers("; so\n(" + "\n #jepsen.history.Op".join(map(format_event, events)) + "\n)", name)
+    assert compare_readers("\r\n".join(map(format_event, events)), name)
+    with_optional_fields = list(events)
+    for index in range(1, len(events), 9):
+        with_optional_fields[index] = {**events[index], "error": [":timeout", "late"], "node": "n1"}
+    assert compare_readers("\n".join(map(format_event, with_optional_fields)), name)
     nemesis = [
         *events[:6],
         {"type": "info", "process": "nemesis", "f": "start", "value": {"n1": [1, "a"]}},
         *events[6:],
     ]
-    assert agree("\n".join(map(line, nemesis)), name)
+    assert compare_readers("\n".join(map(format_event, nemesis)), name)
     keyed = [
-        {"type": kind, "process": 0, "f": "read", "value": [n, value]}
+        {"type": event_type, "process": 0, "f": "read", "value": [n, value]}
         for n in range(9)
-        for kind, value in (("invoke", None), ("ok", n))
+        for event_type, value in (("invoke", None), ("ok", n))
     ]
-    assert agree("\n".join(map(line, keyed)), name)
-    assert [op.key for op in read_general(Source("\n".join(map(line, keyed)).encode()), FORMATS[name])] == list(
-        range(9)
-    )
+    assert compare_readers("\n".join(map(format_event, keyed)), name)
+    history = read_general(Source("\n".join(map(format_event, keyed)).encode()), FORMATS[name])
+    assert [op.key for op in history] == list(range(9))
 
 
 @pytest.mark.parametrize(
@@ -210,12 +220,15 @@ def test_usual_histories_are_read_quickly(name: str, line: Any, monkeypatch: pyt
     [
         '{"type":"invoke","process":0,"f":"read"}{"type":"ok","process":0}\n\n',
         '{"type":"invoke","process":0,\n"f":"read"}\n',
-        '{"type":"invoke","process":0,"f":"read"}\n{"type":"ok",\n"process":0}{"type":"invoke","process":0,"f":"read"}\n',
+        (
+            '{"type":"invoke","process":0,"f":"read"}\n{"type":"ok",\n'
+            '"process":0}{"type":"invoke","process":0,"f":"read"}\n'
+        ),
         '{"type":"invoke","process":0,"f":"read","value":NaN}\n',
         '{"type":"invoke","process":0,"f":"read","x":"\\ud83d"}\n',
     ],
 )
-def test_what_is_not_one_object_a_line_is_left_to_the_general_reader(lines: str) -> None:
+def test_fast_reader_falls_back_on_unusual_json_lines(lines: str) -> None:
     with pytest.raises(FastPathError):
         jsonl.read_fast(Source(lines.encode()))
 
@@ -235,19 +248,19 @@ def test_what_is_not_one_object_a_line_is_left_to_the_general_reader(lines: str)
         '{:type :invoke, :process 0, :f :read, :value #inst "2020" 1}',
     ],
 )
-def test_edn_that_is_not_sure_to_be_one_map_a_line_is_left_to_the_general_reader(line: str) -> None:
+def test_fast_reader_falls_back_unless_edn_has_one_map_per_line(line: str) -> None:
     with pytest.raises(FastPathError):
         jepsen.read_edn_fast(Source(f"{line}\n{{:type :ok, :process 0, :f :read, :value 1}}\n".encode()))
 
 
-@pytest.mark.parametrize("line", [json.dumps, edn_line])
-def test_what_a_load_takes_does_not_grow_with_the_text(
-    line: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("format_event", [json.dumps, edn_line])
+def test_peak_memory_does_not_grow_with_the_file_size(
+    format_event: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The peak of memory is that of the history's columns; here the text is twenty times as long."""
+    """Only the history's columns should stay in memory. Here the text is twenty times as large as those."""
     monkeypatch.setattr(source, "BLOCK_BYTES", 1 << 16)
     path = tmp_path / "history"
-    path.write_text("".join(line({**event, "note": "x" * 2000}) + "\n" for event in usual(2000)))
+    path.write_text("".join(format_event({**event, "note": "x" * 2000}) + "\n" for event in ordinary_events(2000)))
     tracemalloc.start()
     history = load(path)
     peak = tracemalloc.get_traced_memory()[1]

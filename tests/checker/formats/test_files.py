@@ -1,4 +1,4 @@
-"""Formats: found by content, and every wrong file refused with its line and what was expected."""
+"""Tests format detection, the EDN parser, and the errors for malformed history files."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from splitbrain.checker.formats.edn import EdnError, read_forms
 from splitbrain.checker.formats.files import detect_text_format, load, loads
 from splitbrain.checker.history import History, HistoryError
 
-OURS = """{"i":0,"t":5,"type":"invoke","process":0,"f":"write","key":"k","value":1}
+JSON_LINES = """{"i":0,"t":5,"type":"invoke","process":0,"f":"write","key":"k","value":1}
 {"i":1,"t":6,"type":"ok","process":0,"f":"write","key":"k","value":1}
 """
 EDN_LINES = """; a comment
@@ -21,7 +21,7 @@ EDN_LINES = """; a comment
 """
 EDN_VECTOR = "[{:process 0, :type :invoke, :f :write, :value 1}\n {:process 0, :type :ok, :f :write, :value 1}]\n"
 EDN_TAGGED = EDN_VECTOR.replace("{", "#jepsen.history.Op{")
-COLUMNS = "0\t:invoke\t:write\t1\n:nemesis\t:info\t:start\tnil\n0\t:ok\t:write\t1\n"
+JEPSEN_TXT = "0\t:invoke\t:write\t1\n:nemesis\t:info\t:start\tnil\n0\t:ok\t:write\t1\n"
 TABLE = "client,op,value,start,end\n0,write,1,10,20\n"
 JEPSEN_LOG = """INFO  jepsen.core - Starting
 INFO  jepsen.util - 0	:invoke	:write	1
@@ -32,43 +32,43 @@ ELLE_CLI = """[{"index":0,"type":"invoke","f":"write","process":0,"value":1},
 {"index":1,"type":":ok","f":":write","process":0,"value":1}]"""
 
 
-def shapes(history: History) -> list[tuple[object, ...]]:
+def summarize(history: History) -> list[tuple[object, ...]]:
     return [(op.process, op.f, op.value, op.type) for op in history]
 
 
 @pytest.mark.parametrize(
     "text,name",
     [
-        (OURS, "jsonl"),
+        (JSON_LINES, "jsonl"),
         (EDN_LINES, "edn"),
         (EDN_VECTOR, "edn"),
         (EDN_VECTOR.replace("[", "(").replace("]", ")"), "edn"),
         (EDN_TAGGED, "edn"),
         (JEPSEN_LOG, "jepsen-log"),
         (ELLE_CLI, "json"),
-        (COLUMNS, "jepsen-txt"),
-        (COLUMNS.replace("\t", "  "), "jepsen-txt"),
+        (JEPSEN_TXT, "jepsen-txt"),
+        (JEPSEN_TXT.replace("\t", "  "), "jepsen-txt"),
         (TABLE, "csv"),
-        ("\ufeff" + OURS, "jsonl"),
+        ("\ufeff" + JSON_LINES, "jsonl"),
     ],
 )
-def test_the_format_is_found_by_content(text: str, name: str) -> None:
+def test_format_is_detected_from_content(text: str, name: str) -> None:
     assert detect_text_format(text.removeprefix("\ufeff")) == name
-    assert shapes(loads(text.encode())) == [(0, "write", 1, "ok")]
-    assert shapes(loads(text.encode(), name)) == [(0, "write", 1, "ok")]
+    assert summarize(loads(text.encode())) == [(0, "write", 1, "ok")]
+    assert summarize(loads(text.encode(), name)) == [(0, "write", 1, "ok")]
 
 
 @pytest.mark.parametrize("text", ["", "\n\n", "[]", "; nothing\n"])
-def test_an_empty_history_is_a_history(text: str) -> None:
+def test_empty_input_is_an_empty_history(text: str) -> None:
     assert len(loads(text.encode())) == 0
 
 
-def test_times_and_indices_are_kept_where_there_are_any() -> None:
+def test_times_and_indices_are_preserved() -> None:
     (op,) = loads(EDN_LINES.encode())
     assert (op.invoke_index, op.return_index, op.invoke_time, op.return_time) == (0, 1, 5, 6)
 
 
-def test_independent_keys_of_jepsen_are_split() -> None:
+def test_jepsen_independent_key_value_pairs_are_split() -> None:
     text = """{:process 0, :type :invoke, :f :read, :value [7 nil]}
     {:process 1, :type :invoke, :f :cas, :value [8 [3 4]]}
     {:process 0, :type :ok, :f :read, :value [7 5]}
@@ -76,24 +76,31 @@ def test_independent_keys_of_jepsen_are_split() -> None:
     assert [(op.key, op.value, op.result) for op in loads(text.encode())] == [(7, None, 5), (8, [3, 4], None)]
 
 
-def test_two_plain_values_are_no_key() -> None:
+def test_cas_arguments_are_not_mistaken_for_a_key_value_pair() -> None:
     text = "[{:process 0, :type :invoke, :f :cas, :value [3 4]} {:process 0, :type :ok, :f :cas, :value [3 4]}]"
     assert [(op.key, op.value) for op in loads(text.encode())] == [(None, [3, 4])]
 
 
 def test_porcupine_kv_logs_are_read() -> None:
-    text = '{:process 6, :type :invoke, :f :get, :key "0", :value nil}\n{:process 6, :type :ok, :f :get, :key "0", :value "x"}\n'
+    text = (
+        '{:process 6, :type :invoke, :f :get, :key "0", :value nil}\n'
+        '{:process 6, :type :ok, :f :get, :key "0", :value "x"}\n'
+    )
     assert [(op.key, op.f, op.result) for op in loads(text.encode())] == [("0", "get", "x")]
 
 
 @pytest.mark.parametrize(
-    "text,line,sentence",
+    "text,line,message",
     [
-        (OURS[:-20] + "\n", 2, "expected one JSON object per line"),
-        (OURS.replace("{", "", 1), 1, "not a history: expected JSON lines, EDN, JSON, Jepsen log lines or a table"),
-        (OURS[:-20], 2, "the file is truncated"),
-        (OURS + "[1]\n", 3, "an event must be a map"),
-        (OURS.replace('"ok"', '"fine"'), 2, "unknown type 'fine', expected one of invoke, ok, fail, info"),
+        (JSON_LINES[:-20] + "\n", 2, "expected one JSON object per line"),
+        (
+            JSON_LINES.replace("{", "", 1),
+            1,
+            "not a history: expected JSON lines, EDN, JSON, Jepsen log lines or a table",
+        ),
+        (JSON_LINES[:-20], 2, "the file is truncated"),
+        (JSON_LINES + "[1]\n", 3, "an event must be a map"),
+        (JSON_LINES.replace('"ok"', '"fine"'), 2, "unknown type 'fine', expected one of invoke, ok, fail, info"),
         (EDN_LINES[:-20], 4, "the file is truncated: the text ends inside a '{'"),
         (EDN_VECTOR.replace("]", ""), 2, "the text ends inside the history: expected ']'"),
         (EDN_VECTOR.replace(", :value 1}]", ", :value}]"), 2, "a map with a key that has no value"),
@@ -107,34 +114,33 @@ def test_porcupine_kv_logs_are_read() -> None:
         (ELLE_CLI + "x", 2, "text after the end of the array"),
         (JEPSEN_LOG[:-4], 4, "expected ':type :f value' after the process"),
         (JEPSEN_LOG.replace(":ok	:write	1", ":ok"), 4, "expected ':type :f value' after the process"),
-        (OURS.replace('"k"', '"\\ud83d"'), 1, r"not text: half of a surrogate pair (\ud83d)"),
+        (JSON_LINES.replace('"k"', '"\\ud83d"'), 1, r"not text: half of a surrogate pair (\ud83d)"),
         ("[" * 100_000, 1, "can't be read"),
         (
-            OURS.replace('"value":1', '"value":' + "[" * 700 + "]" * 700),
+            JSON_LINES.replace('"value":1', '"value":' + "[" * 700 + "]" * 700),
             1,
             "can't be read: lists in lists, too deep",
         ),
-        (OURS.replace('"value":1', '"value":' + "9" * 5000), 1, "expected one JSON object per line"),
+        (JSON_LINES.replace('"value":1', '"value":' + "9" * 5000), 1, "expected one JSON object per line"),
         ("{:process " + "9" * 5000 + "}", 1, "can't be read"),
     ],
 )
-def test_a_wrong_file_is_refused_with_its_line(text: str, line: int | None, sentence: str) -> None:
-    """Exit 2 with the line number and what was expected."""
-    with pytest.raises(HistoryError) as refused:
+def test_malformed_file_is_rejected_with_its_line_number(text: str, line: int | None, message: str) -> None:
+    with pytest.raises(HistoryError) as raised:
         loads(text.encode())
-    assert sentence in str(refused.value)
-    assert refused.value.line == line
+    assert message in str(raised.value)
+    assert raised.value.line == line
 
 
-@pytest.mark.parametrize("data", [b"\x80", OURS.encode() + b"\xc3\x28\n", b'{"a":1}\n\0\n'])
-def test_what_is_not_text_is_refused(data: bytes) -> None:
+@pytest.mark.parametrize("data", [b"\x80", JSON_LINES.encode() + b"\xc3\x28\n", b'{"a":1}\n\0\n'])
+def test_binary_data_is_rejected(data: bytes) -> None:
     with pytest.raises(HistoryError, match=r"not text: .* expected a text file"):
         loads(data)
 
 
-@pytest.mark.parametrize("text", [OURS, EDN_LINES, EDN_VECTOR, JEPSEN_LOG, COLUMNS, ELLE_CLI])
-def test_a_torn_tail_is_dropped_on_request_wherever_it_was_torn(text: str) -> None:
-    """The torn last line is cut with a warning; `check FILE` refuses it unless `--allow-torn-tail`."""
+@pytest.mark.parametrize("text", [JSON_LINES, EDN_LINES, EDN_VECTOR, JEPSEN_LOG, JEPSEN_TXT, ELLE_CLI])
+def test_torn_tail_is_dropped_on_request_at_every_offset(text: str) -> None:
+    """With `allow_torn_tail`, the incomplete event is dropped with a warning. Without it, the file is rejected."""
     data = text.encode()
     start = data.index(b"1", data.index(b"invoke")) + 3
     for end in range(start, len(data)):
@@ -146,39 +152,39 @@ def test_a_torn_tail_is_dropped_on_request_wherever_it_was_torn(text: str) -> No
                 loads(data[:end])
 
 
-def test_a_tail_torn_inside_a_character_is_dropped_on_request() -> None:
-    data = OURS.encode() + '{"i":2,"value":"é'.encode()[:-1]
+def test_tail_torn_inside_a_character_is_dropped_on_request() -> None:
+    data = JSON_LINES.encode() + '{"i":2,"value":"é'.encode()[:-1]
     assert len(loads(data, allow_torn_tail=True)) == 1
     with pytest.raises(HistoryError, match="not text"):
         loads(data)
 
 
-def test_numbers_that_are_none_are_values_of_their_own() -> None:
-    """As floats NaN would differ from itself, and a read of it could never be explained."""
-    text = OURS.replace('"value":1', '"value":NaN')
+def test_nan_and_infinity_become_strings() -> None:
+    """A float NaN would not equal itself, so a read that returns it could never be linearized."""
+    text = JSON_LINES.replace('"value":1', '"value":NaN')
     assert [op.value for op in loads(text.encode())] == ["##NaN"]
     assert [op.value for op in loads(b'[{"type":"invoke","process":1,"f":"write","value":-Infinity}]')] == [
         "##-Infinity"
     ]
 
 
-def test_whole_surrogate_pairs_are_text() -> None:
-    assert [op.key for op in loads(OURS.replace('"k"', '"\\ud83d\\ude00"').encode())] == ["\U0001f600"]
+def test_complete_surrogate_pairs_are_accepted() -> None:
+    assert [op.key for op in loads(JSON_LINES.replace('"k"', '"\\ud83d\\ude00"').encode())] == ["\U0001f600"]
 
 
-@pytest.mark.parametrize("text", [OURS, EDN_LINES, ELLE_CLI])
-def test_a_log_without_events_is_refused(text: str) -> None:
-    """Read in the wrong format a history would have no operations, and so be valid."""
+@pytest.mark.parametrize("text", [JSON_LINES, EDN_LINES, ELLE_CLI])
+def test_log_without_events_is_rejected(text: str) -> None:
+    """Otherwise, a file that is read in the wrong format would have no operations and would be valid."""
     with pytest.raises(HistoryError, match="no event in the whole log, expected lines such as"):
         loads(text.encode(), "jepsen-log")
 
 
-def test_an_unknown_format_names_the_known_ones() -> None:
+def test_error_for_unknown_format_lists_the_known_formats() -> None:
     with pytest.raises(HistoryError, match="expected one of jsonl, edn, jepsen-log, jepsen-txt, json"):
         loads(b"", "yaml")
 
 
-def test_a_missing_file_is_the_systems_error(tmp_path: Path) -> None:
+def test_missing_file_raises_file_not_found_error(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         load(tmp_path / "none.edn")
 
@@ -200,74 +206,74 @@ def test_a_missing_file_is_the_systems_error(tmp_path: Path) -> None:
         (r'"\101\\\ud83d\ude00\b"', "A\\\U0001f600\b"),
     ],
 )
-def test_edn_values(text: str, value: object) -> None:
+def test_edn_values_are_parsed(text: str, value: object) -> None:
     assert [form for _, form in read_forms(f"[{text}]")] == [value]
 
 
 @pytest.mark.parametrize(
-    "text,sentence",
+    "text,message",
     [
         (r"[\newlin]", r"no character has the name \\newlin"),
         (r'"\q"', r"a string with the unknown escape \\q"),
         ("[1 #_]", "closes nothing"),
     ],
 )
-def test_what_edn_does_not_know_is_no_value(text: str, sentence: str) -> None:
-    with pytest.raises(EdnError, match=sentence):
+def test_invalid_edn_is_rejected(text: str, message: str) -> None:
+    with pytest.raises(EdnError, match=message):
         list(read_forms(f"[{text}]"))
 
 
-def test_columns_of_jepsen_hold_errors_and_names() -> None:
-    text = COLUMNS + "2 :invoke :read nil\n2 :info :read nil :timeout [a b\n:c-1\t:invoke\t:cas\t[1 2]\n"
+def test_jepsen_txt_supports_errors_and_named_processes() -> None:
+    text = JEPSEN_TXT + "2 :invoke :read nil\n2 :info :read nil :timeout [a b\n:c-1\t:invoke\t:cas\t[1 2]\n"
     assert [(op.process, op.f, op.value, op.type, op.error) for op in loads(text.encode())] == [
         (0, "write", 1, "ok", None),
         (2, "read", None, "info", ":timeout [a b"),
         ("c-1", "cas", [1, 2], "info", None),
     ]
-    for wrong, sentence in (
+    for bad_line, message in (
         ("2 :ok :read 3 4", "expected ':type :f value'"),
         ("so it was", "expected a process, a type"),
     ):
-        with pytest.raises(HistoryError, match=f"line 4: {sentence}"):
-            loads(f"{COLUMNS}{wrong}\n".encode())
+        with pytest.raises(HistoryError, match=f"line 4: {message}"):
+            loads(f"{JEPSEN_TXT}{bad_line}\n".encode())
 
 
 COMPLETIONS = """[{:process 0, :type :ok, :f :txn, :value [[:append :a 5] [:r :b [6]]]}
  {:process 1, :type :ok, :value [[:append :b 6] [:r :a [5]]]}]"""
 
 
-def test_completions_alone_are_judged_without_real_time() -> None:
+def test_history_of_only_completions_is_checked_without_real_time() -> None:
     history = loads(COMPLETIONS.encode())
     assert [(op.process, op.f, op.invoked, op.returned) for op in history] == [(0, "txn", 0, 2), (1, "txn", 1, 3)]
     assert "the checker ignores real time" in history.warnings[0]
     verdict = check(history, make_model("list-append"))
     assert verdict.verdict == "invalid"
     assert "G1c" in verdict.explanation
-    nameless = loads(COMPLETIONS.replace(":process 0, ", "").replace(":process 1, ", "").encode())
-    assert len({op.process for op in nameless}) == 2  # nobody knows that one client asked twice
+    without_processes = loads(COMPLETIONS.replace(":process 0, ", "").replace(":process 1, ", "").encode())
+    assert len({op.process for op in without_processes}) == 2  # The operations must not be attributed to one client.
     stale = b"""{"process":0,"type":"ok","f":"write","value":1}\n{"process":1,"type":"ok","f":"read","value":null}\n"""
     assert check(loads(stale), make_model("register")).verdict == "valid"
     assert check(loads(stale.replace(b"null", b"2")), make_model("register")).verdict == "invalid"
 
 
-def test_completions_alone_never_hide_a_missing_invocation_or_a_key() -> None:
+def test_history_of_only_completions_rejects_invocations_and_ambiguous_pairs() -> None:
     with pytest.raises(HistoryError, match="line 3: this is an invocation, but the first event, in line 1, is"):
-        loads(OURS.splitlines()[1].encode() + b"\n\n" + OURS.replace('"i"', '"x"').encode())
+        loads(JSON_LINES.splitlines()[1].encode() + b"\n\n" + JSON_LINES.replace('"i"', '"x"').encode())
     pairs = "{:process 0, :type :ok, :f :write, :value [1 2]}\n{:process 0, :type :ok, :f :read, :value [1 2]}"
     with pytest.raises(HistoryError, match=r"only invocations would show whether they mean \[key value\]"):
         loads(pairs.encode())
 
 
-def test_a_folder_of_jepsens_store_is_its_history(tmp_path: Path) -> None:
+def test_jepsen_store_folder_is_read_from_its_best_history_file(tmp_path: Path) -> None:
     run = tmp_path / "register" / "20240102T030405"
     run.mkdir(parents=True)
     (run / "results.edn").write_text("{:valid? true}")
     with pytest.raises(FileNotFoundError, match=r"the folder has no history\.jsonl, history\.edn"):
         load(run)
-    (run / "history.txt").write_text(COLUMNS)
-    assert shapes(load(run)) == [(0, "write", 1, "ok")]
+    (run / "history.txt").write_text(JEPSEN_TXT)
+    assert summarize(load(run)) == [(0, "write", 1, "ok")]
     (run / "history.edn").write_text(EDN_LINES.replace("write", "read"))
-    assert shapes(load(run)) == [(0, "read", 1, "ok")]
+    assert summarize(load(run)) == [(0, "read", 1, "ok")]
     (run / "history.edn").write_text("{:process 0}")
     with pytest.raises(HistoryError, match=r"history\.edn: line 1: an event needs a \"type\""):
         load(run)

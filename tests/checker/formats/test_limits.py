@@ -23,38 +23,46 @@ TEMPLATES = {
 }
 
 
-def writes(format_name: str, value: str = "1", count: int = 1) -> bytes:
-    heading = "op,value,start,end\n" if format_name == "csv" else ""
-    return (heading + TEMPLATES[format_name] % value * count).encode()
+def history_of_writes(format_name: str, value: str = "1", count: int = 1) -> bytes:
+    text = TEMPLATES[format_name] % value * count
+    if format_name == "csv":
+        text = "op,value,start,end\n" + text
+    return text.encode()
 
 
 @pytest.mark.parametrize("format_name", TEMPLATES)
 def test_gzip_is_read(format_name: str) -> None:
-    assert list(loads(gzip.compress(writes(format_name)))) == list(loads(writes(format_name)))
+    assert list(loads(gzip.compress(history_of_writes(format_name)))) == list(loads(history_of_writes(format_name)))
 
 
-def test_gzip_is_found_in_a_folder_and_refused_if_truncated(tmp_path: Path) -> None:
-    packed = gzip.compress(writes("edn", count=100))
-    (tmp_path / "history.edn.gz").write_bytes(packed)
+def test_gzip_is_found_in_a_folder_and_rejected_if_truncated(tmp_path: Path) -> None:
+    compressed = gzip.compress(history_of_writes("edn", count=100))
+    (tmp_path / "history.edn.gz").write_bytes(compressed)
     assert len(load(tmp_path)) == 100
     with pytest.raises(HistoryError, match="the gzip data is truncated or damaged"):
-        loads(packed[:-12])
+        loads(compressed[:-12])
 
 
 @pytest.mark.parametrize("format_name", TEMPLATES)
-@pytest.mark.parametrize("packed", [False, True])
-def test_a_long_line_is_refused(format_name: str, *, packed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("compressed", [False, True])
+def test_long_line_is_rejected(format_name: str, *, compressed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_LINE_BYTES", 1 << 20)
-    data = writes(format_name, count=2) + b"x" * (3 << 20)
-    with pytest.raises(HistoryError, match="longer than the limit of 1 MiB") as refused:
-        loads(gzip.compress(data) if packed else data)
-    assert refused.value.line == data.count(b"\n") + 1
+    data = history_of_writes(format_name, count=2) + b"x" * (3 << 20)
+    long_line_number = data.count(b"\n") + 1
+    if compressed:
+        data = gzip.compress(data)
+    with pytest.raises(HistoryError, match="longer than the limit of 1 MiB") as raised:
+        loads(data)
+    assert raised.value.line == long_line_number
 
 
 def test_a_followed_file_has_the_same_limits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_LINE_BYTES", 1 << 20)
     path = tmp_path / "history.jsonl"
-    for data, message in [(b"x" * (3 << 20), "longer than"), (writes("jsonl", "[" * 200 + "]" * 200), "too deep")]:
+    for data, message in [
+        (b"x" * (3 << 20), "longer than"),
+        (history_of_writes("jsonl", "[" * 200 + "]" * 200), "too deep"),
+    ]:
         path.write_bytes(data)
         with pytest.raises(HistoryError, match=message):
             follow_file(FollowOptions(path, None, idle_seconds=0.0))
@@ -63,22 +71,22 @@ def test_a_followed_file_has_the_same_limits(tmp_path: Path, monkeypatch: pytest
 @pytest.mark.parametrize("format_name", TEMPLATES)
 def test_nesting_has_an_exact_limit(format_name: str) -> None:
     deepest = "[" * MAX_NESTING + "]" * MAX_NESTING
-    assert loads(writes(format_name, deepest)).operations[0].value == json.loads(deepest)
+    assert loads(history_of_writes(format_name, deepest)).operations[0].value == json.loads(deepest)
     with pytest.raises(HistoryError, match=f"too deep .the limit is {MAX_NESTING} levels"):
-        loads(writes(format_name, f"[{deepest}]"))
+        loads(history_of_writes(format_name, f"[{deepest}]"))
 
 
 @pytest.mark.parametrize(
     "data",
     [
-        writes("jsonl", count=15_000),
-        writes("txt", count=1000),
-        writes("csv", count=1000),
-        writes("edn", "#{" + "1 " * 2000 + "}"),
+        history_of_writes("jsonl", count=15_000),
+        history_of_writes("txt", count=1000),
+        history_of_writes("csv", count=1000),
+        history_of_writes("edn", "#{" + "1 " * 2000 + "}"),
     ],
-    ids=["quick reader", "general reader", "table", "one long event"],
+    ids=["fast reader", "general reader", "table", "one long event"],
 )
-def test_the_seconds_of_the_budget_cover_reading(data: bytes, tmp_path: Path) -> None:
+def test_time_budget_covers_reading(data: bytes, tmp_path: Path) -> None:
     path = tmp_path / "history"
     path.write_bytes(data)
     verdict = check_file(path, budget=Budget(seconds=0))
@@ -87,9 +95,9 @@ def test_the_seconds_of_the_budget_cover_reading(data: bytes, tmp_path: Path) ->
     assert "--budget" in verdict.reason
 
 
-def test_the_bytes_of_the_budget_cover_what_gzip_expands_to(tmp_path: Path) -> None:
+def test_memory_budget_covers_decompressed_gzip_data(tmp_path: Path) -> None:
     path = tmp_path / "history.txt.gz"
-    path.write_bytes(gzip.compress(writes("txt")) + gzip.compress(b"\n" * (1 << 20)) * 500)
+    path.write_bytes(gzip.compress(history_of_writes("txt")) + gzip.compress(b"\n" * (1 << 20)) * 500)
     verdict = check_file(path, budget=Budget(seconds=None, bytes=10_000_000))
     assert verdict.verdict == "unknown"
     assert "a larger --memory" in verdict.reason

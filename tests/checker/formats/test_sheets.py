@@ -1,4 +1,4 @@
-"""Tables of operations from spreadsheets: the names and spellings that people use, and refusals where these have two meanings."""
+"""Tests reading CSV files and workbooks: accepted column names and spellings, and errors for ambiguous input."""
 
 from __future__ import annotations
 
@@ -24,23 +24,27 @@ carol,read,x,,1,5000,6000
 ROWS = [line.split(",") for line in TABLE.replace('"[1, 2]"', "[1 2]").splitlines()]
 
 
-def told(history: History) -> list[tuple[Any, ...]]:
+def summarize(history: History) -> list[tuple[Any, ...]]:
     return [(op.process, op.f, op.key, op.value, op.type, op.result) for op in history]
 
 
-def read(text: str) -> History:
+def load_text(text: str) -> History:
     return loads(text.encode())
 
 
-EXPECTED = told(read(TABLE))
+EXPECTED = summarize(load_text(TABLE))
 
 
-def joined(separator: str, rows: list[list[str]] = ROWS) -> str:
+def join_rows(separator: str, rows: list[list[str]] = ROWS) -> str:
     return "".join(separator.join(row) + "\n" for row in rows)
 
 
-def test_a_row_is_an_operation() -> None:
-    history = read(TABLE)
+def as_time_of_day(milliseconds: str) -> str:
+    return f"12:00:0{milliseconds[0]}.{milliseconds[1:]}"
+
+
+def test_each_row_becomes_an_operation() -> None:
+    history = load_text(TABLE)
     assert EXPECTED == [
         ("alice", "write", "x", 1, "ok", None),
         ("bob", "read", "x", None, "ok", 1),
@@ -57,38 +61,36 @@ def test_a_row_is_an_operation() -> None:
 @pytest.mark.parametrize(
     "text",
     [
-        joined(";"),
-        joined("\t"),
-        "\ufeffsep=;\r\n" + joined(";").replace("\n", "\r\n"),
-        "Our test\n\n# of May\n" + joined(", ") + "\n,,,,,,\n",
+        join_rows(";"),
+        join_rows("\t"),
+        "\ufeffsep=;\r\n" + join_rows(";").replace("\n", "\r\n"),
+        "Our test\n\n# of May\n" + join_rows(", ") + "\n,,,,,,\n",
         "\n".join(f"| {' | '.join(row)} |" for row in [ROWS[0], [":--"] * 7, *ROWS[1:]]),
-        joined(",", [[*reversed(row)] for row in ROWS]),
-        joined(
+        join_rows(",", [[*reversed(row)] for row in ROWS]),
+        join_rows(
             ",", [["Client ID", "Operation", "Register", "Argument", "Output", "Start Time", "finished_at"], *ROWS[1:]]
         ),
-        joined(",", [[*row, remark] for row, remark in zip(ROWS, ["Remarks", "", "seen", "", ""], strict=True)]),
-        joined(",", [[*row[:5], *(re.sub("(..)$", r".\1", time) for time in row[5:])] for row in ROWS]),
-        joined(
-            ",",
-            [
-                [*row[:5], *(f"12:00:0{time[0]}.{time[1:]}" if time.isdecimal() else time for time in row[5:])]
-                for row in ROWS
-            ],
-        ),
-        joined(",", [[row[0], row[1].upper(), *row[2:]] for row in ROWS]),
-        joined(",", [[cell.replace("1", "\uff11") for cell in row] for row in ROWS]),
+        join_rows(",", [[*row, remark] for row, remark in zip(ROWS, ["Remarks", "", "seen", "", ""], strict=True)]),
+        join_rows(",", [[*row[:5], *(re.sub("(..)$", r".\1", time) for time in row[5:])] for row in ROWS]),
+        join_rows(",", [ROWS[0], *([*row[:5], *map(as_time_of_day, row[5:])] for row in ROWS[1:])]),
+        join_rows(",", [[row[0], row[1].upper(), *row[2:]] for row in ROWS]),
+        join_rows(",", [[cell.replace("1", "\uff11") for cell in row] for row in ROWS]),
     ],
 )
-def test_people_and_spreadsheets_write_the_same_table_in_many_ways(text: str) -> None:
-    history = read(text)
-    assert told(history) == EXPECTED
+def test_table_variants_give_the_same_history(text: str) -> None:
+    history = load_text(text)
+    assert summarize(history) == EXPECTED
     assert [op.f for op in sorted(history, key=lambda op: op.returned or 0)] == ["write", "read", "cas", "read"]
     assert [warning for warning in history.warnings if "name no unit" not in warning] == []
-    assert [op.fields for op in history if op.fields] == ([{"Remarks": "seen"}] if "Remarks" in text else [])
+    extra_fields = [op.fields for op in history if op.fields]
+    if "Remarks" in text:
+        assert extra_fields == [{"Remarks": "seen"}]
+    else:
+        assert extra_fields == []
 
 
 @pytest.mark.parametrize(
-    "text,sentence",
+    "text,message",
     [
         (
             TABLE.replace("key", "thread"),
@@ -102,7 +104,10 @@ def test_people_and_spreadsheets_write_the_same_table_in_many_ways(text: str) ->
         (TABLE + "dave,write,x\n", "a row with 3 cells under 7 names of columns: keep the separators of empty cells"),
         (
             TABLE.replace(",end", ",duration"),
-            "no column has the time of each operation's end, and both times are needed to know what ran concurrently: add a column 'end'",
+            (
+                "no column has the time of each operation's end, and both times are needed to know what ran "
+                "concurrently: add a column 'end'"
+            ),
         ),
         (TABLE.replace("client,op", "client,account"), "no column has the function, such as read or write"),
         (
@@ -135,73 +140,80 @@ def test_people_and_spreadsheets_write_the_same_table_in_many_ways(text: str) ->
         ),
     ],
 )
-def test_what_has_two_meanings_is_refused_with_its_cause(text: str, sentence: str) -> None:
-    with pytest.raises(HistoryError) as refused:
-        read(text)
-    assert sentence in str(refused.value)
+def test_ambiguous_table_is_rejected_with_the_reason(text: str, message: str) -> None:
+    with pytest.raises(HistoryError) as raised:
+        load_text(text)
+    assert message in str(raised.value)
 
 
-def test_how_an_operation_ended_is_read_from_its_status_or_its_end() -> None:
-    table = "thread,type,value,outcome,begin,finish\n1,write,1,OK,1,2\n1,write,2,fail,3,4\n2,write,3,timeout,5,9\n3,write,4,ok,6,7\n"
-    assert [(op.f, op.type) for op in read(table)] == [
+def test_outcome_comes_from_the_status_or_the_end_time() -> None:
+    table = (
+        "thread,type,value,outcome,begin,finish\n"
+        "1,write,1,OK,1,2\n"
+        "1,write,2,fail,3,4\n"
+        "2,write,3,timeout,5,9\n"
+        "3,write,4,ok,6,7\n"
+    )
+    assert [(op.f, op.type) for op in load_text(table)] == [
         ("write", "ok"),
         ("write", "fail"),
         ("write", "info"),
         ("write", "ok"),
     ]
-    open_ = "op,value,start,end\nwrite,1,1,2\nwrite,2,3,\n"
-    assert [(op.process, op.type) for op in read(open_)] == [(0, "ok"), (1, "info")]
-    refused = "op,value,result,start,end\ncas,[1 2],false,1,2\ncas,[1 2],true,3,4\n"
-    assert [(op.type, op.result) for op in read(refused)] == [("ok", False), ("ok", True)]
+    missing_end = "op,value,start,end\nwrite,1,1,2\nwrite,2,3,\n"
+    assert [(op.process, op.type) for op in load_text(missing_end)] == [(0, "ok"), (1, "info")]
+    cas_results = "op,value,result,start,end\ncas,[1 2],false,1,2\ncas,[1 2],true,3,4\n"
+    assert [(op.type, op.result) for op in load_text(cas_results)] == [("ok", False), ("ok", True)]
 
 
-@pytest.mark.parametrize("word", ["", "nil", "None", "NULL", "(nil)"])
-def test_nothing_has_many_names(word: str) -> None:
-    """redis-cli prints (nil), which would be a list in EDN."""
-    assert [op.result for op in read(f"client,op,key,result,start,end\na,read,x,{word},1,2\na,read,x,5,3,4\n")] == [
-        None,
-        5,
-    ]
+@pytest.mark.parametrize("null_text", ["", "nil", "None", "NULL", "(nil)"])
+def test_null_spellings_are_read_as_none(null_text: str) -> None:
+    """redis-cli prints (nil), which EDN would parse as a list."""
+    history = load_text(f"client,op,key,result,start,end\na,read,x,{null_text},1,2\na,read,x,5,3,4\n")
+    assert [op.result for op in history] == [None, 5]
 
 
 @pytest.mark.parametrize("name", ["success", "ok"])
-def test_a_column_may_say_whether_an_operation_succeeded(name: str) -> None:
+def test_success_column_accepts_true_but_not_false(name: str) -> None:
     table = f"client,op,value,{name},start,end\na,write,1,true,1,2\na,write,2,TRUE,3,4\n"
-    assert [op.type for op in read(table)] == ["ok", "ok"]
+    assert [op.type for op in load_text(table)] == ["ok", "ok"]
     with pytest.raises(HistoryError, match="does not say how the operation ended: expected ok, fail"):
-        read(table.replace("TRUE", "false"))
+        load_text(table.replace("TRUE", "false"))
 
 
-def test_letters_that_look_alike_are_alike() -> None:
-    """A space that does not break, and an accent as a character of its own, as spreadsheets and macOS write them."""
+def test_keys_are_unicode_normalized() -> None:
+    """Spreadsheets write non-breaking spaces, and macOS writes accents as combining characters."""
     text = "op,key,value,start,end\nwrite,p\u00f4le nord,1,1,2\nread,po\u0302le\u00a0nord,1,3,4\n"
-    assert len({op.key for op in read(text)}) == 1
+    assert len({op.key for op in load_text(text)}) == 1
 
 
-def test_a_row_may_be_an_event() -> None:
+def test_rows_may_be_events() -> None:
     dated = "op,start,end\nread,2024-01-31 12:00:01.250,2024/01/31 12:00:02\n"
-    assert [((op.return_time or 0) - (op.invoke_time or 0)) / 1e9 for op in read(dated)] == [0.75]
+    assert [((op.return_time or 0) - (op.invoke_time or 0)) / 1e9 for op in load_text(dated)] == [0.75]
     text = "time,process,type,f,value\n5,0,invoke,write,1\n7,1,invoke,read,\n8,0,ok,write,1\n9,1,ok,read,nil\n"
-    history = read(text)
+    history = load_text(text)
     assert [(op.f, op.type, op.result, op.invoke_time, op.returned) for op in history] == [
         ("write", "ok", 1, 5, 2),
         ("read", "ok", None, 7, 3),
     ]
     with pytest.raises(HistoryError, match="line 3: process 0 invokes read while its write"):
-        read(text.replace("7,1", "7,0"))
+        load_text(text.replace("7,1", "7,0"))
 
 
 PACKAGE, OFFICE = (f"http://schemas.openxmlformats.org/{name}/2006" for name in ("package", "officeDocument"))
 MAIN = "http://schemas.openxmlformats.org/spreadsheetml/2006/main"
 
 
-def cell(text: str) -> str:
-    return f"<c><v>{text}</v></c>" if text.isdecimal() else f'<c t="inlineStr"><is><t>{text}</t></is></c>'
+def cell_xml(text: str) -> str:
+    if text.isdecimal():
+        return f"<c><v>{text}</v></c>"
+    return f'<c t="inlineStr"><is><t>{text}</t></is></c>'
 
 
-def workbook(*sheets: list[list[str]]) -> bytes:
-    """The least that spreadsheets take for an XLSX file."""
-    names, relations = "", ""
+def build_workbook(*sheets: list[list[str]]) -> bytes:
+    """Returns a minimal XLSX file with these sheets."""
+    names = ""
+    relations = ""
     file = io.BytesIO()
     with zipfile.ZipFile(file, "w") as archive:
         for number, rows in enumerate(sheets, 1):
@@ -209,7 +221,7 @@ def workbook(*sheets: list[list[str]]) -> bytes:
             relations += (
                 f'<Relationship Id="r{number}" Type="{OFFICE}/relationships/worksheet" Target="s{number}.xml"/>'
             )
-            lines = "".join(f"<row>{''.join(map(cell, row))}</row>" for row in rows)
+            lines = "".join(f"<row>{''.join(map(cell_xml, row))}</row>" for row in rows)
             sheet = f'<worksheet xmlns="{MAIN}"><sheetData>{lines}</sheetData></worksheet>'
             archive.writestr(f"xl/s{number}.xml", sheet)
         book = f'<workbook xmlns="{MAIN}" xmlns:r="{OFFICE}/relationships"><sheets>{names}</sheets></workbook>'
@@ -221,38 +233,40 @@ def workbook(*sheets: list[list[str]]) -> bytes:
     return file.getvalue()
 
 
-def test_a_workbook_holds_the_same_table(tmp_path: Path) -> None:
+def test_workbook_needs_exactly_one_sheet_with_operations(tmp_path: Path) -> None:
     path = tmp_path / "operations.xlsx"
-    path.write_bytes(workbook([["Read me"]], [["Our test"], [], *ROWS]))
-    assert told(load(path)) == EXPECTED
-    path.write_bytes(workbook(ROWS, ROWS))
+    path.write_bytes(build_workbook([["Read me"]], [["Our test"], [], *ROWS]))
+    assert summarize(load(path)) == EXPECTED
+    path.write_bytes(build_workbook(ROWS, ROWS))
     with pytest.raises(HistoryError, match=r"several sheets hold operations \(S1, S2\)"):
         load(path)
-    path.write_bytes(workbook([["Read me"]]))
+    path.write_bytes(build_workbook([["Read me"]]))
     with pytest.raises(HistoryError, match=r"in no sheet \(S1\)"):
         load(path)
-    path.write_bytes(workbook(ROWS)[:200])
+    path.write_bytes(build_workbook(ROWS)[:200])
     with pytest.raises(HistoryError, match="not a workbook, or an incomplete one"):
         load(path)
 
 
-def with_cells(data: bytes, rows: str) -> bytes:
+def append_rows(data: bytes, rows: str) -> bytes:
     """Appends rows, given as XML, to the first sheet of a workbook."""
     copy = io.BytesIO()
     with zipfile.ZipFile(io.BytesIO(data)) as original, zipfile.ZipFile(copy, "w") as archive:
         for name in original.namelist():
             text = original.read(name).decode()
-            archive.writestr(name, text.replace("</sheetData>", f"{rows}</sheetData>") if name == "xl/s1.xml" else text)
+            if name == "xl/s1.xml":
+                text = text.replace("</sheetData>", f"{rows}</sheetData>")
+            archive.writestr(name, text)
     return copy.getvalue()
 
 
-def test_a_stray_cell_costs_nothing_and_is_listed(tmp_path: Path) -> None:
+def test_stray_cell_is_ignored_without_allocating_the_whole_sheet(tmp_path: Path) -> None:
     """The rectangle around these cells has 17 billion cells."""
     path = tmp_path / "operations.xlsx"
     stray = '<row r="1048576"><c r="XFD1048576"><v>1</v></c></row>'
-    path.write_bytes(with_cells(workbook([["Our test"], [], *ROWS], [["Notes"]]), stray))
+    path.write_bytes(append_rows(build_workbook([["Our test"], [], *ROWS], [["Notes"]]), stray))
     history = load(path)
-    assert told(history) == EXPECTED
+    assert summarize(history) == EXPECTED
     assert [op.line for op in history] == [4, 5, 6, 7]
     assert [ignored.describe() for ignored in history.ignored] == [
         "text above the column names (line 1)",
@@ -261,15 +275,15 @@ def test_a_stray_cell_costs_nothing_and_is_listed(tmp_path: Path) -> None:
     ]
 
 
-def test_rows_of_a_workbook_keep_their_numbers_below_empty_rows() -> None:
-    assert [op.line for op in loads(workbook([[], [], *ROWS]))] == [4, 5, 6, 7]
+def test_workbook_rows_keep_their_numbers_below_empty_rows() -> None:
+    assert [op.line for op in loads(build_workbook([[], [], *ROWS]))] == [4, 5, 6, 7]
 
 
-def test_a_sheet_beyond_the_limit_is_refused_before_it_is_allocated() -> None:
+def test_oversized_sheet_is_rejected_before_allocation() -> None:
     cell = "<c><v>1</v></c>"
     wide_and_long = f"<row>{cell * 5000}</row>" + f"<row>{cell}</row>" * 5000
     with pytest.raises(HistoryError, match="more than the limit of 20,000,000 cells"):
-        loads(with_cells(workbook(ROWS), wide_and_long))
+        loads(append_rows(build_workbook(ROWS), wide_and_long))
     ods = io.BytesIO()
     with zipfile.ZipFile(ods, "w") as archive:
         row = '<table:table-cell table:number-columns-repeated="1000" office:value="1"/>'
@@ -282,9 +296,9 @@ def test_a_sheet_beyond_the_limit_is_refused_before_it_is_allocated() -> None:
     "never", ["9223372036854775807", "18446744073709551615", "9.22337E+18", "inf", "9007199254740991"]
 )
 @pytest.mark.parametrize("status", ["", "ok"])
-def test_the_largest_integer_as_an_end_means_that_the_operation_never_returned(never: str, status: str) -> None:
+def test_maximum_integer_as_end_time_means_never_returned(never: str, status: str) -> None:
     table = f"op,result,status,start,end\nread,1,{status},1,2\nread,,{status},3,{never}\n"
-    assert [(op.type, op.return_time) for op in read(table)] == [("ok", 2), ("info", None)]
+    assert [(op.type, op.return_time) for op in load_text(table)] == [("ok", 2), ("info", None)]
 
 
 @pytest.mark.parametrize(
@@ -295,15 +309,15 @@ def test_the_largest_integer_as_an_end_means_that_the_operation_never_returned(n
         (" ".join(f"2026-01-31T12:00:0{second}.25Z" for second in range(6)), "at 2026-01-31 12:00:05.250"),
     ],
 )
-def test_an_explanation_helps_to_find_the_row(times: str, printed: str) -> None:
+def test_explanation_gives_the_line_and_the_time_of_the_row(times: str, printed: str) -> None:
     table = "op,value,start,end\nwrite,1,{},{}\nwrite,2,{},{}\nread,1,{},{}\n".format(*times.split())
-    assert f"(line 4) returned 1 {printed}, a stale read" in check(read(table), make_model("register")).explanation
+    assert f"(line 4) returned 1 {printed}, a stale read" in check(load_text(table), make_model("register")).explanation
 
 
-def test_a_data_frame_is_read_by_the_names_that_people_write() -> None:
+def test_data_frame_accepts_column_aliases() -> None:
     pandas = pytest.importorskip("pandas")
     frame = pandas.read_csv(io.StringIO(TABLE))
-    assert told(History.from_frame(frame)) == EXPECTED
+    assert summarize(History.from_frame(frame)) == EXPECTED
 
 
 REGISTERS = """client,op,{},value,result,start,end
@@ -313,19 +327,19 @@ b,read,r1,,1,5,6
 """
 
 
-def test_a_column_that_names_objects_is_the_key_unless_another_one_is() -> None:
+def test_column_such_as_queue_is_the_key_unless_another_column_is() -> None:
     for name in ("queue", "Topic", "table", "lock"):
-        history = read(REGISTERS.format(name))
+        history = load_text(REGISTERS.format(name))
         assert [op.key for op in history] == ["r1", "r2", "r1"]
         assert not any(op.fields for op in history)
-    both = read(
+    both = load_text(
         REGISTERS.replace("client,", "table,client,").replace("\na,", "\nt,a,").replace("\nb,", "\nt,b,").format("item")
     )
     assert [op.key for op in both] == ["r1", "r2", "r1"]
     assert [op.fields for op in both] == [{"table": "t"}] * 3
 
 
-def test_a_verdict_that_depends_on_what_a_column_means_is_asked_for(tmp_path: Path) -> None:
+def test_check_is_rejected_if_the_verdict_depends_on_an_unknown_column(tmp_path: Path) -> None:
     path = tmp_path / "history.csv"
     path.write_text(REGISTERS.format("name"))
     with pytest.raises(
@@ -343,5 +357,5 @@ def test_a_verdict_that_depends_on_what_a_column_means_is_asked_for(tmp_path: Pa
         check_file(path, "register")
     path.write_text(REGISTERS.format("server"))
     assert check_file(path, "register").verdict == "invalid"
-    path.write_text(REGISTERS.format("name").replace("r1,,1", "r1,,7"))  # which nobody wrote
+    path.write_text(REGISTERS.format("name").replace("r1,,1", "r1,,7"))  # No operation wrote 7.
     assert check_file(path, "register").verdict == "invalid"

@@ -1,4 +1,4 @@
-"""Times in any unit: their order is kept exactly, and messages have the right places."""
+"""Tests that times in any unit keep their exact order and are printed correctly in messages."""
 
 from __future__ import annotations
 
@@ -15,60 +15,73 @@ from splitbrain.checker.formats.files import load, loads
 from splitbrain.checker.history import History, HistoryError
 
 SPANS = [(0.1, 0.2), (0.7, 0.8), (0.4, 0.5)]
-"""Two clients' logs, one behind the other: the write of 2 stands last, and came between the write of 1 and the read."""
-ASKED: list[tuple[str, Any, Any]] = [("write", 1, 1), ("read", None, 1), ("write", 2, 2)]
+"""The times of concatenated logs. The write of 2 is listed last, but ran between the write of 1 and the read."""
+CALLS: list[tuple[str, Any, Any]] = [("write", 1, 1), ("read", None, 1), ("write", 2, 2)]
 
 
-def lines(times: list[Any]) -> str:
-    """The events with these times, one a line."""
+def json_lines(times: list[Any]) -> str:
+    """Returns the events of `CALLS` with these times. A time that is a string is inserted as raw JSON."""
     events = []
-    for process, (f, value, answer) in enumerate(ASKED):
+    for process, (f, value, result) in enumerate(CALLS):
         events += [{"process": process, "type": "invoke", "f": f, "value": value}]
-        events += [{"process": process, "type": "ok", "f": f, "value": answer}]
-    return "".join(
-        json.dumps({**event, "time": "@"}).replace('"@"', time if isinstance(time, str) else json.dumps(time)) + "\n"
-        for event, time in zip(events, times, strict=True)
-    )
+        events += [{"process": process, "type": "ok", "f": f, "value": result}]
+    text = ""
+    for event, time in zip(events, times, strict=True):
+        if not isinstance(time, str):
+            time = json.dumps(time)
+        text += json.dumps({**event, "time": "@"}).replace('"@"', time) + "\n"
+    return text
 
 
-def edn(text: str) -> str:
-    """The same lines as EDN."""
+def as_edn(text: str) -> str:
+    """Converts the output of `json_lines` to EDN."""
     for name in ("process", "type", "f", "value", "time"):
         text = text.replace(f'"{name}":', f":{name}")
     return text.replace("null", "nil")
 
 
-def table(text: str) -> str:
+def as_csv(text: str) -> str:
     rows = [json.loads(line, parse_float=str) for line in text.splitlines()]
-    cells = [[*rows[0]], *([*row.values()] for row in rows)]
-    return "\n".join(",".join("" if cell is None else str(cell) for cell in row) for row in cells)
+    header = ",".join(rows[0])
+    return "\n".join([header, *(",".join(map(format_cell, row.values())) for row in rows)])
 
 
-FLAT = [moment for span in SPANS for moment in span]
-SINCE = 1766383200
-LONGEST = "nanoseconds in seconds since 1970"
-"""More digits than a float has, so EDN can't hold them."""
+def format_cell(value: Any) -> str:
+    if value is None:
+        return ""
+    return str(value)
+
+
+TIMES = [seconds for span in SPANS for seconds in span]
+EPOCH_SECONDS = 1766383200
+MOST_PRECISE = "nanoseconds in seconds since 1970"
+"""These times have more digits than a float, so the EDN reader cannot represent them."""
 UNITS: dict[str, list[Any]] = {
-    "seconds": FLAT,
-    "milliseconds": [round(1000 * moment) for moment in FLAT],
-    "fractions of milliseconds": [1000 * moment + 700.25 for moment in FLAT],
-    "seconds since 1970": [SINCE + moment for moment in FLAT],
-    "a whole second among them": [SINCE, *(SINCE + moment for moment in FLAT[1:])],
-    LONGEST: [f"{SINCE}.{round(moment * 10):09d}" for moment in FLAT],
-    "milliseconds since 1970": [1000 * SINCE + round(1000 * moment) for moment in FLAT],
-    "microseconds since 1970": [1000000 * SINCE + round(1000000 * moment) for moment in FLAT],
-    "nanoseconds since 1970": [1000000000 * SINCE + round(10 * moment) for moment in FLAT],
-    "dates": [json.dumps(f"2025-12-22T06:00:00.{round(10 * moment):09d}Z") for moment in FLAT],
+    "seconds": TIMES,
+    "milliseconds": [round(1000 * seconds) for seconds in TIMES],
+    "fractions of milliseconds": [1000 * seconds + 700.25 for seconds in TIMES],
+    "seconds since 1970": [EPOCH_SECONDS + seconds for seconds in TIMES],
+    "a whole second among them": [EPOCH_SECONDS, *(EPOCH_SECONDS + seconds for seconds in TIMES[1:])],
+    MOST_PRECISE: [f"{EPOCH_SECONDS}.{round(seconds * 10):09d}" for seconds in TIMES],
+    "milliseconds since 1970": [1000 * EPOCH_SECONDS + round(1000 * seconds) for seconds in TIMES],
+    "microseconds since 1970": [1000000 * EPOCH_SECONDS + round(1000000 * seconds) for seconds in TIMES],
+    "nanoseconds since 1970": [1000000000 * EPOCH_SECONDS + round(10 * seconds) for seconds in TIMES],
+    "dates": [json.dumps(f"2025-12-22T06:00:00.{round(10 * seconds):09d}Z") for seconds in TIMES],
 }
 
 
 @pytest.mark.parametrize(
-    "unit,written",
-    [(unit, written) for unit in UNITS for written in (str, edn, table) if (unit, written) != (LONGEST, edn)],
+    "unit,reformat",
+    [
+        (unit, reformat)
+        for unit in UNITS
+        for reformat in (str, as_edn, as_csv)
+        if (unit, reformat) != (MOST_PRECISE, as_edn)
+    ],
 )
-def test_joined_logs_ask_for_an_order_in_every_unit(unit: str, written: Any, tmp_path: Path) -> None:
+def test_concatenated_logs_require_an_order_option_in_every_unit(unit: str, reformat: Any, tmp_path: Path) -> None:
     path = tmp_path / "history"
-    path.write_text(written(lines(UNITS[unit])))
+    path.write_text(reformat(json_lines(UNITS[unit])))
     with pytest.raises(HistoryError, match=r"valid in the order of its events and invalid in the order of their times"):
         check_file(path, "register")
     verdict = check_file(path, "register", order="time")
@@ -76,7 +89,7 @@ def test_joined_logs_ask_for_an_order_in_every_unit(unit: str, written: Any, tmp
 
 
 @pytest.mark.parametrize(
-    "unit,place,guess",
+    "unit,printed_time,guess",
     [
         ("seconds", "0.800 s", "seconds"),
         ("milliseconds", "0.800 s", "milliseconds"),
@@ -85,45 +98,47 @@ def test_joined_logs_ask_for_an_order_in_every_unit(unit: str, written: Any, tmp
         ("seconds since 1970", "2025-12-22 06:00:00.800", ""),
     ],
 )
-@pytest.mark.parametrize("written", [str, edn, table])
-def test_places_in_messages_are_right_and_a_guessed_unit_is_named(
-    unit: str, place: str, guess: str, written: Any, tmp_path: Path
+@pytest.mark.parametrize("reformat", [str, as_edn, as_csv])
+def test_messages_print_correct_times_and_warn_about_a_guessed_unit(
+    unit: str, printed_time: str, guess: str, reformat: Any, tmp_path: Path
 ) -> None:
     path = tmp_path / "history"
-    path.write_text(written(lines(UNITS[unit])))
+    path.write_text(reformat(json_lines(UNITS[unit])))
     verdict = check_file(path, "register", order="time")
-    assert f"returned 1 at {place}, a stale read" in verdict.explanation
-    assert [warning for warning in verdict.warnings if "no unit" in warning] == (
-        [f"the times name no unit: {guess} were assumed, which matters only for times in messages"] if guess else []
-    )
+    assert f"returned 1 at {printed_time}, a stale read" in verdict.explanation
+    warnings = [warning for warning in verdict.warnings if "no unit" in warning]
+    if guess:
+        assert warnings == [f"the times name no unit: {guess} were assumed, which matters only for times in messages"]
+    else:
+        assert warnings == []
 
 
-def test_nanoseconds_stay_what_they_are() -> None:
-    """Jepsen's and ours, which number their events; counted events; and the clock of a machine that has run for long."""
+def test_nanoseconds_and_counters_are_not_rescaled() -> None:
+    """Covers indexed events (Jepsen and Splitbrain), event counters, and the clocks of long-running machines."""
     numbered = [
-        {"index": place, **json.loads(line)}
-        for place, line in enumerate(lines([1, 400, 800, 900, 950, 999]).splitlines())
+        {"index": index, **json.loads(line)}
+        for index, line in enumerate(json_lines([1, 400, 800, 900, 950, 999]).splitlines())
     ]
     for text, first in (
         ("\n".join(map(json.dumps, numbered)), 1),
-        (lines([1, 2, 3, 4, 5, 6]), 1),
-        (lines([10**15 + 1000 * step for step in range(6)]), 10**15),
-        (lines([1.5 * 10**9 + 10**8 * step for step in range(6)]), 15 * 10**8),
+        (json_lines([1, 2, 3, 4, 5, 6]), 1),
+        (json_lines([10**15 + 1000 * step for step in range(6)]), 10**15),
+        (json_lines([1.5 * 10**9 + 10**8 * step for step in range(6)]), 15 * 10**8),
     ):
         history = loads(text.encode())
         assert (history.operations[0].invoke_time, history.warnings) == (first, [])
 
 
-def test_what_was_converted_is_not_taken_for_another_unit(tmp_path: Path) -> None:
-    """The seconds of a machine that has run for weeks are, as nanoseconds, as many as microseconds since 1970."""
-    (tmp_path / "a.jsonl").write_text(lines([1_500_000 + moment for moment in FLAT]))
+def test_converted_times_are_not_rescaled_again(tmp_path: Path) -> None:
+    """An uptime of weeks in nanoseconds has the same magnitude as a Unix timestamp in microseconds."""
+    (tmp_path / "a.jsonl").write_text(json_lines([1_500_000 + seconds for seconds in TIMES]))
     convert(tmp_path / "a.jsonl", tmp_path / "b.jsonl")
     first, second = (load(tmp_path / name).operations[0].invoke_time for name in ("a.jsonl", "b.jsonl"))
     assert first == second == 1_500_000_100_000_000
 
 
 @pytest.mark.parametrize(
-    "times,sentence",
+    "times,message",
     [
         (['"2025-12-22T06:00:00Z"', '"2025-12-22T06:00:01"'], "line 2: the time 2025-12-22T06:00:01 can't be compared"),
         (
@@ -133,13 +148,13 @@ def test_what_was_converted_is_not_taken_for_another_unit(tmp_path: Path) -> Non
         (['"noon"', 5], "line 1: 'noon' is not a time"),
     ],
 )
-def test_times_that_can_not_be_compared_are_refused(times: list[Any], sentence: str) -> None:
-    with pytest.raises(HistoryError) as refused:
-        loads(lines([*times, 7, 8, 9, 10]).encode())
-    assert sentence in str(refused.value)
+def test_incomparable_times_are_rejected(times: list[Any], message: str) -> None:
+    with pytest.raises(HistoryError) as raised:
+        loads(json_lines([*times, 7, 8, 9, 10]).encode())
+    assert message in str(raised.value)
 
 
-def test_frames_keep_the_nanoseconds_of_their_dates() -> None:
+def test_data_frame_timestamps_keep_their_nanoseconds() -> None:
     pandas = pytest.importorskip("pandas")
     starts = pandas.to_datetime([1766383200000000005, 1766383200000000007])
     frame = pandas.DataFrame(
@@ -149,17 +164,52 @@ def test_frames_keep_the_nanoseconds_of_their_dates() -> None:
 
 
 OPERATIONS = [
-    {"client": "a", "op": "write", "key": "x", "value": "1", "result": None, "start": SINCE + 0.0, "end": SINCE + 0.04},
-    {"client": "b", "op": "read", "key": "x", "value": None, "result": "1", "start": SINCE + 0.05, "end": SINCE + 0.09},
-    {"client": "a", "op": "write", "key": "x", "value": "", "result": None, "start": SINCE + 0.1, "end": SINCE + 0.14},
-    {"client": "b", "op": "read", "key": "x", "value": None, "result": "1", "start": SINCE + 0.15, "end": SINCE + 0.19},
+    {
+        "client": "a",
+        "op": "write",
+        "key": "x",
+        "value": "1",
+        "result": None,
+        "start": EPOCH_SECONDS + 0.0,
+        "end": EPOCH_SECONDS + 0.04,
+    },
+    {
+        "client": "b",
+        "op": "read",
+        "key": "x",
+        "value": None,
+        "result": "1",
+        "start": EPOCH_SECONDS + 0.05,
+        "end": EPOCH_SECONDS + 0.09,
+    },
+    {
+        "client": "a",
+        "op": "write",
+        "key": "x",
+        "value": "",
+        "result": None,
+        "start": EPOCH_SECONDS + 0.1,
+        "end": EPOCH_SECONDS + 0.14,
+    },
+    {
+        "client": "b",
+        "op": "read",
+        "key": "x",
+        "value": None,
+        "result": "1",
+        "start": EPOCH_SECONDS + 0.15,
+        "end": EPOCH_SECONDS + 0.19,
+    },
 ]
 
 
-@pytest.mark.parametrize("written", ["lines", "array"])
-def test_an_object_may_be_an_operation(written: str) -> None:
-    """Values keep their types, as a text in a table does not."""
-    text = json.dumps(OPERATIONS) if written == "array" else "\n".join(map(json.dumps, OPERATIONS))
+@pytest.mark.parametrize("layout", ["lines", "array"])
+def test_json_object_can_be_a_whole_operation(layout: str) -> None:
+    """Unlike the cells of a CSV file, the values keep their JSON types."""
+    if layout == "array":
+        text = json.dumps(OPERATIONS)
+    else:
+        text = "\n".join(map(json.dumps, OPERATIONS))
     history = loads(text.encode())
     assert [(op.process, op.value, op.result) for op in history] == [
         ("a", "1", None),
@@ -171,7 +221,7 @@ def test_an_object_may_be_an_operation(written: str) -> None:
     assert 'returned "1" at 2025-12-22 06:00:00.190, a stale read' in verdict.explanation
 
 
-def test_an_operation_with_an_error_and_no_status_is_refused() -> None:
+def test_operation_with_an_error_and_no_status_is_rejected() -> None:
     failed = [{**OPERATIONS[0], "error": ""}, {**OPERATIONS[2], "error": "connection reset"}]
     with pytest.raises(
         HistoryError, match="line 2: the error 'connection reset' may say that the operation failed: add"
@@ -181,14 +231,14 @@ def test_an_operation_with_an_error_and_no_status_is_refused() -> None:
     assert [op.type for op in loads("\n".join(map(json.dumps, failed)).encode())] == ["info", "info"]
 
 
-def test_other_names_and_shapes_of_json_events() -> None:
-    """As jq spreads them over lines, and with the names that tables have."""
+def test_json_events_may_span_lines_and_use_field_aliases() -> None:
+    """Tools such as jq print objects over several lines. The aliases are the same as for table columns."""
     events = [
         {"process": 0, "type": "invoke", "f": "write", "key": "x", "value": [1, 2]},
         {"process": 0, "type": "ok", "f": "write", "key": "x", "value": [1, 2]},
     ]
     names = {"process": "Client", "type": "event", "f": "operation", "key": "Key", "value": "input"}
-    renamed = [{names[name]: part for name, part in event.items()} for event in events]
+    renamed = [{names[name]: value for name, value in event.items()} for event in events]
     expected = [(op.process, op.f, op.key, op.value, op.result) for op in History.from_events(events)]
     for text in ("\n".join(json.dumps(event, indent=2) for event in events), "\n".join(map(json.dumps, renamed))):
         assert [(op.process, op.f, op.key, op.value, op.result) for op in loads(text.encode())] == expected
@@ -196,47 +246,50 @@ def test_other_names_and_shapes_of_json_events() -> None:
         loads(json.dumps(events[0], indent=2)[:-3].encode())
 
 
-@pytest.mark.parametrize("written", [str, edn, table])
-@pytest.mark.parametrize("one,other", [(1, 1000), (1000**3, 1000), (1000, 1000**2), (1000**3, 1)])
-def test_clients_may_count_from_1970_in_several_units(one: int, other: int, written: Any, tmp_path: Path) -> None:
-    """As programs in Python, JavaScript and Go do; the second client's log stands behind the others."""
-    moments = [0.125, 0.25, 0.625, 0.75, 0.375, 0.5]
-    units = [one, one, one, one, other, other]
-    times = [
-        SINCE * unit + (moment if unit == 1 else round(moment * unit))
-        for moment, unit in zip(moments, units, strict=True)
-    ]
+@pytest.mark.parametrize("reformat", [str, as_edn, as_csv])
+@pytest.mark.parametrize("first_unit,second_unit", [(1, 1000), (1000**3, 1000), (1000, 1000**2), (1000**3, 1)])
+def test_clients_may_use_unix_timestamps_in_different_units(
+    first_unit: int, second_unit: int, reformat: Any, tmp_path: Path
+) -> None:
+    """Python, JavaScript and Go each use a different unit. The second client's log follows the first one's."""
+    offsets = [0.125, 0.25, 0.625, 0.75, 0.375, 0.5]
+    units = [first_unit, first_unit, first_unit, first_unit, second_unit, second_unit]
+    times = []
+    for seconds, unit in zip(offsets, units, strict=True):
+        if unit == 1:
+            times.append(EPOCH_SECONDS + seconds)
+        else:
+            times.append(EPOCH_SECONDS * unit + round(seconds * unit))
     path = tmp_path / "history"
-    path.write_text(written(lines(times)))
+    path.write_text(reformat(json_lines(times)))
     assert [op.invoke_time for op in load(path)] == [
-        SINCE * 10**9 + round(moments[place] * 10**9) for place in (0, 2, 4)
+        EPOCH_SECONDS * 10**9 + round(offsets[index] * 10**9) for index in (0, 2, 4)
     ]
 
 
-def test_a_later_unit_counts_from_1970_as_well_and_other_times_are_refused() -> None:
-    """Later than the events that show the unit of the first ones."""
-    many = [
-        {"process": 0, "type": kind, "f": "write", "value": 1, "time": SINCE + place + half}
-        for place in range(600)
-        for kind, half in (("invoke", 0.25), ("ok", 0.5))
+def test_time_after_the_lookahead_must_also_be_a_unix_timestamp() -> None:
+    early_events = [
+        {"process": 0, "type": event_type, "f": "write", "value": 1, "time": EPOCH_SECONDS + index + fraction}
+        for index in range(600)
+        for event_type, fraction in (("invoke", 0.25), ("ok", 0.5))
     ]
-    late = {"process": 1, "type": "invoke", "f": "read", "time": SINCE * 1000 + 5}
+    late = {"process": 1, "type": "invoke", "f": "read", "time": EPOCH_SECONDS * 1000 + 5}
     assert (
-        loads("\n".join(map(json.dumps, [*many, late])).encode()).operations[-1].invoke_time
-        == SINCE * 10**9 + 5 * 10**6
+        loads("\n".join(map(json.dumps, [*early_events, late])).encode()).operations[-1].invoke_time
+        == EPOCH_SECONDS * 10**9 + 5 * 10**6
     )
     with pytest.raises(
         HistoryError, match="line 1201: the time 5 can't be compared with the others, which count from 1970"
     ):
-        loads("\n".join(map(json.dumps, [*many, {**late, "time": 5}])).encode())
+        loads("\n".join(map(json.dumps, [*early_events, {**late, "time": 5}])).encode())
 
 
-def test_a_late_fraction_changes_the_unit_of_all_times() -> None:
+def test_late_fraction_changes_the_unit_of_all_times() -> None:
     """Many programs write 1200.0 as 1200."""
     times = [*range(1200), 1200.5, 1201.25]
     events = [
-        {"process": 0, "type": ("invoke", "ok")[place % 2], "f": "write", "value": 1, "time": time}
-        for place, time in enumerate(times)
+        {"process": 0, "type": ("invoke", "ok")[index % 2], "f": "write", "value": 1, "time": time}
+        for index, time in enumerate(times)
     ]
     text = "\n".join(map(json.dumps, events))
     history = loads(text.encode())
@@ -245,18 +298,15 @@ def test_a_late_fraction_changes_the_unit_of_all_times() -> None:
         loads(f"{text}\n{{".encode())
 
 
-def test_times_of_any_size_order_the_events() -> None:
-    assert [op.invoked for op in loads(lines([1e300, 1.1e300, 1.2e300, 1.3e300, 1.4e300, 1.5e300]).encode())] == [
-        0,
-        2,
-        4,
-    ]
+def test_huge_times_still_order_the_events() -> None:
+    history = loads(json_lines([1e300, 1.1e300, 1.2e300, 1.3e300, 1.4e300, 1.5e300]).encode())
+    assert [op.invoked for op in history] == [0, 2, 4]
 
 
-def test_events_with_other_names_may_have_fractions_as_times() -> None:
+def test_events_with_field_aliases_may_have_fractional_times() -> None:
     events = [
-        {"client": "a", "op": "write", "value": 1, "status": kind, "time": time}
-        for kind, time in (("invoke", 0.1), ("ok", 0.2))
+        {"client": "a", "op": "write", "value": 1, "status": event_type, "time": time}
+        for event_type, time in (("invoke", 0.1), ("ok", 0.2))
     ]
     (op,) = loads("\n".join(map(json.dumps, events)).encode())
     assert (op.invoke_time, op.return_time) == (10**8, 2 * 10**8)
