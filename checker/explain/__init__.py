@@ -1,1 +1,1 @@
-"""Why a history is not linearizable: the impossible operation, a small core, and the sentence."""
+"""Explains why a history is not linearizable, with the first impossible operation, a minimal core and a message."""

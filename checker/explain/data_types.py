@@ -1,11 +1,12 @@
-"""Why a queue, stack, set, counter, lock or generator cannot have answered so: a sentence, and the operations that show it.
+"""Explains impossible responses of queues, stacks, sets, counters, locks and ID generators.
 
-Each explanation uses the evidence of the family's algorithm in `fast/`, run on the prefix that ends with the impossible operation.
+Each function examines the prefix of the history that ends with the impossible operation. For queues and stacks, the
+evidence comes from running the corresponding algorithm in `fast/` on that prefix.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 
 from ..fast import queues, stacks
 from ..history import FAIL, OK, Op, freeze
@@ -18,233 +19,297 @@ from ..models.sets import GrowOnlySet, read_elements
 from ..search.problem import Problem
 from ..verdict import Invalid
 from . import phrases, rules
-from .lists import missing
-from .registers import Diagnosis
+from .diagnosis import Diagnosis
+from .lists import diagnose_missing_elements
 
-_SHOWN = 3
-"""How many elements a sentence names at most."""
+_MAX_LOCK_OPS = 12
+"""A diagnosis of a lock names at most this many operations of each kind."""
+_PAST_TENSE = {"acquire": "acquired", "release": "released"}
+_OPPOSITE = {"acquire": "release", "release": "acquire"}
 
 
-def find(model: Model, impossible: Op, prefix: Sequence[Op], everything: Sequence[Op]) -> Diagnosis | None:
-    """Why `impossible`, the last event of `prefix`, fits no order; None for other models, or if it takes a search to see.
+def diagnose(model: Model, impossible: Op, prefix: Sequence[Op], all_ops: Sequence[Op]) -> Diagnosis | None:
+    """Explains why the operation that returns last in `prefix` is impossible.
 
-    `everything` are all operations of the object, those of later and failed ones included.
+    Returns None for other models, and if the reason takes a search. `all_ops` holds all operations on the object,
+    including later and failed ones.
     """
     if isinstance(model, ElementContainer):
-        return _pile(model, impossible, prefix, everything)
+        return _diagnose_queue_or_stack(model, impossible, prefix, all_ops)
     if isinstance(model, GrowOnlySet):
-        return _growing(model, impossible, prefix, everything)
+        return _diagnose_grow_only_set(model, impossible, prefix, all_ops)
     if isinstance(model, Counter):
-        return _counter(model, impossible, prefix)
+        return _diagnose_counter(model, impossible, prefix)
     if isinstance(model, Mutex):
-        return _mutex(impossible, prefix)
+        return _diagnose_mutex(impossible, prefix)
     if isinstance(model, OwnerLock | FencingLock):
-        return _owned(model, impossible, prefix)
+        return _diagnose_owned_lock(model, impossible, prefix)
     if isinstance(model, UniqueIds):
-        twin = next(op for op in prefix if op is not impossible and freeze(op.result) == freeze(impossible.result))
-        because = f"{phrases.describe_with_end(twin)} had been given {phrases.format_value(twin.result)} as well"
-        return Diagnosis(because, [twin, impossible], rule=rules.TWICE)
+        return _diagnose_duplicate_id(impossible, prefix)
     return None
 
 
-def _pile(model: ElementContainer, impossible: Op, prefix: Sequence[Op], everything: Sequence[Op]) -> Diagnosis | None:
-    """Queues and stacks: what was taken twice or never put in, order that was not kept, nothing found where something was."""
-    if model.is_empty_response(impossible) or impossible.f == model.puts:
-        strange = None
-    else:
-        strange = _taken_strangely(model, impossible, prefix, everything)
-    if strange is not None:
-        return strange
+def _diagnose_duplicate_id(impossible: Op, prefix: Sequence[Op]) -> Diagnosis:
+    other = next(op for op in prefix if op is not impossible and freeze(op.result) == freeze(impossible.result))
+    reason = f"{phrases.describe_with_end(other)} had been given {phrases.format_value(other.result)} as well"
+    return Diagnosis(reason, [other, impossible], rule=rules.TWICE)
+
+
+def _diagnose_queue_or_stack(
+    model: ElementContainer, impossible: Op, prefix: Sequence[Op], all_ops: Sequence[Op]
+) -> Diagnosis | None:
+    """Looks for an unexpected element, an empty response although an element was present, or a wrong order."""
+    if not model.is_empty_response(impossible) and impossible.f != model.puts:
+        unexpected = _diagnose_unexpected_element(model, impossible, prefix, all_ops)
+        if unexpected is not None:
+            return unexpected
+
     problem = Problem(model, prefix)
-    outcome = queues.decide(problem) if isinstance(model, Queue) else stacks.decide(problem)
+    if isinstance(model, Queue):
+        outcome = queues.decide(problem)
+    else:
+        outcome = stacks.decide(problem)
     if not isinstance(outcome, Invalid) or not outcome.evidence:
         return None
+
     evidence = sorted(outcome.evidence, key=lambda op: op.invoked)
     puts = [op for op in evidence if op.f == model.puts]
-    taken = {freeze(op.result): op for op in evidence if op.f == model.takes and not model.is_empty_response(op)}
-    empty = next((op for op in evidence if model.is_empty_response(op)), None)
-    unanswered = any(op.f == model.takes and op.returned is None for op in prefix)
-    if unanswered and any(freeze(op.value) not in taken for op in puts):
-        return None  # an unanswered taking may have taken it
-    inside = [_stay(op, taken.get(freeze(op.value))) for op in puts]
-    if empty is not None:
-        who = (
-            ""
-            if empty is impossible
-            else f"{phrases.describe_request(empty)} by process {empty.process} found nothing, though "
-        )
-        because = f"{who}at each moment something was certainly inside: {_some(inside)}"
-        return Diagnosis(because, evidence, rule=rules.FOUND_NOTHING)
+    takes = {freeze(op.result): op for op in evidence if op.f == model.takes and not model.is_empty_response(op)}
+    has_indeterminate_take = any(op.f == model.takes and op.returned is None for op in prefix)
+    if has_indeterminate_take and any(freeze(op.value) not in takes for op in puts):
+        return None  # The reason would claim that an element was never taken, but it may have been.
+
+    contents = phrases.join_first_few([_describe_presence(op, takes.get(freeze(op.value))) for op in puts])
+    empty_take = next((op for op in evidence if model.is_empty_response(op)), None)
+    if empty_take is not None:
+        reason = f"at each moment something was certainly inside: {contents}"
+        if empty_take is not impossible:
+            request = phrases.describe_request(empty_take)
+            reason = f"{request} by process {empty_take.process} found nothing, though {reason}"
+        return Diagnosis(reason, evidence, rule=rules.FOUND_NOTHING)
     if isinstance(model, Queue) and len(puts) == 2:
-        return Diagnosis(_overtaken(puts, taken), evidence, rule=rules.OUT_OF_ORDER)
-    because = f"one of these would have to lie below all others, and none can: {_some(inside)}"
-    return Diagnosis(because, evidence, rule=rules.OUT_OF_ORDER)
+        return Diagnosis(_describe_overtaking(puts, takes), evidence, rule=rules.OUT_OF_ORDER)
+    reason = f"one of these would have to lie below all others, and none can: {contents}"
+    return Diagnosis(reason, evidence, rule=rules.OUT_OF_ORDER)
 
 
-def _taken_strangely(
-    model: ElementContainer, impossible: Op, prefix: Sequence[Op], everything: Sequence[Op]
+def _diagnose_unexpected_element(
+    model: ElementContainer, impossible: Op, prefix: Sequence[Op], all_ops: Sequence[Op]
 ) -> Diagnosis | None:
-    """An element that was taken before, more often than it was put in, or was not there yet, or never."""
+    """Checks whether the element that `impossible` took was taken more often than it had been inserted."""
     element = freeze(impossible.result)
-    name = phrases.format_value(impossible.result)
     puts = [op for op in prefix if op.f == model.puts and freeze(op.value) == element]
     if not puts and element not in model.init:
-        end = impossible.returned or 0
-        others = [op for op in everything if op.f == model.puts and freeze(op.value) == element]
-        others = [op for op in others if op.type != FAIL or op.invoked < end]
-        if not others:
-            because = f"{name} was never put in{_other_type(model, element, everything)}"
-            return Diagnosis(because, [impossible], rule=rules.INVENTED)
-        how, rule = "began only later", rules.EARLY
-        if others[0].type == FAIL:
-            how, rule = "was answered as failed", rules.REFUSED
-        return Diagnosis(f"{phrases.describe_with_start(others[0])} {how}", [others[0], impossible], rule=rule)
-    takings = [op for op in prefix if op.f == model.takes and op.type == OK and op is not impossible]
-    before = [op for op in takings if op.result is not None and freeze(op.result) == element]
-    if len(before) < len(puts) + model.init.count(element):
+        return _diagnose_uninserted_element(model, impossible, all_ops)
+    takes = [op for op in prefix if op.f == model.takes and op.type == OK and op is not impossible]
+    earlier_takes = [op for op in takes if op.result is not None and freeze(op.result) == element]
+    if len(earlier_takes) < len(puts) + model.init.count(element):
         return None
-    times = "once" if len(puts) == 1 else f"{len(puts)} times"
-    took = f"{name} was put in {times}, and process {before[0].process} had taken it {phrases.at_end(before[0])}"
-    return Diagnosis(took, [*puts, *before, impossible], rule=rules.TWICE)
+    reason = (
+        f"{phrases.format_value(impossible.result)} was put in {phrases.format_times(len(puts))}, "
+        f"and process {earlier_takes[0].process} had taken it {phrases.at_end(earlier_takes[0])}"
+    )
+    return Diagnosis(reason, [*puts, *earlier_takes, impossible], rule=rules.TWICE)
 
 
-def _other_type(model: ElementContainer, element: object, everything: Sequence[Op]) -> str:
-    for op in everything:
-        if op.f == model.puts and freeze(op.value) != element and str(op.value) == str(element):
-            return f"; {phrases.format_value(op.value)} is another value: values are never converted here"
-    return ""
+def _diagnose_uninserted_element(model: ElementContainer, impossible: Op, all_ops: Sequence[Op]) -> Diagnosis:
+    """Explains an element that the prefix does not insert: it comes from a failed put, a later one, or nowhere."""
+    element = freeze(impossible.result)
+    end = impossible.returned or 0
+    all_puts = [op for op in all_ops if op.f == model.puts]
+    source = next(
+        (op for op in all_puts if freeze(op.value) == element and (op.type != FAIL or op.invoked < end)), None
+    )
+    if source is None:
+        reason = f"{phrases.format_value(impossible.result)} was never put in"
+        for op in all_puts:
+            if freeze(op.value) != element and str(op.value) == str(element):
+                reason += f"; {phrases.format_value(op.value)} is another value: values are never converted here"
+                break
+        return Diagnosis(reason, [impossible], rule=rules.INVENTED)
+    put = phrases.describe_with_start(source)
+    if source.type == FAIL:
+        return Diagnosis(f"{put} was answered as failed", [source, impossible], rule=rules.REFUSED)
+    return Diagnosis(f"{put} began only later", [source, impossible], rule=rules.EARLY)
 
 
-def _overtaken(puts: Sequence[Op], taken: dict[object, Op]) -> str:
-    """Two elements of a queue, the first of which was left behind."""
+def _describe_overtaking(puts: Sequence[Op], takes: dict[Hashable, Op]) -> str:
+    """Describes two elements of a queue, of which the one that was enqueued second was dequeued first."""
     first, second = puts
-    if not _is_before(first, second, taken):
+    if not _was_overtaken(first, second, takes):
         first, second = second, first
-    ahead, left = taken[freeze(second.value)], taken.get(freeze(first.value))
-    behind = "nobody had dequeued it" if left is None else f"its dequeue began only {phrases.at_start(left)}"
+    second_take = takes[freeze(second.value)]
+    first_take = takes.get(freeze(first.value))
+    if first_take is None:
+        fate_of_first = "nobody had dequeued it"
+    else:
+        fate_of_first = f"its dequeue began only {phrases.at_start(first_take)}"
     return (
-        f"{phrases.describe_with_end(first)} came before {phrases.describe_with_start(second)}, and when {phrases.format_value(second.value)} was out "
-        f"({phrases.at_end(ahead)}) {behind}"
+        f"{phrases.describe_with_end(first)} came before {phrases.describe_with_start(second)}, "
+        f"and when {phrases.format_value(second.value)} was out ({phrases.at_end(second_take)}) {fate_of_first}"
     )
 
 
-def _is_before(first: Op, second: Op, taken: dict[object, Op]) -> bool:
-    """Whether the first element was in, or even out again, before the second was put in."""
-    ends = [op.returned for op in (first, taken.get(freeze(first.value))) if op is not None and op.returned is not None]
-    return min(ends, default=second.invoked) < second.invoked and freeze(second.value) in taken
+def _was_overtaken(first: Op, second: Op, takes: dict[Hashable, Op]) -> bool:
+    """Checks whether the element of `first` was enqueued before `second` was invoked, whose element was dequeued.
+
+    The return of either the enqueue or the dequeue of an element proves that it had been enqueued.
+    """
+    first_ops = (first, takes.get(freeze(first.value)))
+    returns = [op.returned for op in first_ops if op is not None and op.returned is not None]
+    return any(end < second.invoked for end in returns) and freeze(second.value) in takes
 
 
-def _stay(put: Op, taken: Op | None) -> str:
-    """An element and while which time it was certainly inside."""
-    out = "never taken" if taken is None else f"taken by process {taken.process}, from {phrases.at_start(taken)} on"
-    return f"{phrases.format_value(put.value)} (put in by process {put.process}, done {phrases.at_end(put)}; {out})"
+def _describe_presence(put: Op, take: Op | None) -> str:
+    """Describes an element and the period during which it was certainly in the queue or stack."""
+    if take is None:
+        removal = "never taken"
+    else:
+        removal = f"taken by process {take.process}, from {phrases.at_start(take)} on"
+    return f"{phrases.format_value(put.value)} (put in by process {put.process}, done {phrases.at_end(put)}; {removal})"
 
 
-def _some(texts: Sequence[str]) -> str:
-    return ", ".join(texts[:_SHOWN]) + (f" and {len(texts) - _SHOWN} more" if len(texts) > _SHOWN else "")
-
-
-def _growing(model: GrowOnlySet, impossible: Op, prefix: Sequence[Op], everything: Sequence[Op]) -> Diagnosis | None:
-    """Sets that are read whole: elements that are missing, never added, given twice, or seen by one read and not by the other."""
+def _diagnose_grow_only_set(
+    model: GrowOnlySet, impossible: Op, prefix: Sequence[Op], all_ops: Sequence[Op]
+) -> Diagnosis | None:
+    """Looks for elements of a read that are duplicated, unexpected or missing, and for a read that contradicts it."""
     if impossible.f != "read":
         return None
-    got = read_elements(impossible)
-    twice = next((item for place, item in enumerate(got) if item in got[:place]), None)
-    if twice is not None:
-        return Diagnosis(f"it holds {phrases.format_value(twice)} more than once", [impossible], rule=rules.TWICE)
-    begun = {freeze(op.value) for op in prefix if op.f != "read"} | set(model.init)
-    unknown = [item for item in got if item not in begun]
-    if unknown:
-        because = f"it holds {phrases.format_value(unknown[0])}, which nobody had begun to add"
-        return Diagnosis(because, [impossible], rule=rules.INVENTED)
-    if lacking := missing(got, impossible, everything):
-        return lacking
-    if absent := sorted(model.init - set(got), key=repr):
-        return Diagnosis(
-            f"it lacks {phrases.format_value(absent[0])}, which was there from the beginning", [impossible]
-        )
+    elements = read_elements(impossible)
+    duplicate = next((element for index, element in enumerate(elements) if element in elements[:index]), None)
+    if duplicate is not None:
+        return Diagnosis(f"it holds {phrases.format_value(duplicate)} more than once", [impossible], rule=rules.TWICE)
+
+    attempted = {freeze(op.value) for op in prefix if op.f != "read"} | set(model.init)
+    unexpected = [element for element in elements if element not in attempted]
+    if unexpected:
+        reason = f"it holds {phrases.format_value(unexpected[0])}, which nobody had begun to add"
+        return Diagnosis(reason, [impossible], rule=rules.INVENTED)
+
+    missing = diagnose_missing_elements(elements, impossible, all_ops)
+    if missing is not None:
+        return missing
+    missing_initial = sorted(model.init - set(elements), key=repr)
+    if missing_initial:
+        reason = f"it lacks {phrases.format_value(missing_initial[0])}, which was there from the beginning"
+        return Diagnosis(reason, [impossible])
+    return _diagnose_conflicting_set_read(set(elements), impossible, prefix)
+
+
+def _diagnose_conflicting_set_read(elements: set[Hashable], impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
+    """Looks for an earlier read with an element that `impossible` lacks, or for a read that is incomparable with it."""
     reads = [op for op in prefix if op.f == "read" and op.returned is not None and op is not impossible]
     for other in reads:
-        gone = set(read_elements(other)) - set(got)
-        if gone and (other.returned or 0) < impossible.invoked:
-            adds = [op for op in prefix if op.f != "read" and freeze(op.value) in gone][:1]
-            item = adds[0].value if adds else min(gone, key=repr)
-            because = f"it lacks {phrases.format_value(item)}, which the read by process {other.process} had seen {phrases.at_end(other)}"
-            return Diagnosis(because, [*adds, other, impossible], rule=rules.STALE)
-        new = set(got) - set(read_elements(other))
-        if gone and new:
-            adds = [op for op in prefix if op.f != "read" and freeze(op.value) in gone | new]
-            because = f"the read by process {other.process} ({phrases.at_end(other)}) held an element that it lacks, and lacks one that it holds"
-            return Diagnosis(because, [*adds, other, impossible], rule=rules.DIVERGED)
+        missing = set(read_elements(other)) - elements
+        if not missing:
+            continue
+        if (other.returned or 0) < impossible.invoked:
+            adds = [op for op in prefix if op.f != "read" and freeze(op.value) in missing][:1]
+            if adds:
+                example = adds[0].value
+            else:
+                example = min(missing, key=repr)
+            reason = (
+                f"it lacks {phrases.format_value(example)}, "
+                f"which the read by process {other.process} had seen {phrases.at_end(other)}"
+            )
+            return Diagnosis(reason, [*adds, other, impossible], rule=rules.STALE)
+        extra = elements - set(read_elements(other))
+        if extra:
+            differing = missing | extra
+            adds = [op for op in prefix if op.f != "read" and freeze(op.value) in differing]
+            reason = (
+                f"the read by process {other.process} ({phrases.at_end(other)}) held an element that it lacks, "
+                "and lacks one that it holds"
+            )
+            return Diagnosis(reason, [*adds, other, impossible], rule=rules.DIVERGED)
     return None
 
 
-def _counter(model: Counter, impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
-    """A counter's read out of its bounds: what was certainly added before it, and what may have been added by its return."""
+def _diagnose_counter(model: Counter, impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
+    """Checks whether a read lies outside of the bounds that the completed and the concurrent additions allow."""
     if impossible.f != "read":
         return None
     adds = [op for op in prefix if op.f == "add"]
-    certain = [op for op in adds if op.returned is not None and op.returned < impossible.invoked]
-    maybe = [op.value for op in adds if op.returned is None or op.returned > impossible.invoked]
-    base = model.init + sum(op.value for op in certain)
-    least, most = (base + sum(amount for amount in maybe if (amount > 0) == up) for up in (False, True))
-    if least <= impossible.result <= most:
+    completed = [op.value for op in adds if op.returned is not None and op.returned < impossible.invoked]
+    concurrent = [op.value for op in adds if op.returned is None or op.returned > impossible.invoked]
+    base = model.init + sum(completed)
+    lowest = base + sum(amount for amount in concurrent if amount <= 0)
+    highest = base + sum(amount for amount in concurrent if amount > 0)
+    if lowest <= impossible.result <= highest:
         return None
-    possible = f"only be {least}" if least == most else f"only be between {least} and {most}"
-    return Diagnosis(f"the sum could {possible}, and {impossible.result} was read", [], rule=rules.WRONG_SUM)
+    if lowest == highest:
+        bounds = f"{lowest}"
+    else:
+        bounds = f"between {lowest} and {highest}"
+    return Diagnosis(f"the sum could only be {bounds}, and {impossible.result} was read", [], rule=rules.WRONG_SUM)
 
 
-def _mutex(impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
-    """More acquires within a while than releases that may lie between them allow, or the other way round."""
-    same = [op for op in prefix if op.f == impossible.f and op.returned is not None]
-    others = [op for op in prefix if op.f != impossible.f]
-    same.sort(key=lambda op: -op.invoked)
-    for count, op in enumerate(same[:_MOST], 1):
-        begin = op.invoked
-        inside = [each for each in same[:count] if each.invoked >= begin]
-        between = [each for each in others if each.returned is None or each.returned > begin]
-        if len(between) + 2 <= len(inside) and len(between) <= _MOST:
-            few = f"at most {len(between)}" if between else "no"
-            what = f"the lock was {_PAST[impossible.f]} {len(inside)} times after {phrases.at_start(op).removeprefix('at ')}"
-            return Diagnosis(
-                f"{what} ({', '.join(f'by process {each.process}' for each in inside[::-1])}), and {few} "
-                f"{others[0].f if others else _OTHER[impossible.f]} can lie between",
-                [*inside, *between],
-                anywhere=True,
-                rule=rules.HELD_BY_TWO,
-            )
+def _diagnose_mutex(impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
+    """Looks for a period with more acquires than the releases between them allow, or vice versa.
+
+    Acquires and releases alternate, so n acquires need at least n - 1 releases between them.
+    """
+    same_kind = [op for op in prefix if op.f == impossible.f and op.returned is not None]
+    same_kind.sort(key=lambda op: -op.invoked)
+    other_kind = [op for op in prefix if op.f != impossible.f]
+    for count, earliest in enumerate(same_kind[:_MAX_LOCK_OPS], 1):
+        in_period = same_kind[:count]
+        between = [op for op in other_kind if op.returned is None or op.returned > earliest.invoked]
+        if len(between) >= count - 1 or len(between) > _MAX_LOCK_OPS:
+            continue
+        limit = "no"
+        if between:
+            limit = f"at most {len(between)}"
+        opposite = _OPPOSITE[impossible.f]
+        if other_kind:
+            opposite = other_kind[0].f
+        start = phrases.at_start(earliest).removeprefix("at ")
+        processes = ", ".join(f"by process {op.process}" for op in reversed(in_period))
+        reason = (
+            f"the lock was {_PAST_TENSE[impossible.f]} {count} times after {start} ({processes}), "
+            f"and {limit} {opposite} can lie between"
+        )
+        return Diagnosis(reason, [*in_period, *between], from_any_state=True, rule=rules.HELD_BY_TWO)
     return None
 
 
-_MOST = 12
-"""How many operations a finding about a lock names at most."""
-_PAST = {"acquire": "acquired", "release": "released"}
-_OTHER = {"acquire": "release", "release": "acquire"}
-
-
-def _owned(model: OwnerLock | FencingLock, impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
-    """A lock with holders: a token that did not grow, a release by who did not hold it, two that hold it at once."""
+def _diagnose_owned_lock(model: OwnerLock | FencingLock, impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
+    """Looks for a fencing token that did not increase, a release by a non-holder, or two holders at once."""
     acquires = [op for op in prefix if op.f == "acquire" and op.type == OK]
     if impossible.f == "acquire" and isinstance(model, FencingLock):
         for op in acquires:
             if op is not impossible and (op.returned or 0) < impossible.invoked and op.result >= impossible.result:
-                because = f"its token {impossible.result} is not greater than {op.result}, which {phrases.describe_with_end(op)} got before"
-                return Diagnosis(because, [op, impossible], rule=rules.NOT_GREATER)
-    owner = (lambda op: op.process) if isinstance(model, FencingLock) else lock_holder
-    mine = [op for op in prefix if owner(op) == owner(impossible)]
-    held = [op for op in mine if op.f == "acquire"]
-    if impossible.f == "release" and len(held) < sum(1 for op in mine if op.f == "release" and op.returned is not None):
-        who = (
-            f"process {impossible.process}"
-            if owner(impossible) == impossible.process
-            else phrases.format_value(impossible.value)
-        )
-        return Diagnosis(f"{who} did not hold the lock", mine if len(mine) <= _MOST else [], rule=rules.NOT_HELD)
-    for op in acquires:
-        released = [
-            each for each in prefix if owner(each) == owner(op) and each.f == "release" and each.invoked > op.invoked
-        ]
-        if owner(op) != owner(impossible) and (op.returned or 0) < impossible.invoked and not released:
-            because = f"{phrases.describe_with_end(op)} had it, and did not release it"
-            return Diagnosis(because, [op, *held[-1:], impossible], rule=rules.HELD_BY_TWO)
+                reason = (
+                    f"its token {impossible.result} is not greater than {op.result}, "
+                    f"which {phrases.describe_with_end(op)} got before"
+                )
+                return Diagnosis(reason, [op, impossible], rule=rules.NOT_GREATER)
+
+    def owner_of(op: Op) -> Hashable:
+        if isinstance(model, FencingLock):
+            return op.process
+        return lock_holder(op)
+
+    owner = owner_of(impossible)
+    owner_ops = [op for op in prefix if owner_of(op) == owner]
+    owner_acquires = [op for op in owner_ops if op.f == "acquire"]
+    owner_releases = [op for op in owner_ops if op.f == "release" and op.returned is not None]
+    if impossible.f == "release" and len(owner_acquires) < len(owner_releases):
+        if owner == impossible.process:
+            name = f"process {impossible.process}"
+        else:
+            name = phrases.format_value(impossible.value)
+        core = []
+        if len(owner_ops) <= _MAX_LOCK_OPS:
+            core = owner_ops
+        return Diagnosis(f"{name} did not hold the lock", core, rule=rules.NOT_HELD)
+
+    for acquire in acquires:
+        other_owner = owner_of(acquire)
+        if other_owner == owner or (acquire.returned or 0) >= impossible.invoked:
+            continue
+        if not any(op.f == "release" and op.invoked > acquire.invoked and owner_of(op) == other_owner for op in prefix):
+            reason = f"{phrases.describe_with_end(acquire)} had it, and did not release it"
+            return Diagnosis(reason, [acquire, *owner_acquires[-1:], impossible], rule=rules.HELD_BY_TWO)
     return None

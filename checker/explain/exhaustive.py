@@ -1,6 +1,6 @@
-"""The independent search: whether a handful of operations has an order, straight from the definition.
+"""Searches for a linearization of a few operations by brute force, directly from the definition.
 
-It shares no code with the algorithms, so that it can contradict them: cores are checked again by it.
+This search deliberately shares no code with the checker's algorithms, so that it can be used to cross-check them.
 """
 
 from __future__ import annotations
@@ -13,29 +13,31 @@ from ..models.base import Model, State
 _NEVER = 1 << 62
 
 
-def has_order(model: Model, operations: Sequence[Op], init: State, most: int = 2_000) -> bool | None:
-    """Whether the operations fit together, beginning in the state `init`; None if `most` nodes did not suffice to tell.
+def has_order(model: Model, operations: Sequence[Op], init: State, max_nodes: int = 2_000) -> bool | None:
+    """Checks whether the operations are linearizable from the state `init`. Returns None after `max_nodes` nodes.
 
-    Herlihy & Wing (1990): an order that is legal, has all that returned, and has a before b where a returned before b was
-    invoked. A node is what was done, and the state after it.
+    Following Herlihy & Wing (1990), a linearization is an order that the model accepts, that contains every completed
+    operation, and that puts a before b whenever a returned before b was invoked. A node of the search consists of the
+    set of operations that are already linearized, as a bit mask, and the state after them.
     """
     ops = [op for op in operations if op.type != FAIL or model.observes(op)]
-    must = sum(1 << number for number, op in enumerate(ops) if op.returned is not None)
-    seen: set[tuple[int, State]] = {(0, init)}
-    ahead: list[tuple[int, State]] = [(0, init)]
-    while ahead:
-        done, state = ahead.pop()
-        if done & must == must:
+    completed_mask = sum(1 << index for index, op in enumerate(ops) if op.returned is not None)
+    visited: set[tuple[int, State]] = {(0, init)}
+    stack: list[tuple[int, State]] = [(0, init)]
+    while stack:
+        linearized_mask, state = stack.pop()
+        if linearized_mask & completed_mask == completed_mask:
             return True
-        left = [number for number in range(len(ops)) if not done >> number & 1]
-        first = min((end for number in left if (end := ops[number].returned) is not None), default=_NEVER)
-        for number in left:
-            if ops[number].invoked < first:
-                after = model.step(state, ops[number])
-                node = (done | 1 << number, after)
-                if after is not None and node not in seen:
-                    seen.add(node)
-                    ahead.append(node)
-        if len(seen) > most:
+        remaining = [index for index in range(len(ops)) if not linearized_mask >> index & 1]
+        returns = (ops[index].returned for index in remaining)
+        first_return = min((end for end in returns if end is not None), default=_NEVER)
+        for index in remaining:
+            if ops[index].invoked < first_return:
+                next_state = model.step(state, ops[index])
+                node = (linearized_mask | 1 << index, next_state)
+                if next_state is not None and node not in visited:
+                    visited.add(node)
+                    stack.append(node)
+        if len(visited) > max_nodes:
             return None
     return False

@@ -1,24 +1,30 @@
-"""Explains why a history is invalid: the first impossible event, what was possible, a small core, and a sentence.
+"""Adds an explanation to an invalid verdict: the first impossible event, the possible states, a core and a message.
 
-The event is found in `breaks.py`, the possible states in `states.py`, cores in `cores.py`; arguments that need no search
-are in `registers.py` and `lists.py`. An explanation costs a few times what its verdict did. An exception in it becomes a warning, and
-the verdict stands.
+The work is done in these steps:
+
+1. `severity.py` finds the worst violation in each invalid object.
+2. `first_failure.py` finds the first impossible event. For large registers, `local_window.py` does that.
+3. `states.py` finds the states that the impossible operation could have observed.
+4. `registers.py`, `lists.py`, `data_types.py` and `results.py` look for a reason that needs no search.
+5. `minimize.py` finds a minimal core.
+6. `message.py` puts the result into words.
+
+An explanation may cost a few times as much as the check did. If it raises an exception, the verdict stays invalid and
+gets a warning.
 """
 
 from __future__ import annotations
 
 import contextlib
-import importlib
 from collections.abc import Hashable, Mapping, Sequence
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from .. import algorithms
 from ..budget import Budget, BudgetMeter, OutOfBudgetError
 from ..history import FAIL, OK, Op
-from ..models.base import NOTHING, Model, State
+from ..models.base import Model, State
 from ..models.lists import AppendList
-from ..models.locks import FencingLock, Mutex, OwnerLock
 from ..models.queues import ElementContainer
 from ..models.registers import Register
 from ..models.result_checking import ResultCheckingModel
@@ -26,388 +32,373 @@ from ..models.sets import GrowOnlySet
 from ..models.versioned import Versioned
 from ..sessions import guarantees
 from ..verdict import UNKNOWN, Valid, Verdict
-from . import data_types as family_reasons
-from . import initial_value, minimize, phrases, responses, rules, type_mismatch
-from . import lists as list_reasons
-from . import registers as register_reasons
-from . import results as result_reasons
-from .first_failure import FirstFailure, break_at, find_first_failure
+from . import data_types, initial_value, lists, minimize, registers, responses, results, rules, type_mismatch
+from .diagnosis import Diagnosis
+from .first_failure import FirstFailure, failure_at, find_first_failure
+from .message import FailureAnalysis, compose_message, find_originals
 from .minimize import MinimalCore
-from .model_cache import remembering
-from .registers import Diagnosis
+from .model_cache import make_caching_model
 from .severity import WorstViolation, find_worst_violation
-from .states import Possible, possible_states
-from .value_lifetimes import story
+from .states import find_possible_states
+from .value_lifetimes import trace_values
 
-_KEYS = 16
-"""How many broken objects are looked at to find the earliest violation."""
-_SHOWN = 200
-"""How many operations of the linearizable prefix and of a core a verdict holds at most."""
-_NAMED = 4
-"""More states than that which only unanswered updates may have brought are counted, not named."""
+if TYPE_CHECKING:
+    from .local_window import EncodedFailure
+
+_MAX_LOCATED_OBJECTS = 16
+"""The earliest violation is looked for in at most this many invalid objects."""
 _MAX_CLASSIFIED_OBJECTS = 1_000
-"""Of more broken objects the first are asked which weaker promises they kept; the others count as undecided."""
-_LISTED = 16
-"""Of a core of more operations a sentence counts the earlier ones; the verdict holds them."""
-_FEW = 12
-"""Evidence of more operations, with all their sources, is no core to begin with."""
-_TIMES = 9
-"""Explaining may take so many times what the check took."""
+"""At most this many invalid objects are checked for severity and weaker guarantees. The rest count as undecided."""
+_MAX_REPORTED_OPS = 200
+"""A verdict holds at most this many operations of the linearizable prefix, and as many of the core."""
+_MAX_STATE_LENGTH = 200
+_STATE_EXCERPT_LENGTH = 90
+"""The description of a longer state is reduced to this many characters at each end."""
+_MAX_EVIDENCE_OPS = 12
+"""Evidence that is larger than this, including its sources, is not used as the starting point for a core."""
+
+_CHECK_TIME_FACTOR = 9
+"""An explanation may take this many times as long as the check did."""
 _MIN_SECONDS = 2.0
-"""What it may take in any case that the budget allows."""
-_LATE = 0.1
-"""A violation that was proved at the end of the budget is explained all the same, for this part of its seconds."""
-_UNNAMED = {rules.NO_ORDER, rules.WRONG_SUM}
-"""Rules that say little: if the object has stale reads and nothing else, this is one."""
+"""An explanation may take this long even after a fast check, if the budget allows it."""
+_OVERTIME_FRACTION = 0.1
+"""A violation that was found just before the time limit still gets this fraction of the limit for its explanation."""
+
+_VAGUE_RULES = {rules.NO_ORDER, rules.WRONG_SUM}
+"""A read that violates one of these rules is reported as stale if the object's only violations are stale reads."""
 _DISAGREEMENT = (
-    "The algorithms disagree: one of them calls these operations impossible, but the independent search found an order for all of them."
-    " This is an internal error of the checker and says nothing about the store: please report it with the history."
+    "The algorithms disagree: one of them calls these operations impossible, but the independent search found an order"
+    " for all of them. This is an internal error of the checker and says nothing about the store: please report it"
+    " with the history."
 )
-"""Said instead of a reason: no core of an object that has an order can be right."""
+"""Replaces the explanation if the brute-force search finds that a supposedly invalid object is linearizable."""
 
-
-_Objects = dict[Hashable, Sequence[Op]]
-"""The operations of each broken object."""
+_OpsByKey = dict[Hashable, Sequence[Op]]
 
 
 class InvalidObject(NamedTuple):
-    """An object that is not linearizable: its operations, and the evidence of the way that found out (none: it gave none)."""
+    """The operations on a non-linearizable object, with the evidence of the algorithm that refuted them, if any."""
 
     operations: Sequence[Op]
     evidence: Sequence[Op] = ()
 
 
-def explain(verdict: Verdict, model: Model, broken: Mapping[Hashable, InvalidObject], meter: BudgetMeter) -> None:
-    """Fills the verdict with the evidence on the broken object whose violation came first.
+def explain(verdict: Verdict, model: Model, invalid: Mapping[Hashable, InvalidObject], meter: BudgetMeter) -> None:
+    """Fills in the verdict with an explanation of the worst violation, or of the earliest among equally bad ones.
 
-    The proof that a history is invalid must outlive any mistake in its explanation: an exception becomes a warning.
+    A bug in the explanation must not discard the proof that the history is invalid, so exceptions become warnings.
     """
-    budget = meter.budget
-    seconds = None
-    if budget.seconds is not None:
-        left = max(budget.seconds - meter.elapsed_seconds(), _LATE * budget.seconds)
-        seconds = min(left, max(_MIN_SECONDS, _TIMES * meter.elapsed_seconds()))
-    own = BudgetMeter(Budget(steps=budget.steps, seconds=seconds, bytes=budget.bytes))
+    explain_meter = _make_explanation_meter(meter)
     try:
-        known = remembering(model, own)
-        found = _worst(known, broken, own)
+        model = make_caching_model(model, explain_meter)
+        violations = _classify_objects(model, invalid, explain_meter)
         try:
-            _explain(verdict, known, broken, found, own)
+            _explain_worst_object(verdict, model, invalid, violations, explain_meter)
         except OutOfBudgetError:
             verdict.explanation += " The budget was too small to say why."
-        _place(verdict, known, broken, found)
-    except Exception as error:  # noqa: BLE001 - any mistake of ours, or of a model that is not ours
-        what = f"{type(error).__name__}: {error}"
-        verdict.key = verdict.key if verdict.key is not None else next(iter(broken))
-        verdict.warnings = [*verdict.warnings, f"the violation is proved, but explaining it failed with {what}"]
-        verdict.explanation = verdict.explanation or f"It is not linearizable; no explanation: {what}."
+        _add_weaker_guarantees(verdict, model, invalid, violations)
+    except Exception as error:  # noqa: BLE001 - any bug in this package or in a user-defined model
+        description = f"{type(error).__name__}: {error}"
+        if verdict.key is None:
+            verdict.key = next(iter(invalid))
+        verdict.warnings = [*verdict.warnings, f"the violation is proved, but explaining it failed with {description}"]
+        verdict.explanation = verdict.explanation or f"It is not linearizable; no explanation: {description}."
     verdict.reason = verdict.explanation
 
 
-def _worst(
-    model: Model, broken: Mapping[Hashable, InvalidObject], meter: BudgetMeter
+def _make_explanation_meter(check_meter: BudgetMeter) -> BudgetMeter:
+    budget = check_meter.budget
+    seconds = None
+    if budget.seconds is not None:
+        available_seconds = max(budget.seconds - check_meter.elapsed_seconds(), _OVERTIME_FRACTION * budget.seconds)
+        seconds = min(available_seconds, max(_MIN_SECONDS, _CHECK_TIME_FACTOR * check_meter.elapsed_seconds()))
+    return BudgetMeter(Budget(steps=budget.steps, seconds=seconds, bytes=budget.bytes))
+
+
+def _classify_objects(
+    model: Model, invalid: Mapping[Hashable, InvalidObject], meter: BudgetMeter
 ) -> dict[Hashable, WorstViolation]:
-    """The worst that each object shows; of many the first are asked."""
-    seconds, steps = meter.seconds_left(), meter.steps_left()
-    share = meter.make_share(
-        seconds=None if seconds is None else seconds / 3, steps=None if steps is None else steps // 3
-    )
-    return {key: find_worst_violation(model, *broken[key], share) for key in islice(broken, _MAX_CLASSIFIED_OBJECTS)}
+    """Finds the worst violation in each object, using at most a third of the remaining budget."""
+    seconds = meter.seconds_left()
+    if seconds is not None:
+        seconds /= 3
+    steps = meter.steps_left()
+    if steps is not None:
+        steps //= 3
+    share = meter.make_share(seconds=seconds, steps=steps)
+    return {
+        key: find_worst_violation(model, operations, evidence, share)
+        for key, (operations, evidence) in islice(invalid.items(), _MAX_CLASSIFIED_OBJECTS)
+    }
 
 
-def _explain(
+def _explain_worst_object(
     verdict: Verdict,
     model: Model,
-    broken: Mapping[Hashable, InvalidObject],
-    found: Mapping[Hashable, WorstViolation],
+    invalid: Mapping[Hashable, InvalidObject],
+    violations: Mapping[Hashable, WorstViolation],
     meter: BudgetMeter,
 ) -> None:
-    """Tells of the worst; of what is as bad, of the first."""
-    gravest = min(rules.severity(each.rule or rules.STALE) for each in found.values())
-    shown = [key for key, each in found.items() if rules.severity(each.rule or rules.STALE) == gravest]
-    smallest = sorted(shown, key=lambda key: len(broken[key].operations))[:_KEYS]
-    first = min((_located(model, key, found[key], meter) for key in smallest), key=lambda each: each.end)
-    verdict.rule = found[first.key].rule
-    objects = {key: each.operations for key, each in broken.items()}
-    if found[first.key].operations is objects[first.key]:
-        objects[first.key] = first.operations  # made already
-    verdict.key = first.key
-    verdict.first_impossible = first.impossible.as_dict()
-    verdict.explanation = (
-        f"{responses.headline(model, first.impossible)}, but no order of the operations explains that."
-    )
-    if first.near is not None:
-        _explain_nearby(verdict, model, first, objects, meter)
+    """Among the objects with the most severe violation, explains the one that failed first."""
+    ranks = {key: rules.severity(violation.rule or rules.STALE) for key, violation in violations.items()}
+    worst_rank = min(ranks.values())
+    worst_keys = [key for key, rank in ranks.items() if rank == worst_rank]
+    smallest_keys = sorted(worst_keys, key=lambda key: len(invalid[key].operations))[:_MAX_LOCATED_OBJECTS]
+    locations = (_locate_failure(model, key, violations[key], meter) for key in smallest_keys)
+    location = min(locations, key=lambda candidate: candidate.end)
+    key = location.key
+
+    ops_by_key = {other_key: invalid_object.operations for other_key, invalid_object in invalid.items()}
+    if violations[key].operations is ops_by_key[key]:
+        ops_by_key[key] = location.operations  # These are the same operations, but already converted to objects.
+    verdict.rule = violations[key].rule or ""
+    verdict.key = key
+    verdict.first_impossible = location.impossible.as_dict()
+    # This provisional explanation remains if the budget runs out in the following steps.
+    headline = responses.format_headline(model, location.impossible)
+    verdict.explanation = f"{headline}, but no order of the operations explains that."
+
+    if location.encoded_failure is not None:
+        _explain_from_window(verdict, model, key, location.encoded_failure, ops_by_key, meter)
     else:
-        objects[first.key] = list(objects[first.key])
-        at = first.found or break_at(model, first.key, first.operations, first.end, meter)
-        _explain_at_length(verdict, model, at, objects, meter)
-    if len(broken) > 1:
-        of = f" of the {_KEYS} smallest" if len(shown) > _KEYS else ""
-        which = f"the one{of} that broke first" if len(shown) == len(broken) else "the worst of them"
-        verdict.explanation += f" ({len(broken)} keys are not linearizable; this is {which}.)"
+        ops_by_key[key] = list(ops_by_key[key])
+        failure = location.failure or failure_at(model, key, location.operations, location.end, meter)
+        _explain_from_all_operations(verdict, model, failure, ops_by_key, meter)
+
+    if len(invalid) > 1:
+        if len(worst_keys) < len(invalid):
+            choice = "the worst of them"
+        elif len(worst_keys) > _MAX_LOCATED_OBJECTS:
+            choice = f"the one of the {_MAX_LOCATED_OBJECTS} smallest that broke first"
+        else:
+            choice = "the one that broke first"
+        verdict.explanation += f" ({len(invalid)} keys are not linearizable; this is {choice}.)"
 
 
-class _Located(NamedTuple):
-    """Where an object breaks: found on arrays (`near`, see `nearby.py`) or on operations."""
+class _FailureLocation(NamedTuple):
+    """The first impossible event of an object. `encoded_failure` is set if arrays were used, and `failure` if not."""
 
     key: Hashable
     operations: Sequence[Op]
     impossible: Op
-    near: Any = None
-    found: FirstFailure | None = None
+    encoded_failure: EncodedFailure | None = None
+    failure: FirstFailure | None = None
 
     @property
     def end(self) -> int:
-        """The place of the impossible event."""
+        """The position of the impossible event."""
         return self.impossible.returned or 0
 
 
-def _located(model: Model, key: Hashable, broken: WorstViolation, meter: BudgetMeter) -> _Located:
-    if _should_use_arrays(model, broken.operations):
-        near = _nearby().first_break(model, broken.operations, broken.evidence, meter)
-        if near is not None:
-            return _Located(key, broken.operations, near.op, near=near)
-    operations = list(broken.operations)
-    found = find_first_failure(model, key, operations, broken.evidence, meter)
-    return _Located(key, operations, found.impossible, found=found)
+def _locate_failure(model: Model, key: Hashable, violation: WorstViolation, meter: BudgetMeter) -> _FailureLocation:
+    if _should_use_arrays(model, violation.operations):
+        from . import local_window  # It imports numba, which takes a second.
+
+        encoded_failure = local_window.locate_failure(model, violation.operations, violation.evidence, meter)
+        if encoded_failure is not None:
+            return _FailureLocation(key, violation.operations, encoded_failure.impossible, encoded_failure)
+    operations = list(violation.operations)
+    failure = find_first_failure(model, key, operations, violation.evidence, meter)
+    return _FailureLocation(key, operations, failure.impossible, failure=failure)
 
 
 def _should_use_arrays(model: Model, operations: Sequence[Op]) -> bool:
-    """Whether arrays pay."""
+    """Checks whether the object is a register that is large enough for the compiled code to pay off."""
     return len(operations) >= algorithms.MIN_OPS_FOR_COMPILED_SEARCH and isinstance(model, Register)
 
 
-def _nearby() -> Any:
-    return importlib.import_module(".local_window", __package__)  # by name and only now: numba takes a second
-
-
-def _explain_nearby(verdict: Verdict, model: Model, first: _Located, objects: _Objects, meter: BudgetMeter) -> None:
-    """Explains a large register by the operations around the impossible one."""
-    nearby, found = _nearby(), first.near
-    last, state = found.tail(_SHOWN)
-    _fill_prefix(verdict, model, 0 if found.order is None else len(found.order), last, last, state)
-    cut = nearby.near(found, first.key)
-    told = story(model, cut.prefix)
-    finding = register_reasons.find(first.impossible, told, nearby.sources(found, objects[first.key])) or Diagnosis(
-        "", []
-    )
-    core = minimize.argued(model, cut, finding.core, meter, anywhere=finding.anywhere) if finding.core else None
-    known = {op.invoked for op in cut.relevant}
-    reason = _Reason(
-        nearby.possible(found, cut, meter),
-        finding,
-        core or minimize.searched(model, cut, meter),
-        [*cut.relevant, *(op for op in finding.core if op.invoked not in known)],
-    )
-    _tell(verdict, model, cut, reason, objects, meter)
-
-
-def _explain_at_length(
-    verdict: Verdict, model: Model, first: FirstFailure, objects: _Objects, meter: BudgetMeter
+def _explain_from_window(
+    verdict: Verdict, model: Model, key: Hashable, failure: EncodedFailure, ops_by_key: _OpsByKey, meter: BudgetMeter
 ) -> None:
-    """Explains whatever it is by all operations of the object."""
-    everything = objects[first.key]
-    if isinstance(first.before, Valid):
+    """Explains the failure of a large register using only the operations around the impossible one."""
+    from . import local_window  # It imports numba, which takes a second.
+
+    last_ops, state = failure.last_linearized(_MAX_REPORTED_OPS)
+    _fill_prefix(verdict, model, failure.prefix_length, last_ops, last_ops, state)
+
+    window = local_window.extract_window(failure, key)
+    lifetimes = trace_values(model, window.prefix)
+    sources = local_window.find_unavailable_sources(failure, ops_by_key[key])
+    diagnosis = registers.diagnose(failure.impossible, lifetimes, sources) or Diagnosis(None, [])
+    core = _core_from_diagnosis(model, window, diagnosis, meter)
+    possible = local_window.possible_states_in_window(failure, window, meter)
+    core = core or minimize.search_for_core(model, window, meter)
+
+    in_window = {op.invoked for op in window.relevant}
+    recorded = window.relevant + [op for op in diagnosis.core if op.invoked not in in_window]
+    _report_analysis(verdict, model, window, FailureAnalysis(possible, diagnosis, core, recorded), ops_by_key, meter)
+
+
+def _explain_from_all_operations(
+    verdict: Verdict, model: Model, failure: FirstFailure, ops_by_key: _OpsByKey, meter: BudgetMeter
+) -> None:
+    """Explains the failure of an object of any model using all operations on it."""
+    all_ops = ops_by_key[failure.key]
+    if isinstance(failure.outcome_before, Valid):
         with contextlib.suppress(OutOfBudgetError):
-            _fill_prefix_from_the_start(verdict, model, first.before.witness, first.relevant)
-    left = meter.seconds_left()
-    possible = possible_states(model, first, meter.make_share(seconds=None if left is None else left / 3))
-    finding, core = _finding(model, first, everything, meter)
-    _tell(verdict, model, first, _Reason(possible, finding, core, everything), objects, meter)
-    if core is None and minimize.contradicts(model, everything):
+            _fill_prefix_from_witness(verdict, model, failure.outcome_before.witness, failure.relevant)
+
+    seconds = meter.seconds_left()
+    if seconds is not None:
+        seconds /= 3
+    possible = find_possible_states(model, failure, meter.make_share(seconds=seconds))
+    diagnosis = _diagnose(model, failure, all_ops) or Diagnosis(None, [])
+    core = (
+        _core_from_diagnosis(model, failure, diagnosis, meter)
+        or _core_from_evidence(model, failure, meter)
+        or minimize.search_for_core(model, failure, meter)
+    )
+    _report_analysis(verdict, model, failure, FailureAnalysis(possible, diagnosis, core, all_ops), ops_by_key, meter)
+
+    if core is None and minimize.brute_force_finds_order(model, all_ops):
         verdict.explanation = _DISAGREEMENT
         verdict.warnings = [*verdict.warnings, _DISAGREEMENT]
-    elif not first.certain:
+    elif not failure.is_certain:
         verdict.explanation += " (Whether an earlier operation is impossible was not decided within the budget.)"
 
 
-class _Reason(NamedTuple):
-    """What was possible, why, what shows it, and at least the operations of the core as they were recorded."""
+def _diagnose(model: Model, failure: FirstFailure, all_ops: Sequence[Op]) -> Diagnosis | None:
+    """Looks for a reason that needs no search, with the arguments that suit the model."""
+    if isinstance(model, Register) and not any(op.f == "append" for op in failure.prefix):
+        return registers.diagnose(failure.impossible, trace_values(model, failure.prefix), all_ops)
+    if isinstance(model, AppendList):
+        return lists.diagnose(model, failure.impossible, failure.prefix, all_ops)
+    if isinstance(model, Versioned | ResultCheckingModel):
+        return results.diagnose(model, failure.impossible, failure.prefix)
+    return data_types.diagnose(model, failure.impossible, failure.prefix, all_ops)
 
-    possible: Possible
-    finding: Diagnosis
-    core: MinimalCore | None
-    recorded: Sequence[Op]
+
+def _core_from_diagnosis(
+    model: Model, failure: FirstFailure, diagnosis: Diagnosis, meter: BudgetMeter
+) -> MinimalCore | None:
+    if not diagnosis.core:
+        return None
+    return minimize.core_from_candidates(model, failure, diagnosis.core, meter, from_any_state=diagnosis.from_any_state)
 
 
-def _tell(
-    verdict: Verdict, model: Model, first: FirstFailure, reason: _Reason, objects: _Objects, meter: BudgetMeter
+def _core_from_evidence(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
+    # The sources of the evidence can be found only if the model states the effect of every operation.
+    if not failure.evidence or any(model.effect(op) is None for op in failure.prefix):
+        return None
+    candidates = minimize.add_sources(model, failure, failure.evidence)
+    if len(candidates) > _MAX_EVIDENCE_OPS:
+        return None
+    return minimize.core_from_candidates(model, failure, candidates, meter)
+
+
+def _report_analysis(
+    verdict: Verdict,
+    model: Model,
+    failure: FirstFailure,
+    analysis: FailureAnalysis,
+    ops_by_key: _OpsByKey,
+    meter: BudgetMeter,
 ) -> None:
-    """Puts the reason in the verdict, and in words."""
-    possible, finding, core, recorded = reason
-    finding = _named(model, first.impossible, finding, verdict.rule)
-    verdict.rule = finding.rule
-    verdict.possible_states = [_clipped(model, state) for state in possible.states]
-    verdict.possible_states_complete = possible.complete
+    """Stores the analysis in the verdict, both as data and as a message."""
+    core = analysis.core
+    diagnosis = _refine_diagnosis(model, failure.impossible, analysis.diagnosis, verdict.rule)
+    verdict.rule = diagnosis.rule
+    verdict.possible_states = [_format_state(model, state) for state in analysis.possible.states]
+    verdict.possible_states_complete = analysis.possible.is_complete
     if core is not None:
-        verdict.core = _core_rows(core, recorded)
-        verdict.core_from = "any state" if core.anywhere else "the initial state"
-    mixed = type_mismatch.says(model, first.impossible, objects[first.key], meter)
-    because = "; ".join(text for text in (finding.because, mixed) if text)
-    verdict.explanation = _sentence(model, first, reason._replace(finding=finding._replace(because=because)))
-    # A value that a failed operation would have brought has a likelier source than the beginning.
-    failed = core is not None and any(op.type == FAIL and not model.observes(op) for op in core.operations)
-    beginning = "" if failed else initial_value.says(model, first, objects, meter)
-    if beginning:
-        verdict.explanation += f" {beginning}"
+        verdict.core = _core_rows(core, analysis.recorded)
+        if core.from_any_state:
+            verdict.core_from = "any state"
+        else:
+            verdict.core_from = "the initial state"
+
+    mismatch = type_mismatch.describe_mismatch(model, failure.impossible, ops_by_key[failure.key], meter)
+    if mismatch is not None:
+        diagnosis = diagnosis._replace(reason="; ".join(filter(None, [diagnosis.reason, mismatch])))
+    verdict.explanation = compose_message(model, failure.impossible, analysis._replace(diagnosis=diagnosis))
+
+    # If a failed update wrote the observed value, that is a more likely source than a different initial value.
+    if core is not None and any(op.type == FAIL and not model.observes(op) for op in core.operations):
+        return
+    hint = initial_value.suggest_initial_value(model, failure, ops_by_key, meter)
+    if hint is not None:
+        verdict.explanation += f" {hint}"
 
 
-def _named(model: Model, impossible: Op, finding: Diagnosis, worst_of_all: str) -> Diagnosis:
-    """The finding by the name of what the whole object shows, where that says more."""
-    if worst_of_all == rules.LOST:
-        newer = "has it" if isinstance(model, AppendList | GrowOnlySet) else "returned anything newer"
-        later = f", and no later read {newer}" if finding.because and not isinstance(model, ElementContainer) else ""
-        return finding._replace(rule=rules.LOST, because=finding.because + later)
-    is_old = worst_of_all == rules.STALE and impossible.type == OK and model.readonly(impossible)
-    return finding._replace(rule=rules.STALE) if is_old and finding.rule in _UNNAMED else finding
+def _refine_diagnosis(model: Model, impossible: Op, diagnosis: Diagnosis, object_rule: str) -> Diagnosis:
+    """Applies `object_rule`, the classification of the whole object, if it is more informative than the diagnosis."""
+    if object_rule == rules.LOST:
+        reason = diagnosis.reason
+        if reason and isinstance(model, AppendList | GrowOnlySet):
+            reason += ", and no later read has it"
+        elif reason and not isinstance(model, ElementContainer):
+            reason += ", and no later read returned anything newer"
+        return diagnosis._replace(rule=rules.LOST, reason=reason)
+    is_stale_read = object_rule == rules.STALE and impossible.type == OK and model.readonly(impossible)
+    if is_stale_read and diagnosis.rule in _VAGUE_RULES:
+        return diagnosis._replace(rule=rules.STALE)
+    return diagnosis
 
 
-def _place(
-    verdict: Verdict, model: Model, broken: Mapping[Hashable, InvalidObject], found: Mapping[Hashable, WorstViolation]
+def _add_weaker_guarantees(
+    verdict: Verdict,
+    model: Model,
+    invalid: Mapping[Hashable, InvalidObject],
+    violations: Mapping[Hashable, WorstViolation],
 ) -> None:
-    """Says which weaker promises were kept."""
-    undecided = sum(1 for row in verdict.per_key if row["verdict"] == UNKNOWN)
-    operations = {key: broken[key].operations for key in islice(broken, _MAX_CLASSIFIED_OBJECTS)}
-    undecided += len(broken) - len(operations)
-    lost = {key: each.lost for key, each in found.items()}
-    verdict.promises = guarantees.summarize_guarantees(model, operations, undecided_keys=undecided, lost=lost)
+    """Reports which consistency guarantees that are weaker than linearizability still hold."""
+    ops_by_key = {key: invalid[key].operations for key in islice(invalid, _MAX_CLASSIFIED_OBJECTS)}
+    undecided_count = sum(1 for row in verdict.per_key if row["verdict"] == UNKNOWN)
+    undecided_count += len(invalid) - len(ops_by_key)
+    lost_from = {key: violation.lost_from for key, violation in violations.items()}
+    verdict.promises = guarantees.summarize_guarantees(
+        model, ops_by_key, undecided_keys=undecided_count, lost=lost_from
+    )
     if verdict.promises["sentence"]:
         verdict.explanation += f" {verdict.promises['sentence']}"
 
 
-def _fill_prefix_from_the_start(verdict: Verdict, model: Model, order: Sequence[Op], recorded: Sequence[Op]) -> None:
+def _fill_prefix_from_witness(verdict: Verdict, model: Model, order: Sequence[Op], recorded: Sequence[Op]) -> None:
+    """Stores the end of `order`, a linearization of the operations before the failure, in the verdict."""
     state: State | None = model.init
-    for op in order[:-_SHOWN]:
+    for op in order[:-_MAX_REPORTED_OPS]:
         state = model.step(state, op)
-    _fill_prefix(verdict, model, len(order), order[-_SHOWN:], recorded, state)
+    _fill_prefix(verdict, model, len(order), order[-_MAX_REPORTED_OPS:], recorded, state)
 
 
 def _fill_prefix(
-    verdict: Verdict, model: Model, length: int, last: Sequence[Op], recorded: Sequence[Op], state: State | None
+    verdict: Verdict, model: Model, length: int, last_ops: Sequence[Op], recorded: Sequence[Op], state: State | None
 ) -> None:
-    """The longest linearizable prefix: its last operations as an order, with the state after each; `state` is that before them."""
+    """Stores the last operations of the longest linearizable prefix, each with the state after it.
+
+    `length` is the length of the whole prefix, and `state` is the state before `last_ops`.
+    """
     verdict.prefix_length = length
-    originals = _originals(last, recorded)
-    for op in last:
+    originals = find_originals(last_ops, recorded)
+    for op in last_ops:
         state = model.step(state, op)
-        verdict.prefix.append({"op": originals[op.invoked].as_dict(), "state": _clipped(model, state)})
+        verdict.prefix.append({"op": originals[op.invoked].as_dict(), "state": _format_state(model, state)})
 
 
-def _originals(operations: Sequence[Op], recorded: Sequence[Op]) -> dict[int, Op]:
-    """The operations as they were recorded, by place of invocation."""
-    wanted = {op.invoked for op in operations}
-    return {op.invoked: op for op in recorded if op.invoked in wanted}
-
-
-def _clipped(model: Model, state: State) -> str:
+def _format_state(model: Model, state: State) -> str:
     text = model.describe(state)
-    return text if len(text) <= _SHOWN else f"{text[:90]} ... {text[-90:]}"
+    if len(text) <= _MAX_STATE_LENGTH:
+        return text
+    return f"{text[:_STATE_EXCERPT_LENGTH]} ... {text[-_STATE_EXCERPT_LENGTH:]}"
 
 
-def _finding(
-    model: Model, first: FirstFailure, everything: Sequence[Op], meter: BudgetMeter
-) -> tuple[Diagnosis, MinimalCore | None]:
-    """Why, and the operations that show it: by an argument where the values allow one, else by a search."""
-    found: Diagnosis | None = None
-    if isinstance(model, Register) and not any(op.f == "append" for op in first.prefix):
-        found = register_reasons.find(first.impossible, story(model, first.prefix), everything)
-    elif isinstance(model, AppendList):
-        found = list_reasons.find(model, first.impossible, first.prefix, everything)
-    elif isinstance(model, Versioned | ResultCheckingModel):
-        found = result_reasons.find(model, first.impossible, first.prefix)
-    else:
-        found = family_reasons.find(model, first.impossible, first.prefix, everything)
-    core = None
-    if found is not None and found.core:
-        core = minimize.argued(model, first, found.core, meter, anywhere=found.anywhere)
-    # Without knowing what the evidence asks for nobody can add what brought that.
-    if core is None and first.evidence and all(model.effect(op) is not None for op in first.prefix):
-        evidence = minimize.with_sources(model, first, first.evidence)
-        core = minimize.argued(model, first, evidence, meter) if len(evidence) <= _FEW else None
-    return found or Diagnosis("", []), core or minimize.searched(model, first, meter)
+def _core_rows(core: MinimalCore, recorded: Sequence[Op]) -> list[dict[str, Any]]:
+    """Returns the core's operations in their original form, each with a `taken_as` field for how the core uses it.
 
-
-def _core_rows(core: MinimalCore, everything: Sequence[Op]) -> list[dict[str, Any]]:
-    """The operations of a core as they were recorded, each with what it is taken as.
-
-    ok, info (its answer is not needed) or fail; write: a cas, of which the new value is needed alone; part: a read, of
-    which only the elements that the core appends are needed.
+    - "ok" or "fail": The operation is used as it was recorded.
+    - "info": Its response is not needed.
+    - "write": It is a cas of which only the new value is needed.
+    - "part": It is a read of a list, and only the elements that the core appends are needed.
     """
-    originals = _originals(core.operations, everything)
+    originals = find_originals(core.operations, recorded)
     rows = []
-    for op in core.operations[-_SHOWN:]:
-        recorded = originals[op.invoked]
-        taken = op.f if op.f != recorded.f else "part" if op.type == OK and op.result != recorded.result else op.type
-        rows.append({**recorded.as_dict(), "taken_as": taken})
+    for op in core.operations[-_MAX_REPORTED_OPS:]:
+        original = originals[op.invoked]
+        if op.f != original.f:
+            taken_as = op.f
+        elif op.type == OK and op.result != original.result:
+            taken_as = "part"
+        else:
+            taken_as = op.type
+        rows.append({**original.as_dict(), "taken_as": taken_as})
     return rows
-
-
-def _sentence(model: Model, first: FirstFailure, reason: _Reason) -> str:
-    """One or two sentences: what was answered, what was possible, why."""
-    possible, because = reason.possible, reason.finding.because
-    answered = responses.headline(model, first.impossible)
-    what = rules.NAMED.get(reason.finding.rule)
-    if what and because:
-        left = (
-            "only {} was possible, because " if possible.complete else "the orders that were tried leave {}, because "
-        )
-        told = isinstance(model, Register) and possible.states and not _allows(model, possible, first.impossible)
-        return f"{answered}, {what}: {left.format(_states(model, possible)) if told else ''}{because}."
-    if isinstance(model, AppendList):
-        return f"{answered}, but no order of the operations leaves that list: {because or _listed(model, reason)}."
-    if because and not isinstance(model, Register):
-        return f"{answered}, but {because}."
-    middle = f"{answered}, but {_left(model, first.impossible, possible)}"
-    if because:
-        return f"{middle}: {because}."
-    listed = _listed(model, reason)
-    return f"{middle}. {listed[0].upper()}{listed[1:]}."
-
-
-def _left(model: Model, impossible: Op, possible: Possible) -> str:
-    """What the orders of the other operations leave, unless that is what the operation asked for.
-
-    A cas can meet what it expects and be impossible all the same: for what it does to the operations after it.
-    """
-    contradicts_itself = isinstance(model, Register) and impossible.type == FAIL and model.effect(impossible) is None
-    if _allows(model, possible, impossible) or contradicts_itself:
-        return "no order of the operations allows that"
-    if not possible.states:
-        return "no order of the operations explains that"
-    inner = model.model if isinstance(model, ResultCheckingModel) else model
-    what = "the lock " if isinstance(inner, Mutex | OwnerLock | FencingLock) else ""
-    return f"{'every order of the operations leaves' if possible.complete else 'the orders that were tried leave'} {what}{_states(model, possible)}"
-
-
-def _allows(model: Model, possible: Possible, impossible: Op) -> bool:
-    """Whether the operation could have met what it asked for."""
-    effect = model.effect(impossible)
-    return effect is not None and effect.requires is not NOTHING and effect.requires in possible.states
-
-
-def _states(model: Model, possible: Possible) -> str:
-    """The states in words; those that only unanswered updates may have brought are counted where they are many."""
-    texts = [phrases.shorten(model.describe(state)) for state in possible.states]
-    sure = len(texts) - possible.unanswered
-    if possible.unanswered > _NAMED and sure:
-        return phrases.join_alternatives(
-            [*texts[:sure], f"what one of {possible.unanswered} unanswered updates would leave"]
-        )
-    return phrases.join_alternatives(texts)
-
-
-def _listed(model: Model, reason: _Reason) -> str:
-    """The operations that are impossible by themselves, as they were recorded."""
-    core = reason.core
-    if core is None:
-        return "the budget was too small to find the operations that show it"
-    if len(core.operations) == 1:
-        return "this operation is impossible by itself"
-    those = f"these {len(core.operations)} operations alone are impossible together"
-    if core.anywhere:
-        those += ", whatever the state was before them"
-    originals = _originals(core.operations, reason.recorded)
-    texts = [responses.summary(model, originals[op.invoked]) for op in core.operations[-_LISTED:]]
-    more = f"{len(core.operations) - _LISTED} earlier ones, " if len(core.operations) > _LISTED else ""
-    return f"{those}: {more}{', '.join(texts)}"

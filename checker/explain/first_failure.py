@@ -1,7 +1,10 @@
-"""Where a history breaks: the first event at which no order of the operations is left, found on prefixes.
+"""Finds the first event of a history after which no linearization exists, by checking prefixes of the history.
 
-An algorithm may notice a contradiction earlier than it arises (it looks ahead) or later, so its evidence is not taken for the place.
-Prefixes are decided instead; the evidence says which ones to try first, so that mostly two are enough.
+An algorithm may notice a contradiction before it arises, because it looks ahead, or only afterwards. Its evidence
+therefore does not identify the event. The evidence only suggests which prefixes to check first, and usually two checks
+are enough.
+
+Throughout this package, a position is the number of an event in the history, as in `Op.invoked` and `Op.returned`.
 """
 
 from __future__ import annotations
@@ -19,118 +22,136 @@ from ..models.base import Model
 from ..search.problem import can_affect_verdict
 from ..verdict import Invalid, Outcome, Valid
 
-_STEPS_BACK = 3
-"""How often the prefix before the end of the evidence is tried; then it leads back only step by step, and bisecting is quicker."""
+_MAX_STEPS_BACK = 3
+"""How many times the search tries the prefix that ends just before the evidence does.
+
+If these prefixes keep being invalid, the search moves back only one event at a time, and bisection is faster.
+"""
 
 
 class FirstFailure(NamedTuple):
-    """An object that is not linearizable, cut at the first event that nothing explains.
-
-    `evidence` shows that the prefix is impossible, where a way gave some. `before` is what came out for all that happened
-    before the event; where that is not known to be valid, an earlier event may be impossible already (`certain`). `since`: of what
-    had returned by this place the prefix has only a part.
-    """
+    """The history of a non-linearizable object, cut off at its first impossible event."""
 
     key: Hashable
     relevant: list[Op]
+    """The operations of the object that can affect the verdict."""
     impossible: Op
+    """The operation whose return is the first impossible event."""
     prefix: list[Op]
+    """The operations as they were known right after that event; see `prefix_at`."""
     evidence: tuple[Op, ...]
-    before: Outcome | None
-    since: int = -1
+    """Operations that show that the prefix is invalid, if an algorithm provided any."""
+    outcome_before: Outcome | None
+    """The result of checking the history up to, but not including, the impossible event."""
+    window_start: int = -1
+    """If this is not negative, `prefix` has only some of the operations that returned at or before this position."""
 
     @property
-    def certain(self) -> bool:
-        """Whether no earlier event is impossible."""
-        return isinstance(self.before, Valid)
+    def is_certain(self) -> bool:
+        """Whether it is proved that no earlier event is impossible."""
+        return isinstance(self.outcome_before, Valid)
 
 
 def prefix_at(model: Model, operations: Sequence[Op], end: int) -> list[Op]:
-    """What is known of some operations when the event at `end` has just happened.
+    """Returns the operations as they were known right after the event at position `end`.
 
-    Open updates have no answer yet. Open reads say nothing; a taking that finds nothing in the end is none of them, as long as it
-    may still take something. What failed in the end is left out from the beginning.
+    Updates that were still in flight become indeterminate, and reads that were in flight are dropped. A dequeue that
+    later finds nothing does not count as a read here, because it could still take an element while it is in flight.
+    Operations in flight that fail later are dropped too.
     """
-    kept = []
+    prefix = []
     for op in operations:
         if op.invoked > end:
             continue
         if op.returned is None or op.returned <= end:
-            kept.append(op)
-        elif op.type != FAIL and not model.readonly(asked := as_indeterminate(op)):
-            kept.append(asked)
-    return kept
+            prefix.append(op)
+        elif op.type != FAIL:
+            pending = as_indeterminate(op)
+            if not model.readonly(pending):
+                prefix.append(pending)
+    return prefix
 
 
 def as_indeterminate(op: Op) -> Op:
-    """The operation as if its answer had never come: what is known of it at first, and less than what is known in the end."""
+    """Returns the operation as if its response had never arrived, which constrains a linearization less."""
     return msgspec.structs.replace(op, type=INFO, result=None, result_fields=None, error=None, returned=None)
 
 
 def find_first_failure(
     model: Model, key: Hashable, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
 ) -> FirstFailure:
-    """The first bad prefix of operations that have no order; there is one, since prefixes of valid ones are valid.
+    """Finds the shortest invalid prefix of a non-linearizable history.
 
-    (Herlihy & Wing 1990, section 2: linearizability is prefix-closed.) If the evidence of an impossible prefix ends with an
-    event, the prefix before this event is tried next: mostly it is valid, and then that was the first. Else the returns
-    are bisected.
+    It is well defined because linearizability is prefix-closed (Herlihy & Wing 1990, section 2).
     """
     relevant = [op for op in operations if can_affect_verdict(model, op)]
     returns = sorted(op.returned for op in relevant if op.returned is not None)
-    before: Outcome | None = None
-    proof = tuple(evidence)
+    outcome_before: Outcome | None = None
+    latest_evidence = tuple(evidence)
 
-    def refuted(end: int) -> int | None:
-        nonlocal before, proof
+    def refute_prefix(end: int) -> int | None:
+        nonlocal outcome_before, latest_evidence
         outcome = algorithms.decide(model, prefix_at(model, relevant, end), meter)
         if isinstance(outcome, Invalid):
-            proof = outcome.evidence
-            return _end_of(proof)
-        before = outcome
+            latest_evidence = outcome.evidence
+            return last_return(latest_evidence)
+        outcome_before = outcome
         return None
 
-    end = returns[first_bad(returns, _end_of(proof), refuted)]
-    if before is None:
-        before = algorithms.decide(model, prefix_at(model, relevant, end - 1), meter)
-    return _at(model, key, relevant, end, proof)._replace(before=before)
+    end = returns[bisect_returns(returns, last_return(latest_evidence), refute_prefix)]
+    if outcome_before is None:
+        outcome_before = algorithms.decide(model, prefix_at(model, relevant, end - 1), meter)
+    return _build_failure(model, key, relevant, end, latest_evidence, outcome_before)
 
 
-def first_bad(returns: Sequence[int], last: int, refuted: Callable[[int], int | None]) -> int:
-    """The place of the first return that nothing explains. `last`: where the evidence against the whole ends, -1: nobody knows.
+def bisect_returns(returns: Sequence[int], evidence_end: int, refute_prefix: Callable[[int], int | None]) -> int:
+    """Returns the index in `returns`, a sorted list of positions, of the first impossible return.
 
-    `refuted` says the same of all that had happened by an event, None if that has an order.
+    `evidence_end` is the position of the last return in the evidence against the whole history, or -1 if it is not
+    known. `refute_prefix(end)` checks the history up to the position `end`. It returns the same kind of position for
+    that prefix if the prefix is invalid, and None otherwise.
+
+    The event at which the evidence ends is usually the first impossible one, so the search starts with the prefixes
+    that end at and just before that event. If that does not settle it, the search bisects.
     """
-    low, high, steps = 0, len(returns) - 1, 0
+    low, high = 0, len(returns) - 1
+    steps_back = 0
     while low < high:
-        middle = -1 if last < 0 else bisect_left(returns, last)
-        if middle == high and steps < _STEPS_BACK:
-            middle, steps = high - 1, steps + 1
+        middle = -1
+        if evidence_end >= 0:
+            middle = bisect_left(returns, evidence_end)
+        if middle == high and steps_back < _MAX_STEPS_BACK:
+            middle = high - 1
+            steps_back += 1
         elif not low <= middle < high:
             middle = (low + high) // 2
-        found = refuted(returns[middle + 1] - 1)
-        if found is None:
+        prefix_evidence_end = refute_prefix(returns[middle + 1] - 1)
+        if prefix_evidence_end is None:
             low = middle + 1
         else:
-            high, last = middle, found
+            high = middle
+            evidence_end = prefix_evidence_end
     return high
 
 
-def break_at(model: Model, key: Hashable, operations: Sequence[Op], end: int, meter: BudgetMeter) -> FirstFailure:
-    """The break of operations of which is known that their first impossible event is the one at `end`."""
+def failure_at(model: Model, key: Hashable, operations: Sequence[Op], end: int, meter: BudgetMeter) -> FirstFailure:
+    """Builds the `FirstFailure` of a history whose first impossible event is already known to be at `end`."""
     relevant = [op for op in operations if can_affect_verdict(model, op)]
-    before = algorithms.decide(model, prefix_at(model, relevant, end - 1), meter)
-    return _at(model, key, relevant, end, ())._replace(before=before)
+    outcome_before = algorithms.decide(model, prefix_at(model, relevant, end - 1), meter)
+    return _build_failure(model, key, relevant, end, (), outcome_before)
 
 
-def _at(model: Model, key: Hashable, relevant: list[Op], end: int, proof: Sequence[Op]) -> FirstFailure:
+def _build_failure(
+    model: Model, key: Hashable, relevant: list[Op], end: int, evidence: Sequence[Op], outcome_before: Outcome
+) -> FirstFailure:
     impossible = next(op for op in relevant if op.returned == end)
     prefix = prefix_at(model, relevant, end)
-    known = {op.invoked for op in prefix}
-    within = all(op.invoked in known and (op.returned or 0) <= end for op in proof)
-    return FirstFailure(key, relevant, impossible, prefix, tuple(proof) if within else (), None)
+    in_prefix = {op.invoked for op in prefix}
+    if not all(op.invoked in in_prefix and (op.returned or 0) <= end for op in evidence):
+        evidence = ()  # It refutes a longer prefix, but not necessarily this one.
+    return FirstFailure(key, relevant, impossible, prefix, tuple(evidence), outcome_before)
 
 
-def _end_of(evidence: Sequence[Op]) -> int:
-    """The last return of the evidence; -1 if there is none."""
-    return max((op.returned for op in evidence if op.returned is not None), default=-1)
+def last_return(operations: Sequence[Op]) -> int:
+    """Returns the position of the last return among the operations, or -1 if none of them returned."""
+    return max((op.returned for op in operations if op.returned is not None), default=-1)

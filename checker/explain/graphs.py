@@ -1,11 +1,7 @@
-"""The core of an invalid verdict as a networkx graph: what must come before what, and why.
-
-Networkx is loaded by name and only here: importing it takes longer than most checks do.
-"""
+"""Converts the core of an invalid verdict to a networkx graph that shows which operations must precede which."""
 
 from __future__ import annotations
 
-import importlib
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -14,43 +10,54 @@ FORCED = "forced"
 
 
 def build_core_graph(core: Sequence[Mapping[str, Any]]) -> Any:
-    """A `networkx.MultiDiGraph` of the core: a node for each operation (its place in the core), with its row as attributes.
+    """Returns the core as a `networkx.MultiDiGraph`. Raises ImportError if networkx is not installed.
 
-    Edges have `kind`: "real time" (it returned before the other was invoked; without those that follow from others), or
-    "forced" (it brought the value that the other met, and nobody else in the core did). Raises ImportError without networkx.
+    Each node is the index of an operation in the core, and has that operation's fields as attributes. Each edge has a
+    `kind` attribute:
+
+    - "real time": the source returned before the target was invoked. Transitively implied edges are omitted.
+    - "forced": the source is the only operation in the core that produced the value that the target observed.
     """
-    networkx = importlib.import_module("networkx")
-    made = networkx.MultiDiGraph()
-    for number, row in enumerate(core):
-        made.add_node(number, **row)
-    before = networkx.DiGraph()
-    before.add_nodes_from(made)
-    before.add_edges_from(
-        (one, other)
-        for one, first in enumerate(core)
-        for other, second in enumerate(core)
-        if _returned_before(first, second)
-    )
-    made.add_edges_from(networkx.transitive_reduction(before).edges, kind=REAL_TIME)
-    for other, row in enumerate(core):
-        sources = [one for one, each in enumerate(core) if one != other and _brought(each, row)]
+    import networkx as nx  # Importing it takes longer than most checks do.
+
+    graph: nx.MultiDiGraph[int] = nx.MultiDiGraph()
+    for index, row in enumerate(core):
+        graph.add_node(index, **row)
+
+    real_time: nx.DiGraph[int] = nx.DiGraph()
+    real_time.add_nodes_from(graph)
+    for source, source_row in enumerate(core):
+        for target, target_row in enumerate(core):
+            if _is_before(source_row, target_row):
+                real_time.add_edge(source, target)
+    graph.add_edges_from(nx.transitive_reduction(real_time).edges, kind=REAL_TIME)
+
+    for target, target_row in enumerate(core):
+        sources = [index for index, row in enumerate(core) if index != target and _is_source_of(row, target_row)]
         if len(sources) == 1:
-            made.add_edge(sources[0], other, kind=FORCED)
-    return made
+            graph.add_edge(sources[0], target, kind=FORCED)
+    return graph
 
 
-def _returned_before(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
-    if one["taken_as"] == "info" or one["return_index"] is None or other["invoke_index"] is None:
+def _is_before(first: Mapping[str, Any], second: Mapping[str, Any]) -> bool:
+    """Checks whether `first` returned before `second` was invoked."""
+    if first["taken_as"] == "info" or first["return_index"] is None or second["invoke_index"] is None:
         return False
-    return bool(one["return_index"] < other["invoke_index"])
+    return bool(first["return_index"] < second["invoke_index"])
 
 
-def _brought(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
-    """Whether one operation of a register or a list brought what the other met."""
-    if one["f"] == "append" and other["f"] == "read":
-        return one["value"] in (other["result"] or [])
-    if one["f"] not in {"write", "cas"} or other["f"] not in {"read", "cas"} or other["taken_as"] == "write":
+def _is_source_of(update: Mapping[str, Any], observer: Mapping[str, Any]) -> bool:
+    """Checks whether an update of a register or list produced a value that the other operation observed."""
+    if update["f"] == "append" and observer["f"] == "read":
+        return update["value"] in (observer["result"] or [])
+    if update["f"] not in {"write", "cas"} or observer["f"] not in {"read", "cas"} or observer["taken_as"] == "write":
         return False
-    brought = one["value"] if one["f"] == "write" else one["value"][1]
-    met = other["result"] if other["f"] == "read" else other["value"][0]
-    return type(brought) is type(met) and bool(brought == met)
+    if update["f"] == "write":
+        produced = update["value"]
+    else:
+        produced = update["value"][1]
+    if observer["f"] == "read":
+        observed = observer["result"]
+    else:
+        observed = observer["value"][0]
+    return type(produced) is type(observed) and bool(produced == observed)

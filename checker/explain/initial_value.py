@@ -1,4 +1,7 @@
-"""Another initial value that would explain everything: who did not name the right one should not look for a fault in the store."""
+"""Suggests `--init` if the history would be valid with another initial value.
+
+A user who merely forgot to give the initial value should not have to look for a bug in the store.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from typing import Any
 from .. import algorithms
 from ..budget import BudgetMeter, OutOfBudgetError
 from ..history import FAIL, OK, Op, freeze
-from ..models.base import NOTHING, Model, show
+from ..models.base import NOTHING, Model, State, show
 from ..models.counters import Counter
 from ..models.lists import AppendList
 from ..models.locks import Mutex, OwnerLock, lock_holder
@@ -27,104 +30,128 @@ from ..values import thaw
 from ..verdict import Valid
 from . import phrases
 from .first_failure import FirstFailure
-from .value_lifetimes import brings
+from .value_lifetimes import new_state
 
-_KEYS = 16
-"""Of more broken objects the smallest are asked whether they fit the other value."""
+_MAX_OBJECTS = 16
+"""If more objects are invalid, only this many of the smallest are checked with the other initial value."""
+
+_OpsByKey = Mapping[Hashable, Sequence[Op]]
 
 
-def says(model: Model, first: FirstFailure, broken: Mapping[Hashable, Sequence[Op]], meter: BudgetMeter) -> str:
-    """A sentence that names `--init`, if all operations of the broken objects fit another initial value; else empty."""
+def suggest_initial_value(model: Model, failure: FirstFailure, invalid: _OpsByKey, meter: BudgetMeter) -> str | None:
+    """Returns a hint about `--init` if another initial value makes the invalid objects valid, and None otherwise."""
     if not is_builtin_model(model) or isinstance(model, UnknownInitModel):
-        return ""
-    asked = sorted(broken.values(), key=len)[:_KEYS]
+        return None
+    sample = sorted(invalid.values(), key=len)[:_MAX_OBJECTS]
     if isinstance(model, Versioned | ResultCheckingModel):
-        other = _with_unknown_start(model, first)
-        if other is not None and _explains(other, asked, meter):
+        other = _with_unknown_start(model, failure)
+        if other is not None and _are_all_valid(other, sample, meter):
             return "Another initial value would explain this. If the store did not start empty, use --init unknown."
-        return ""
-    what = "this history" if list(broken) == [None] else "this key" if len(broken) == 1 else "each of these keys"
-    if len(broken) > len(asked):
-        what = f"each of the {len(asked)} smallest of these keys"
-    make: Callable[..., Model] = type(model)  # as the catalogue makes it
-    candidates = list(_candidates(model, first, broken))
+        return None
+
+    subject = _describe_sample(invalid, len(sample))
+    model_class: Callable[..., Model] = type(model)  # called with the same arguments as in the catalog
+    candidates = list(_guess_initial_values(model, failure, invalid))
     for value in candidates:
-        other = make(value, name=model.name)
+        other = model_class(value, name=model.name)
         text = json.dumps(value, default=str)
-        if len(text) <= phrases.LONGEST and other.init != model.init and _explains(other, asked, meter):
+        if len(text) <= phrases.MAX_VALUE_LENGTH and other.init != model.init and _are_all_valid(other, sample, meter):
             return (
-                f"With the initial value {show(freeze(value))} {what} would be linearizable. If it began so, use --init "
-                f"{shlex.quote(text)}."
+                f"With the initial value {show(freeze(value))} {subject} would be linearizable. "
+                f"If it began so, use --init {shlex.quote(text)}."
             )
-    if (
-        candidates
-        and isinstance(model, Register)
-        and len(broken) > 1
-        and _explains(UnknownInitModel(model), asked, meter)
-    ):
-        return f"With an initial value of its own {what} would be linearizable. If they began so, use --init unknown."
-    return ""
+    may_differ_by_key = bool(candidates) and len(invalid) > 1
+    if may_differ_by_key and isinstance(model, Register) and _are_all_valid(UnknownInitModel(model), sample, meter):
+        return (
+            f"With an initial value of its own {subject} would be linearizable. If they began so, use --init unknown."
+        )
+    return None
 
 
-def _with_unknown_start(model: Versioned | ResultCheckingModel, first: FirstFailure) -> Model | None:
-    """Returns the model with any initial value, or None if it has none or a refusal would then go unchecked."""
+def _describe_sample(invalid: _OpsByKey, sample_size: int) -> str:
+    if len(invalid) > sample_size:
+        return f"each of the {sample_size} smallest of these keys"
+    if list(invalid) == [None]:
+        return "this history"
+    if len(invalid) == 1:
+        return "this key"
+    return "each of these keys"
+
+
+def _with_unknown_start(model: Versioned | ResultCheckingModel, failure: FirstFailure) -> Model | None:
+    """Returns a variant of the model that accepts any initial value.
+
+    Returns None if there is no such variant, or if the variant would leave a refusal unchecked.
+    """
     if isinstance(model, Versioned):
         return model.with_unknown_start()
-    if not isinstance(model.model, Counter | Register) or model.is_refusal(first.impossible):
+    if not isinstance(model.model, Counter | Register) or model.is_refusal(failure.impossible):
         return None
-    if any(op.f == "append" for op in first.prefix):
+    if any(op.f == "append" for op in failure.prefix):
         return None
     if not all(isinstance(meaning, NewValue | OldValue) for meaning in model.checked_meanings.values()):
         return None
     return ResultCheckingModel(UnknownInitModel(model.model), model.checked_meanings)
 
 
-def _explains(model: Model, objects: Sequence[Sequence[Op]], meter: BudgetMeter) -> bool:
+def _are_all_valid(model: Model, objects: Sequence[Sequence[Op]], meter: BudgetMeter) -> bool:
     try:
-        return all(isinstance(algorithms.decide(model, each, meter, witness=False), Valid) for each in objects)
+        return all(isinstance(algorithms.decide(model, ops, meter, witness=False), Valid) for ops in objects)
     except OutOfBudgetError:
         return False
 
 
-def _candidates(model: Model, first: FirstFailure, broken: Mapping[Hashable, Sequence[Op]]) -> Iterator[Any]:
-    """Initial values, as `make_model` takes them, with which nothing but the beginning need have brought what was met."""
-    impossible, prefix = first.impossible, first.prefix
+def _guess_initial_values(model: Model, failure: FirstFailure, invalid: _OpsByKey) -> Iterator[Any]:
+    """Yields initial values, in the form that `make_model` takes, that could explain the impossible operation."""
+    impossible = failure.impossible
     if isinstance(model, Register):
         effect = model.effect(impossible)
         if effect is None or effect.requires is NOTHING:
             return
-        brought = (brings(each) for op in prefix if op.type != FAIL and (each := model.effect(op)) is not None)
-        if all(state != effect.requires for state in brought):
+        if not _has_producer(model, failure.prefix, effect.requires):
             yield thaw(effect.requires[0])
     elif isinstance(model, Mutex):
         yield "held"
     elif isinstance(model, OwnerLock) and impossible.f == "release":
         yield lock_holder(impossible)
-    elif isinstance(model, ElementSet):  # each element is an object
-        yield [thaw(item) for item in model.init] + [operations[0].value for operations in broken.values()]
+    elif isinstance(model, ElementSet):
+        # Each element of the set is checked as a separate object.
+        yield [thaw(element) for element in model.init] + [operations[0].value for operations in invalid.values()]
     elif isinstance(model, ElementContainer):
-        everything = broken[first.key]
-        put = {freeze(op.value) for op in everything if op.f == model.puts}
-        taken = [op for op in everything if op.f == model.takes and op.type == OK and op.result is not None]
-        taken.sort(key=lambda op: op.returned or 0)
-        yield [op.result for op in taken if freeze(op.result) not in put]
+        all_ops = invalid[failure.key]
+        inserted = {freeze(op.value) for op in all_ops if op.f == model.puts}
+        takes = [op for op in all_ops if op.f == model.takes and op.type == OK and op.result is not None]
+        takes.sort(key=lambda op: op.returned or 0)
+        yield [op.result for op in takes if freeze(op.result) not in inserted]
     elif impossible.type == OK:
-        yield from _of_contents(model, impossible, prefix)
+        yield from _guess_initial_contents(model, impossible, failure.prefix)
 
 
-def _of_contents(model: Model, impossible: Op, prefix: Sequence[Op]) -> Iterator[Any]:
-    """The same for what grows: what was there beside all that was put in."""
+def _has_producer(model: Model, operations: Sequence[Op], state: State) -> bool:
+    effects = (model.effect(op) for op in operations if op.type != FAIL)
+    return any(effect is not None and new_state(effect) == state for effect in effects)
+
+
+def _guess_initial_contents(model: Model, impossible: Op, prefix: Sequence[Op]) -> Iterator[Any]:
+    """For objects that accumulate updates, yields the part of the result that no update accounts for."""
     if isinstance(model, Counter) and impossible.f == "read":
-        added = [op for op in prefix if op.f == "add"]
-        sure = sum(op.value for op in added if op.returned is not None and op.returned < impossible.invoked)
-        yield from dict.fromkeys((impossible.result - sure, impossible.result - sum(op.value for op in added)))
+        adds = [op for op in prefix if op.f == "add"]
+        completed_sum = sum(op.value for op in adds if op.returned is not None and op.returned < impossible.invoked)
+        total_sum = sum(op.value for op in adds)
+        yield from dict.fromkeys((impossible.result - completed_sum, impossible.result - total_sum))
     elif isinstance(model, AppendList | GrowOnlySet) and impossible.f == "read":
-        put = {freeze(op.value) for op in prefix if op.f in {"append", "add"}}
-        yield [thaw(item) for item in read_elements(impossible) if item not in put]
+        inserted = {freeze(op.value) for op in prefix if op.f in {"append", "add"}}
+        yield [thaw(element) for element in read_elements(impossible) if element not in inserted]
     elif isinstance(model, KeyValueStrings) and impossible.f == "get" and not any(map(model.blind, prefix)):
-        text = str(impossible.result or "")
-        ends = {str(op.value or "") for op in prefix if op.f == "append"} - {""}
-        while end := next((each for each in ends if text.endswith(each)), ""):
-            ends.remove(end)
-            text = text.removesuffix(end)
-        yield text
+        suffixes = {str(op.value or "") for op in prefix if op.f == "append"} - {""}
+        yield _strip_suffixes(str(impossible.result or ""), suffixes)
+
+
+def _strip_suffixes(text: str, suffixes: set[str]) -> str:
+    """Repeatedly removes one of the suffixes from the end of the text. Each suffix is used up and leaves the set."""
+    while True:
+        suffix = next(filter(text.endswith, suffixes), None)
+        if suffix is None:
+            return text
+        suffixes.remove(suffix)
+        text = text.removesuffix(suffix)

@@ -1,6 +1,6 @@
-"""Why a list can't have been read so: lost, repeated, reordered or unexplained elements, and the sentence that says it.
+"""Explains an impossible read of a list in terms of lost, repeated, reordered or unexpected elements.
 
-Rests on elements that were appended once; where they repeat there is no finding.
+The arguments assume that each element is appended only once. If elements repeat, there may be no diagnosis.
 """
 
 from __future__ import annotations
@@ -14,148 +14,168 @@ from ..history import FAIL, OK, Op, freeze
 from ..models.base import Model
 from ..models.sets import read_elements
 from . import phrases, rules
-from .registers import Diagnosis, distinct
+from .diagnosis import Diagnosis, distinct_operations
 
-_List = tuple[Hashable, ...]
+_Elements = tuple[Hashable, ...]
+_Appends = dict[Hashable, list[Op]]
+"""Maps each element to the operations that append it."""
 
 
-def find(model: Model, impossible: Op, prefix: Sequence[Op], everything: Sequence[Op]) -> Diagnosis | None:
-    """Why `impossible`, a read and the last event of `prefix`, fits no order; None if it takes a search to see."""
+def diagnose(model: Model, impossible: Op, prefix: Sequence[Op], all_ops: Sequence[Op]) -> Diagnosis | None:
+    """Explains why the read that returns last in `prefix` is impossible, or returns None if that takes a search."""
     if impossible.f != "read":
         return None
-    got = read_elements(impossible)
-    appends = _appends(everything)
+    elements = read_elements(impossible)
+    appends = _appends_by_element(all_ops)
     reads = [op for op in prefix if op.f == "read" and op.returned is not None and op is not impossible]
     return (
-        _strange(got, model.init, impossible, appends)
-        or _diverging(got, impossible, reads, appends)
-        or missing(got, impossible, everything)
-        or _wrong_order(got, impossible, appends)
+        _diagnose_unexpected_element(elements, model.init, impossible, appends)
+        or _diagnose_conflicting_read(elements, impossible, reads, appends)
+        or diagnose_missing_elements(elements, impossible, all_ops)
+        or _diagnose_wrong_order(elements, impossible, appends)
     )
 
 
-def projected(model: Model, core: Sequence[Op], prefix: Sequence[Op]) -> list[Op]:
-    """The core with reads of which only those elements are left whose appends stand in it, or which nobody had appended.
+def project_core(model: Model, core: Sequence[Op], prefix: Sequence[Op]) -> list[Op]:
+    """Returns the core with the elements that only operations outside of the core append removed from its reads.
 
-    Valid histories stay valid: leave an element's appends out of an order, and it out of every list, and all reads are right.
+    This keeps a valid history valid: if an element's appends are removed from a linearization, and the element is
+    removed from every read, then all reads are still correct.
     """
-    inside = {freeze(op.value) for op in core if op.f == "append"}
-    other = {freeze(op.value) for op in prefix if op.f == "append"} - inside - set(model.init)
-    appends = [op for op in prefix if op.f == "append" and freeze(op.value) in inside]
-    reads = []
+    core_elements = {freeze(op.value) for op in core if op.f == "append"}
+    other_elements = {freeze(op.value) for op in prefix if op.f == "append"} - core_elements - set(model.init)
+    projection = [op for op in prefix if op.f == "append" and freeze(op.value) in core_elements]
     for op in core:
-        if op.f == "read":
-            left = [item for item in op.result or () if freeze(item) not in other]
-            reads.append(op if left == op.result else msgspec.structs.replace(op, result=left))
-    return sorted(appends + reads, key=lambda op: op.invoked)
-
-
-def _appends(everything: Sequence[Op]) -> dict[Hashable, list[Op]]:
-    found: dict[Hashable, list[Op]] = {}
-    for op in everything:
-        if op.f == "append":
-            found.setdefault(freeze(op.value), []).append(op)
-    return found
-
-
-def _done(appends: dict[Hashable, list[Op]], element: Hashable) -> list[Op]:
-    """The first append of an element that may have taken effect, if there is one."""
-    return [op for op in appends.get(element, ()) if op.type != FAIL][:1]
-
-
-def _strange(got: _List, initial: _List, impossible: Op, appends: dict[Hashable, list[Op]]) -> Diagnosis | None:
-    """Elements that nobody had appended when the read returned, or more often than they were appended."""
-    for element, times in Counter(got).items():
-        possible = [op for op in appends.get(element, []) if op.type != FAIL]
-        in_time = [op for op in possible if op.invoked < (impossible.returned or 0)]
-        name = phrases.format_value(element)
-        if times <= len(in_time) + initial.count(element):
+        if op.f != "read":
             continue
-        if len(in_time) + initial.count(element):
-            places = " and ".join(str(place + 1) for place, item in enumerate(got) if item == element)
-            held = f"twice (places {places})" if times == 2 and in_time else f"{times} times (at {places})"
-            because = f"it holds {name} {held}, and {name} was appended {_times(len(in_time))}"
-            return Diagnosis(because, [*in_time, impossible], rule=rules.TWICE)
-        end = impossible.returned or 0
+        remaining = [element for element in op.result or () if freeze(element) not in other_elements]
+        if remaining == op.result:
+            projection.append(op)
+        else:
+            projection.append(msgspec.structs.replace(op, result=remaining))
+    return sorted(projection, key=lambda op: op.invoked)
+
+
+def _appends_by_element(all_ops: Sequence[Op]) -> _Appends:
+    appends: _Appends = {}
+    for op in all_ops:
+        if op.f == "append":
+            appends.setdefault(freeze(op.value), []).append(op)
+    return appends
+
+
+def _first_append(appends: _Appends, element: Hashable) -> Op | None:
+    """Returns the first append of the element that may have taken effect, if there is one."""
+    return next((op for op in appends.get(element, ()) if op.type != FAIL), None)
+
+
+def _diagnose_unexpected_element(
+    elements: _Elements, initial: _Elements, impossible: Op, appends: _Appends
+) -> Diagnosis | None:
+    """Looks for an element that occurs more often than it can have been appended by the time the read returned."""
+    end = impossible.returned or 0
+    for element, occurrences in Counter(elements).items():
+        not_failed = [op for op in appends.get(element, []) if op.type != FAIL]
+        in_time = [op for op in not_failed if op.invoked < end]
+        allowed = len(in_time) + initial.count(element)
+        if occurrences <= allowed:
+            continue
+        name = phrases.format_value(element)
+        if allowed:
+            positions = " and ".join(str(index + 1) for index, other in enumerate(elements) if other == element)
+            if occurrences == 2 and in_time:
+                how_often = f"twice (places {positions})"
+            else:
+                how_often = f"{occurrences} times (at {positions})"
+            reason = f"it holds {name} {how_often}, and {name} was appended {phrases.format_times(len(in_time))}"
+            return Diagnosis(reason, [*in_time, impossible], rule=rules.TWICE)
         failed = [op for op in appends.get(element, []) if op.type == FAIL and op.invoked < end]
         if failed:
-            because = f"it holds {name} from {phrases.describe_with_end(failed[0])}, which was answered as failed"
-            return Diagnosis(because, [failed[0], impossible], rule=rules.REFUSED)
-        if possible:
-            return Diagnosis(
-                f"it holds {name}, which was appended only later, by {phrases.describe_with_start(possible[0])}",
-                [impossible, possible[0]],
-                rule=rules.EARLY,
-            )
+            reason = f"it holds {name} from {phrases.describe_with_end(failed[0])}, which was answered as failed"
+            return Diagnosis(reason, [failed[0], impossible], rule=rules.REFUSED)
+        if not_failed:
+            reason = f"it holds {name}, which was appended only later, by {phrases.describe_with_start(not_failed[0])}"
+            return Diagnosis(reason, [impossible, not_failed[0]], rule=rules.EARLY)
         return Diagnosis(f"it holds {name}, which nobody ever appended", [impossible], rule=rules.INVENTED)
     return None
 
 
-def _times(count: int) -> str:
-    return "once" if count == 1 else f"{count} times"
+def _diagnose_conflicting_read(
+    elements: _Elements, impossible: Op, reads: Sequence[Op], appends: _Appends
+) -> Diagnosis | None:
+    """Looks for another read that contradicts the impossible one.
 
-
-def _diverging(got: _List, impossible: Op, reads: Sequence[Op], appends: dict[Hashable, list[Op]]) -> Diagnosis | None:
-    """Another read that is no prefix of this one, nor this one of it; or a longer one that was over before this began."""
+    Two reads contradict each other if neither list is a prefix of the other, or if the longer list was returned before
+    the read of the shorter one was invoked.
+    """
     for other in sorted(reads, key=lambda op: -len(op.result or ())):
-        theirs = read_elements(other)
-        same = next((place for place, (a, b) in enumerate(zip(got, theirs, strict=False)) if a != b), None)
-        who = f"the read by process {other.process} ({phrases.at_end(other)})"
-        if same is not None:
-            core = _with_appends([other, impossible], appends, [theirs[same], got[same]])
-            if theirs[same] in got:
-                before, after = phrases.format_value(got[same]), phrases.format_value(theirs[same])
-                because = f"it has {before} before {after}, but {who} has them the other way round or only {after}"
-                return Diagnosis(because, core, rule=rules.REORDERED)
-            return Diagnosis(
-                f"it does not hold {phrases.format_value(theirs[same])}, which {who} saw at place {same + 1}; this read has "
-                f"{phrases.format_value(got[same])} there",
-                core,
-                rule=rules.DIVERGED,
+        other_elements = read_elements(other)
+        other_read = f"the read by process {other.process} ({phrases.at_end(other)})"
+        index = _first_difference(elements, other_elements)
+        if index is not None:
+            core = _add_appends([other, impossible], appends, [other_elements[index], elements[index]])
+            here = phrases.format_value(elements[index])
+            there = phrases.format_value(other_elements[index])
+            if other_elements[index] in elements:
+                reason = f"it has {here} before {there}, but {other_read} has them the other way round or only {there}"
+                return Diagnosis(reason, core, rule=rules.REORDERED)
+            reason = (
+                f"it does not hold {there}, which {other_read} saw at place {index + 1}; this read has {here} there"
             )
-        if len(theirs) > len(got) and other.returned is not None and other.returned < impossible.invoked:
-            lost = theirs[len(got) :]
-            core = _with_appends([other, impossible], appends, lost[:1])
-            because = f"it lacks {_some(lost)}, which {who} had seen before this read began"
-            return Diagnosis(because, core, rule=rules.STALE)
+            return Diagnosis(reason, core, rule=rules.DIVERGED)
+        if len(other_elements) > len(elements) and other.returned is not None and other.returned < impossible.invoked:
+            missing = other_elements[len(elements) :]
+            core = _add_appends([other, impossible], appends, missing[:1])
+            names = phrases.join_first_few([phrases.format_value(element) for element in missing])
+            reason = f"it lacks {names}, which {other_read} had seen before this read began"
+            return Diagnosis(reason, core, rule=rules.STALE)
     return None
 
 
-def missing(got: Collection[Hashable], impossible: Op, everything: Sequence[Op]) -> Diagnosis | None:
-    """Elements of a list or a set whose updates were acknowledged before the read began; named is one that no later read has, if there is one."""
-    later = [op for op in everything if op.f == "read" and op.type == OK and op.invoked > impossible.invoked]
-    again = {element for op in later for element in read_elements(op)}
-    updates = [op for op in everything if op.f != "read" and op.type == OK and (op.returned or 0) < impossible.invoked]
-    lost = [op for op in updates if freeze(op.value) not in got]
-    if not lost:
+def _first_difference(left: _Elements, right: _Elements) -> int | None:
+    """Returns the first index at which the lists differ, or None if one is a prefix of the other."""
+    return next((index for index, (a, b) in enumerate(zip(left, right, strict=False)) if a != b), None)
+
+
+def diagnose_missing_elements(
+    elements: Collection[Hashable], impossible: Op, all_ops: Sequence[Op]
+) -> Diagnosis | None:
+    """Looks for elements that a read of a list or set lacks, although they were acknowledged before it was invoked.
+
+    If possible, the reason names an element that no later read contains either.
+    """
+    later_reads = [op for op in all_ops if op.f == "read" and op.type == OK and op.invoked > impossible.invoked]
+    read_later = {element for op in later_reads for element in read_elements(op)}
+    updates = [op for op in all_ops if op.f != "read" and op.type == OK and (op.returned or 0) < impossible.invoked]
+    missing = [op for op in updates if freeze(op.value) not in elements]
+    if not missing:
         return None
-    first = min(lost, key=lambda op: (freeze(op.value) in again, op.returned))
-    more = f" and {len(lost) - 1} more" if len(lost) > 1 else ""
-    because = f"it lacks {phrases.format_value(first.value)}{more}, although {phrases.describe_with_end(first)} was acknowledged before the read began"
-    return Diagnosis(because, [first, impossible], rule=rules.STALE)
+    example = min(missing, key=lambda op: (freeze(op.value) in read_later, op.returned))
+    names = phrases.format_value(example.value)
+    if len(missing) > 1:
+        names += f" and {len(missing) - 1} more"
+    reason = f"it lacks {names}, although {phrases.describe_with_end(example)} was acknowledged before the read began"
+    return Diagnosis(reason, [example, impossible], rule=rules.STALE)
 
 
-def _wrong_order(got: _List, impossible: Op, appends: dict[Hashable, list[Op]]) -> Diagnosis | None:
-    """Elements that stand before others whose append was over when theirs began."""
-    latest: Op | None = None
-    for element in got:
-        for op in _done(appends, element):
-            if latest is not None and op.returned is not None and op.returned < latest.invoked:
-                because = (
-                    f"it has {phrases.format_value(latest.value)} before {phrases.format_value(op.value)}, although {phrases.describe_with_end(op)} was over "
-                    f"before {phrases.describe_with_start(latest)} began"
-                )
-                return Diagnosis(because, [op, latest, impossible], rule=rules.REORDERED)
-            if latest is None or op.invoked > latest.invoked:
-                latest = op
+def _diagnose_wrong_order(elements: _Elements, impossible: Op, appends: _Appends) -> Diagnosis | None:
+    """Looks for two elements whose order in the list contradicts the real-time order of their appends."""
+    latest: Op | None = None  # the append that was invoked last among those of the preceding elements
+    for element in elements:
+        append = _first_append(appends, element)
+        if append is None:
+            continue
+        if latest is not None and append.returned is not None and append.returned < latest.invoked:
+            reason = (
+                f"it has {phrases.format_value(latest.value)} before {phrases.format_value(append.value)}, although "
+                f"{phrases.describe_with_end(append)} was over before {phrases.describe_with_start(latest)} began"
+            )
+            return Diagnosis(reason, [append, latest, impossible], rule=rules.REORDERED)
+        if latest is None or append.invoked > latest.invoked:
+            latest = append
     return None
 
 
-def _some(elements: Sequence[Hashable]) -> str:
-    shown = ", ".join(phrases.format_value(element) for element in elements[:3])
-    return shown if len(elements) <= 3 else f"{shown} and {len(elements) - 3} more"
-
-
-def _with_appends(operations: list[Op], appends: dict[Hashable, list[Op]], elements: Sequence[Hashable]) -> list[Op]:
-    """The operations and the appends of these elements, in the order of their invocations."""
-    return distinct([*operations, *(op for element in elements for op in _done(appends, element))])
+def _add_appends(operations: list[Op], appends: _Appends, elements: Sequence[Hashable]) -> list[Op]:
+    """Returns the operations together with the appends of these elements, in order of invocation."""
+    return distinct_operations([*operations, *(_first_append(appends, element) for element in elements)])

@@ -1,14 +1,17 @@
-"""Where a large register breaks, and the operations near by that show why: found on arrays (needs numba).
+"""Finds the first failure of a large register, and a window of operations around it, on arrays. This needs numba.
 
-Where the theorem of `fast/zones.py` decides, the returns are bisected as in `breaks.py`, for the price of a few verdicts. Else one
-sweep stops at the first event that nothing explains; which states the impossible operation could have met is asked of the sweep as it
-was when that operation was invoked, so each question costs a few events. Why it is impossible is told by the readable code, from the
-last operations before it and, of each state that these speak of, the newest updates that brought it.
+If the theorem of `fast/zones.py` applies, the returns are bisected as in `first_failure.py`, which costs a few checks.
+Otherwise, a single sweep runs until it stops at the first impossible event. To find the states that the impossible
+operation could have observed, each candidate is probed from the sweep's position at that operation's invocation, so a
+probe costs only a few events.
+
+The reason itself comes from the same code as for small registers. That code gets only a window: the last operations
+before the failure and, for each state that they involve, the most recent updates that produced it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -26,230 +29,295 @@ from ..search.compiled_sweep import CompiledSweep, can_observe_state, count_even
 from ..search.problem import NEVER, OpKind, Problem
 from ..search.sweep import Reductions
 from ..verdict import GaveUp, Valid
-from .first_failure import FirstFailure, first_bad, prefix_at
-from .registers import written
-from .states import PROBES, Possible, of_blocks, possible_states
-from .value_lifetimes import BEFORE_ALL, brings
+from .first_failure import FirstFailure, bisect_returns, last_return, prefix_at
+from .registers import would_produce
+from .states import MAX_PROBES, PossibleStates, combine_states, find_possible_states
+from .value_lifetimes import BEFORE_ALL, new_state
 
-_WIDEST = 1 << 12
-"""So many configurations the sweep may hold: it must not take longer than the verdict did."""
-_RETURNS = 1 << 10
-"""So many returns before the impossible operation are near by."""
-_NEWEST = 2
-"""Of each state so many updates: with one alone it would look as if the value had been there only once."""
-_NODES = 1 << 20
-"""So many nodes a search may try to show an order of all that came before."""
+_MAX_SWEEP_WIDTH = 1 << 12
+"""The sweep may hold this many configurations. The limit keeps it from taking longer than the check itself."""
+_MAX_SWEEPS = 3
+_WINDOW_RETURNS = 1 << 10
+"""The window reaches back this many returns from the invocation of the impossible operation."""
+_OLD_PRODUCERS_PER_STATE = 2
+"""The window includes this many older producers of each state. With just one, a repeated value would look unique."""
+_MAX_WITNESS_NODES = 1 << 20
+"""The search for a linearization of the operations before the failure may visit this many nodes."""
 
 
-class Whole:
-    """All operations of one object as arrays; `make` gives each of them as the same object whenever it is asked for."""
+class EncodedObject:
+    """The operations on one object as arrays. Operations and states are identified by their indices."""
 
-    def __init__(self, model: Model, form: ProblemArrays, pick: Callable[[Int64Array], Iterable[Op]]) -> None:
-        self.model, self._pick, self._rows = model, pick, form.rows
-        self.form = form._replace(rows=np.arange(len(form.rows)))
-        self._made: dict[int, Op] = {}
+    def __init__(self, model: Model, encoded: ProblemArrays, load_rows: Callable[[Int64Array], Iterable[Op]]) -> None:
+        self.model = model
+        self.encoded = encoded._replace(rows=np.arange(len(encoded.rows)))
+        self._load_rows = load_rows
+        self._source_rows = encoded.rows
+        self._op_cache: dict[int, Op] = {}
 
-    def make(self, numbers: Iterable[int]) -> list[Op]:
-        """The operations of these numbers, in the order given."""
-        wanted = list(numbers)
-        new = [number for number in dict.fromkeys(wanted) if number not in self._made]
-        if new:
-            self._made.update(zip(new, self._pick(self._rows[np.array(new, np.int64)]), strict=True))
-        return [self._made[number] for number in wanted]
+    def get_operations(self, indices: Iterable[int]) -> list[Op]:
+        """Returns the operations with these indices, in the given order. An index always yields the same object."""
+        requested = list(indices)
+        uncached = [index for index in dict.fromkeys(requested) if index not in self._op_cache]
+        if uncached:
+            ops = self._load_rows(self._source_rows[np.array(uncached, np.int64)])
+            self._op_cache.update(zip(uncached, ops, strict=True))
+        return [self._op_cache[index] for index in requested]
 
-    def before(self, end: int) -> ProblemArrays:
-        """What is known when the event at `end` has just happened (as `breaks.cut`)."""
-        form = self.form
-        count = int(np.searchsorted(form.invoked, end, "right"))
-        returned = np.where(form.returned[:count] <= end, form.returned[:count], NEVER)
-        return form.select(np.flatnonzero((form.kinds[:count] != OpKind.READER) | (returned != NEVER)), returned)
+    def get_operation(self, index: int) -> Op:
+        """Returns the operation with this index."""
+        return self.get_operations([index])[0]
 
-    def state(self, number: int) -> State:
-        """The state that has this number."""
-        form = self.form
-        if number == form.initial_state:
+    def prefix_at(self, end: int) -> ProblemArrays:
+        """Returns the operations as they were known right after the event at `end`, like `first_failure.prefix_at`."""
+        encoded = self.encoded
+        count = int(np.searchsorted(encoded.invoked, end, "right"))
+        returned = np.where(encoded.returned[:count] <= end, encoded.returned[:count], NEVER)
+        return encoded.select(np.flatnonzero((encoded.kinds[:count] != OpKind.READER) | (returned != NEVER)), returned)
+
+    def decode_state(self, state_index: int) -> State:
+        """Returns the model's state with this index, by looking at an operation that produces or requires it."""
+        if state_index == self.encoded.initial_state:
             return self.model.init
-        made = np.flatnonzero(form.produces == number)
-        op = self.make([int(made[0] if len(made) else np.flatnonzero(form.requires == number)[0])])[0]
-        effect = self.model.effect(op)
+        producers = np.flatnonzero(self.encoded.produces == state_index)
+        if len(producers):
+            effect = self.model.effect(self.get_operation(int(producers[0])))
+            assert effect is not None
+            return new_state(effect)
+        observers = np.flatnonzero(self.encoded.requires == state_index)
+        effect = self.model.effect(self.get_operation(int(observers[0])))
         assert effect is not None
-        return brings(effect) if len(made) else effect.requires
+        return effect.requires
 
 
-class Found(NamedTuple):
-    """The impossible operation of an object, by its number in `whole`, and an order of all before, if one was found.
+class EncodedFailure(NamedTuple):
+    """The first failure of an `EncodedObject`."""
 
-    `possible` are the states that it could have met; None: the operations near by tell them.
-    """
-
-    whole: Whole
-    impossible: int
+    register: EncodedObject
+    impossible_index: int
     order: Int64Array | None
-    possible: Possible | None = None
+    """A linearization of the operations before the failure, as indices, if one was found."""
+    possible: PossibleStates | None = None
+    """The states that the impossible operation could have observed, or None if they must come from the window."""
 
     @property
-    def op(self) -> Op:
-        """The impossible operation."""
-        return self.whole.make([self.impossible])[0]
+    def impossible(self) -> Op:
+        """The operation whose return is the first impossible event."""
+        return self.register.get_operation(self.impossible_index)
 
-    def tail(self, shown: int) -> tuple[list[Op], State]:
-        """The last operations of the order, and the state before them: what the last update before them left."""
-        order, form = np.zeros(0, np.int64) if self.order is None else self.order, self.whole.form
-        updates = [number for number in form.produces[order[:-shown]].tolist() if number != NONE]
-        return self.whole.make(order[-shown:].tolist()), self.whole.state(
-            updates[-1] if updates else form.initial_state
-        )
+    @property
+    def prefix_length(self) -> int:
+        """The number of operations in the linearization, or 0 if none was found."""
+        if self.order is None:
+            return 0
+        return len(self.order)
+
+    def last_linearized(self, count: int) -> tuple[list[Op], State]:
+        """Returns the last `count` operations of the linearization, and the state before them."""
+        if self.order is None:
+            return [], self.register.model.init
+        encoded = self.register.encoded
+        earlier_states = [state for state in encoded.produces[self.order[:-count]].tolist() if state != NONE]
+        state_index = encoded.initial_state
+        if earlier_states:
+            state_index = earlier_states[-1]
+        return self.register.get_operations(self.order[-count:].tolist()), self.register.decode_state(state_index)
 
 
-def first_break(model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter) -> Found | None:
-    """The first event that nothing explains; None if neither zones nor a narrow sweep can tell. Raises `OutOfBudgetError`."""
-    form, transitions, pick = arrays.encode_problem(Problem(model, operations))
-    if transitions is not None or (np.diff(form.invoked) <= 0).any():
+def locate_failure(
+    model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
+) -> EncodedFailure | None:
+    """Finds the first impossible event, or returns None if neither zones nor a narrow sweep can find it.
+
+    Raises `OutOfBudgetError` if the budget runs out.
+    """
+    encoded, transitions, load_rows = arrays.encode_problem(Problem(model, operations))
+    if transitions is not None or (np.diff(encoded.invoked) <= 0).any():
         return None
-    whole = Whole(model, form, pick)
-    return _by_zones(whole, evidence) or _by_sweep(whole, evidence, meter)
+    register = EncodedObject(model, encoded, load_rows)
+    return _locate_with_zones(register, evidence) or _locate_with_sweep(register, evidence, meter)
 
 
-def _by_zones(whole: Whole, evidence: Sequence[Op]) -> Found | None:
-    form = whole.form
-    returns = np.sort(form.returned[form.returned != NEVER]).tolist()
-    outcomes: list[OrderFound | Refuted | None] = []
+def _locate_with_zones(register: EncodedObject, evidence: Sequence[Op]) -> EncodedFailure | None:
+    encoded = register.encoded
+    returns = np.sort(encoded.returned[encoded.returned != NEVER]).tolist()
+    has_undecided_prefix = False
 
-    def refuted(end: int) -> int | None:
-        outcomes.append(outcome := _decided(whole.before(end)))
+    def refute_prefix(end: int) -> int | None:
+        nonlocal has_undecided_prefix
+        outcome = _decide_with_zones(register.prefix_at(end))
+        if outcome is None:
+            has_undecided_prefix = True
         if not isinstance(outcome, Refuted):
             return None
-        ends = form.returned[np.array(outcome.evidence, np.int64)]
-        return int(ends[ends <= end].max(initial=-1))
+        evidence_returns = encoded.returned[np.array(outcome.evidence, np.int64)]
+        return int(evidence_returns[evidence_returns <= end].max(initial=-1))
 
-    if _decided(whole.before(returns[-1])) is None:
+    if _decide_with_zones(register.prefix_at(returns[-1])) is None:
         return None
-    last = max((op.returned for op in evidence if op.returned is not None), default=-1)
-    end = returns[first_bad(returns, last, refuted)]
-    before = _decided(whole.before(end - 1), witness=True)
-    if None in outcomes or not isinstance(before, OrderFound):
+    end = returns[bisect_returns(returns, last_return(evidence), refute_prefix)]
+    outcome_before = _decide_with_zones(register.prefix_at(end - 1), witness=True)
+    if has_undecided_prefix or not isinstance(outcome_before, OrderFound):
         return None
-    return Found(whole, int(np.flatnonzero(form.returned == end)[0]), before.order)
+    return EncodedFailure(register, int(np.flatnonzero(encoded.returned == end)[0]), outcome_before.order)
 
 
-def _decided(prefix: ProblemArrays, *, witness: bool = False) -> OrderFound | Refuted | None:
-    """What zones say of a prefix; the numbers are those of all operations. None: they do not decide."""
-    settled = resolve_info_ops.resolve(prefix)
-    if isinstance(settled, Refuted):
-        return Refuted(tuple(prefix.rows[np.array(settled.evidence, np.int64)].tolist()))
-    outcome = zones.decide(settled, witness=witness)
+def _decide_with_zones(prefix: ProblemArrays, *, witness: bool = False) -> OrderFound | Refuted | None:
+    """Checks a prefix, or returns None if zones cannot decide it. Indices in the result refer to the whole object."""
+    resolved = resolve_info_ops.resolve(prefix)
+    if isinstance(resolved, Refuted):
+        return Refuted(tuple(prefix.rows[np.array(resolved.evidence, np.int64)].tolist()))
+    outcome = zones.decide(resolved, witness=witness)
     if isinstance(outcome, GaveUp):
         return None
     if isinstance(outcome, Refuted):
-        return Refuted(tuple(settled.rows[np.array(outcome.evidence, np.int64)].tolist()))
-    return OrderFound(None if outcome.order is None else settled.rows[outcome.order])
+        return Refuted(tuple(resolved.rows[np.array(outcome.evidence, np.int64)].tolist()))
+    if outcome.order is None:
+        return OrderFound(None)
+    return OrderFound(resolved.rows[outcome.order])
 
 
-def _by_sweep(whole: Whole, evidence: Sequence[Op], meter: BudgetMeter) -> Found | None:
-    form = whole.form
-    places = [op.invoked for op in evidence if op.returned is not None]
-    suspect = (
-        next(iter(np.flatnonzero(form.invoked == places[0]).tolist()), -1) if len(evidence) == len(places) == 1 else -1
-    )
-    for _ in range(3):  # without a suspect the first sweep only finds one
-        # It looks at nothing that comes later.
-        sweep, possible = CompiledSweep(form, None, meter, _WIDEST, reductions=Reductions(merging=False)), None
-        if suspect >= 0:
-            begun = sweep.run(upto=count_events_before(form, int(form.invoked[suspect])))
-            possible = _possible(whole, suspect, sweep, meter) if begun.impossible_op is None else None
-        stopped = sweep.run()
-        if stopped.impossible_op is None:
+def _locate_with_sweep(register: EncodedObject, evidence: Sequence[Op], meter: BudgetMeter) -> EncodedFailure | None:
+    """Sweeps through the history, and pauses at the invocation of a suspected operation to probe the possible states.
+
+    If there is no suspect or the sweep stops at another operation, that operation is the suspect in the next sweep.
+    """
+    encoded = register.encoded
+    suspect = None
+    if len(evidence) == 1 and evidence[0].returned is not None:
+        suspect = next(iter(np.flatnonzero(encoded.invoked == evidence[0].invoked).tolist()), None)
+    for _ in range(_MAX_SWEEPS):
+        # Merging is turned off so that the sweep does not look ahead at later events.
+        sweep = CompiledSweep(encoded, None, meter, _MAX_SWEEP_WIDTH, reductions=Reductions(merging=False))
+        possible = None
+        if suspect is not None:
+            paused = sweep.run(upto=count_events_before(encoded, int(encoded.invoked[suspect])))
+            if paused.impossible_op is None:
+                possible = _probe_states(register, suspect, sweep, meter)
+        impossible_index = sweep.run().impossible_op
+        if impossible_index is None:
             return None
-        if stopped.impossible_op == suspect and possible is not None:
-            settled = resolve_info_ops.resolve(whole.before(int(form.returned[suspect]) - 1))
-            assert not isinstance(settled, Refuted)
-            before = compiled_depth.search(settled, None, meter, _NODES, witness=True)
-            order = before.order if isinstance(before, OrderFound) else None
-            return Found(whole, suspect, None if order is None else settled.rows[order], possible)
-        suspect = stopped.impossible_op
+        if impossible_index == suspect and possible is not None:
+            order = _linearize_before(register, impossible_index, meter)
+            return EncodedFailure(register, impossible_index, order, possible)
+        suspect = impossible_index
     return None
 
 
-def _possible(whole: Whole, impossible: int, sweep: CompiledSweep, meter: BudgetMeter) -> Possible:
-    """The states that the operation could have met; those last that only unanswered updates may have brought."""
-    form, end = whole.form, whole.form.returned[impossible]
-    made = np.flatnonzero((form.produces != NONE) & (form.invoked <= end))
-    made = made[made != impossible]
-    states, returned = form.produces[made], np.where(form.returned[made] <= end, form.returned[made], NEVER)
-    last = np.full(form.state_count, BEFORE_ALL - 1, np.int64)
-    np.maximum.at(last, states, returned)
-    last[form.initial_state] = max(BEFORE_ALL, last[form.initial_state])
-    # An update that began after all that bring a state had returned, and was over when the operation began, outlived it.
-    newest = int(form.invoked[made][returned < form.invoked[impossible]].max(initial=BEFORE_ALL))
-    left = np.flatnonzero(last >= newest)
-    left = left[np.argsort(-last[left], kind="stable")]
-    answered = {form.initial_state, *states[returned != NEVER].tolist()}
-    sure: list[State] = []
-    late: list[State] = []
-    for state in left[:PROBES].tolist():
+def _linearize_before(register: EncodedObject, impossible_index: int, meter: BudgetMeter) -> Int64Array | None:
+    """Searches for a linearization of the history before the impossible event."""
+    end = int(register.encoded.returned[impossible_index])
+    resolved = resolve_info_ops.resolve(register.prefix_at(end - 1))
+    assert not isinstance(resolved, Refuted)
+    outcome = compiled_depth.search(resolved, None, meter, _MAX_WITNESS_NODES, witness=True)
+    if not isinstance(outcome, OrderFound) or outcome.order is None:
+        return None
+    return resolved.rows[outcome.order]
+
+
+def _probe_states(register: EncodedObject, op_index: int, sweep: CompiledSweep, meter: BudgetMeter) -> PossibleStates:
+    """Returns the states that an operation could observe, given a sweep that is paused at its invocation."""
+    encoded = register.encoded
+    end = encoded.returned[op_index]
+    updates = np.flatnonzero((encoded.produces != NONE) & (encoded.invoked <= end))
+    updates = updates[updates != op_index]
+    states = encoded.produces[updates]
+    returned = np.where(encoded.returned[updates] <= end, encoded.returned[updates], NEVER)
+    last_producer_return = np.full(encoded.state_count, BEFORE_ALL - 1, np.int64)
+    np.maximum.at(last_producer_return, states, returned)
+    last_producer_return[encoded.initial_state] = max(BEFORE_ALL, last_producer_return[encoded.initial_state])
+
+    # A state is ruled out if some update ran entirely after all of the state's producers and before the operation.
+    horizon = int(encoded.invoked[updates][returned < encoded.invoked[op_index]].max(initial=BEFORE_ALL))
+    candidates = np.flatnonzero(last_producer_return >= horizon)
+    candidates = candidates[np.argsort(-last_producer_return[candidates], kind="stable")]
+
+    acknowledged = {encoded.initial_state, *states[returned != NEVER].tolist()}
+    definite: list[State] = []
+    indeterminate: list[State] = []
+    for state in candidates[:MAX_PROBES].tolist():
         meter.check_limits()
-        if can_observe_state(sweep, impossible, state):
-            (sure if state in answered else late).append(whole.state(state))
-    return of_blocks(sure, late)._replace(complete=len(left) <= PROBES)
+        if not can_observe_state(sweep, op_index, state):
+            continue
+        if state in acknowledged:
+            definite.append(register.decode_state(state))
+        else:
+            indeterminate.append(register.decode_state(state))
+    return combine_states(definite, indeterminate)._replace(is_complete=len(candidates) <= MAX_PROBES)
 
 
-def near(found: Found, key: object) -> FirstFailure:
-    """The break as what is near by shows it: all that ran after the place `since`, and older updates of the states that these speak of."""
-    whole, form, impossible = found.whole, found.whole.form, found.op
-    begin, end = impossible.invoked, impossible.returned or 0
-    returns = np.sort(form.returned[form.returned < begin])
-    since = int(returns[-_RETURNS]) if len(returns) > _RETURNS else BEFORE_ALL
-    begun = form.invoked <= end
-    late = np.flatnonzero(begun & (form.returned > since))
-    states = np.union1d(form.requires[late], form.produces[late])
-    older = np.flatnonzero(begun & (form.returned <= since) & np.isin(form.produces, states[states != NONE]))
-    older = older[np.argsort(-form.returned[older])]
-    newest: list[int] = []
-    for _ in range(_NEWEST):
-        _, first = np.unique(form.produces[older], return_index=True)
-        newest += older[first].tolist()
-        older = np.delete(older, first)
-    # Of the state that was met, and of those that unanswered updates bring, also what showed first that they were there.
-    spoken = np.append(form.produces[late[form.returned[late] > end]], form.requires[found.impossible])
-    met = np.flatnonzero((form.returned <= since) & np.isin(form.requires, spoken[spoken != NONE]))
-    met = met[np.argsort(form.returned[met], kind="stable")]
-    newest += met[np.unique(form.requires[met], return_index=True)[1]].tolist()
-    recorded = whole.make(np.union1d(late, np.array(newest, np.int64)).tolist())
-    return FirstFailure(key, recorded, impossible, prefix_at(whole.model, recorded, end), (), Valid(()), since)
+def extract_window(failure: EncodedFailure, key: Hashable) -> FirstFailure:
+    """Converts the failure to a `FirstFailure` that holds only the recent operations and the older ones they need."""
+    register = failure.register
+    encoded = register.encoded
+    impossible = failure.impossible
+    end = impossible.returned or 0
+    earlier_returns = np.sort(encoded.returned[encoded.returned < impossible.invoked])
+    start = BEFORE_ALL
+    if len(earlier_returns) > _WINDOW_RETURNS:
+        start = int(earlier_returns[-_WINDOW_RETURNS])
+    is_in_prefix = encoded.invoked <= end
+    is_old = encoded.returned <= start
+    recent = np.flatnonzero(is_in_prefix & ~is_old)
+
+    # Add the latest old producers of each state that a recent operation involves.
+    states = np.union1d(encoded.requires[recent], encoded.produces[recent])
+    producers = np.flatnonzero(is_in_prefix & is_old & np.isin(encoded.produces, states[states != NONE]))
+    producers = producers[np.argsort(-encoded.returned[producers])]
+    old_ops: list[int] = []
+    for _ in range(_OLD_PRODUCERS_PER_STATE):
+        _, latest = np.unique(encoded.produces[producers], return_index=True)
+        old_ops += producers[latest].tolist()
+        producers = np.delete(producers, latest)
+
+    # For the observed state and the states of indeterminate updates, add the first old operation that observed them.
+    # It proves that the state had become current by then, so such an update cannot take effect later.
+    indeterminate = recent[encoded.returned[recent] > end]
+    states = np.append(encoded.produces[indeterminate], encoded.requires[failure.impossible_index])
+    observers = np.flatnonzero(is_old & np.isin(encoded.requires, states[states != NONE]))
+    observers = observers[np.argsort(encoded.returned[observers], kind="stable")]
+    _, earliest = np.unique(encoded.requires[observers], return_index=True)
+    old_ops += observers[earliest].tolist()
+
+    window = register.get_operations(np.union1d(recent, np.array(old_ops, np.int64)).tolist())
+    prefix = prefix_at(register.model, window, end)
+    return FirstFailure(key, window, impossible, prefix, evidence=(), outcome_before=Valid(()), window_start=start)
 
 
-def possible(found: Found, first: FirstFailure, meter: BudgetMeter) -> Possible:
-    """The states that the impossible operation could have met."""
-    if found.possible is not None:
-        return found.possible
-    model = found.whole.model
-    effects = [model.effect(op) for op in first.prefix]
-    brought = {model.init, *(effect.produces for effect in effects if effect is not None)}
-    # An older cas counts as the write of its new value where what it replaced is not near by.
-    prefix = [
-        msgspec.structs.replace(op, f="write", value=op.value[1])
-        if op.f == "cas"
-        and op.type == OK
-        and effect
-        and (op.returned or 0) <= first.since
-        and effect.requires not in brought
-        else op
-        for op, effect in zip(first.prefix, effects, strict=True)
-    ]
-    return possible_states(model, first._replace(prefix=prefix), meter)
+def possible_states_in_window(failure: EncodedFailure, window: FirstFailure, meter: BudgetMeter) -> PossibleStates:
+    """Returns the states that the impossible operation could have observed."""
+    if failure.possible is not None:
+        return failure.possible
+    model = failure.register.model
+    effects = [model.effect(op) for op in window.prefix]
+    produced = {model.init, *(effect.produces for effect in effects if effect is not None)}
+    prefix = []
+    for op, effect in zip(window.prefix, effects, strict=True):
+        is_old_cas = op.f == "cas" and op.type == OK and (op.returned or 0) <= window.window_start
+        if is_old_cas and effect and effect.requires not in produced:
+            # The producer of the value that this cas replaced is outside of the window, so treat it as a write.
+            prefix.append(msgspec.structs.replace(op, f="write", value=op.value[1]))
+        else:
+            prefix.append(op)
+    return find_possible_states(model, window._replace(prefix=prefix), meter)
 
 
-def sources(found: Found, everything: Sequence[Op]) -> list[Op]:
-    """All that can tell where the state came from that was met: what brings it at any time, and what failed and would have."""
-    form = found.whole.form
-    wanted = form.requires[found.impossible]
-    if wanted == NONE:
+def find_unavailable_sources(failure: EncodedFailure, all_ops: Sequence[Op]) -> list[Op]:
+    """Returns the later and the failed operations that write the observed value, if the prefix does not produce it."""
+    register = failure.register
+    encoded = register.encoded
+    observed = encoded.requires[failure.impossible_index]
+    if observed == NONE:
         return []
-    numbers = np.flatnonzero(form.produces == wanted)
-    if wanted == form.initial_state or (form.invoked[numbers] <= (found.op.returned or 0)).any():
-        return []  # it was there
-    state, failed = found.whole.state(int(wanted)), everything
-    if isinstance(everything, SelectedOperations):
-        failed = everything.operations_at(np.flatnonzero(everything.columns.type == FAIL_CODE))
-    known = [op for op in failed if op.type == FAIL and op.invoked != found.op.invoked and state in written(op)]
-    return sorted([*known, *found.whole.make(numbers.tolist())], key=lambda op: op.invoked)
+    impossible = failure.impossible
+    producers = np.flatnonzero(encoded.produces == observed)
+    if observed == encoded.initial_state or (encoded.invoked[producers] <= (impossible.returned or 0)).any():
+        return []
+    state = register.decode_state(int(observed))
+    candidates = all_ops
+    if isinstance(all_ops, SelectedOperations):
+        candidates = all_ops.operations_at(np.flatnonzero(all_ops.columns.type == FAIL_CODE))
+    failed = [
+        op for op in candidates if op.type == FAIL and op.invoked != impossible.invoked and would_produce(op, state)
+    ]
+    return sorted([*failed, *register.get_operations(producers.tolist())], key=lambda op: op.invoked)

@@ -1,10 +1,19 @@
-"""Minimal cores: few operations that are impossible by themselves, found by steps that keep every valid history valid.
+"""Finds a minimal core: a small set of operations that is not linearizable by itself.
 
-The steps: a read is dropped; an answered update is taken as unanswered; an unanswered one that nobody can see is dropped;
-a cas is taken as the write of its new value; everything that ended before some moment is replaced by an unknown state at that
-moment. Updates are never simply deleted: without its source a read is impossible for a trivial reason, and the core would
-accuse the wrong operation. A core is 1-minimal: with any one more of the first three steps it would be possible, or undecided.
-Each core is checked again by a search that shares no code with the algorithms (`exhaustive.py`).
+A history is shrunk only by steps that keep every valid history valid. So if the result is invalid, it proves that the
+original is invalid. The steps are:
+
+1. Drop a read.
+2. Treat a completed update as indeterminate.
+3. Drop an indeterminate update whose effect no operation can observe.
+4. Treat a cas as a write of its new value.
+5. Replace everything that ended before some position with an unknown state at that position.
+
+An update is never simply deleted. A read without its source is impossible for a trivial reason, and the core would
+blame the wrong operation.
+
+A core is 1-minimal: one more application of the steps 1 to 3 would make it valid or undecided. Each core is
+cross-checked by the search in `exhaustive.py`, which shares no code with the checker's algorithms.
 """
 
 from __future__ import annotations
@@ -24,214 +33,248 @@ from ..models.registers import Register
 from . import lists
 from .exhaustive import has_order
 from .first_failure import FirstFailure, as_indeterminate
-from .value_lifetimes import brings, story
+from .value_lifetimes import new_state, trace_values
 
-_TRIAL_STEPS = 2_000
-"""How long one trial may search: what is not decided by then stays in the core."""
-_WINDOW = 8
-"""How many returns before the impossible one the first window has; each further one has twice as many."""
-_WHOLE = 48
-"""So few operations are looked at from the beginning, without a window."""
-_ALL = 500
-"""So many operations of an object without a core the independent search looks at: each of its nodes costs a look at all of them."""
-_ELSEWHERE = object()
-"""A state that no operation requires: all of these are as one."""
+_STEPS_PER_TRIAL = 2_000
+"""The budget for checking one candidate. If that leaves it undecided, the operations in question stay in the core."""
+_FIRST_WINDOW_RETURNS = 8
+"""The first window reaches back this many returns. Each further window is twice as large."""
+_MAX_OPS_WITHOUT_WINDOW = 48
+"""A prefix of up to this many operations is minimized as a whole, starting from the initial state."""
+_MAX_BRUTE_FORCE_OPS = 500
+"""The limit for cross-checking a whole object. Each node of the brute-force search scans all operations."""
+_OTHER_STATE = object()
+"""Represents all states that no operation requires, since the operations cannot distinguish between them."""
 
-Trial = Callable[[Sequence[Op]], bool]
+_IsInvalid = Callable[[Sequence[Op]], bool]
+"""Checks whether a candidate for the core is provably not linearizable."""
 
 
 class MinimalCore(NamedTuple):
-    """Operations that are impossible together, as they are taken.
-
-    `anywhere`: whatever the state was before them; else they begin as the model does.
-    """
+    """Operations, in their weakened form, that are not linearizable together."""
 
     operations: list[Op]
-    anywhere: bool = False
+    from_any_state: bool = False
+    """Whether that holds for every starting state. Otherwise, it holds for the model's initial state."""
 
 
-def starting(model: Model, state: State) -> Model:
-    """The model with another initial state."""
+def with_initial_state(model: Model, state: State) -> Model:
+    """Returns a copy of the model that starts in `state`."""
     other = copy.copy(model)
     other.init = state
     return other
 
 
-def required(model: Model, operations: Sequence[Op]) -> list[State]:
-    """The states that the operations ask for, and one more that none of them does."""
-    effects = [effect for op in operations if (effect := model.effect(op)) is not None]
-    return [*dict.fromkeys(effect.requires for effect in effects if effect.requires is not NOTHING), _ELSEWHERE]
+def distinct_start_states(model: Model, operations: Sequence[Op]) -> list[State]:
+    """Returns the states that the operations require, plus one state that represents all others."""
+    effects = (model.effect(op) for op in operations)
+    required = (effect.requires for effect in effects if effect is not None and effect.requires is not NOTHING)
+    return [*dict.fromkeys(required), _OTHER_STATE]
 
 
-def argued(
-    model: Model, first: FirstFailure, operations: Sequence[Op], meter: BudgetMeter, *, anywhere: bool = False
+def core_from_candidates(
+    model: Model, failure: FirstFailure, candidates: Sequence[Op], meter: BudgetMeter, *, from_any_state: bool = False
 ) -> MinimalCore | None:
-    """A core from operations that an argument names; None if they are not impossible by themselves.
+    """Minimizes the operations that a diagnosis or evidence names. Returns None unless they are invalid by themselves.
 
-    Of operations that are not in the prefix, failed ones only show where a value did not come from; others began too late.
+    Some candidates may not be in the prefix. Failed ones stay in the core only to show where a value cannot have come
+    from. The others were invoked after the impossible event, and count as indeterminate.
     """
-    named = {op.invoked for op in operations}
-    prefix = [op for op in first.prefix if op.invoked in named]
-    known = {op.invoked for op in prefix}
-    outside = [op for op in operations if op.invoked not in known]
-    late = [as_indeterminate(op) for op in outside if op.type != FAIL]
+    candidate_positions = {op.invoked for op in candidates}
+    inside = [op for op in failure.prefix if op.invoked in candidate_positions]
+    inside_positions = {op.invoked for op in inside}
+    outside = [op for op in candidates if op.invoked not in inside_positions]
+    later = [as_indeterminate(op) for op in outside if op.type != FAIL]
     failed = [op for op in outside if op.type == FAIL]
     if isinstance(model, AppendList):
-        taken = lists.projected(model, prefix, first.prefix)
+        self_contained = lists.project_core(model, inside, failure.prefix)
     else:
-        taken = _trusting(model, first, prefix)
-    trial = _from_anywhere(model, meter) if anywhere else _from_the_start(model, meter)
-    if not taken or not trial(taken + late):
+        self_contained = _drop_outside_requirements(model, failure, inside)
+
+    is_invalid = _make_invalidity_check(model, meter, from_any_state=from_any_state)
+    if not self_contained or not is_invalid(self_contained + later):
         return None
-    kept = _minimal(model, taken + late, first.impossible, trial, meter)
-    return _checked(model, MinimalCore(sorted(kept + failed, key=lambda op: op.invoked), anywhere=anywhere))
+    minimal = _shrink(model, self_contained + later, failure.impossible, is_invalid, meter)
+    return _cross_check(model, MinimalCore(sorted(minimal + failed, key=lambda op: op.invoked), from_any_state))
 
 
-def with_sources(model: Model, first: FirstFailure, evidence: Sequence[Op]) -> list[Op]:
-    """The evidence and all that brought what it asks for, and so on: why a way leaves these out is in its own theorem."""
-    told = story(model, first.prefix)
-    named = {op.invoked for op in evidence}
-    left = [op for op in first.prefix if op.invoked in named]
-    while left:
-        asked = told.effects[left.pop().invoked].requires
-        for op in told.of(asked).producers:
-            if op.invoked not in named:
-                named.add(op.invoked)
-                left.append(op)
-    return [op for op in first.prefix if op.invoked in named]
+def add_sources(model: Model, failure: FirstFailure, evidence: Sequence[Op]) -> list[Op]:
+    """Returns the evidence together with, transitively, the producers of all values that it requires.
 
-
-def searched(model: Model, first: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
-    """A core found by leaving out what is not needed, in ever smaller pieces; None if not even the whole was refuted in time."""
-    assignment = all(model.effect(op) is not None for op in first.prefix[-2 * _WHOLE :])
-    if assignment and len(first.prefix) > _WHOLE:
-        found = _windowed(model, first, meter)
-        if found is not None:
-            return _checked(model, found)
-    trial = _from_the_start(model, meter)
-    if first.since >= 0 or not trial(first.prefix):
-        return None
-    return _checked(model, MinimalCore(_minimal(model, first.prefix, first.impossible, trial, meter)))
-
-
-def _checked(model: Model, core: MinimalCore) -> MinimalCore | None:
-    """The core, if the independent search agrees or is not done in time; a core that has an order is none."""
-    states = required(model, core.operations) if core.anywhere else [model.init]
-    return None if any(_fits(model, core.operations, state) for state in states) else core
-
-
-def contradicts(model: Model, operations: Sequence[Op]) -> bool:
-    """Whether the independent search finds an order for a whole object: then no way that refuted it is right."""
-    return len(operations) <= _ALL and _fits(model, operations, model.init) is True
-
-
-def _fits(model: Model, operations: Sequence[Op], init: State) -> bool | None:
-    """What the independent search says; None, too, where the budget ends before it does."""
-    try:
-        return has_order(model, operations, init)
-    except OutOfBudgetError:
-        return None
-
-
-def _from_the_start(model: Model, meter: BudgetMeter) -> Trial:
-    return lambda operations: algorithms.can_refute(model, operations, _trial_meter(meter))
-
-
-def _from_anywhere(model: Model, meter: BudgetMeter) -> Trial:
-    def trial(operations: Sequence[Op]) -> bool:
-        states = required(model, operations)
-        return all(algorithms.can_refute(starting(model, state), operations, _trial_meter(meter)) for state in states)
-
-    return trial
-
-
-def _trial_meter(meter: BudgetMeter) -> BudgetMeter:
-    return BudgetMeter(Budget(steps=_TRIAL_STEPS, seconds=None, bytes=meter.budget.bytes))
-
-
-def _windowed(model: Model, first: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
-    """A core from the last operations before the break, whatever the state was before them (assignment form).
-
-    In any linearization let s be the state at the moment `since`. From s there is an order of what was invoked later, of
-    updates that were open then or never answered, each of which may have happened already. So if there is none from any s
-    the whole has none. A read that was open then may have read already: it is left out.
+    An algorithm's evidence can omit these producers because the algorithm's proof of correctness accounts for them. A
+    core has to be self-contained.
     """
-    trial = _from_anywhere(model, meter)
-    returns = sorted(op.returned for op in first.prefix if op.returned is not None and op.returned > first.since)
-    width = _WINDOW
+    lifetimes = trace_values(model, failure.prefix)
+    included = {op.invoked for op in evidence}
+    stack = [op for op in failure.prefix if op.invoked in included]
+    while stack:
+        required = lifetimes.effects[stack.pop().invoked].requires
+        for op in lifetimes.lifetime_of(required).producers:
+            if op.invoked not in included:
+                included.add(op.invoked)
+                stack.append(op)
+    return [op for op in failure.prefix if op.invoked in included]
+
+
+def search_for_core(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
+    """Shrinks the prefix to a core. Returns None if not even the whole prefix can be refuted within the budget."""
+    recent = failure.prefix[-2 * _MAX_OPS_WITHOUT_WINDOW :]
+    if all(model.effect(op) is not None for op in recent) and len(failure.prefix) > _MAX_OPS_WITHOUT_WINDOW:
+        core = _search_windows(model, failure, meter)
+        if core is not None:
+            return _cross_check(model, core)
+    if failure.window_start >= 0:
+        return None  # The prefix is incomplete, so it cannot be checked from the initial state.
+    is_invalid = _make_invalidity_check(model, meter, from_any_state=False)
+    if not is_invalid(failure.prefix):
+        return None
+    return _cross_check(model, MinimalCore(_shrink(model, failure.prefix, failure.impossible, is_invalid, meter)))
+
+
+def _cross_check(model: Model, core: MinimalCore) -> MinimalCore | None:
+    """Returns the core, or None if the brute-force search finds a linearization of it within the budget."""
+    start_states = [model.init]
+    if core.from_any_state:
+        start_states = distinct_start_states(model, core.operations)
+    if any(_has_order_within_budget(model, core.operations, state) for state in start_states):
+        return None
+    return core
+
+
+def brute_force_finds_order(model: Model, operations: Sequence[Op]) -> bool:
+    """Cross-checks an "invalid" verdict. True means that the algorithm which gave that verdict has a bug."""
+    return len(operations) <= _MAX_BRUTE_FORCE_OPS and _has_order_within_budget(model, operations, model.init)
+
+
+def _has_order_within_budget(model: Model, operations: Sequence[Op], init: State) -> bool:
+    try:
+        return has_order(model, operations, init) is True
+    except OutOfBudgetError:
+        return False
+
+
+def _make_invalidity_check(model: Model, meter: BudgetMeter, *, from_any_state: bool) -> _IsInvalid:
+    def is_invalid_for(start_model: Model, operations: Sequence[Op]) -> bool:
+        trial_meter = BudgetMeter(Budget(steps=_STEPS_PER_TRIAL, seconds=None, bytes=meter.budget.bytes))
+        return algorithms.can_refute(start_model, operations, trial_meter)
+
+    def is_invalid(operations: Sequence[Op]) -> bool:
+        if not from_any_state:
+            return is_invalid_for(model, operations)
+        states = distinct_start_states(model, operations)
+        return all(is_invalid_for(with_initial_state(model, state), operations) for state in states)
+
+    return is_invalid
+
+
+def _search_windows(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
+    """Looks for a core among the last operations before the failure, assuming nothing about the state before them.
+
+    This needs operations in assignment form. It is sound for the following reason. Take any linearization, and let s be
+    its state at the start of the window. Its remainder is a linearization, starting from s, of the operations that
+    were invoked later and some of the updates that were in flight or indeterminate at that point. So if the window has
+    no linearization from any state, the whole history has none.
+    """
+    is_invalid = _make_invalidity_check(model, meter, from_any_state=True)
+    all_returns = (op.returned for op in failure.prefix if op.returned is not None)
+    returns = sorted(end for end in all_returns if end > failure.window_start)
+    width = _FIRST_WINDOW_RETURNS
     while width < len(returns) and not meter.is_exhausted():
-        since = returns[-width]
-        window = _visible(model, _since(model, first.prefix, since))
-        if all(model.effect(op) is not None for op in window) and trial(window):
-            return MinimalCore(_minimal(model, window, first.impossible, trial, meter), anywhere=True)
+        window = _drop_unobservable(model, _window_after(model, failure.prefix, returns[-width]))
+        if all(model.effect(op) is not None for op in window) and is_invalid(window):
+            return MinimalCore(_shrink(model, window, failure.impossible, is_invalid, meter), from_any_state=True)
         width *= 2
     return None
 
 
-def _since(model: Model, prefix: Sequence[Op], since: int) -> list[Op]:
-    """What may still happen after a moment."""
-    kept = []
-    for op in prefix:
-        if op.invoked > since or op.returned is None:
-            kept.append(op)
-        elif op.returned > since and not model.readonly(op):
-            kept.append(as_indeterminate(op))
-    return kept
+def _window_after(model: Model, prefix: Sequence[Op], start: int) -> list[Op]:
+    """Returns the operations that may take effect after the position `start`.
 
-
-def _minimal(model: Model, operations: Sequence[Op], impossible: Op, trial: Trial, meter: BudgetMeter) -> list[Op]:
-    """Weakens pieces while the rest stays impossible, half as large pieces each time, then one by one until nothing gives."""
-    kept = _visible(model, operations)
-    size = max(1, len(kept) // 2)
-    while not meter.is_exhausted():
-        begin, before = 0, kept
-        while begin < len(kept) and not meter.is_exhausted():
-            weaker = _visible(model, _weakened(model, kept, begin, begin + size, impossible))
-            if weaker != kept and trial(weaker):
-                begin = max(0, begin - (len(kept) - len(weaker)) + size)
-                kept = weaker
-            else:
-                begin += size
-        if size == 1 and kept == before:
-            break
-        size = max(1, size // 2)
-    return kept
-
-
-def _weakened(model: Model, operations: Sequence[Op], begin: int, end: int, impossible: Op) -> list[Op]:
-    """Without the reads from `begin` to `end`, and with the updates there unanswered."""
-    kept = []
-    for place, op in enumerate(operations):
-        if not begin <= place < end or op.invoked == impossible.invoked:
-            kept.append(op)
-        elif op.type != FAIL and not model.readonly(op) and not model.readonly(as_indeterminate(op)):
-            kept.append(op if op.returned is None else as_indeterminate(op))
-    return kept
-
-
-def _visible(model: Model, operations: Sequence[Op]) -> list[Op]:
-    """Without unanswered operations that nobody can see, in assignment form (reduction 5; `search/settling.py` has the proof)."""
-    told = story(model, operations)
-    if not told.assignment:
-        return list(operations)
-    wanted = told.wanted()
-    return [op for op in operations if op.returned is not None or brings(told.effects[op.invoked]) in wanted]
-
-
-def _trusting(model: Model, first: FirstFailure, operations: Sequence[Op]) -> list[Op]:
-    """The operations without what they require, where that was there but none of them brings it.
-
-    A cas counts as the write of its new value then: the write is legal wherever the cas was, and leaves the same state. A
-    read is left out.
+    An operation that is in flight at `start` may also have taken effect already. Such an update therefore becomes
+    indeterminate, and such a read is dropped.
     """
-    told, all_told = story(model, operations), story(model, first.prefix)
-    taken = []
+    window = []
+    for op in prefix:
+        if op.invoked > start or op.returned is None:
+            window.append(op)
+        elif op.returned > start and not model.readonly(op):
+            window.append(as_indeterminate(op))
+    return window
+
+
+def _shrink(
+    model: Model, operations: Sequence[Op], impossible: Op, is_invalid: _IsInvalid, meter: BudgetMeter
+) -> list[Op]:
+    """Weakens chunks of the operations as long as the result stays invalid, as in delta debugging.
+
+    The chunk size is halved after each pass. Passes over single operations repeat until nothing changes.
+    """
+    core = _drop_unobservable(model, operations)
+    chunk_size = max(1, len(core) // 2)
+    while not meter.is_exhausted():
+        core_before_pass = core
+        start = 0
+        while start < len(core) and not meter.is_exhausted():
+            candidate = _drop_unobservable(model, _weaken_chunk(model, core, start, start + chunk_size, impossible))
+            if candidate != core and is_invalid(candidate):
+                removed_count = len(core) - len(candidate)
+                start = max(0, start - removed_count + chunk_size)
+                core = candidate
+            else:
+                start += chunk_size
+        if chunk_size == 1 and core == core_before_pass:
+            break
+        chunk_size = max(1, chunk_size // 2)
+    return core
+
+
+def _weaken_chunk(model: Model, operations: Sequence[Op], start: int, stop: int, impossible: Op) -> list[Op]:
+    """Drops the reads in `operations[start:stop]` and makes the updates there indeterminate, except `impossible`."""
+    weakened = []
+    for index, op in enumerate(operations):
+        if not start <= index < stop or op.invoked == impossible.invoked:
+            weakened.append(op)
+        elif op.type == FAIL or model.readonly(op) or model.readonly(as_indeterminate(op)):
+            continue
+        elif op.returned is None:
+            weakened.append(op)
+        else:
+            weakened.append(as_indeterminate(op))
+    return weakened
+
+
+def _drop_unobservable(model: Model, operations: Sequence[Op]) -> list[Op]:
+    """Drops the indeterminate operations whose effect no operation can observe, if all are in assignment form.
+
+    This is reduction 5, which is proved in `search/resolve_info_ops.py`.
+    """
+    lifetimes = trace_values(model, operations)
+    if not lifetimes.is_assignment_form:
+        return list(operations)
+    required = lifetimes.required_states()
+    return [op for op in operations if op.returned is not None or new_state(lifetimes.effects[op.invoked]) in required]
+
+
+def _drop_outside_requirements(model: Model, failure: FirstFailure, operations: Sequence[Op]) -> list[Op]:
+    """Weakens each operation that requires a value which the prefix produces, but none of `operations` does.
+
+    Such a cas becomes a write of its new value, because the write is legal wherever the cas is and leaves the same
+    state. Such a read is dropped.
+    """
+    core_lifetimes = trace_values(model, operations)
+    prefix_lifetimes = trace_values(model, failure.prefix)
+
+    def has_only_outside_source(state: State) -> bool:
+        if state in (NOTHING, model.init) or core_lifetimes.lifetime_of(state).producers:
+            return False
+        return bool(prefix_lifetimes.lifetime_of(state).producers)
+
+    weakened = []
     for op in operations:
-        effect = told.effects.get(op.invoked)
-        asked = NOTHING if effect is None or op.returned is None else effect.requires
-        certain = asked in (NOTHING, model.init) or op.invoked == first.impossible.invoked
-        if certain or told.of(asked).producers or not all_told.of(asked).producers:
-            taken.append(op)
-        elif isinstance(model, Register) and effect is not None and brings(effect) is not NOTHING:
-            taken.append(msgspec.structs.replace(op, f="write", value=op.value[1], type=OK))
-    return taken
+        effect = core_lifetimes.effects.get(op.invoked)
+        is_exempt = op.returned is None or op.invoked == failure.impossible.invoked
+        if effect is None or is_exempt or not has_only_outside_source(effect.requires):
+            weakened.append(op)
+        elif isinstance(model, Register) and new_state(effect) is not NOTHING:
+            weakened.append(msgspec.structs.replace(op, f="write", value=op.value[1], type=OK))
+    return weakened

@@ -1,4 +1,4 @@
-"""The model as explanations ask it: it remembers what it said of each operation, and stops when the budget is used up."""
+"""Wraps a model for use in explanations: caches its properties of each operation, and enforces the time limit."""
 
 from __future__ import annotations
 
@@ -12,38 +12,41 @@ from ..models.base import Model, State
 from ..models.user_model_guard import with_declared_fields
 
 
-def remembering(model: Model, meter: BudgetMeter) -> Model:
-    """The same model, asked once for each operation about its effect and whether it is read-only.
+def make_caching_model(model: Model, meter: BudgetMeter) -> Model:
+    """Returns a copy of the model that computes `effect`, `readonly`, `blind` and `observes` once per operation.
 
-    Its `step` raises `OutOfBudgetError` when the seconds are used up: a user's may be slow, and most of what explains a
-    violation counts no steps.
-    A model that can't be copied or does not let its methods be replaced is returned as it is.
+    The copy's `step` raises `OutOfBudgetError` when the time is up. This is needed because a user-defined `step` may be
+    slow, and most of the code that explains a violation does not count steps.
+
+    If the model cannot be copied or its methods cannot be replaced, it is returned unchanged.
     """
     try:
-        other = copy.copy(model)
+        wrapper = copy.copy(model)
+        # `object.__setattr__` also works if the model is a frozen dataclass.
         for name in ("effect", "readonly", "blind", "observes"):
-            object.__setattr__(other, name, _once(getattr(model, name)))  # a frozen dataclass may be a model
-        object.__setattr__(other, "step", _watched(model, meter))
-    except Exception:  # noqa: BLE001 - a model of the user's may refuse in its own way, and does well without
+            object.__setattr__(wrapper, name, _cache_per_operation(getattr(model, name)))
+        object.__setattr__(wrapper, "step", _make_time_limited_step(model, meter))
+    except Exception:  # noqa: BLE001 - a user-defined model may raise anything here, and the wrapper is optional
         return model
-    return other
+    return wrapper
 
 
-def _watched(model: Model, meter: BudgetMeter) -> Callable[[State, Op], State | None]:
-    def watched(state: State, op: Op) -> State | None:
+def _make_time_limited_step(model: Model, meter: BudgetMeter) -> Callable[[State, Op], State | None]:
+    def time_limited_step(state: State, op: Op) -> State | None:
         meter.check_deadline()
         return model.step(state, with_declared_fields(model, op))
 
-    return watched
+    return time_limited_step
 
 
-def _once(function: Callable[[Op], Any]) -> Callable[[Op], Any]:
-    known: dict[int, tuple[Op, Any]] = {}
+def _cache_per_operation(function: Callable[[Op], Any]) -> Callable[[Op], Any]:
+    # The cache holds a reference to each operation, so that no other object can reuse its id.
+    cache: dict[int, tuple[Op, Any]] = {}
 
-    def remembered(op: Op) -> Any:
-        found = known.get(id(op))
-        if found is None:
-            found = known[id(op)] = (op, function(op))  # the operation is kept, so that its id stays its own
-        return found[1]
+    def cached_function(op: Op) -> Any:
+        entry = cache.get(id(op))
+        if entry is None:
+            entry = cache[id(op)] = (op, function(op))
+        return entry[1]
 
-    return remembered
+    return cached_function

@@ -1,8 +1,8 @@
-"""Why a register can't have answered so: the other operations that rule it out, and the sentence that says it.
+"""Explains an impossible response of a register, and names the operations that rule it out.
 
-Rests on values that one operation alone produced: such a value is there for one unbroken while, so two values that each
-must have been there before the other are a contradiction (the argument of `fast/zones.py`, value by value). Where values
-repeat there is no finding, and `cores.py` searches.
+Most arguments rely on values with a single producer. Such a value is current during one unbroken period, so it is a
+contradiction if each of two values must have been current before the other. This is the argument of `fast/zones.py`,
+applied to single values. If no argument applies, for example because values repeat, `minimize.py` searches for a core.
 """
 
 from __future__ import annotations
@@ -14,167 +14,197 @@ from typing import NamedTuple
 from ..history import FAIL, Op, freeze
 from ..models.base import NOTHING, Model, State
 from . import phrases, rules
-from .value_lifetimes import Story, While, story
+from .diagnosis import Diagnosis, distinct_operations
+from .value_lifetimes import BEFORE_ALL, NEVER, ValueLifetime, ValueLifetimes, trace_values
 
-_FROM_THE_START = -1
-_NEVER = 1 << 62
 _READS = {"read", "get"}
 
 
-class Diagnosis(NamedTuple):
-    """A sentence's second half, and the operations that it rests on (none: they have yet to be searched for).
+def diagnose(impossible: Op, lifetimes: ValueLifetimes, all_ops: Sequence[Op]) -> Diagnosis | None:
+    """Explains why the operation is impossible, or returns None if that takes a search.
 
-    `anywhere`: they are impossible whatever the state was before them. `rule`: what was broken, one of `rules.py`.
+    `lifetimes` describes the prefix that ends with the return of `impossible`. `all_ops` holds all operations on the
+    object, including later and failed ones.
     """
-
-    because: str
-    core: list[Op]
-    anywhere: bool = False
-    rule: str = rules.NO_ORDER
-
-
-def find(impossible: Op, told: Story, everything: Sequence[Op]) -> Diagnosis | None:
-    """Why `impossible`, the last event of what is `told`, fits no order; None if it takes more than values produced once.
-
-    `everything` are all operations of the object, those of later and failed ones included.
-    """
-    model = told.model
+    model = lifetimes.model
     effect = model.effect(impossible)
     if effect is None and impossible.type == FAIL:
-        return Diagnosis(
-            "a cas that meets the value it expects is not refused", [impossible], rule=rules.REFUSED_WRONGLY
-        )
+        reason = "a cas that meets the value it expects is not refused"
+        return Diagnosis(reason, [impossible], rule=rules.REFUSED_WRONGLY)
     if effect is None or effect.requires is NOTHING:
         return None
-    wanted = effect.requires
-    mine = told.of(wanted)
-    if not mine.producers and wanted != model.init:
-        return _never(model, impossible, wanted, everything)
-    if len(mine.producers) + (wanted == model.init) > 1:
-        return _outlived(told, impossible, mine.producers)
-    others = [op for op in mine.witnesses if op is not impossible and told.takes(op)]
-    if others and told.takes(impossible):
-        took = f"{phrases.describe_with_end(others[0])} replaced {model.describe(wanted)} as well, and nothing brought it back"
-        return Diagnosis(took, distinct([mine.producer, others[0], impossible]), rule=rules.REPLACED_TWICE)
-    return _overwritten(told, impossible, wanted) or _outlived(told, impossible, mine.producers)
+
+    observed = effect.requires
+    lifetime = lifetimes.lifetime_of(observed)
+    if not lifetime.producers and observed != model.init:
+        return _diagnose_unwritten_value(model, impossible, observed, all_ops)
+    source_count = len(lifetime.producers) + (observed == model.init)
+    if source_count > 1:
+        return _diagnose_superseded_producers(lifetimes, impossible, lifetime.producers)
+
+    rivals = [op for op in lifetime.observers if op is not impossible and lifetimes.is_replacement(op)]
+    if rivals and lifetimes.is_replacement(impossible):
+        reason = (
+            f"{phrases.describe_with_end(rivals[0])} replaced {model.describe(observed)} as well, "
+            "and nothing brought it back"
+        )
+        core = distinct_operations([lifetime.first_producer, rivals[0], impossible])
+        return Diagnosis(reason, core, rule=rules.REPLACED_TWICE)
+
+    overwritten = _diagnose_overwritten_value(lifetimes, impossible, observed)
+    return overwritten or _diagnose_superseded_producers(lifetimes, impossible, lifetime.producers)
 
 
-def _outlived(told: Story, impossible: Op, producers: Sequence[Op]) -> Diagnosis | None:
-    """A value that several operations brought, all of which were over before an update that was over before this began."""
+def _diagnose_superseded_producers(
+    lifetimes: ValueLifetimes, impossible: Op, producers: Sequence[Op]
+) -> Diagnosis | None:
+    """Looks for an update that ran entirely after all producers of the observed value and before `impossible`."""
     if not producers:
         return None
-    last = max(op.returned or _NEVER for op in producers)
-    mine = {op.invoked for op in producers}
-    for known in told.values.values():
-        for op in known.producers:
-            if (
-                op.invoked not in mine
-                and op.returned is not None
-                and last < op.invoked
-                and op.returned < impossible.invoked
-            ):
-                text = told.model.describe(told.effects[impossible.invoked].requires)
-                newest = max(producers, key=lambda each: each.returned or 0)
-                because = (
-                    f"nothing brought {text} after {phrases.describe_with_end(newest)}, and {phrases.describe_with_end(op)} replaced it before "
-                    f"{'the read' if impossible.f in _READS else 'it'} began"
-                )
-                rule = rules.STALE if impossible.f in _READS else rules.REPLACED_TWICE
-                return Diagnosis(because, distinct([newest, op, impossible]), anywhere=True, rule=rule)
+    last_return = max(op.returned or NEVER for op in producers)
+    producer_positions = {op.invoked for op in producers}
+    for update in chain.from_iterable(lifetime.producers for lifetime in lifetimes.by_state.values()):
+        if update.invoked in producer_positions or update.returned is None:
+            continue
+        if last_return < update.invoked and update.returned < impossible.invoked:
+            observed = lifetimes.model.describe(lifetimes.effects[impossible.invoked].requires)
+            last_producer = max(producers, key=lambda op: op.returned or 0)
+            if impossible.f in _READS:
+                subject = "the read"
+                rule = rules.STALE
+            else:
+                subject = "it"
+                rule = rules.REPLACED_TWICE
+            reason = (
+                f"nothing brought {observed} after {phrases.describe_with_end(last_producer)}, "
+                f"and {phrases.describe_with_end(update)} replaced it before {subject} began"
+            )
+            core = distinct_operations([last_producer, update, impossible])
+            return Diagnosis(reason, core, from_any_state=True, rule=rule)
     return None
 
 
-def _never(model: Model, impossible: Op, wanted: State, everything: Sequence[Op]) -> Diagnosis:
-    """The value came from nowhere, from a failed operation, or from the future."""
-    text = model.describe(wanted)
+def _diagnose_unwritten_value(model: Model, impossible: Op, observed: State, all_ops: Sequence[Op]) -> Diagnosis:
+    """Explains a value without a producer in the prefix: it comes from a failed update, a later one, or nowhere."""
+    value = model.describe(observed)
     end = impossible.returned or 0
-    earlier = (op for op in everything if op.type == FAIL and op.invoked < end and op is not impossible)
-    failed = [op for op in earlier if wanted in written(op)]
-    later = story(model, (op for op in everything if op.type != FAIL)).of(wanted).producers
-    if failed:
-        because = f"{text} could only come from {phrases.describe_with_end(failed[0])}, which was answered as failed"
-        return Diagnosis(because, [failed[0], impossible], rule=rules.REFUSED)
-    if later:
-        because = f"{text} was written only later, by {phrases.describe_with_start(later[0])}"
-        return Diagnosis(because, [impossible, later[0]], rule=rules.EARLY)
-    return Diagnosis(f"no operation ever wrote {text}", [impossible], rule=rules.INVENTED)
+    failed = (op for op in all_ops if op.type == FAIL and op.invoked < end and op is not impossible)
+    failed_producers = [op for op in failed if would_produce(op, observed)]
+    later_producers = trace_values(model, (op for op in all_ops if op.type != FAIL)).lifetime_of(observed).producers
+    if failed_producers:
+        producer = failed_producers[0]
+        reason = f"{value} could only come from {phrases.describe_with_end(producer)}, which was answered as failed"
+        return Diagnosis(reason, [producer, impossible], rule=rules.REFUSED)
+    if later_producers:
+        producer = later_producers[0]
+        reason = f"{value} was written only later, by {phrases.describe_with_start(producer)}"
+        return Diagnosis(reason, [impossible, producer], rule=rules.EARLY)
+    return Diagnosis(f"no operation ever wrote {value}", [impossible], rule=rules.INVENTED)
 
 
-def written(op: Op) -> list[State]:
-    """The state that a failed write or cas would have left."""
-    if op.f in {"write", "put"}:
-        return [(freeze(op.value),)]
-    changes = op.f == "cas" and freeze(op.value[0]) != freeze(op.value[1])
-    return [(freeze(op.value[1]),)] if changes else []
+def would_produce(failed: Op, state: State) -> bool:
+    """Checks whether a failed write or cas would have changed the register to `state` if it had succeeded."""
+    if failed.f in {"write", "put"}:
+        return bool(state == (freeze(failed.value),))
+    if failed.f == "cas" and freeze(failed.value[0]) != freeze(failed.value[1]):
+        return bool(state == (freeze(failed.value[1]),))
+    return False
 
 
-def _overwritten(told: Story, impossible: Op, wanted: State) -> Diagnosis | None:
-    """Another value that came after this one was there, and was there before the impossible operation began.
+class _Overwrite(NamedTuple):
+    """Proof that a newer value replaced the observed one before the impossible operation was invoked."""
 
-    Of several the one that needs the fewest operations is named, and of these the latest.
+    newer: State
+    after_old: Op
+    """An operation on the newer value that was invoked after the observed value had become current."""
+    before_impossible: Op
+    """An operation on the newer value that returned before the impossible operation was invoked."""
+    core: list[Op]
+
+
+def _diagnose_overwritten_value(lifetimes: ValueLifetimes, impossible: Op, observed: State) -> Diagnosis | None:
+    """Looks for a value that became current after the observed one and before `impossible` was invoked.
+
+    If there are several, this picks the one with the smallest core, and among those the most recent.
     """
-    mine = told.of(wanted)
-    settled = _first_end(mine, but=impossible)
-    if settled is None and mine.producers:
+    overwrites = _find_overwrites(lifetimes, impossible, observed)
+    if not overwrites:
         return None
-    there_at = settled.returned if settled is not None and mine.producers else _FROM_THE_START
-    found: list[tuple[int, int, State, Op, Op]] = []
-    for state, other in told.values.items():
-        if len(other.producers) != 1 or state in (wanted, told.model.init):
-            continue
-        ends = _least(other, impossible.invoked)
-        starts = None if ends is None else _greatest(other, there_at or 0)
-        if ends is not None and starts is not None:
-            core = distinct([mine.producer, settled, *other.producers, starts, ends, impossible])
-            found.append((len(core), -ends.invoked, state, ends, starts))
-    if not found:
-        return None
-    _, _, state, ends, starts = min(found, key=lambda each: each[:2])
-    other = told.values[state]
-    why = _sentence(told, wanted, state, impossible, ends, starts)
-    core = distinct([mine.producer, settled, *other.producers, starts, ends, impossible])
-    rule = rules.STALE_VALUE if impossible.type == FAIL else rules.REPLACED_TWICE
-    rule = rules.STALE if impossible.f in _READS else rule
-    return Diagnosis(why + _fate(told.model, impossible, state, other), core, rule=rule)
+    best = min(overwrites, key=lambda overwrite: (len(overwrite.core), -overwrite.before_impossible.invoked))
 
-
-def _first_end(mine: While, but: Op) -> Op | None:
-    """The operation whose return first shows that the value was there; the producer itself if that is early enough."""
-    done = [op for op in mine.all() if op is not but and op.returned is not None]
-    return min(done, key=lambda op: op.returned or 0, default=None)
-
-
-def _least(other: While, before: int) -> Op | None:
-    """One that shows that the other value was there before this place; the producer itself where it does."""
-    return next(
-        (op for op in chain(other.producers, other.witnesses) if op.returned is not None and op.returned < before), None
-    )
-
-
-def _greatest(other: While, after: int) -> Op | None:
-    """One that shows that the other value was there after this place; the producer itself where it does."""
-    return next((op for op in chain(other.producers, other.witnesses) if op.invoked > after), None)
-
-
-def _sentence(told: Story, seen: State, expected: State, impossible: Op, ends: Op, starts: Op) -> str:
-    """That the value that should have been seen had overwritten the one that was."""
-    what, old, new = f"the {impossible.f}", told.model.describe(seen), told.model.describe(expected)
-    if ends is starts is told.of(expected).producer:
-        return f"{phrases.describe_with_end(ends)} had overwritten {old} before {what} began"
-    first = f"{old} was there before {phrases.describe_with_interval(starts)}, and " if told.of(seen).producers else ""
-    last = "that" if first and ends is starts else phrases.describe_with_interval(ends)
-    return f"{new} had overwritten {old}: {first}{last} was over before {what} began"
-
-
-def _fate(model: Model, impossible: Op, state: State, other: While) -> str:
-    """Who had seen before the value that should have been there."""
-    for op in other.witnesses:
+    reason = _describe_overwrite(lifetimes, impossible, observed, best)
+    for op in lifetimes.by_state[best.newer].observers:
         if op.f in _READS and op.returned is not None and op.returned < impossible.invoked:
-            return f"; process {op.process} had already read {model.describe(state)}"
-    return ""
+            reason += f"; process {op.process} had already read {lifetimes.model.describe(best.newer)}"
+            break
+
+    if impossible.f in _READS:
+        rule = rules.STALE
+    elif impossible.type == FAIL:
+        rule = rules.STALE_VALUE
+    else:
+        rule = rules.REPLACED_TWICE
+    return Diagnosis(reason, best.core, rule=rule)
 
 
-def distinct(operations: Sequence[Op | None]) -> list[Op]:
-    """The operations without repetition, in the order of their invocations."""
-    found = {op.invoked: op for op in operations if op is not None}
-    return [found[place] for place in sorted(found)]
+def _find_overwrites(lifetimes: ValueLifetimes, impossible: Op, observed: State) -> list[_Overwrite]:
+    old = lifetimes.lifetime_of(observed)
+    # The observed value had become current by the first return of an operation that involves it.
+    completed = [op for op in old.all_operations() if op is not impossible and op.returned is not None]
+    first_completed = min(completed, key=lambda op: op.returned or 0, default=None)
+    if not old.producers:
+        current_by = BEFORE_ALL
+    elif first_completed is not None:
+        current_by = first_completed.returned or 0
+    else:
+        return []
+
+    overwrites = []
+    for state, newer in lifetimes.by_state.items():
+        if len(newer.producers) != 1 or state in (observed, lifetimes.model.init):
+            continue
+        before_impossible = _find_returned_before(newer, impossible.invoked)
+        if before_impossible is None:
+            continue
+        after_old = _find_invoked_after(newer, current_by)
+        if after_old is None:
+            continue
+        core = [old.first_producer, first_completed, *newer.producers, after_old, before_impossible, impossible]
+        overwrites.append(_Overwrite(state, after_old, before_impossible, distinct_operations(core)))
+    return overwrites
+
+
+def _find_returned_before(lifetime: ValueLifetime, position: int) -> Op | None:
+    """Returns an operation on the value that returned before `position`, preferably the producer."""
+    for op in chain(lifetime.producers, lifetime.observers):
+        if op.returned is not None and op.returned < position:
+            return op
+    return None
+
+
+def _find_invoked_after(lifetime: ValueLifetime, position: int) -> Op | None:
+    """Returns an operation on the value that was invoked after `position`, preferably the producer."""
+    for op in chain(lifetime.producers, lifetime.observers):
+        if op.invoked > position:
+            return op
+    return None
+
+
+def _describe_overwrite(lifetimes: ValueLifetimes, impossible: Op, observed: State, overwrite: _Overwrite) -> str:
+    old = lifetimes.model.describe(observed)
+    new = lifetimes.model.describe(overwrite.newer)
+    after_old, before_impossible = overwrite.after_old, overwrite.before_impossible
+    deadline = f"before the {impossible.f} began"
+    if after_old is before_impossible is lifetimes.lifetime_of(overwrite.newer).first_producer:
+        return f"{phrases.describe_with_end(after_old)} had overwritten {old} {deadline}"
+
+    finished = phrases.describe_with_interval(before_impossible)
+    if not lifetimes.lifetime_of(observed).producers:
+        # The observed value is the initial one, which obviously came first.
+        return f"{new} had overwritten {old}: {finished} was over {deadline}"
+    if after_old is before_impossible:
+        finished = "that"
+    return (
+        f"{new} had overwritten {old}: {old} was there before {phrases.describe_with_interval(after_old)}, "
+        f"and {finished} was over {deadline}"
+    )

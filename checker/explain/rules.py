@@ -1,31 +1,31 @@
-"""What can be wrong with an answer, by names that stay: programs compare these, and not explanations.
+"""Names the kinds of violation. The names are stable, so programs should compare them instead of explanations.
 
-Transactions break the rules that Elle names (G-single and others), and models of a user's own may have no name for theirs. `severity` is the one order
-in which all that a history shows is told of.
+Violations by transactions have the names that Elle uses, such as G-single. Violations of a user-defined model may have
+no specific name. `severity` defines the order in which the violations in a history are reported.
 """
 
 STALE = "stale-read"
-STALE_VALUE = "stale-refusal"  # a cas was refused because of an old value
-REFUSED_WRONGLY = "wrong-refusal"  # a cas that met the value it expected
-LOST = "lost-update"  # acknowledged, and in no later answer
-LOST_WRITE = (
-    "lost-write"  # the same of transactions and logs, where a lost update is Elle's: two that replaced the same version
-)
+STALE_VALUE = "stale-refusal"  # A cas was refused because of an outdated value.
+REFUSED_WRONGLY = "wrong-refusal"  # A cas was refused although it found the value that it expected.
+LOST = "lost-update"  # An acknowledged update appears in no later response.
+# The same as LOST, for transactions and logs. There, "lost update" has Elle's meaning: two transactions replaced the
+# same version.
+LOST_WRITE = "lost-write"
 REFUSED = "refused-update-happened"
 TWICE = "update-happened-twice"
-REPLACED_TWICE = "value-replaced-twice"  # two updates took the same value away
-REORDERED = "updates-reordered"  # two clients saw them in different orders
-DIVERGED = "updates-diverged"  # two clients saw different ones at the same place
+REPLACED_TWICE = "value-replaced-twice"  # Two updates replaced the same value.
+REORDERED = "updates-reordered"  # Two clients observed updates in different orders.
+DIVERGED = "updates-diverged"  # Two clients observed different updates at the same position.
 INVENTED = "value-from-nowhere"
 EARLY = "value-from-the-future"
-ABSURD = "absurd-answer"  # none that the model could give in any state
-OUT_OF_ORDER = "wrong-order"  # of a queue or a stack
-FOUND_NOTHING = "found-nothing"  # where something was
+ABSURD = "absurd-answer"  # The model cannot give this response in any state.
+OUT_OF_ORDER = "wrong-order"  # A queue or a stack returned its elements in the wrong order.
+FOUND_NOTHING = "found-nothing"  # A queue or a stack appeared empty although it held an element.
 WRONG_SUM = "wrong-sum"
 HELD_BY_TWO = "lock-held-by-two"
 NOT_HELD = "lock-not-held"
 NOT_GREATER = "token-not-greater"
-NO_ORDER = "no-order"  # what was answered fits no order, and no simpler reason was found
+NO_ORDER = "no-order"  # The responses have no linearization, and no more specific reason was found.
 
 NAMED = {
     STALE: "a stale read",
@@ -33,23 +33,37 @@ NAMED = {
     REPLACED_TWICE: "which shows a lost update",
     STALE_VALUE: "a stale value",
 }
-"""How an explanation calls what engineers have a word for."""
+"""The phrases that explanations use for violations that have a well-known name."""
 
 GENERAL = (REPLACED_TWICE, DIVERGED, NO_ORDER, STALE)
-"""Rules that any lost or late update breaks, the most telling first: others say more about a cause."""
+"""The rules that any lost or late update can violate, the most informative first. Other rules point to a cause."""
 
 _LOSSES = {LOST, LOST_WRITE, "lost"}
-_NEVER_THERE = {INVENTED, EARLY, REFUSED, TWICE, ABSURD, "garbage-read", "G1a", "dirty-update", "duplicate-elements"}
-_NEVER_THERE |= {"unexpected", "duplicated", "duplicate"}  # of queues, sets and logs
-_OLD = {STALE, STALE_VALUE, "read-your-writes", "monotonic-reads"}
-_OLD |= {kind + since for kind in ("G-single", "G-nonadjacent", "G2-item") for since in ("-process", "-realtime")}
+_UNEXPECTED_VALUES = {
+    *(INVENTED, EARLY, REFUSED, TWICE, ABSURD),
+    *("garbage-read", "G1a", "dirty-update", "duplicate-elements"),  # in transactions
+    *("unexpected", "duplicated", "duplicate"),  # in queues, sets and logs
+}
+_STALE_RESPONSES = {
+    *(STALE, STALE_VALUE, "read-your-writes", "monotonic-reads"),
+    *("G-single-process", "G-nonadjacent-process", "G2-item-process"),
+    *("G-single-realtime", "G-nonadjacent-realtime", "G2-item-realtime"),
+}
+_FIRST_GENERAL_RANK = 3
 
 
 def severity(rule: str) -> int:
-    """The place of a broken rule among all that a history shows, the worst first.
+    """Returns the rank of a violated rule. Lower ranks are worse.
 
-    An acknowledged update is lost; an answer holds what was never there, or twice; any other contradiction; an answer is old.
+    From worst to mildest, the ranks are: an acknowledged update was lost; a response contains a value that never
+    existed, or a duplicate; any other specific contradiction; and the rules in `GENERAL`, which end with stale reads.
     """
-    if rule in _LOSSES | _NEVER_THERE:
-        return int(rule in _NEVER_THERE)
-    return 2 + (GENERAL.index(STALE) if rule in _OLD else GENERAL.index(rule) if rule in GENERAL else -1) + 1
+    if rule in _LOSSES:
+        return 0
+    if rule in _UNEXPECTED_VALUES:
+        return 1
+    if rule in _STALE_RESPONSES:
+        return _FIRST_GENERAL_RANK + GENERAL.index(STALE)
+    if rule in GENERAL:
+        return _FIRST_GENERAL_RANK + GENERAL.index(rule)
+    return 2

@@ -1,14 +1,15 @@
-"""Finds what is worst about an object that is not linearizable: its first impossible answer is mostly a stale read, which may hide more.
+"""Finds the most severe violation in a non-linearizable object.
 
-Reads change nothing, so an object without some of its reads is still broken only if what is left of it shows that:
+The first impossible response is usually a stale read, which may hide something worse. Reads do not change the state,
+so they can be removed or weakened. If the remaining history is still invalid, that narrows down the problem:
 
-| what is left | what it shows, if it has no order |
-|---|---|
-| updates, and reads as if they had begun before everything | more than stale reads, since each may give any older answer |
-| updates | they exclude each other |
-| updates, and the last reads | a lost update, if there is an order as soon as none had been acknowledged |
+| remaining history                              | conclusion if it is not linearizable                             |
+|------------------------------------------------|------------------------------------------------------------------|
+| updates, and reads invoked before all of them  | It is more than staleness, as each read may return any old state |
+| updates only                                   | The updates contradict each other                                |
+| updates and the last reads                     | An update was lost, if it is valid with all updates optional     |
 
-What is wrong besides shows in one read that was never right, or in two that exclude each other.
+Any other violation shows in one read whose result was never correct, or in two reads that contradict each other.
 """
 
 from __future__ import annotations
@@ -37,186 +38,251 @@ from . import rules
 from .first_failure import as_indeterminate
 from .value_lifetimes import BEFORE_ALL, NEVER
 
-_MANY = 10_000
-"""So many operations take long to be made."""
+_MIN_OPS_FOR_ARRAYS = 10_000
+"""From this size on, creating an `Op` for each row of a columnar history is slow, so arrays are used instead."""
 
 
 class WorstViolation(NamedTuple):
-    """The rule that stands for how bad it is ("": not known), the operations that show it, and what is known to be impossible of these.
+    """The most severe violation in one object."""
 
-    `lost`: from this place on, no read has an update that was acknowledged.
-    """
-
-    rule: str
+    rule: str | None
+    """A rule that represents the severity, or None if the severity is not known."""
     operations: Sequence[Op]
+    """The part of the object's history that shows the violation."""
     evidence: Sequence[Op] = ()
-    lost: int = NEVER
+    """An algorithm's evidence against `operations`, if there is any."""
+    lost_from: int = NEVER
+    """If an acknowledged update was lost, no read from this position on contains it."""
 
 
 def find_worst_violation(
     model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
 ) -> WorstViolation:
-    """The worst that an object shows of which the `evidence` says that it is not linearizable."""
-    form = None
-    if isinstance(operations, SelectedOperations) and operations.is_exact and len(operations) >= _MANY:
-        form = arrays.from_columns(model, operations.columns)
-    if form is not None:
-        assert isinstance(operations, SelectedOperations)
-        found = _of_arrays(model, operations, form, meter)
-    elif isinstance(model, ElementContainer):
-        found = _of_pile(model, operations)
-    else:
-        found = _Parts(model, operations, meter).worst()
-    return found if found.operations else found._replace(operations=operations, evidence=evidence)
+    """Classifies a non-linearizable object. `evidence` comes from the algorithm that refuted its history."""
+    worst = _classify(model, operations, meter)
+    if not worst.operations:
+        return worst._replace(operations=operations, evidence=evidence)
+    return worst
 
 
-class _Parts:
-    """The answered reads of an object, and its updates."""
+def _classify(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> WorstViolation:
+    """Returns the worst violation. Its `operations` are empty if it takes the whole history to show it."""
+    if isinstance(operations, SelectedOperations) and operations.is_exact and len(operations) >= _MIN_OPS_FOR_ARRAYS:
+        encoded = arrays.from_columns(model, operations.columns)
+        if encoded is not None:
+            return _classify_large_register(model, operations, encoded, meter)
+    if isinstance(model, ElementContainer):
+        return _classify_queue_or_stack(model, operations)
+    return _ReadAnalysis(model, operations, meter).classify()
+
+
+class _ReadAnalysis:
+    """Classifies a violation by checking all updates of an object together with subsets of its completed reads."""
 
     def __init__(self, model: Model, operations: Sequence[Op], meter: BudgetMeter) -> None:
-        self._model, self._meter = model, meter
+        self._model = model
+        self._meter = meter
         self._reads = [
             op for op in operations if model.readonly(op) and can_affect_verdict(model, op) and op.returned is not None
         ]
-        places = {op.invoked for op in self._reads}
-        self._updates = [op for op in operations if op.invoked not in places]
+        read_positions = {op.invoked for op in self._reads}
+        self._updates = [op for op in operations if op.invoked not in read_positions]
 
-    def worst(self) -> WorstViolation:
-        """The worst that they show, without operations if it takes all of them."""
+    def classify(self) -> WorstViolation:
+        """Returns the worst violation. Its `operations` are empty if it takes the whole history to show it."""
         if not self._reads:
             return WorstViolation(rules.NO_ORDER, ())
-        collects = isinstance(self._model, AppendList | GrowOnlySet)
-        old = self._order(self._reads, old=True)
-        if isinstance(old, Invalid) and not collects and isinstance(self._order([]), Invalid):
-            return WorstViolation(
-                rules.REPLACED_TWICE if isinstance(self._model, Register) else rules.NO_ORDER, self._updates
-            )
-        last = self._lacking() if collects else self._unchanged()
-        if last:
-            return WorstViolation(rules.LOST, self._with(last), (), last[0].invoked)
-        if isinstance(old, Invalid):
-            return self._strange()
-        return WorstViolation(rules.STALE if isinstance(old, Valid) else "", ())
+        is_collection = isinstance(self._model, AppendList | GrowOnlySet)
+        with_stale_reads = self._check_allowing_stale(self._reads)
+        if isinstance(with_stale_reads, Invalid) and not is_collection and isinstance(self._check([]), Invalid):
+            if isinstance(self._model, Register):
+                return WorstViolation(rules.REPLACED_TWICE, self._updates)
+            return WorstViolation(rules.NO_ORDER, self._updates)
 
-    def _with(self, reads: Iterable[Op]) -> list[Op]:
+        if is_collection:
+            last_reads = self._find_reads_missing_element()
+        else:
+            last_reads = self._find_reads_missing_update()
+        if last_reads:
+            return WorstViolation(rules.LOST, self._with_updates(last_reads), lost_from=last_reads[0].invoked)
+
+        if isinstance(with_stale_reads, Invalid):
+            return self._classify_wrong_reads()
+        if isinstance(with_stale_reads, Valid):
+            return WorstViolation(rules.STALE, ())
+        return WorstViolation(None, ())
+
+    def _with_updates(self, reads: Iterable[Op]) -> list[Op]:
         return sorted([*self._updates, *reads], key=lambda op: op.invoked)
 
-    def _order(self, reads: Sequence[Op], *, old: bool = False, acknowledged: bool = True) -> Outcome:
-        """Whether the updates have an order with these reads. `old`: the reads may be; not `acknowledged`: no update need have happened."""
-        left = self._with(reads)
-        places = {op.invoked: place for place, op in enumerate(reads)}
-        if not acknowledged:
-            left = [op if op.invoked in places or op.type != OK else as_indeterminate(op) for op in left]
-        if old:
-            shift = len(reads)  # each place is taken by one event
-            ends = (None if op.returned is None else op.returned + shift for op in left)
-            starts = (places.get(op.invoked, op.invoked + shift) for op in left)
-            moved = zip(left, starts, ends, strict=True)
-            left = [replace(op, invoked=start, returned=end) for op, start, end in moved]
-            left.sort(key=lambda op: op.invoked)
-        return algorithms.decide(self._model, left, self._meter, witness=False)
+    def _decide(self, operations: Sequence[Op]) -> Outcome:
+        return algorithms.decide(self._model, operations, self._meter, witness=False)
 
-    def _unchanged(self) -> Sequence[Op]:
-        """The last reads that were answered alike, if they show that an update is lost."""
-        answers = [self._answer(op) for op in self._reads]
-        first = next((place for place in range(len(answers) - 1, 0, -1) if answers[place - 1] != answers[-1]), 0)
-        over = max(
-            (op.returned for op in self._updates if op.returned is not None and op.type == OK), default=BEFORE_ALL
-        )
-        last = [op for op in self._reads[first:] if op.invoked > over]
-        if not _are_enough([op.process for op in last], (op.process for op in self._reads)):
-            return []
-        broken = isinstance(self._order(last), Invalid)
-        return self._reads[first:] if broken and isinstance(self._order(last, acknowledged=False), Valid) else []
+    def _check(self, reads: Sequence[Op]) -> Outcome:
+        """Checks the updates together with these reads."""
+        return self._decide(self._with_updates(reads))
 
-    def _answer(self, op: Op) -> Hashable:
-        effect = self._model.effect(op)
-        return freeze(op.result) if effect is None else effect.requires
+    def _check_with_optional_updates(self, reads: Sequence[Op]) -> Outcome:
+        """Checks the updates together with these reads, as if no update had been acknowledged."""
+        read_positions = {op.invoked for op in reads}
+        operations = self._with_updates(reads)
+        for index, op in enumerate(operations):
+            if op.type == OK and op.invoked not in read_positions:
+                operations[index] = as_indeterminate(op)
+        return self._decide(operations)
 
-    def _lacking(self) -> Sequence[Op]:
-        """The last reads of a list or a set, as far back as they lack the same elements, whose updates had been acknowledged."""
-        ends = {freeze(op.value): op.returned for op in self._updates if op.type == OK and op.returned is not None}
-        last: list[Op] = []
-        for op in reversed(self._reads):
-            lacking = [element for element in ends.keys() - set(read_elements(op)) if ends[element] < op.invoked]
-            if not lacking:
+    def _check_allowing_stale(self, reads: Sequence[Op]) -> Outcome:
+        """Checks the updates together with these reads, as if the reads had been invoked before everything else."""
+        # No two events may share a position, so all other events are shifted to make room for these invocations.
+        read_invocations = {op.invoked: index for index, op in enumerate(reads)}
+        shift = len(reads)
+        operations = []
+        for op in self._with_updates(reads):
+            returned = op.returned
+            if returned is not None:
+                returned += shift
+            invoked = read_invocations.get(op.invoked, op.invoked + shift)
+            operations.append(replace(op, invoked=invoked, returned=returned))
+        operations.sort(key=lambda op: op.invoked)
+        return self._decide(operations)
+
+    def _find_reads_missing_update(self) -> Sequence[Op]:
+        """Returns the final run of reads with the same result if they show a lost update, and no reads otherwise."""
+        results = [self._result_of(op) for op in self._reads]
+        run_start = len(results) - 1
+        while run_start > 0 and results[run_start - 1] == results[-1]:
+            run_start -= 1
+        final_run = self._reads[run_start:]
+
+        acknowledgements = (op.returned for op in self._updates if op.returned is not None and op.type == OK)
+        last_acknowledgement = max(acknowledgements, default=BEFORE_ALL)
+        late_reads = [op for op in final_run if op.invoked > last_acknowledgement]
+        if (
+            self._can_prove_loss(late_reads)
+            and isinstance(self._check(late_reads), Invalid)
+            and isinstance(self._check_with_optional_updates(late_reads), Valid)
+        ):
+            return final_run
+        return []
+
+    def _result_of(self, read: Op) -> object:
+        effect = self._model.effect(read)
+        if effect is None:
+            return freeze(read.result)
+        return effect.requires
+
+    def _find_reads_missing_element(self) -> Sequence[Op]:
+        """Returns the final run of reads of a list or set that all lack an element that was already acknowledged."""
+        acknowledged_at = {
+            freeze(op.value): op.returned for op in self._updates if op.type == OK and op.returned is not None
+        }
+        final_run: list[Op] = []
+        for read in reversed(self._reads):
+            absent = acknowledged_at.keys() - set(read_elements(read))
+            missing = [element for element in absent if acknowledged_at[element] < read.invoked]
+            if not missing:
                 break
-            ends = {element: ends[element] for element in lacking}
-            last.append(op)
-        enough = _are_enough([op.process for op in last], (op.process for op in self._reads))
-        return last[::-1] if enough else []
+            acknowledged_at = {element: acknowledged_at[element] for element in missing}
+            final_run.append(read)
+        if not self._can_prove_loss(final_run):
+            return []
+        return final_run[::-1]
 
-    def _strange(self) -> WorstViolation:
-        """One read that was never right, or two that exclude each other."""
+    def _can_prove_loss(self, reads: Sequence[Op]) -> bool:
+        return _has_enough_readers([op.process for op in reads], (op.process for op in self._reads))
+
+    def _classify_wrong_reads(self) -> WorstViolation:
+        """Finds one read whose result was never correct, or two reads that contradict each other."""
         reads = sorted(self._reads, key=lambda op: op.returned or 0)
-        last = self._first_wrong(reads)
-        if isinstance(self._order(reads[last : last + 1], old=True), Invalid):
-            return WorstViolation(rules.INVENTED, self._with(reads[last : last + 1]))
-        pair = [reads[self._first_wrong(reads[:last], reads[last])], reads[last]]
-        return WorstViolation(
-            rules.DIVERGED, self._with(pair) if isinstance(self._order(pair, old=True), Invalid) else ()
-        )
+        index = self._bisect_reads(reads)
+        wrong_read = reads[index]
+        if isinstance(self._check_allowing_stale([wrong_read]), Invalid):
+            return WorstViolation(rules.INVENTED, self._with_updates([wrong_read]))
+        pair = [reads[self._bisect_reads(reads[:index], wrong_read)], wrong_read]
+        if isinstance(self._check_allowing_stale(pair), Invalid):
+            return WorstViolation(rules.DIVERGED, self._with_updates(pair))
+        return WorstViolation(rules.DIVERGED, ())
 
-    def _first_wrong(self, reads: Sequence[Op], *others: Op) -> int:
-        """The place of the first read that has no order with those before it, and with others."""
+    def _bisect_reads(self, reads: Sequence[Op], *extra_reads: Op) -> int:
+        """Returns the index of the first read that contradicts the reads before it together with `extra_reads`."""
 
-        def fails(place: int) -> bool:
-            return isinstance(self._order([*reads[: place + 1], *others], old=True), Invalid)
+        def is_invalid_up_to(index: int) -> bool:
+            return isinstance(self._check_allowing_stale([*reads[: index + 1], *extra_reads]), Invalid)
 
-        return bisect_left(range(len(reads) - 1), True, key=fails)
-
-
-def _are_enough(last: Collection[int | str], everybody: Iterable[int | str]) -> bool:
-    """Whether reads of these clients show that an update is lost: what one client alone lacks may be there at another node."""
-    return len(last) > 1 and (len(set(last)) > 1 or set(last) == set(everybody))
+        return bisect_left(range(len(reads) - 1), True, key=is_invalid_up_to)
 
 
-def _of_pile(model: ElementContainer, operations: Sequence[Op]) -> WorstViolation:
-    """The same of a queue or a stack, where each element can be looked at by itself: lost, or taken though it was not inside."""
-    of_element: dict[Hashable, list[Op]] = {}
+def _has_enough_readers(readers: Collection[int | str], all_readers: Iterable[int | str]) -> bool:
+    """Checks whether the reads that lack an update justify calling it lost. `readers` has the process of each read.
+
+    An update that only one client misses may still exist on another node. It therefore takes at least two reads, and
+    they must come from different processes unless only one process reads at all.
+    """
+    return len(readers) > 1 and (len(set(readers)) > 1 or set(readers) == set(all_readers))
+
+
+def _classify_queue_or_stack(model: ElementContainer, operations: Sequence[Op]) -> WorstViolation:
+    """Checks each element separately for whether it was lost, or was taken although it was not present."""
+    ops_by_element: dict[Hashable, list[Op]] = {}
     for op in operations:
-        if op.f == model.puts or (op.type == OK and op.result is not None):
-            of_element.setdefault(freeze(op.value if op.f == model.puts else op.result), []).append(op)
-    empty = [op for op in operations if model.is_empty_response(op)]
-    unsure = any(op.f == model.takes and op.returned is None for op in operations)
-    strange: Sequence[Op] = ()
-    for element, some in of_element.items():
-        took = [op.returned or 0 for op in some if op.f == model.takes]
-        put = [op for op in some if op.f == model.puts and op.type != FAIL]
-        if not took and not unsure and put[:1] and put[0].type == OK:
-            last = [op for op in empty if op.invoked > (put[0].returned or 0)]
-            if _are_enough([op.process for op in last], (op.process for op in empty)):
-                return WorstViolation(rules.LOST, [put[0], *last])
-        begun = [BEFORE_ALL] * model.init.count(element) + [op.invoked for op in put]
-        if len(took) > len(begun) or any(end < start for end, start in zip(sorted(took), begun, strict=False)):
-            strange = strange or some
-    return WorstViolation(rules.INVENTED if strange else "", strange)
+        if op.f == model.puts:
+            ops_by_element.setdefault(freeze(op.value), []).append(op)
+        elif op.type == OK and op.result is not None:
+            ops_by_element.setdefault(freeze(op.result), []).append(op)
+    empty_takes = [op for op in operations if model.is_empty_response(op)]
+    has_indeterminate_take = any(op.f == model.takes and op.returned is None for op in operations)
+
+    worst = WorstViolation(None, ())
+    for element, element_ops in ops_by_element.items():
+        take_returns = sorted(op.returned or 0 for op in element_ops if op.f == model.takes)
+        puts = [op for op in element_ops if op.f == model.puts and op.type != FAIL]
+        if not take_returns and not has_indeterminate_take and puts and puts[0].type == OK:
+            later_empty_takes = [op for op in empty_takes if op.invoked > (puts[0].returned or 0)]
+            if _has_enough_readers([op.process for op in later_empty_takes], (op.process for op in empty_takes)):
+                return WorstViolation(rules.LOST, [puts[0], *later_empty_takes])
+        put_invocations = [BEFORE_ALL] * model.init.count(element) + [op.invoked for op in puts]
+        is_taken_too_often = len(take_returns) > len(put_invocations)
+        is_taken_too_early = any(end < start for end, start in zip(take_returns, put_invocations, strict=False))
+        if worst.rule is None and (is_taken_too_often or is_taken_too_early):
+            worst = WorstViolation(rules.INVENTED, element_ops)  # Keep looking, because a loss would be worse.
+    return worst
 
 
-def _of_arrays(model: Model, given: SelectedOperations, form: ProblemArrays, meter: BudgetMeter) -> WorstViolation:
-    """The same of a large register, whose operations are not made."""
-    reads, updates = np.flatnonzero(form.kinds == OpKind.READER), form.kinds != OpKind.READER
-    met = form.requires[reads]
+def _classify_large_register(
+    model: Model, selection: SelectedOperations, encoded: ProblemArrays, meter: BudgetMeter
+) -> WorstViolation:
+    """Classifies the violation in a large register on arrays, without creating an `Op` for each row."""
+    reads = np.flatnonzero(encoded.kinds == OpKind.READER)
+    is_update = encoded.kinds != OpKind.READER
+    observed = encoded.requires[reads]
 
-    def broken(rule: str, some: Int64Array) -> WorstViolation | None:
-        kept = np.ones(len(given), np.bool_)
-        kept[form.rows[np.setdiff1d(reads, some)]] = False
-        left = SelectedOperations(given.history_columns, {}, given.rows[kept])
-        outcome = algorithms.decide(model, left, meter, witness=False)
-        lost = int(form.invoked[some[0]]) if rule == rules.LOST else NEVER
-        return WorstViolation(rule, left, outcome.evidence, lost) if isinstance(outcome, Invalid) else None
+    def check_with_reads(rule: str, chosen_reads: Int64Array) -> WorstViolation | None:
+        """Returns a violation of `rule` if the updates together with these reads are not linearizable."""
+        is_included = np.ones(len(selection), np.bool_)
+        is_included[encoded.rows[np.setdiff1d(reads, chosen_reads)]] = False
+        subset = SelectedOperations(selection.history_columns, {}, selection.rows[is_included])
+        outcome = algorithms.decide(model, subset, meter, witness=False)
+        if not isinstance(outcome, Invalid):
+            return None
+        if rule == rules.LOST:
+            return WorstViolation(rule, subset, outcome.evidence, lost_from=int(encoded.invoked[chosen_reads[0]]))
+        return WorstViolation(rule, subset, outcome.evidence)
 
-    found = broken(rules.REPLACED_TWICE, reads[:0])
-    if found is None and len(reads):
-        last = reads[np.flatnonzero(met != met[-1]).max(initial=-1) + 1 :]
-        over = form.returned[updates & (form.returned != NEVER)].max(initial=BEFORE_ALL)
-        process = given.columns.process[form.rows]
-        if _are_enough(process[last[form.invoked[last] > over]].tolist(), process[reads].tolist()):
-            found = broken(rules.LOST, last)
-    if found is None and len(reads):
-        begun = np.full(form.state_count, NEVER, np.int64)
-        np.minimum.at(begun, form.produces[updates], form.invoked[updates])
-        begun[form.initial_state] = BEFORE_ALL
-        never = reads[begun[met] > form.returned[reads]]
-        found = broken(rules.INVENTED, never[:1]) if len(never) else None
-    return found or WorstViolation(rules.STALE, ())
+    worst = check_with_reads(rules.REPLACED_TWICE, reads[:0])
+    if worst is None and len(reads):
+        # Check the final run of reads with the same result.
+        final_run = reads[np.flatnonzero(observed != observed[-1]).max(initial=-1) + 1 :]
+        last_acknowledgement = encoded.returned[is_update & (encoded.returned != NEVER)].max(initial=BEFORE_ALL)
+        late_reads = final_run[encoded.invoked[final_run] > last_acknowledgement]
+        processes = selection.columns.process[encoded.rows]
+        if _has_enough_readers(processes[late_reads].tolist(), processes[reads].tolist()):
+            worst = check_with_reads(rules.LOST, final_run)
+    if worst is None and len(reads):
+        # Look for a read that returned before any producer of its value was invoked.
+        first_produced = np.full(encoded.state_count, NEVER, np.int64)
+        np.minimum.at(first_produced, encoded.produces[is_update], encoded.invoked[is_update])
+        first_produced[encoded.initial_state] = BEFORE_ALL
+        unexplained_reads = reads[first_produced[observed] > encoded.returned[reads]]
+        if len(unexplained_reads):
+            worst = check_with_reads(rules.INVENTED, unexplained_reads[:1])
+    return worst or WorstViolation(rules.STALE, ())

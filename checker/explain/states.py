@@ -1,7 +1,7 @@
-"""Which states the impossible operation could have met, whatever order the other operations were in.
+"""Finds the states that the impossible operation could have observed in any linearization of the other operations.
 
-Where values are unique they follow from the blocks of `stories.py`. Else each candidate is tried: with an operation in
-the place of the impossible one that only looks whether this is the state, do the operations have an order?
+If values are unique, these states follow from the blocks of `value_lifetimes.py`. Otherwise, each candidate state is
+probed: the impossible operation is replaced by one that merely requires this state, and the prefix is checked again.
 """
 
 from __future__ import annotations
@@ -20,145 +20,164 @@ from ..search import sweep
 from ..search.problem import Problem
 from ..verdict import GaveUp, Valid
 from .first_failure import FirstFailure
-from .value_lifetimes import BEFORE_ALL, Story, blocks, possible, story
+from .value_lifetimes import BEFORE_ALL, ValueLifetimes, build_blocks, possible_values, trace_values
 
-PROBES = 100
-"""How many states are tried."""
-_LOOK = "\\0look"
-"""The function of an operation that no history can hold: it looks at the state."""
-_NOWHERE = object()
-"""A state that no model has."""
+MAX_PROBES = 100
+"""At most this many candidate states are probed."""
+_MAX_SWEEP_WIDTH = 1 << 10
+"""The sweep that collects candidate states may hold this many configurations."""
+_PROBE = "\\0look"
+"""The function name of a probe. No real history uses it."""
+_UNREACHABLE_STATE = object()
 
 
-class Possible(NamedTuple):
-    """The states that an operation could have met; `complete`: no other one was possible.
-
-    `unanswered` is how many of them, the last ones, only an update that was never answered may have brought.
-    """
+class PossibleStates(NamedTuple):
+    """The states that an operation could have observed."""
 
     states: list[State]
-    complete: bool
-    unanswered: int = 0
+    is_complete: bool
+    """Whether it is known that no other state was possible."""
+    indeterminate_count: int = 0
+    """This many states, at the end of the list, could only have been produced by indeterminate updates."""
 
 
-def possible_states(model: Model, first: FirstFailure, meter: BudgetMeter) -> Possible:
-    """The states that the impossible operation could have met."""
-    others = [op for op in first.prefix if op is not first.impossible]
-    told = story(model, others)
-    begin = first.impossible.invoked
-    if not told.assignment:
-        return _tried(model, first, *_passed_through(model, first, meter), meter)
-    found = blocks(told) if first.certain else None
-    if found is not None:
-        return of_blocks(*possible(told, found, begin))
-    tried = _tried(model, first, _not_outlived(told, begin), True, meter)
-    answered = {state for state, known in told.values.items() if any(op.returned is not None for op in known.producers)}
-    early = [state for state in tried.states if state in answered or state == model.init]
-    late = [state for state in tried.states if state not in early]
-    return Possible([*early, *late], tried.complete, len(late))
+def find_possible_states(model: Model, failure: FirstFailure, meter: BudgetMeter) -> PossibleStates:
+    """Returns the states that the impossible operation could have observed."""
+    others = [op for op in failure.prefix if op is not failure.impossible]
+    lifetimes = trace_values(model, others)
+    invoked = failure.impossible.invoked
+    if not lifetimes.is_assignment_form:
+        candidates, has_all_candidates = _candidates_from_sweep(model, failure, meter)
+        probed = _probe_candidates(model, failure, candidates, meter)
+        return probed._replace(is_complete=probed.is_complete and has_all_candidates)
+
+    if failure.is_certain:
+        blocks = build_blocks(lifetimes)
+        if blocks is not None:
+            return combine_states(*possible_values(lifetimes, blocks, invoked))
+
+    probed = _probe_candidates(model, failure, _candidates_from_lifetimes(lifetimes, invoked), meter)
+    acknowledged = set()
+    for state, lifetime in lifetimes.by_state.items():
+        if any(op.returned is not None for op in lifetime.producers):
+            acknowledged.add(state)
+    definite = [state for state in probed.states if state in acknowledged or state == model.init]
+    indeterminate = [state for state in probed.states if state not in definite]
+    return PossibleStates([*definite, *indeterminate], probed.is_complete, len(indeterminate))
 
 
-def of_blocks(sure: Iterable[State], late: Iterable[State]) -> Possible:
-    """What `stories.possible` says, in order: all states that were possible."""
-    unseen = sorted(late, key=_rank)
-    return Possible([*sorted(sure, key=_rank), *unseen], complete=True, unanswered=len(unseen))
+def combine_states(definite: Iterable[State], indeterminate: Iterable[State]) -> PossibleStates:
+    """Builds a complete, sorted result. `indeterminate` holds the states that only indeterminate updates produce."""
+    last_states = sorted(indeterminate, key=_sort_key)
+    states = sorted(definite, key=_sort_key) + last_states
+    return PossibleStates(states, is_complete=True, indeterminate_count=len(last_states))
 
 
-def _not_outlived(told: Story, begin: int) -> list[State]:
-    """States that include all possible ones, in assignment form; those of the latest updates first.
+def _candidates_from_lifetimes(lifetimes: ValueLifetimes, invoked: int) -> list[State]:
+    """Returns a superset of the states that are possible from the position `invoked` on, the most recent first.
 
-    When an update u began after all that bring v had returned, and returned before `begin`, the state was its own after it
-    took effect, and v never came back.
+    A value is excluded if some update was invoked after all producers of the value had returned, and itself returned
+    before `invoked`. That update overwrote the value, and nothing can have restored it.
     """
-    updates = [(op, state) for state, known in told.values.items() for op in known.producers]
-    last: dict[State, float] = {told.model.init: BEFORE_ALL}
+    updates = [(op, state) for state, lifetime in lifetimes.by_state.items() for op in lifetime.producers]
+    last_return: dict[State, float] = {lifetimes.model.init: BEFORE_ALL}
     for op, state in updates:
-        last[state] = max(last.get(state, BEFORE_ALL), math.inf if op.returned is None else op.returned)
-    done = (op.invoked for op, _ in updates if op.returned is not None and op.returned < begin)
-    newest = max(done, default=BEFORE_ALL)
-    left = [state for state, end in last.items() if end >= newest]
-    return sorted(left, key=lambda state: -last[state])
+        if op.returned is None:
+            last_return[state] = math.inf
+        else:
+            last_return[state] = max(last_return.get(state, BEFORE_ALL), op.returned)
+    finished_updates = (op for op, _ in updates if op.returned is not None and op.returned < invoked)
+    horizon = max((op.invoked for op in finished_updates), default=BEFORE_ALL)
+    candidates = [state for state, end in last_return.items() if end >= horizon]
+    return sorted(candidates, key=lambda state: -last_return[state])
 
 
-def _tried(
-    model: Model,
-    first: FirstFailure,
-    candidates: Iterable[State],
-    complete: bool,
-    meter: BudgetMeter,  # noqa: FBT001
-) -> Possible:
-    """Those of the candidates that are possible; a question that can't be decided leaves the answer incomplete."""
-    watched = _Watched(model)
-    others = [op for op in first.prefix if op is not first.impossible]
-    found: list[State] = []
-    for tried, state in enumerate(candidates):
-        if tried == PROBES or meter.is_exhausted():
-            complete = False
+def _candidates_from_sweep(model: Model, failure: FirstFailure, meter: BudgetMeter) -> tuple[list[State], bool]:
+    """Returns the states that a sweep visits while the impossible operation is in flight, and whether that is all.
+
+    The reduction for hidden writes is turned off, because it skips states that those writes pass through.
+    """
+    operations = []
+    for op in failure.prefix:
+        if op is failure.impossible:
+            operations.append(_make_probe(op, _UNREACHABLE_STATE))
+        else:
+            operations.append(op)
+    problem = Problem(_ProbeModel(model), operations)
+    reductions = sweep.Reductions(hidden_writes=False)
+    invoked = failure.impossible.invoked
+    try:
+        search = sweep.Sweep(problem, meter, _MAX_SWEEP_WIDTH, reductions=reductions, watched_from=invoked)
+        result = search.run()
+    except OutOfBudgetError:
+        return [], False
+    states = [problem.transitions.states[state] for state in search.visited_states]
+    return states, not result.give_up_reason and result.impossible_op is not None
+
+
+def _probe_candidates(
+    model: Model, failure: FirstFailure, candidates: Iterable[State], meter: BudgetMeter
+) -> PossibleStates:
+    """Returns the candidates that are possible. The result is incomplete if any candidate remains undecided."""
+    probe_model = _ProbeModel(model)
+    others = [op for op in failure.prefix if op is not failure.impossible]
+    possible: list[State] = []
+    is_complete = True
+    for probe_count, state in enumerate(candidates):
+        if probe_count == MAX_PROBES or meter.is_exhausted():
+            is_complete = False
             break
-        outcome = algorithms.decide(watched, [*others, _look(first.impossible, state)], meter)
+        outcome = algorithms.decide(probe_model, [*others, _make_probe(failure.impossible, state)], meter)
         if isinstance(outcome, Valid):
-            found.append(state)
-        complete = complete and not isinstance(outcome, GaveUp)
-    return Possible(sorted(found, key=_rank), complete)
+            possible.append(state)
+        elif isinstance(outcome, GaveUp):
+            is_complete = False
+    return PossibleStates(sorted(possible, key=_sort_key), is_complete)
 
 
-class _Watched(Model):
-    """A model with one more operation, which looks whether the state is a certain one and changes nothing."""
+class _ProbeModel(Model):
+    """Extends a model with probes: read-only operations that are legal only in the state given as their value."""
 
     def __init__(self, model: Model) -> None:
-        self.model, self.init, self.name = model, model.init, model.name
+        self.model = model
+        self.init = model.init
+        self.name = model.name
 
     def step(self, state: State, op: Op) -> State | None:
-        """A look at the wrong state is impossible; everything else is the model's own."""
-        if op.f == _LOOK:
-            return state if state == op.value else None
-        return self.model.step(state, op)
+        if op.f != _PROBE:
+            return self.model.step(state, op)
+        if state == op.value:
+            return state
+        return None
 
     def readonly(self, op: Op) -> bool:
-        """Looks change nothing."""
-        return op.f == _LOOK or self.model.readonly(op)
+        return op.f == _PROBE or self.model.readonly(op)
 
     def blind(self, op: Op) -> bool:
-        """As the model says."""
-        return op.f != _LOOK and self.model.blind(op)
+        return op.f != _PROBE and self.model.blind(op)
 
     def effect(self, op: Op) -> Effect | None:
-        """A look requires its state."""
-        return Effect(op.value, NOTHING) if op.f == _LOOK else self.model.effect(op)
+        if op.f == _PROBE:
+            return Effect(op.value, NOTHING)
+        return self.model.effect(op)
 
     def identity(self, op: Op) -> Hashable:
-        """As the model says."""
         return self.model.identity(op)
 
     def observes(self, op: Op) -> bool:
-        """As the model says."""
         return self.model.observes(op)
 
 
-def _look(impossible: Op, state: State) -> Op:
-    """An operation with the interval of the impossible one that is legal in this state alone."""
-    return msgspec.structs.replace(impossible, f=_LOOK, value=state, type=OK, result=None, error=None)
+def _make_probe(impossible: Op, state: State) -> Op:
+    """Returns a probe for `state` that has the interval of the impossible operation."""
+    return msgspec.structs.replace(impossible, f=_PROBE, value=state, type=OK, result=None, error=None)
 
 
-def _passed_through(model: Model, first: FirstFailure, meter: BudgetMeter) -> tuple[list[State], bool]:
-    """Every state that a sweep passes through while the operation runs; False: some may be missing.
-
-    Hidden writes have to be tried one by one, since they pass through states that the reduction leaves out.
-    """
-    nowhere = [op if op is not first.impossible else _look(op, _NOWHERE) for op in first.prefix]
-    problem = Problem(_Watched(model), nowhere)
-    reductions = sweep.Reductions(hidden_writes=False)
-    begin = first.impossible.invoked
-    try:
-        passed = sweep.Sweep(problem, meter, 1 << 10, reductions=reductions, watched_from=begin)
-        stopped = passed.run()
-    except OutOfBudgetError:
-        return [], False
-    states = [problem.transitions.states[state] for state in passed.visited_states]
-    return states, not stopped.give_up_reason and stopped.impossible_op is not None
-
-
-def _rank(state: State) -> tuple[float, str]:
-    """Numbers by size, then everything else by its text."""
-    value = state[0] if isinstance(state, tuple) and len(state) == 1 else state
-    return (float(value), "") if isinstance(value, int | float) else (math.inf, repr(value))
+def _sort_key(state: State) -> tuple[float, str]:
+    """Sorts numbers first, by size, and then all other states by their text."""
+    value = state
+    if isinstance(state, tuple) and len(state) == 1:
+        value = state[0]
+    if isinstance(value, int | float):
+        return float(value), ""
+    return math.inf, repr(value)

@@ -1,7 +1,7 @@
-"""Mixed-up types: whether an object would be linearizable if numbers in strings counted as numbers.
+"""Detects violations that come from a client mixing up numbers and numeric strings.
 
-Values are never converted: 6 and "6" are different values, and a client that mixes them gets a violation. But if that is the whole
-violation, the explanation says so, and nobody has to look for a fault in the store.
+The checker never converts values: 6 and "6" are different, and a client that mixes them up causes a violation. If that
+is the only problem, the explanation says so, which saves the user from looking for a bug in the store.
 """
 
 from __future__ import annotations
@@ -24,64 +24,85 @@ from ..verdict import Valid
 from . import phrases
 
 
-def says(model: Model, impossible: Op, everything: Sequence[Op], meter: BudgetMeter) -> str:
-    """A sentence, if some value was asked in one type and answered in another; empty if none was.
+def describe_mismatch(model: Model, impossible: Op, all_ops: Sequence[Op], meter: BudgetMeter) -> str | None:
+    """Describes a value that was written as one type and read back as another, or returns None if there is none.
 
-    Whether that is all is found out by a check of the converted operations.
+    To find out whether this is the only problem, the history is checked again with numeric strings converted.
     """
     if isinstance(model, Etcd | Versioned):
-        return ""  # their versions are numbers, whatever the values are
-    pair = _mixed(impossible, everything)
-    if pair is None:
-        return ""
-    asked, answered = pair
+        return None  # Their versions are numbers, regardless of the type of the values.
+    mismatch = _find_mismatch(impossible, all_ops)
+    if mismatch is None:
+        return None
+    written, observed = mismatch
     text = (
-        f"{phrases.format_value(asked)} was written as {_kind(asked)} and read back as {_kind(answered)}, which are different "
-        "values: values are never converted here"
+        f"{phrases.format_value(written)} was written as {_describe_type(written)} and read back as "
+        f"{_describe_type(observed)}, which are different values: values are never converted here"
     )
-    converted = [_converted(op) for op in everything]
-    if model.init == _plain(model.init) and isinstance(algorithms.decide(model, converted, meter), Valid):
+    converted = [_convert_operation(op) for op in all_ops]
+    if model.init == _parse_integers(model.init) and isinstance(algorithms.decide(model, converted, meter), Valid):
         return f"{text}. If they were, this object would be linearizable: types are all that is wrong with it"
     return text
 
 
-def _mixed(impossible: Op, everything: Sequence[Op]) -> tuple[Any, Any] | None:
-    """A value that was asked, and the same in another type that the operation met and that nobody asked."""
-    expected = impossible.value[0] if impossible.f == "cas" and isinstance(impossible.value, list | tuple) else None
-    met = scalar_leaves([impossible.result, impossible.error, expected])
-    twins = {twin: leaf for leaf in met if (twin := _twin(leaf)) is not None}
-    if not twins or (
-        isinstance(everything, SelectedOperations) and not any(map(everything.columns.values.may_contain, twins))
+def _find_mismatch(impossible: Op, all_ops: Sequence[Op]) -> tuple[Any, Any] | None:
+    """Returns a written value and its counterpart of the other type, which was observed but never written."""
+    expected = None
+    if impossible.f == "cas" and isinstance(impossible.value, list | tuple):
+        expected = impossible.value[0]
+    observed_by_counterpart = {}
+    for observed in scalar_leaves([impossible.result, impossible.error, expected]):
+        counterpart = _to_other_type(observed)
+        if counterpart is not None:
+            observed_by_counterpart[counterpart] = observed
+    if not observed_by_counterpart:
+        return None
+    # In a columnar history, a look at the table of values can save creating all the operations.
+    if isinstance(all_ops, SelectedOperations) and not any(
+        map(all_ops.columns.values.may_contain, observed_by_counterpart)
     ):
         return None
-    others = (op.value for op in everything if op is not impossible or op.f != "cas")
-    asked = {leaf for value in others for leaf in scalar_leaves(value)}
-    return next(((twin, leaf) for twin, leaf in twins.items() if twin in asked and leaf not in asked), None)
+
+    arguments = (op.value for op in all_ops if op is not impossible or op.f != "cas")
+    written = {leaf for argument in arguments for leaf in scalar_leaves(argument)}
+    for counterpart, observed in observed_by_counterpart.items():
+        if counterpart in written and observed not in written:
+            return counterpart, observed
+    return None
 
 
-def _twin(leaf: Any) -> Any:
-    """The number for a string that is one, and the other way round; None for what has no twin."""
+def _to_other_type(leaf: Any) -> Any:
+    """Converts a numeric string to a number and a number to a string. Returns None for booleans and other strings."""
     if isinstance(leaf, Truth):
         return None
     if not isinstance(leaf, str):
         return str(leaf)
-    number = _plain(leaf)
-    return None if isinstance(number, str) else number
+    number = _parse_integers(leaf)
+    if isinstance(number, str):
+        return None
+    return number
 
 
-def _plain(value: Any) -> Any:
-    """The value with strings that are whole numbers, written as these are, as numbers."""
+def _parse_integers(value: Any) -> Any:
+    """Recursively converts strings that are integers in canonical form, such as "-7" but not "07", to numbers."""
     if isinstance(value, str):
         digits = value.removeprefix("-")
-        return int(value) if digits.isascii() and digits.isdigit() and str(int(value)) == value else value
-    if isinstance(value, Mapping):
-        return {name: _plain(item) for name, item in value.items()}
-    return type(value)(_plain(item) for item in value) if isinstance(value, list | tuple) else value
+        if digits.isascii() and digits.isdigit() and str(int(value)) == value:
+            return int(value)
+    elif isinstance(value, Mapping):
+        return {name: _parse_integers(item) for name, item in value.items()}
+    elif isinstance(value, list | tuple):
+        return type(value)(_parse_integers(item) for item in value)
+    return value
 
 
-def _converted(op: Op) -> Op:
-    return msgspec.structs.replace(op, value=_plain(op.value), result=_plain(op.result), error=_plain(op.error))
+def _convert_operation(op: Op) -> Op:
+    return msgspec.structs.replace(
+        op, value=_parse_integers(op.value), result=_parse_integers(op.result), error=_parse_integers(op.error)
+    )
 
 
-def _kind(leaf: Any) -> str:
-    return "a string" if isinstance(leaf, str) else "a number"
+def _describe_type(leaf: Any) -> str:
+    if isinstance(leaf, str):
+        return "a string"
+    return "a number"

@@ -1,7 +1,8 @@
-"""What happened to each value of a register before an event: who brought it, who saw it or took it away, and when it was there.
+"""Traces each value of a register: which operations produced it, which observed it, and when it could be current.
 
-Asks the model for the effect of each operation once. `registers.py` makes sentences of it, `states.py` says which values
-were possible.
+This works for operations in assignment form, which means that `Model.effect` describes each one by the state that it
+requires and the state that it produces. The model is asked for each effect only once. `registers.py` turns the result
+into reasons, and `states.py` uses it to find the states that were possible.
 """
 
 from __future__ import annotations
@@ -15,197 +16,235 @@ from ..history import FAIL, Op
 from ..models.base import NOTHING, Effect, Model, State
 
 BEFORE_ALL = -1
-"""When the initial value was there: before every event."""
+"""A position before every event. The initial value is produced here."""
 NEVER = 1 << 62
+"""A position after every event."""
 
 
-class While(msgspec.Struct):
-    """One value: who brought it (nobody: it was there at first), and who saw it or took it away, in order of invocation."""
+class ValueLifetime(msgspec.Struct):
+    """The operations that involve one value, in order of invocation."""
 
     producers: list[Op]
-    witnesses: list[Op]
+    """The operations that wrote the value, or may have. The initial value needs none."""
+    observers: list[Op]
+    """The completed operations that required the value, such as reads of it and a cas that replaced it."""
 
     @property
-    def producer(self) -> Op | None:
-        """The first that brought it."""
-        return self.producers[0] if self.producers else None
+    def first_producer(self) -> Op | None:
+        """The producer that was invoked first, if there is one."""
+        if not self.producers:
+            return None
+        return self.producers[0]
 
-    def all(self) -> list[Op]:
-        """Everybody who had to do with it."""
-        return self.producers + self.witnesses
+    def all_operations(self) -> list[Op]:
+        """Returns the producers, followed by the observers."""
+        return self.producers + self.observers
 
 
-class Story(NamedTuple):
-    """All values of some operations; without `assignment` some operation has no effect that the model can state."""
+class ValueLifetimes(NamedTuple):
+    """The lifetimes of all values in a sequence of operations."""
 
     model: Model
-    values: dict[State, While]
-    effects: dict[int, Effect]  # by place of invocation
-    assignment: bool
+    by_state: dict[State, ValueLifetime]
+    effects: dict[int, Effect]  # by position of invocation
+    is_assignment_form: bool  # False if the model cannot state the effect of some operation
 
-    def of(self, state: State) -> While:
-        """What is known of a value."""
-        return self.values.get(state) or While([], [])
+    def lifetime_of(self, state: State) -> ValueLifetime:
+        """Returns the lifetime of a value, which is empty if no operation involves the value."""
+        return self.by_state.get(state) or ValueLifetime([], [])
 
-    def takes(self, op: Op) -> bool:
-        """Whether it takes a value away and brings another one: a cas that changed something."""
+    def is_replacement(self, op: Op) -> bool:
+        """Checks whether the operation requires one value and produces another, as a successful cas does."""
         effect = self.effects.get(op.invoked)
-        return effect is not None and effect.requires is not NOTHING and brings(effect) is not NOTHING
+        return effect is not None and effect.requires is not NOTHING and new_state(effect) is not NOTHING
 
-    def wanted(self) -> set[State]:
-        """What answered operations ask for, and backwards what unanswered ones must have met to bring it."""
-        found = {state for state, known in self.values.items() if known.witnesses}
-        left = list(found)
-        while left:
-            for op in self.of(left.pop()).producers:
-                asked = self.effects[op.invoked].requires
-                if asked is not NOTHING and asked not in found:
-                    found.add(asked)
-                    left.append(asked)
-        return found
+    def required_states(self) -> set[State]:
+        """Returns the states that completed operations require and, transitively, that their producers require."""
+        required = {state for state, lifetime in self.by_state.items() if lifetime.observers}
+        stack = list(required)
+        while stack:
+            for op in self.lifetime_of(stack.pop()).producers:
+                state = self.effects[op.invoked].requires
+                if state is not NOTHING and state not in required:
+                    required.add(state)
+                    stack.append(state)
+        return required
 
 
-def story(model: Model, operations: Iterable[Op]) -> Story:
-    """The story of the operations, given in the order of their invocations."""
-    values: dict[State, While] = {}
+def trace_values(model: Model, operations: Iterable[Op]) -> ValueLifetimes:
+    """Collects the lifetime of each value. The operations must be in order of invocation."""
+    by_state: dict[State, ValueLifetime] = {}
     effects: dict[int, Effect] = {}
-    assignment = True
+    is_assignment_form = True
     for op in operations:
         effect = model.effect(op)
         if effect is None:
-            assignment = False
+            is_assignment_form = False
             continue
         effects[op.invoked] = effect
-        brought = brings(effect)
-        if brought is not NOTHING and op.type != FAIL:
-            values.setdefault(brought, While([], [])).producers.append(op)
+        produced = new_state(effect)
+        if produced is not NOTHING and op.type != FAIL:
+            by_state.setdefault(produced, ValueLifetime([], [])).producers.append(op)
         if effect.requires is not NOTHING and op.returned is not None:
-            values.setdefault(effect.requires, While([], [])).witnesses.append(op)
-    return Story(model, values, effects, assignment)
+            by_state.setdefault(effect.requires, ValueLifetime([], [])).observers.append(op)
+    return ValueLifetimes(model, by_state, effects, is_assignment_form)
 
 
-def brings(effect: Effect) -> State:
-    """The state that the operation brings about, NOTHING if it leaves what it found."""
-    return NOTHING if effect.produces == effect.requires else effect.produces
+def new_state(effect: Effect) -> State:
+    """Returns the state that an operation produces, or NOTHING if the operation leaves the state unchanged."""
+    if effect.produces == effect.requires:
+        return NOTHING
+    return effect.produces
 
 
-class Block(msgspec.Struct):
-    """A value and those made of it by cas, one after the other: in every order they stand together (`fast/zones.py`).
+class ValueBlock(msgspec.Struct):
+    """A written value, the chain of values that cas operations derived from it, and the reads of all these values.
 
-    It ended not before something of it had returned (`ends`), and began not after all of it was invoked (`starts`).
+    The operations of a block are contiguous in every linearization; see `fast/zones.py`. Block a must precede block b
+    if and only if `a.first_return < b.last_invocation`.
     """
 
-    ends: int
-    starts: int
-    links: list[tuple[State, int]]  # each value, and the first return of what came after it in the block
+    first_return: int
+    last_invocation: int
+    links: list[tuple[State, int]]
+    """Each value of the chain, with the first return among the operations on the values that follow it."""
 
-    def add(self, invoked: int, returned: int) -> None:
-        """Widens the block by an operation."""
-        self.ends = min(self.ends, returned)
-        self.starts = max(self.starts, invoked)
+    def include(self, invoked: int, returned: int) -> None:
+        """Extends the block by the interval of an operation."""
+        self.first_return = min(self.first_return, returned)
+        self.last_invocation = max(self.last_invocation, invoked)
 
 
-def blocks(told: Story) -> list[Block] | None:
-    """The blocks of operations that fit an order; None where a value that somebody asks for was brought more than once.
+def build_blocks(lifetimes: ValueLifetimes) -> list[ValueBlock] | None:
+    """Groups linearizable operations into blocks. Returns None unless each required value has exactly one source.
 
-    Unanswered updates whose value nobody asked for are left out: an order that has none of them is an order, too.
+    Indeterminate updates whose value no operation requires are left out, because a linearization need not contain them.
     """
-    if not told.assignment:
+    if not lifetimes.is_assignment_form:
         return None
-    wanted = told.wanted()
-    if any(len(told.of(state).producers) + (state == told.model.init) != 1 for state in wanted):
+    required = lifetimes.required_states()
+    init = lifetimes.model.init
+    if any(len(lifetimes.lifetime_of(state).producers) + (state == init) != 1 for state in required):
         return None
-    takers: dict[State, Op] = {}
-    roots: list[tuple[State, Op | None]] = [(told.model.init, None)]
-    for state, found in told.values.items():
-        for op in found.producers:
-            if op.returned is None and state not in wanted:
+    replaced_by: dict[State, Op] = {}
+    roots: list[tuple[State, Op | None]] = [(init, None)]
+    for state, lifetime in lifetimes.by_state.items():
+        for op in lifetime.producers:
+            if op.returned is None and state not in required:
                 continue
-            asked = told.effects[op.invoked].requires
-            if asked is NOTHING:
+            old_state = lifetimes.effects[op.invoked].requires
+            if old_state is NOTHING:
                 roots.append((state, op))
-            elif takers.setdefault(asked, op) is not op:
-                return None
-    return [_block(told, takers, state, op) for state, op in roots]
+            elif replaced_by.setdefault(old_state, op) is not op:
+                return None  # Two operations replaced the same value.
+    return [_build_block(lifetimes, replaced_by, state, write) for state, write in roots]
 
 
-def _block(told: Story, takers: dict[State, Op], state: State, root: Op | None) -> Block:
-    """The block that begins with this write, or with the initial value. Ends: a chain that comes back asks for a value twice."""
-    block = Block(BEFORE_ALL, BEFORE_ALL, []) if root is None else Block(NEVER, BEFORE_ALL, [])
-    link = root
-    levels: list[tuple[State, int]] = []
+def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state: State, write: Op | None) -> ValueBlock:
+    """Builds the block that starts with `write`, or with the initial value if `write` is None.
+
+    The loop terminates because a cyclic chain would give some required value two sources, which the caller excludes.
+    """
+    block = ValueBlock(NEVER, BEFORE_ALL, [])
+    if write is None:
+        block.first_return = BEFORE_ALL
+    producer = write
+    chain: list[tuple[State, int]] = []  # each value, with the first return among its own operations
     while True:
-        level = NEVER
-        members = [] if link is None else [link]
-        members += [op for op in told.of(state).witnesses if not told.takes(op)]
+        members = [op for op in lifetimes.lifetime_of(state).observers if not lifetimes.is_replacement(op)]
+        if producer is not None:
+            members.append(producer)
+        first_return = NEVER
         for op in members:
-            returned = NEVER if op.returned is None else op.returned
-            level = min(level, returned)
-            block.add(op.invoked, returned)
-        levels.append((state, level))
-        link = takers.get(state)
-        if link is None:
+            returned = op.returned
+            if returned is None:
+                returned = NEVER
+            first_return = min(first_return, returned)
+            block.include(op.invoked, returned)
+        chain.append((state, first_return))
+        producer = replaced_by.get(state)
+        if producer is None:
             break
-        state = brings(told.effects[link.invoked])
-    later = NEVER
-    for value, level in reversed(levels):
-        block.links.append((value, later))
-        later = min(later, level)
+        state = new_state(lifetimes.effects[producer.invoked])
+
+    first_later_return = NEVER
+    for value, first_return in reversed(chain):
+        block.links.append((value, first_later_return))
+        first_later_return = min(first_later_return, first_return)
     block.links.reverse()
     return block
 
 
-def unseen(told: Story) -> list[Op]:
-    """The unanswered updates whose value nobody asked for."""
-    wanted = told.wanted()
-    known = ((state, op) for state, found in told.values.items() for op in found.producers)
-    return [op for state, op in known if op.returned is None and state not in wanted]
+def possible_values(
+    lifetimes: ValueLifetimes, blocks: Sequence[ValueBlock], invoked: int
+) -> tuple[list[State], list[State]]:
+    """Returns the values that a read could observe if it is invoked at `invoked` and returns after all other events.
 
+    The first list holds the values from `blocks`. Adding the read to a block moves the block's last invocation to
+    `invoked` or later. The other operations are linearizable without the read, so by the theorem in `fast/zones.py`,
+    the only possible new conflict is with a block that must both precede and follow the extended block. Within its
+    block, the read must also be invoked before any operation on a later value of the chain has returned.
 
-def possible(told: Story, found: Sequence[Block], begin: int) -> tuple[list[State], list[State]]:
-    """The values that could be there while an operation ran that began at `begin` and returned after all that is told.
-
-    A look at a value widens its block: it now starts at `begin` or later. The others fit an order without it, so the only
-    new conflict can be with a block that had ended before the look's block starts, and starts after that one ended (the
-    theorem of `fast/zones.py`). Inside its block the look must not begin after a later link has returned.
-
-    The second list: what only updates leave that were never answered, and that nobody saw. A write of these may always stand
-    last before the look: its block ends with the look, after all others began. A cas lengthens the block that it ends.
+    The second list holds the values that only unobserved indeterminate updates produce. Such a write can always be
+    linearized just before the read, because the first return in its block is that of the read, which comes after every
+    invocation. Such a cas extends the block whose last value it requires.
     """
-    late: dict[State, list[Op]] = {}
-    for op in unseen(told):
-        asked = told.effects[op.invoked].requires
-        late.setdefault(asked, []).append(op)
-    fresh = {brings(told.effects[op.invoked]): BEFORE_ALL for op in late.get(NOTHING, ())}
-    done = max((block.starts for block in found if block.ends < begin), default=BEFORE_ALL)
-    states: dict[State, None] = {}
+    unobserved = _unobserved_updates(lifetimes)
+    # Maps each value of the second list to the last invocation of its block, or to BEFORE_ALL if that is irrelevant.
+    extra_values = {new_state(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())}
+    # Every block with a return before `invoked` must precede the read. This is the last invocation in those blocks.
+    horizon = max((block.last_invocation for block in blocks if block.first_return < invoked), default=BEFORE_ALL)
+    values: dict[State, None] = {}  # an ordered set
 
-    def fits(block: Block, starts: int) -> bool:
-        if block.ends < done and block.starts < done:
-            return False  # the block that starts at `done` rules it out
-        return not any(other.ends < starts and block.ends < other.starts for other in found if other is not block)
+    def can_extend(block: ValueBlock, last_invocation: int) -> bool:
+        if block.first_return < horizon and block.last_invocation < horizon:
+            return False  # This is a shortcut: the block that defines the horizon is in conflict with this one.
+        return not any(
+            other.first_return < last_invocation and block.first_return < other.last_invocation
+            for other in blocks
+            if other is not block
+        )
 
-    for block in found:
-        if fits(block, max(block.starts, begin)):
-            states.update(dict.fromkeys(state for state, later in block.links if later >= begin))
-            longer = _longer(told, late, block.links[-1][0], max(block.starts, begin))
-            fresh.update((state, starts) for state, starts in longer.items() if fits(block, starts))
-    for state in list(fresh):
-        if fresh[state] == BEFORE_ALL:
-            fresh.update(dict.fromkeys(_longer(told, late, state, BEFORE_ALL), BEFORE_ALL))
-    return list(states), [state for state in fresh if state not in states]
+    for block in blocks:
+        last_invocation = max(block.last_invocation, invoked)
+        if can_extend(block, last_invocation):
+            values.update(dict.fromkeys(state for state, later_return in block.links if later_return >= invoked))
+            last_value, _ = block.links[-1]
+            derived = _derive_by_cas(lifetimes, unobserved, last_value, last_invocation)
+            extra_values.update((state, position) for state, position in derived.items() if can_extend(block, position))
+    for state in list(extra_values):
+        if extra_values[state] == BEFORE_ALL:
+            extra_values.update(dict.fromkeys(_derive_by_cas(lifetimes, unobserved, state, BEFORE_ALL), BEFORE_ALL))
+    return list(values), [state for state in extra_values if state not in values]
 
 
-def _longer(told: Story, late: dict[State, list[Op]], last: State, starts: int) -> dict[State, int]:
-    """What unseen cas can make of the last value of a block, each with the least place at which the block would then start."""
-    best: dict[State, int] = {}
-    ahead = [(last, starts)]
-    while ahead:
-        state, since = ahead.pop()
-        for op in late.get(state, ()):
-            after, place = brings(told.effects[op.invoked]), max(since, op.invoked)
-            if place < best.get(after, NEVER):
-                best[after] = place
-                ahead.append((after, place))
-    best.pop(last, None)
-    return best
+def _unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]]:
+    """Returns the indeterminate updates whose new value no operation requires, grouped by the state they require."""
+    required = lifetimes.required_states()
+    updates: dict[State, list[Op]] = {}
+    for state, lifetime in lifetimes.by_state.items():
+        for op in lifetime.producers:
+            if op.returned is None and state not in required:
+                updates.setdefault(lifetimes.effects[op.invoked].requires, []).append(op)
+    return updates
+
+
+def _derive_by_cas(
+    lifetimes: ValueLifetimes, unobserved: dict[State, list[Op]], last_value: State, last_invocation: int
+) -> dict[State, int]:
+    """Returns the values that chains of unobserved cas operations can derive from the last value of a block.
+
+    Each value maps to the earliest position that the block's last invocation can have with such a chain.
+    """
+    earliest: dict[State, int] = {}
+    stack = [(last_value, last_invocation)]
+    while stack:
+        state, position = stack.pop()
+        for op in unobserved.get(state, ()):
+            next_state = new_state(lifetimes.effects[op.invoked])
+            next_position = max(position, op.invoked)
+            if next_position < earliest.get(next_state, NEVER):
+                earliest[next_state] = next_position
+                stack.append((next_state, next_position))
+    earliest.pop(last_value, None)
+    return earliest
