@@ -1,1 +1,1 @@
-"""What clients ask, when, and the model that their answers must fit."""
+"""Workloads define which operations clients send, when they send them, and which model checks the history."""

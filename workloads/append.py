@@ -1,10 +1,12 @@
-"""Lists: append a unique element to the list at a key, read the whole list.
+"""List workloads: clients append unique elements to lists and read whole lists.
 
-A read of the whole list shows every append that took effect and their order, so a single read reveals a lost,
-doubled or reordered write that a register would have overwritten. Measured, it finds about twice as many lost writes.
+A read of a list shows every append that took effect, in order. A single read can therefore reveal a lost, duplicated
+or reordered write that a register would have overwritten. In our measurements, this finds about twice as many lost
+writes.
 
-In `sessions` each append is sent twice, as by a client that did not hear the first answer, and has to take effect once: its session and
-number say that it is the same. A store that forgets what it has answered appends the element twice, which every later read shows.
+The `sessions` workload sends each append twice, like a client that missed the first response. Both requests carry the
+same session and sequence number, so the append must take effect only once. A store that forgets its earlier response
+appends the element twice, and every later read shows the duplicate.
 """
 
 from __future__ import annotations
@@ -17,17 +19,17 @@ from splitbrain.workloads.workload import Workload
 
 NAME = "append"
 ACTIVE_KEYS = 4
-USES = 160
-APPENDS = 0.5
+USES_PER_KEY = 160
+APPEND_PROBABILITY = 0.5
 
 
 class AppendGenerator(KeyedGenerator):
     def __init__(self, seed: int, name: str = NAME, prefix: str = "a") -> None:
-        super().__init__(seed, name, prefix, ACTIVE_KEYS, USES)
+        super().__init__(seed, name, prefix, ACTIVE_KEYS, USES_PER_KEY)
 
     def next_op(self, now: int, free: int) -> Op | None:
         key = self._next_key()
-        if self._draw.random() >= APPENDS:
+        if self._draw.random() >= APPEND_PROBABILITY:
             return Op(self._workload, "read", key)
         return Op(self._workload, "append", key, self._new_value())
 

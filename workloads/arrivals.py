@@ -1,11 +1,17 @@
-"""When each operation is asked and by which worker: operations of generators at a rate, each with its timeouts.
+"""Schedules generated operations: decides when each one is invoked, by which worker, and with which timeouts.
 
-Pure like the generators: times are data. Each operation draws its own timeouts, for the whole operation and for one attempt. With
-fixed timeouts a partition would synchronize all clients behind it, and whether one of them still waits at a deposed leader when
-the partition heals would be luck.
+Like the generators, this module reads no clock; the time is an argument.
 
-On real nodes some clients outwait the store: what it answers after timeouts of its own is seen only by them. Some only read, beside each
-node: a node that was cut off lets updates wait for a majority, and with them their clients, while it may still answer reads with what is old.
+Each operation gets two random timeouts, one for the whole operation and one for a single attempt. With fixed timeouts,
+a partition would synchronize all the clients that it blocks. Whether any of them was still waiting at a deposed leader
+when the partition healed would then be a matter of luck.
+
+On real nodes, some clients have special roles:
+
+- A few clients wait longer than the store's internal timeouts. Only they see the responses that the store sends after
+  those timeouts expire.
+- One client at each node only reads. A partitioned node blocks updates, and their clients, while it waits for a
+  majority, but it may still serve stale reads.
 """
 
 from __future__ import annotations
@@ -17,95 +23,118 @@ from typing import NamedTuple, Protocol
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op, is_read
 from splitbrain.workloads.mix import WorkloadMix
 
-NANOSECONDS = 1_000_000_000
+SECOND = 1_000_000_000
 MILLISECOND = 1_000_000
 NEVER = 2**63 - 1
-LATEST = NANOSECONDS // 10  # arrivals that found no free worker are not made up for later, but for so much
-LONGER = 10  # so many times as long as others a patient client waits, for a single attempt
-LONG_TIMEOUT_CLIENT_STRIDE = 8  # clients is patient: all others must go on if a node is silent
+MAX_BACKLOG_NS = 100 * MILLISECOND
+"""Operations that were due while no worker was free are dropped once they are this late."""
+LONG_TIMEOUT_FACTOR = 10
+"""A client with long timeouts waits this many times as long as the others, and spends it all on a single attempt."""
+LONG_TIMEOUT_CLIENT_STRIDE = 8
+"""One in this many clients has long timeouts. The others have to move on quickly when a node does not respond."""
 
 
 class Invocation(NamedTuple):
-    """An operation to be invoked now."""
+    """An operation that is due, with its worker and its timeouts."""
 
     op: Op
-    worker: int  # who is to ask; -1: whoever has been idle for the longest
+    worker: int  # -1 selects the worker that has been idle the longest
     deadline_ms: int
     attempt_ms: int
 
 
 class Load(Protocol):
-    """What a run loop takes its operations from; all times in nanoseconds from the start of the run."""
+    """Supplies the run loop with operations.
+
+    Times are nanoseconds since the start of the run, and `free` holds the numbers of the idle workers.
+    """
 
     def next_invocation(self, now: int, free: Sequence[int]) -> Invocation | None:
-        """An operation that is due by now, for a worker who is free; None if there is none."""
+        """Returns an operation that is due and that a free worker can invoke, or None if there is none."""
 
     def next_due_ns(self, free: Sequence[int]) -> int:
-        """When to call `take` next, if none of the others gets free before."""
+        """Returns when to call `next_invocation` again, unless another worker becomes free before then."""
 
     def observe(self, op: Op) -> None:
-        """Learns of a completion."""
+        """Receives a completion."""
 
     def final_ops(self) -> list[Op]:
-        """The reads of every key that was used, to be asked once everything has healed."""
+        """Returns the reads of all keys that were used. They are invoked after all faults are healed."""
 
 
 class TimeoutSampler:
-    """Draws how long a client waits: about the two means, in milliseconds."""
+    """Samples random client timeouts around the means `operation_ms` and `attempt_ms`."""
 
-    def __init__(self, seed: int, operation_ms: int, attempt_ms: int, patient: Collection[int] = ()) -> None:
-        """`patient`: the workers whose clients wait longer."""
-        self._uniform = Random(f"{seed}/patience").uniform  # noqa: S311 - a load, not a secret
-        self._operation_ms, self._attempt_ms, self._patient = operation_ms, attempt_ms, patient
+    def __init__(
+        self, seed: int, operation_ms: int, attempt_ms: int, long_timeout_workers: Collection[int] = ()
+    ) -> None:
+        self._uniform = Random(f"{seed}/patience").uniform  # noqa: S311 - not used for cryptography
+        self._operation_ms = operation_ms
+        self._attempt_ms = attempt_ms
+        self._long_timeout_workers = long_timeout_workers
 
     def sample(self, worker: int) -> tuple[int, int]:
-        """For an operation of this worker, and for one attempt."""
-        deadline = round(self._operation_ms * self._uniform(0.7, 1.3))
-        attempt = round(self._attempt_ms * self._uniform(0.5, 1.5))
-        return (deadline * LONGER, deadline * LONGER) if worker in self._patient else (deadline, attempt)
+        """Returns the timeouts in milliseconds for a whole operation of this worker and for a single attempt."""
+        deadline_ms = round(self._operation_ms * self._uniform(0.7, 1.3))
+        attempt_ms = round(self._attempt_ms * self._uniform(0.5, 1.5))
+        if worker in self._long_timeout_workers:
+            return deadline_ms * LONG_TIMEOUT_FACTOR, deadline_ms * LONG_TIMEOUT_FACTOR
+        return deadline_ms, attempt_ms
 
 
 class GeneratedLoad:
-    """The open loop: operations at a rate, staggered evenly about it. At rate 0 the closed loop: one after another."""
+    """A `Load` that takes its operations from generators.
+
+    With a positive `rate` (operations per second), it is an open loop whose gaps between operations are uniformly
+    distributed. With a rate of 0, it is a closed loop: a worker gets an operation as soon as it is free.
+
+    `workers` is the total number of workers, busy or not. The workers in `readers` get only reads.
+    """
 
     def __init__(
         self,
         generator: WorkloadMix,
-        patience: TimeoutSampler,
+        timeouts: TimeoutSampler,
         rate: float,
         seed: int,
         workers: int = 1,
         readers: Collection[int] = (),
     ) -> None:
-        """`rate` in operations a second; `workers`: how many there are, busy or not; `readers`: those that only read."""
-        self._workers, self._readers = workers, readers
-        self._generator = generator
-        self._patience = patience
         self.rate = rate
-        self._uniform = Random(f"{seed}/arrivals").uniform  # noqa: S311 - a load, not a secret
-        self._next = 0
+        self._generator = generator
+        self._timeouts = timeouts
+        self._worker_count = workers
+        self._readers = readers
+        self._uniform = Random(f"{seed}/arrivals").uniform  # noqa: S311 - not used for cryptography
+        self._due_ns = 0
 
     def next_invocation(self, now: int, free: Sequence[int]) -> Invocation | None:
-        if not free or now < self._next:
+        if not free or now < self._due_ns:
             return None
         op = self._generator.next_op(now, len(free))
         if op is None:
-            self._next = now + MILLISECOND
+            self._due_ns = now + MILLISECOND
             return None
-        self._next = max(self._next, now - LATEST)
+        self._due_ns = max(self._due_ns, now - MAX_BACKLOG_NS)
         if self.rate:
-            self._next += round(self._uniform(0, 2) / self.rate * NANOSECONDS)
+            self._due_ns += round(self._uniform(0, 2) / self.rate * SECOND)
+
+        # If no free worker can invoke the operation, it is dropped.
         if op.process != ASKED_BY_ANYBODY:
-            worker = next((number for number in free if number == op.process % self._workers), None)
+            worker = next((number for number in free if number == op.process % self._worker_count), None)
         else:
-            able = (number for number in free if number not in self._readers or is_read(op.f, op.value))
-            worker = next(able, None)
+            eligible = (number for number in free if number not in self._readers or is_read(op.f, op.value))
+            worker = next(eligible, None)
             if worker is None:
-                self._next = max(self._next, now + MILLISECOND)
-        return None if worker is None else Invocation(op, worker, *self._patience.sample(worker))
+                self._due_ns = max(self._due_ns, now + MILLISECOND)
+        if worker is None:
+            return None
+        return Invocation(op, worker, *self._timeouts.sample(worker))
 
     def next_due_ns(self, free: Sequence[int]) -> int:
-        return self._next if free else NEVER
+        if not free:
+            return NEVER
+        return self._due_ns
 
     def observe(self, op: Op) -> None:
         self._generator.observe(op)

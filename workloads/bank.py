@@ -1,7 +1,8 @@
-"""Banks: transfers between accounts, and reads of all balances. Money is neither made nor lost, and no balance is below zero.
+"""The bank workload: clients transfer money between accounts and read all balances.
 
-This is the post's example: an account holds $100, and two withdrawals arrive at two replicas at nearly the same time. If each replica checks the
-balance by itself, both are approved.
+The total must stay constant, and no balance may become negative. For example, an account holds $100, and two
+withdrawals reach two replicas at nearly the same time. If each replica checks the balance independently, both
+withdrawals are approved.
 """
 
 from __future__ import annotations
@@ -11,23 +12,26 @@ from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 NAME = "bank"
-ACTIVE_KEYS, USES = 2, 60  # few: which of the unanswered transfers took place has to be found out
+# These are small because the checker has to search for the indeterminate transfers that took effect.
+ACTIVE_KEYS = 2
+USES_PER_KEY = 60
 ACCOUNTS = tuple(f"account-{number}" for number in range(5))
-OPENING = 100  # what each account holds that nobody has touched
-READS = 0.35
-LARGEST = 60
+OPENING_BALANCE = 100
+READ_PROBABILITY = 0.35
+MAX_AMOUNT = 60
 
 
 class BankGenerator(KeyedGenerator):
     def __init__(self, seed: int) -> None:
-        super().__init__(seed, NAME, NAME, ACTIVE_KEYS, USES)
+        super().__init__(seed, NAME, NAME, ACTIVE_KEYS, USES_PER_KEY)
 
     def next_op(self, now: int, free: int) -> Op | None:
         key = self._next_key()
-        if self._draw.random() < READS:
+        if self._draw.random() < READ_PROBABILITY:
             return Op(NAME, "read", key)
         source, target = self._draw.sample(ACCOUNTS, 2)
-        return Op(NAME, "transfer", key, {"from": source, "to": target, "amount": self._draw.randint(1, LARGEST)})
+        amount = self._draw.randint(1, MAX_AMOUNT)
+        return Op(NAME, "transfer", key, {"from": source, "to": target, "amount": amount})
 
 
 BANK = Workload(
@@ -39,5 +43,5 @@ BANK = Workload(
     update="transfer",
     value=lambda _: {"from": ACCOUNTS[0], "to": ACCOUNTS[1], "amount": 0},
     asked_as={"read": "balances"},
-    options={"init": dict.fromkeys(ACCOUNTS, OPENING), "linearizable": True},
+    options={"init": dict.fromkeys(ACCOUNTS, OPENING_BALANCE), "linearizable": True},
 )

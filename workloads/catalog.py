@@ -1,4 +1,4 @@
-"""Every workload by name."""
+"""Lists the built-in workloads by name."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Counters: add amounts, read the sum.
+"""Counter workloads: clients add amounts and read the sum.
 
-Two are named as in Maelstrom: a `g-counter` only grows, a `pn-counter` takes negative amounts as well. There nodes may lag behind, but in the
-end each must answer with the sum of all amounts. Those of `counter` may not.
+`g-counter` and `pn-counter` come from Maelstrom. The first only grows, and the second also gets negative amounts. In
+both, nodes may lag behind, but each node must return the sum of all amounts at the end. In `counter`, every read must
+be linearizable.
 """
 
 from __future__ import annotations
@@ -12,24 +13,34 @@ from splitbrain.workloads.generator import Op
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
-READS = 0.3
-ACTIVE_KEYS, USES = 3, 80
-LARGEST = 5  # small amounts: which of the unanswered ones are in a sum has to be found out
+READ_PROBABILITY = 0.3
+ACTIVE_KEYS = 3
+USES_PER_KEY = 80
+MAX_AMOUNT = 5  # small, because the checker has to work out which indeterminate additions a sum includes
 
 
 class AmountGenerator(KeyedGenerator):
+    """Generates additions and reads. With `negative`, half of the amounts are negative.
+
+    By default there is a single counter, whose key is the workload's name, so that stores without keys can be tested
+    too. With `several`, there are several counters that are retired regularly. This limits the number of indeterminate
+    additions that a linearizability check has to consider.
+    """
+
     def __init__(self, seed: int, workload: str, *, negative: bool, several: bool = False) -> None:
-        """`several`: counters that are retired in time, for whoever has to find out which unanswered amounts are in a sum."""
-        super().__init__(seed, workload, workload, ACTIVE_KEYS, USES)
-        self._signs = (1, -1) if negative else (1,)
-        self._several = several
+        super().__init__(seed, workload, workload, ACTIVE_KEYS, USES_PER_KEY)
+        self._signs = [1]
+        if negative:
+            self._signs.append(-1)
+        self._has_several_keys = several
 
     def next_op(self, now: int, free: int) -> Op | None:
-        # One that is called as the workload is: nodes that know no keys can be asked as well.
-        key = self._next_key() if self._several else self._workload
-        if self._draw.random() < READS:
+        key = self._workload
+        if self._has_several_keys:
+            key = self._next_key()
+        if self._draw.random() < READ_PROBABILITY:
             return Op(self._workload, "read", key)
-        amount = self._draw.choice(self._signs) * self._draw.randint(1, LARGEST)
+        amount = self._draw.choice(self._signs) * self._draw.randint(1, MAX_AMOUNT)
         return Op(self._workload, "add", key, amount)
 
 

@@ -1,7 +1,8 @@
-"""Pure generators: the next operation, given the time and what was observed.
+"""Defines operations and the interface of the generators that produce them.
 
-The result depends on the seed, on `now` and on the observed operations, and on nothing else: no clock, no
-thread, no sleeping (after jepsen-io/generator). The run loop calls `next_op` as long as it has free workers.
+A generator is pure, as in jepsen-io/generator: its output depends only on its seed, on the `now` argument and on the
+completions that it has observed. It reads no clock, starts no thread and never sleeps. The run loop calls `next_op`
+as long as a worker is free.
 """
 
 from __future__ import annotations
@@ -11,20 +12,28 @@ from typing import Any, Protocol
 import msgspec
 
 ASKED_BY_ANYBODY = -1
+"""The `process` of an operation that any client may invoke."""
 READS = frozenset({"read", "get", "contains"})
-DRAIN = "drain"  # the final operation of queues that are to be empty by then: all that was put in must have come out
+DRAIN = "drain"
+"""The final operation of a work queue. It empties the queue, so every element must have been delivered afterwards."""
 
 
 def is_read(f: str, value: Any) -> bool:
-    """Whether an operation changes nothing, whatever it is answered: also a transaction of reads alone, and a poll from an offset on."""
+    """Checks whether an operation leaves the state unchanged, regardless of its response.
+
+    This includes read-only transactions and polls from an explicit offset.
+    """
     return f in READS or (f == "txn" and all(step[0] == "r" for step in value)) or (f == "poll" and type(value) is int)
 
 
 class Op(msgspec.Struct, frozen=True):
-    """An operation to be invoked, or (with `type` ok, fail or info) one that was completed.
+    """An operation to invoke, or a completed one if `type` is "ok", "fail" or "info".
 
-    `value` on invoke and while unknown is the argument (write: the value; cas: [expect, value]; append: the element;
-    read: None); for an ok read it is what was read. `process`: who asked; on the way there who must ask, if it matters.
+    `value` is the argument: the new value for a write, [expected, new] for a cas, the element for an append and None
+    for a read. In the completion of a successful read, it is the value that was read.
+
+    In a completion, `process` is the client process that invoked the operation. A generator sets it only if one
+    particular process has to invoke the operation.
     """
 
     workload: str
@@ -38,7 +47,10 @@ class Op(msgspec.Struct, frozen=True):
 
 class Generator(Protocol):
     def next_op(self, now: int, free: int) -> Op | None:
-        """The next operation to invoke at `now` (ns) with `free` idle workers, or None: nothing to ask just now."""
+        """Returns the next operation, or None if there is none at the moment.
+
+        `now` is the time in nanoseconds, and `free` is the number of idle workers.
+        """
 
     def observe(self, op: Op) -> None:
-        """Learns of a completion (ok, fail or info), in the order in which they were recorded."""
+        """Receives each completion (ok, fail or info), in the order of the history."""

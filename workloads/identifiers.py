@@ -1,4 +1,4 @@
-"""What needs no state: unique identifiers, of which nobody may get the same twice, and echoes. Both are named as in Maelstrom."""
+"""Stateless workloads from Maelstrom: `unique-ids` requests identifiers, and `echo` expects its text back."""
 
 from __future__ import annotations
 
@@ -7,22 +7,26 @@ from msgspec.structs import replace
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.workload import Workload
 
-GENERATE = Op("unique-ids", "generate", "ids")
-ECHOED = Op("echo", "echo", "echo", "Please echo")
+GENERATE_OP = Op("unique-ids", "generate", "ids")
+ECHO_OP = Op("echo", "echo", "echo", "Please echo")
 
 
 class RepeatingGenerator:
-    """Asks the same for ever; a text gets a number, so that no two are alike."""
+    """Repeats one operation forever. If it has a text, a sequence number is appended to make each text unique."""
 
-    def __init__(self, asked: Op) -> None:
-        self._asked, self._number = asked, 0
+    def __init__(self, template: Op) -> None:
+        self._template = template
+        self._count = 0
 
     def next_op(self, now: int, free: int) -> Op | None:
-        self._number += 1
-        return replace(self._asked, value=self._asked.value and f"{self._asked.value} {self._number}")
+        self._count += 1
+        value = self._template.value
+        if value:
+            value = f"{value} {self._count}"
+        return replace(self._template, value=value)
 
     def observe(self, op: Op) -> None:
-        """There is nothing to choose."""
+        """Ignores the completion."""
 
 
 UNIQUE_IDS = Workload(
@@ -30,7 +34,7 @@ UNIQUE_IDS = Workload(
     model="unique-ids",
     says="ask for unique identifiers; finds one that was given twice",
     kinds=("generate",),
-    make=lambda _seed: RepeatingGenerator(GENERATE),
+    make=lambda _seed: RepeatingGenerator(GENERATE_OP),
     update="generate",
     value=lambda _: None,
     final="generate",
@@ -42,10 +46,10 @@ ECHO = replace(
     model="echo",
     says="send texts, each of which must come back; finds an answer that belongs to another request",
     kinds=("echo",),
-    make=lambda _seed: RepeatingGenerator(ECHOED),
+    make=lambda _seed: RepeatingGenerator(ECHO_OP),
     update="echo",
-    value=lambda number: f"{ECHOED.value} {number}",  # a text of digits would come back as a number
+    value=lambda number: f"{ECHO_OP.value} {number}",  # Bare digits would be parsed as a number.
     final="echo",
     answers=frozenset({"echo"}),
-    closing=lambda _: (ECHOED.value,),
+    closing=lambda _: (ECHO_OP.value,),
 )

@@ -1,4 +1,4 @@
-"""What most generators share: keys of which a few are in use at a time, and unique values."""
+"""Provides the base class of most generators, which rotates through keys and hands out unique values."""
 
 from __future__ import annotations
 
@@ -8,37 +8,44 @@ from splitbrain.workloads.generator import Op
 
 
 class KeyedGenerator:
-    """Asks for keys `<prefix>0`, `<prefix>1`, ...: `active` of them in turn by chance, each for `uses` operations.
+    """Spreads operations randomly over a small, changing set of keys named `<prefix>0`, `<prefix>1` and so on.
 
-    Keys are retired so that every key's history stays checkable. What is asked (`next_op`) makes each generator.
+    `active` keys are in use at a time. A key is retired after `uses` operations, so that its history stays short
+    enough to check. The prefix must differ from those of all other workloads.
+
+    Subclasses implement `next_op` with `_next_key`, `_new_value` and the seeded random number generator `_draw`.
+    Users copy the built-in generators, so these names must stay as they are. Simulated runs are reproduced from
+    their seeds, so changing the order of a generator's random draws changes every run that uses it.
     """
 
     def __init__(self, seed: int, workload: str, prefix: str, active: int, uses: int) -> None:
-        """`prefix`: how its keys begin, as no other workload's do."""
-        self._workload, self._prefix, self._uses = workload, prefix, uses
-        self._draw = Random(f"{seed}/workload/{workload}")  # noqa: S311 - a load, not a secret
-        self._made = 0
-        # Keys start with unequal remaining uses: otherwise all of them would be retired in the same moment.
-        self._left = {self._new_key(): uses * (place + 1) // active for place in range(active)}
+        self._workload = workload
+        self._prefix = prefix
+        self._uses = uses
+        self._draw = Random(f"{seed}/workload/{workload}")  # noqa: S311 - not used for cryptography
+        self._key_count = 0
+        # The first keys get different numbers of uses. Otherwise, they would all be retired at about the same time.
+        self._remaining_uses = {self._new_key(): uses * (index + 1) // active for index in range(active)}
         self._last_value = 0
 
     def _new_key(self) -> str:
-        key = f"{self._prefix}{self._made}"
-        self._made += 1
+        key = f"{self._prefix}{self._key_count}"
+        self._key_count += 1
         return key
 
     def _next_key(self) -> str:
-        key = self._draw.choice(list(self._left))
-        self._left[key] -= 1
-        if self._left[key] == 0:
-            del self._left[key]
-            self._left[self._new_key()] = self._uses
+        """Picks a random active key, and replaces it with a new one if this was its last use."""
+        key = self._draw.choice(list(self._remaining_uses))
+        self._remaining_uses[key] -= 1
+        if self._remaining_uses[key] == 0:
+            del self._remaining_uses[key]
+            self._remaining_uses[self._new_key()] = self._uses
         return key
 
     def _new_value(self) -> int:
-        """One that was not written before."""
+        """Returns a value that this generator has not used before."""
         self._last_value += 1
         return self._last_value
 
     def observe(self, op: Op) -> None:
-        """What is asked does not depend on what was seen."""
+        """Ignores the completion. Subclasses override this if their operations depend on responses."""

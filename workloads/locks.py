@@ -1,7 +1,8 @@
-"""Locks: clients acquire and release them. Two holders at once show as an acquire that succeeds while the lock is held.
+"""Lock workloads: clients acquire and release locks.
 
-Who holds a lock stands in the operation, so that any client can release it; only a lock with fencing tokens belongs to the client that
-acquired it.
+A violation of mutual exclusion appears as an acquire that succeeds while the lock is held. The holder is named in the
+operation's value, so any client can release the lock on its behalf. The exception is a lock with fencing tokens, which
+belongs to the client process that acquired it.
 """
 
 from __future__ import annotations
@@ -13,36 +14,44 @@ from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 ACTIVE_KEYS = 5
-USES = 60
-RELEASES = 0.5  # of a lock that is known to be held
-AGAIN = 0.4  # of the acquires of a held lock that can be acquired again: by its holder
-FINAL_HOLDER = 0  # nobody else
+USES_PER_KEY = 60
+RELEASE_PROBABILITY = 0.5  # for a lock that is or may be held
+REACQUIRE_PROBABILITY = 0.4  # that an acquire of a held reentrant lock comes from its holder
+FINAL_HOLDER = 0  # The generator never uses this holder, because its values start at 1.
 
 
 class LockGenerator(KeyedGenerator):
+    """Generates acquires and releases.
+
+    With `again`, the lock is reentrant: its holder may acquire it again. With `own`, only the client process that
+    acquired a lock can release it.
+    """
+
     def __init__(self, seed: int, workload: str, prefix: str, *, again: bool = False, own: bool = False) -> None:
-        """`again`: a holder can acquire it again; `own`: only the client that acquired it can release it."""
-        super().__init__(seed, workload, prefix, ACTIVE_KEYS, USES)
-        self._again, self._own = again, own
-        self._held: dict[str, Op] = {}  # a lock that somebody has, or may have -> how it is released
+        super().__init__(seed, workload, prefix, ACTIVE_KEYS, USES_PER_KEY)
+        self._is_reentrant = again
+        self._is_owned_by_process = own
+        self._releases: dict[str, Op] = {}  # for each lock that may be held, the operation that releases it
 
     def next_op(self, now: int, free: int) -> Op | None:
         key = self._next_key()
-        held = self._held.get(key)
-        if held and self._draw.random() < RELEASES:
-            return held
-        if held and self._again and self._draw.random() < AGAIN:
-            return Op(self._workload, "acquire", key, held.value)
-        return Op(self._workload, "acquire", key, None if self._own else self._new_value())
+        release = self._releases.get(key)
+        if release and self._draw.random() < RELEASE_PROBABILITY:
+            return release
+        if release and self._is_reentrant and self._draw.random() < REACQUIRE_PROBABILITY:
+            return Op(self._workload, "acquire", key, release.value)
+        if self._is_owned_by_process:
+            return Op(self._workload, "acquire", key)
+        return Op(self._workload, "acquire", key, self._new_value())
 
     def observe(self, op: Op) -> None:
-        """Who may have acquired a lock has to release it, or nobody ever gets it again."""
+        """Remembers to release each lock that may have been acquired. Otherwise, it could stay locked forever."""
         if op.f == "release" and op.type != "info":
-            self._held.pop(op.key, None)
-        elif op.f == "acquire" and self._own and op.type == "ok":
-            self._held[op.key] = Op(self._workload, "release", op.key, process=op.process)
-        elif op.f == "acquire" and not self._own and op.type != "fail":
-            self._held[op.key] = Op(self._workload, "release", op.key, op.value)
+            self._releases.pop(op.key, None)
+        elif op.f == "acquire" and self._is_owned_by_process and op.type == "ok":
+            self._releases[op.key] = Op(self._workload, "release", op.key, process=op.process)
+        elif op.f == "acquire" and not self._is_owned_by_process and op.type != "fail":
+            self._releases[op.key] = Op(self._workload, "release", op.key, op.value)
 
 
 LOCK = Workload(

@@ -1,8 +1,8 @@
-"""Several workloads at once: each operation comes from one of them, drawn by chance."""
+"""Runs several workloads at once by taking each operation from a randomly chosen one."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from random import Random
 
 from msgspec.structs import replace
@@ -12,32 +12,44 @@ from splitbrain.workloads.workload import Workload
 
 
 class WorkloadMix:
-    """A generator over workloads whose keys do not overlap; completions go back to the workload that asked."""
+    """A generator that combines workloads with disjoint keys, and routes each completion back to its workload."""
 
     def __init__(self, workloads: Sequence[Workload], seed: int) -> None:
-        self._draw = Random(f"{seed}/workload/mix")  # noqa: S311 - a load, not a secret
+        self._rng = Random(f"{seed}/workload/mix")  # noqa: S311 - not used for cryptography
         self._workloads = {workload.name: workload for workload in workloads}
         self._generators: dict[str, Generator] = {workload.name: workload.make(seed) for workload in workloads}
-        self._asked: dict[str, dict[str, Op]] = {name: {} for name in self._generators}  # the first of each key
+        # For each workload, the first operation on each of its keys.
+        self._first_ops: dict[str, dict[str, Op]] = {name: {} for name in self._generators}
 
     def next_op(self, now: int, free: int) -> Op | None:
-        name = self._draw.choice(list(self._generators))
+        name = self._rng.choice(list(self._generators))
         op = self._generators[name].next_op(now, free)
         if op is None:
             return None
-        for key in [step[1] for step in op.value] if op.f == "txn" else [op.key]:
-            self._asked[name].setdefault(key, op)
-        # A user may have copied a workload, and renamed half of it.
-        return op if op.workload == name else replace(op, workload=name)
+        if op.f == "txn":
+            for step in op.value:
+                self._first_ops[name].setdefault(step[1], op)
+        else:
+            self._first_ops[name].setdefault(op.key, op)
+        if op.workload != name:
+            # A user may have copied a workload and renamed it, but left the old name in its operations.
+            return replace(op, workload=name)
+        return op
 
     def observe(self, op: Op) -> None:
         self._generators[op.workload].observe(op)
 
     def final_ops(self) -> list[Op]:
-        """What is asked of every node once everything has healed, about all keys that were used. Generators of users may say it themselves."""
-        found = []
-        for name, generator in sorted(self._generators.items()):
-            used = ((op.key, op.value) for op in self._asked[name].values())
-            chosen = getattr(generator, "final_ops", lambda used=used, name=name: self._workloads[name].final_ops(used))
-            found += [replace(op, workload=name) for op in chosen()]
-        return found
+        """Returns the operations to send to every node after all faults are healed. They cover every used key."""
+        ops: list[Op] = []
+        for name in sorted(self._generators):
+            ops.extend(replace(op, workload=name) for op in self._final_ops_of(name))
+        return ops
+
+    def _final_ops_of(self, name: str) -> Iterable[Op]:
+        """Returns one workload's final operations. A user-defined generator may supply them with `final_ops`."""
+        generator = self._generators[name]
+        if hasattr(generator, "final_ops"):
+            custom_ops: Iterable[Op] = generator.final_ops()
+            return custom_ops
+        return self._workloads[name].final_ops((op.key, op.value) for op in self._first_ops[name].values())

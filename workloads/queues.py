@@ -1,7 +1,8 @@
-"""Queues, stacks and logs: unique elements go in one by one and come out one by one, in the order that the model demands.
+"""Queue, stack and log workloads: clients insert unique elements and take them out one at a time.
 
-A work queue hands out an element until somebody has acknowledged it. In the end it is emptied, so that lost elements are missed. A log
-keeps its elements, and each client polls them from where it was; in the end logs are polled from the beginning.
+A work queue redelivers an element until a client acknowledges it. It is drained at the end, which reveals lost
+elements. A log keeps its elements, and each client polls from its last offset. At the end, logs are polled from the
+beginning.
 """
 
 from __future__ import annotations
@@ -12,22 +13,25 @@ from splitbrain.workloads.generator import DRAIN, Op
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
-ACTIVE_KEYS = 6  # takings of the same one get in each other's way
-USES = 60
-PUTS = 0.55
-BEGINNING = 0  # an offset: what is polled with one is all that lies behind it
+ACTIVE_KEYS = 6  # Concurrent removals from the same queue contend with each other.
+USES_PER_KEY = 60
+PUT_PROBABILITY = 0.55
+FIRST_OFFSET = 0  # A poll with an explicit offset returns everything from that offset on.
 
 
 class PileGenerator(KeyedGenerator):
+    """Generates insertions, whose function is named `puts`, and removals, whose function is named `takes`."""
+
     def __init__(self, seed: int, workload: str, prefix: str, puts: str, takes: str) -> None:
-        super().__init__(seed, workload, prefix, ACTIVE_KEYS, USES)
-        self._puts, self._takes = puts, takes
+        super().__init__(seed, workload, prefix, ACTIVE_KEYS, USES_PER_KEY)
+        self._put_function = puts
+        self._take_function = takes
 
     def next_op(self, now: int, free: int) -> Op | None:
         key = self._next_key()
-        if self._draw.random() >= PUTS:
-            return Op(self._workload, self._takes, key)
-        return Op(self._workload, self._puts, key, self._new_value())
+        if self._draw.random() >= PUT_PROBABILITY:
+            return Op(self._workload, self._take_function, key)
+        return Op(self._workload, self._put_function, key, self._new_value())
 
 
 QUEUE = Workload(
@@ -49,10 +53,12 @@ KAFKA = replace(
     kinds=("send", "poll"),
     make=lambda seed: PileGenerator(seed, "kafka", "log", "send", "poll"),
     update="send",
-    eventual=True,  # messages may come late, as in Maelstrom; `poll` goes on from where a client was, so all that it returns is judged
+    # Messages may arrive late, as in Maelstrom. Every poll is still checked, because it continues from the offset
+    # that its client had reached.
+    eventual=True,
     final="poll",
     answers=frozenset({"send", "poll"}),
-    closing=lambda _: (BEGINNING,),
+    closing=lambda _: (FIRST_OFFSET,),
 )
 
 STACK = Workload(

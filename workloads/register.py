@@ -1,12 +1,16 @@
-"""Registers: reads, writes and compare-and-set on several independent keys.
+"""Register workloads: clients read, write and compare-and-set several independent keys.
 
-Every written value is used once, so that a read names the one write that it saw; a compare-and-set expects the value
-that was last seen at its key, so that about half of them succeed and concurrent ones compete. `hot-key` has all clients compete for one
-key, and `cas` changes values by compare-and-set almost alone: a single one that takes effect wrongly breaks the chain. In `stale` nodes are
-asked for what they have, without a word to others. `kv` has many keys, which are deleted as well.
+Every written value is unique, so a read identifies the write that it observed. A cas expects the value that was last
+observed at its key, so about half of them succeed and concurrent ones compete.
 
-`pair` keeps each register in two keys, written together by transactions and read together. Either half alone would look right; a
-transaction that took effect in part shows as a read of two different halves, a value that no client wrote.
+The variants are:
+
+- `hot-key` makes all clients compete for one key.
+- `cas` changes values almost only by cas, so a single cas that wrongly takes effect breaks the chain of values.
+- `stale` reads a node's local state, without contacting other nodes.
+- `kv` uses many keys and also deletes them.
+- `pair` stores each register in two keys, which transactions write and read together. Each key alone would look
+  correct. A partly applied transaction appears as a read of two different halves, a value that no client wrote.
 """
 
 from __future__ import annotations
@@ -19,11 +23,18 @@ from splitbrain.workloads.workload import Workload
 
 NAME = "register"
 ACTIVE_KEYS = 5
-USES = 200
-READS, WRITES = 0.45, 0.30  # the rest is compare-and-set
+USES_PER_KEY = 200
+READ_PROBABILITY = 0.45
+WRITE_PROBABILITY = 0.30  # The remaining operations are compare-and-sets.
 
 
 class RegisterGenerator(KeyedGenerator):
+    """Generates reads, writes, deletes and compare-and-sets.
+
+    `writes` and `deletes` are the probabilities of plain writes and of deletes. The remaining updates are
+    compare-and-sets, or further writes if `cas` is false.
+    """
+
     def __init__(
         self,
         seed: int,
@@ -32,36 +43,38 @@ class RegisterGenerator(KeyedGenerator):
         *,
         cas: bool = True,
         active: int = ACTIVE_KEYS,
-        uses: int = USES,
-        writes: float = WRITES,
+        uses: int = USES_PER_KEY,
+        writes: float = WRITE_PROBABILITY,
         deletes: float = 0.0,
     ) -> None:
-        """`writes`, `deletes`: the shares of plain writes and of deletions; where there is `cas`, that is the rest."""
         super().__init__(seed, workload, prefix, active, uses)
-        self._cas, self._writes, self._deletes = cas, writes, deletes
-        self._seen: dict[str, object] = {}  # key -> the value last known there, from completed operations
+        self._has_cas = cas
+        self._write_probability = writes
+        self._delete_probability = deletes
+        self._last_observed: dict[str, object] = {}  # each key's value according to the latest successful operation
 
     def next_op(self, now: int, free: int) -> Op | None:
         key = self._next_key()
-        kind = self._draw.random()
-        if kind < READS:
+        roll = self._draw.random()
+        if roll < READ_PROBABILITY:
             return Op(self._workload, "read", key)
-        if kind < READS + self._deletes:
+        if roll < READ_PROBABILITY + self._delete_probability:
             return Op(self._workload, "delete", key)
         value = self._new_value()
-        if not self._cas or kind < READS + self._deletes + self._writes or key not in self._seen:
+        is_write = roll < READ_PROBABILITY + self._delete_probability + self._write_probability
+        if is_write or not self._has_cas or key not in self._last_observed:
             return Op(self._workload, "write", key, value)
-        return Op(self._workload, "cas", key, [self._seen[key], value])
+        return Op(self._workload, "cas", key, [self._last_observed[key], value])
 
     def observe(self, op: Op) -> None:
         if op.type != "ok":
             return
         if op.f == "cas":
-            self._seen[op.key] = op.value[1]
+            self._last_observed[op.key] = op.value[1]
         elif op.value is not None:
-            self._seen[op.key] = op.value
-        elif self._deletes:
-            self._seen.pop(op.key, None)
+            self._last_observed[op.key] = op.value
+        elif self._delete_probability:
+            self._last_observed.pop(op.key, None)
 
 
 REGISTER = Workload(

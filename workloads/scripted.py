@@ -1,7 +1,8 @@
-"""Operations of an earlier run, asked again at the same times by the same workers.
+"""Replays the operations of an earlier run, at the same times and by the same workers.
 
-Each invocation in a history has its time, its worker and its timeouts, so nothing is drawn here, and any operation can be left
-out without moving another. The final reads follow from the keys that were used. In the simulator the run repeats exactly.
+A history records the time, worker and timeouts of each invocation. A replay therefore needs no random draws, and any
+operation can be removed without shifting the others. The final reads are derived from the keys that were used. In the
+simulator, the replay repeats the original run exactly.
 """
 
 from __future__ import annotations
@@ -15,24 +16,26 @@ from splitbrain.workloads.arrivals import NEVER, Invocation, TimeoutSampler
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op
 
-NOBODY = -2  # has the process that must ask: the operation is left out
+NO_PROCESS = -2
+"""An `Op.process` that matches no client, so the run loop skips the operation."""
 
 
 class PlannedOp(msgspec.Struct, frozen=True):
-    """One operation as data."""
+    """An operation with the time, worker and timeouts of its invocation."""
 
-    at: int  # ns from the start of the run; later if its worker is not free by then
+    at: int  # nanoseconds since the start of the run; the operation is delayed if its worker is busy
     worker: int
     workload: str
     f: str
     key: str
     value: Any = None
-    deadline_ms: int = 0  # how long its client waits in all, and for one attempt; 0: drawn
+    # The timeouts for the whole operation and for one attempt. If either is 0, both are sampled.
+    deadline_ms: int = 0
     attempt_ms: int = 0
 
 
 def planned_ops_from_events(events: Iterable[Mapping[str, Any]]) -> tuple[PlannedOp, ...]:
-    """The operations of a recorded history, but for the final reads, which follow from the others."""
+    """Extracts the operations of a recorded history, except the final reads, which a replay derives by itself."""
     return tuple(
         PlannedOp(
             event["t"],
@@ -49,43 +52,53 @@ def planned_ops_from_events(events: Iterable[Mapping[str, Any]]) -> tuple[Planne
 
 
 class ScriptedLoad:
-    """A `Load` of planned operations. Those of a worker that is busy wait until it is free, in their order."""
+    """A `Load` of planned operations. The operations of a busy worker wait, in order, until that worker is free."""
 
-    def __init__(self, operations: Sequence[PlannedOp], patience: TimeoutSampler) -> None:
-        self._coming = sorted(operations, key=lambda each: each.at)[::-1]  # the next one last
-        self._waiting: list[PlannedOp] = []  # their time has come
-        self._patience = patience
-        self._owners: dict[str, int] = {}  # lock -> the process that acquired it, where nobody else can release it
-        self._asked: dict[str, list[tuple[str, Any]]] = {}  # workload -> keys and values
-        for each in operations:
-            self._asked.setdefault(each.workload, []).append((each.key, each.value))
+    def __init__(self, operations: Sequence[PlannedOp], timeouts: TimeoutSampler) -> None:
+        self._upcoming = sorted(operations, key=lambda planned: planned.at)[::-1]  # the next operation is last
+        self._overdue: list[PlannedOp] = []
+        self._timeouts = timeouts
+        self._lock_owners: dict[str, int] = {}  # key -> the process that acquired the lock
+        self._keys_and_values: dict[str, list[tuple[str, Any]]] = {}  # by workload
+        for planned in operations:
+            self._keys_and_values.setdefault(planned.workload, []).append((planned.key, planned.value))
 
     def next_invocation(self, now: int, free: Sequence[int]) -> Invocation | None:
-        while self._coming and self._coming[-1].at <= now:
-            self._waiting.append(self._coming.pop())
-        for place, planned in enumerate(self._waiting):
+        while self._upcoming and self._upcoming[-1].at <= now:
+            self._overdue.append(self._upcoming.pop())
+        for index, planned in enumerate(self._overdue):
             if planned.worker in free:
-                del self._waiting[place]
-                drawn = (planned.deadline_ms, planned.attempt_ms)
-                op = Op(planned.workload, planned.f, planned.key, planned.value, process=self._who(planned))
-                return Invocation(op, planned.worker, *(drawn if all(drawn) else self._patience.sample(planned.worker)))
+                del self._overdue[index]
+                op = Op(planned.workload, planned.f, planned.key, planned.value, process=self._process_for(planned))
+                if planned.deadline_ms and planned.attempt_ms:
+                    return Invocation(op, planned.worker, planned.deadline_ms, planned.attempt_ms)
+                return Invocation(op, planned.worker, *self._timeouts.sample(planned.worker))
         return None
 
     def next_due_ns(self, free: Sequence[int]) -> int:
-        return self._coming[-1].at if self._coming else NEVER
+        if not self._upcoming:
+            return NEVER
+        return self._upcoming[-1].at
 
-    def _who(self, planned: PlannedOp) -> int:
-        """Who must ask. If an operation was left out, or came to another end, its lock may belong to somebody else by now."""
+    def _process_for(self, planned: PlannedOp) -> int:
+        """Returns the process that has to invoke the operation.
+
+        This matters for locks that only their owner can release. The owner may differ from the one in the recording
+        if an earlier operation was removed or had a different outcome.
+        """
         if planned.f == "release" and WORKLOADS[planned.workload].owned:
-            return self._owners.get(planned.key, NOBODY)
+            return self._lock_owners.get(planned.key, NO_PROCESS)
         return ASKED_BY_ANYBODY
 
     def observe(self, op: Op) -> None:
-        """What is asked does not depend on answers, but for locks: only its owner releases one."""
+        """Tracks the owners of locks. Nothing else in a replay depends on responses."""
         if op.f == "acquire" and op.type == "ok":
-            self._owners[op.key] = op.process
+            self._lock_owners[op.key] = op.process
         elif op.f == "release" and op.type != "info":
-            self._owners.pop(op.key, None)
+            self._lock_owners.pop(op.key, None)
 
     def final_ops(self) -> list[Op]:
-        return [op for name in sorted(self._asked) for op in WORKLOADS[name].final_ops(self._asked[name])]
+        ops = []
+        for name in sorted(self._keys_and_values):
+            ops += WORKLOADS[name].final_ops(self._keys_and_values[name])
+        return ops

@@ -1,7 +1,7 @@
-"""Sets: elements are added, and the whole set is read; or they are added, removed and looked for one by one.
+"""Set workloads: clients add elements and read the whole set, or add, remove and look up single elements.
 
-`g-set` asks for elements to be added, `broadcast` for messages to be passed on to every node; the answers must fit the same model. Both are
-named as in Maelstrom, and nodes may lag behind there, but in the end each must hold every element.
+`g-set` and `broadcast` come from Maelstrom and share a model. The first adds elements to a set, and the second sends
+messages that must reach every node. In both, nodes may lag behind, but each node must hold every element at the end.
 """
 
 from __future__ import annotations
@@ -12,24 +12,28 @@ from splitbrain.workloads.generator import Op
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
-READS = 0.5  # as in Maelstrom, whose users compare the messages per operation
-ACTIVE_KEYS, USES, ELEMENTS = 3, 300, 4  # of sets whose elements come and go
-READ_PAUSE = 15_000
-"""Nanoseconds for each element: a read answers with the whole set, so large sets are read less often, whatever the rate."""
+READ_PROBABILITY = 0.5  # the same as in Maelstrom, whose users compare the number of messages per operation
+ACTIVE_KEYS = 3
+USES_PER_KEY = 300
+DISTINCT_ELEMENTS = 4  # in the `elements` workload
+READ_PAUSE_NS_PER_ELEMENT = 15_000
+"""A read returns the whole set, so large sets are read less often, regardless of the rate of operations."""
 
 
 class GrowingGenerator(KeyedGenerator):
-    """One set, whose key is the name of the workload: nodes that know no keys can be asked as well."""
+    """Adds to and reads a single set. Its key is the workload's name, so that stores without keys can be tested too."""
 
     def __init__(self, seed: int, workload: str) -> None:
-        super().__init__(seed, workload, workload, ACTIVE_KEYS, USES)
-        self._next_read = self._owed = 0
+        super().__init__(seed, workload, workload, ACTIVE_KEYS, USES_PER_KEY)
+        self._next_read_ns = 0
+        self._pending_reads = 0
 
     def next_op(self, now: int, free: int) -> Op | None:
-        self._owed += self._draw.random() < READS
-        if self._owed and now >= self._next_read:
-            self._next_read += READ_PAUSE * self._last_value
-            self._owed -= 1
+        if self._draw.random() < READ_PROBABILITY:
+            self._pending_reads += 1
+        if self._pending_reads and now >= self._next_read_ns:
+            self._next_read_ns += READ_PAUSE_NS_PER_ELEMENT * self._last_value
+            self._pending_reads -= 1
             return Op(self._workload, "read", self._workload)
         return Op(self._workload, "add", self._workload, self._new_value())
 
@@ -61,20 +65,20 @@ SET = Workload(
     make=lambda seed: GrowingGenerator(seed, "set"),
     update="add",
     key="set",
-    value=lambda number: -number,  # the others count up from 1
+    value=lambda number: -number,  # The generator's elements are positive, so these cannot collide with them.
     asked_as={"read": "members"},
 )
 
 
 class ElementGenerator(KeyedGenerator):
-    """Few elements, so that adds and removals of the same one meet."""
+    """Uses only a few distinct elements, so that operations on the same element often overlap."""
 
     def __init__(self, seed: int) -> None:
-        super().__init__(seed, "elements", "e", ACTIVE_KEYS, USES)
+        super().__init__(seed, "elements", "e", ACTIVE_KEYS, USES_PER_KEY)
 
     def next_op(self, now: int, free: int) -> Op | None:
         kind = self._draw.choice(("add", "add", "remove", "contains", "contains"))
-        return Op("elements", kind, self._next_key(), self._draw.randint(1, ELEMENTS))
+        return Op("elements", kind, self._next_key(), self._draw.randint(1, DISTINCT_ELEMENTS))
 
 
 ELEMENT_SET = Workload(

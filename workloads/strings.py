@@ -1,4 +1,7 @@
-"""Texts: written, deleted and read. `big` has values and keys near the limits of a store, which travel and are kept in other ways."""
+"""String workloads: clients put, get and delete strings.
+
+`big` uses keys and values near the size limits of a store. Stores often transmit and persist those differently.
+"""
 
 from __future__ import annotations
 
@@ -9,31 +12,33 @@ from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 ACTIVE_KEYS = 4
-USES = 120
-READS, WRITES = 0.5, 0.4  # the rest are deletions
-LARGEST = 64 * 1024  # characters
-LONG_KEY = "b" * 480  # our own node takes keys of 512 bytes
-LARGE_PAUSE = 50_000_000  # nanoseconds: large values have a pace of their own, whatever the rate
+USES_PER_KEY = 120
+READ_PROBABILITY = 0.5
+WRITE_PROBABILITY = 0.4  # The remaining operations are deletes.
+MAX_PADDING_CHARS = 64 * 1024
+LONG_KEY = "b" * 480  # The built-in store accepts keys of up to 512 bytes.
+LARGE_VALUE_INTERVAL_NS = 50_000_000  # the minimum time between large values, regardless of the rate of operations
 
 
 class TextGenerator(KeyedGenerator):
-    """Every text is written once."""
+    """Generates gets, deletes and puts of unique strings. With `large`, some strings are padded to a large size."""
 
     def __init__(self, seed: int, workload: str, prefix: str, *, large: bool) -> None:
-        super().__init__(seed, workload, prefix, ACTIVE_KEYS, USES)
-        self._large = large
-        self._next_large = 0
+        super().__init__(seed, workload, prefix, ACTIVE_KEYS, USES_PER_KEY)
+        self._has_large_values = large
+        self._next_large_ns = 0
 
     def next_op(self, now: int, free: int) -> Op | None:
-        key, kind = self._next_key(), self._draw.random()
-        if kind < READS:
+        key = self._next_key()
+        roll = self._draw.random()
+        if roll < READ_PROBABILITY:
             return Op(self._workload, "get", key)
-        if kind >= READS + WRITES:
+        if roll >= READ_PROBABILITY + WRITE_PROBABILITY:
             return Op(self._workload, "delete", key)
         value = f"v{self._new_value()}"
-        if self._large and now >= self._next_large:
-            self._next_large = now + LARGE_PAUSE
-            value += "." * self._draw.randint(1, LARGEST)
+        if self._has_large_values and now >= self._next_large_ns:
+            self._next_large_ns = now + LARGE_VALUE_INTERVAL_NS
+            value += "." * self._draw.randint(1, MAX_PADDING_CHARS)
         return Op(self._workload, "put", key, value)
 
 

@@ -1,7 +1,8 @@
-"""Transactions over several keys: they append to lists or write registers, and read, as in Elle.
+"""Transactional workloads, as in Elle: each transaction reads several keys and appends to them or writes them.
 
-A list that is read shows the order of the appends to its key, and so which transaction came before which other one. Registers tell less, and
-are what most stores have. `long-fork` writes each key once: two readers must not see two writes in opposite orders.
+A read of a list shows the order of all appends to its key, and therefore the order of their transactions. Registers
+reveal less, but more stores have them. `long-fork` writes each key once and checks that no two readers observe two
+writes in opposite orders.
 """
 
 from __future__ import annotations
@@ -16,96 +17,109 @@ from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 NAME = "txn-list-append"
-KEY = "txn"  # of every operation: the keys stand in its steps
+KEY = "txn"  # the `Op.key` of every transaction; the real keys are in its steps
 ACTIVE_KEYS = 6
-USES = 80
-LONGEST = 4
-UPDATES = 0.5
-FORKS = 3  # keys that are written once each, and read together
-READS_A_FORK = 8
-GROUP_USES = 150
-MOST_READS = 48  # of a final transaction
-VALUES = 5  # few: they need not be unique
+USES_PER_KEY = 80
+MAX_STEPS = 4
+UPDATE_PROBABILITY = 0.5
+MAX_FINAL_READS = 48  # per transaction
+
+KEYS_PER_FORK_GROUP = 3
+READS_PER_FORK_GROUP = 8
+
+ACTIVE_PAIRS = 2
+USES_PER_PAIR = 150
+DISTINCT_VALUES = 5  # The exact search that checks `multi` does not need unique values.
 
 Step = list[Any]
-"""What is done to a key, the key, and the value; of a read None until it is answered."""
+"""A micro-operation [function, key, value]. The value of a read is None until the response arrives."""
 
 
-def reads_of(keys: Iterable[str]) -> list[Step]:
+def read_steps(keys: Iterable[str]) -> list[Step]:
     return [["r", key, None] for key in keys]
 
 
-def keys_in(asked: Iterable[Sequence[Step]]) -> list[str]:
-    """All keys of transactions, in the order in which generators make them."""
-    keys = dict.fromkeys(step[1] for steps in asked for step in steps)
+def used_keys(transactions: Iterable[Sequence[Step]]) -> list[str]:
+    """Returns the keys that the transactions use, in the order in which generators create them."""
+    keys = dict.fromkeys(step[1] for steps in transactions for step in steps)
     return sorted(keys, key=lambda key: (len(key), key))
 
 
-def reads_of_all(keys: Sequence[str]) -> list[list[Step]]:
-    """As few transactions as read all of them."""
-    return [reads_of(keys[place : place + MOST_READS]) for place in range(0, len(keys), MOST_READS)]
+def used_groups(transactions: Iterable[Sequence[Step]]) -> list[str]:
+    """Returns the groups of keys that the transactions use. A key in a group is named `<group>-<suffix>`."""
+    return list(dict.fromkeys(key.rpartition("-")[0] for key in used_keys(transactions)))
 
 
-def forks_in(groups: Iterable[str]) -> list[str]:
-    return [f"{group}-{number}" for group in groups for number in range(FORKS)]
+def batch_reads(keys: Sequence[str]) -> list[list[Step]]:
+    """Returns the smallest number of transactions that read all the keys."""
+    return [read_steps(keys[start : start + MAX_FINAL_READS]) for start in range(0, len(keys), MAX_FINAL_READS)]
 
 
-def groups_in(asked: Iterable[Sequence[Step]]) -> list[str]:
-    """The groups that keys of transactions belong to."""
-    return list(dict.fromkeys(key.rpartition("-")[0] for key in keys_in(asked)))
+def fork_keys(groups: Iterable[str]) -> list[str]:
+    """Returns the keys of these groups of the `long-fork` workload."""
+    return [f"{group}-{number}" for group in groups for number in range(KEYS_PER_FORK_GROUP)]
+
+
+def pair_keys(group: str) -> tuple[str, str]:
+    """Returns the two keys of a group of the `multi` workload."""
+    return f"{group}-a", f"{group}-b"
 
 
 class TransactionGenerator(KeyedGenerator):
+    """Generates transactions of reads and updates. `update` holds the update functions, such as "append" or "w"."""
+
     def __init__(self, seed: int, workload: str = NAME, prefix: str = "t", update: Sequence[str] = ("append",)) -> None:
-        """`update`: what transactions do to keys beside reading them."""
-        super().__init__(seed, workload, prefix, ACTIVE_KEYS, USES)
-        self._update = update
+        super().__init__(seed, workload, prefix, ACTIVE_KEYS, USES_PER_KEY)
+        self._update_functions = update
 
     def next_op(self, now: int, free: int) -> Op | None:
-        return Op(self._workload, "txn", KEY, [self._step() for _ in range(self._draw.randint(1, LONGEST))])
+        step_count = self._draw.randint(1, MAX_STEPS)
+        return Op(self._workload, "txn", KEY, [self._next_step() for _ in range(step_count)])
 
-    def _step(self) -> Step:
+    def _next_step(self) -> Step:
         key = self._next_key()
-        if self._draw.random() >= UPDATES:
+        if self._draw.random() >= UPDATE_PROBABILITY:
             return ["r", key, None]
-        # A key keeps to one kind of value.
-        return [self._update[int(key[-1]) % len(self._update)], key, self._new_value()]
+        # The function depends only on the key, so that a key is never used both as a list and as a register.
+        function = self._update_functions[int(key[-1]) % len(self._update_functions)]
+        return [function, key, self._new_value()]
 
 
 class ForkGenerator(KeyedGenerator):
-    """Groups of keys: each key is written by one transaction, while others read the whole group."""
+    """Works through groups of keys. One transaction writes each key, while other transactions read the whole group."""
 
     def __init__(self, seed: int) -> None:
-        super().__init__(seed, "long-fork", "f", FORKS, READS_A_FORK)
+        super().__init__(seed, "long-fork", "f", KEYS_PER_FORK_GROUP, READS_PER_FORK_GROUP)
         self._group = -1
-        self._coming: list[list[Step]] = []
+        self._upcoming: list[list[Step]] = []
 
     def next_op(self, now: int, free: int) -> Op | None:
-        if not self._coming:
+        if not self._upcoming:
             self._group += 1
-            keys = forks_in([f"f{self._group}"])
-            self._coming = [[["w", key, 1]] for key in keys] + [reads_of(keys) for _ in range(READS_A_FORK)]
-            self._draw.shuffle(self._coming)
-        return Op("long-fork", "txn", KEY, self._coming.pop())
+            keys = fork_keys([f"f{self._group}"])
+            writes: list[list[Step]] = [[["w", key, 1]] for key in keys]
+            reads = [read_steps(keys) for _ in range(READS_PER_FORK_GROUP)]
+            self._upcoming = writes + reads
+            self._draw.shuffle(self._upcoming)
+        return Op("long-fork", "txn", KEY, self._upcoming.pop())
 
 
 class GroupGenerator(KeyedGenerator):
-    """Transactions on two keys at a time, so that an exact search can judge them whatever their values are."""
+    """Confines each transaction to one pair of keys, so that an exact search can check them even if values repeat."""
 
     def __init__(self, seed: int) -> None:
-        super().__init__(seed, "multi", "m", 2, GROUP_USES)
+        super().__init__(seed, "multi", "m", ACTIVE_PAIRS, USES_PER_PAIR)
 
     def next_op(self, now: int, free: int) -> Op | None:
-        keys = _group(self._next_key())
-        steps = [
-            ["w", key, self._draw.randint(1, VALUES)] if self._draw.random() < UPDATES else ["r", key, None]
-            for key in self._draw.choices(keys, k=self._draw.randint(1, LONGEST))
-        ]
+        keys = pair_keys(self._next_key())
+        step_count = self._draw.randint(1, MAX_STEPS)
+        steps: list[Step] = []
+        for key in self._draw.choices(keys, k=step_count):
+            if self._draw.random() < UPDATE_PROBABILITY:
+                steps.append(["w", key, self._draw.randint(1, DISTINCT_VALUES)])
+            else:
+                steps.append(["r", key, None])
         return Op("multi", "txn", KEY, steps)
-
-
-def _group(name: str) -> tuple[str, str]:
-    return f"{name}-a", f"{name}-b"
 
 
 TXN_LIST_APPEND = Workload(
@@ -118,7 +132,7 @@ TXN_LIST_APPEND = Workload(
     value=lambda number: [["append", "healed", number]],
     asked_as={"txn": "transact"},
     final="txn",
-    closing=lambda asked: reads_of_all(keys_in(asked)),
+    closing=lambda transactions: batch_reads(used_keys(transactions)),
 )
 
 TXN_RW_REGISTER = replace(
@@ -137,14 +151,16 @@ LONG_FORK = replace(
     says="write keys once and read them together; finds two writes that two readers saw in opposite orders",
     make=ForkGenerator,
     value=lambda number: [["w", f"healed-{number}", 1]],
-    closing=lambda asked: reads_of_all(forks_in(groups_in(asked))),
+    closing=lambda transactions: batch_reads(fork_keys(used_groups(transactions))),
 )
 
 MULTI = replace(
     TXN_RW_REGISTER,
     name="multi",
     model="txn",
-    says="transactions on two keys, checked by exact search; finds one that takes effect in part, even if values repeat",
+    says=(
+        "transactions on two keys, checked by exact search; finds one that takes effect in part, even if values repeat"
+    ),
     make=GroupGenerator,
-    closing=lambda asked: [reads_of(_group(group)) for group in groups_in(asked)],
+    closing=lambda transactions: [read_steps(pair_keys(group)) for group in used_groups(transactions)],
 )

@@ -1,9 +1,14 @@
-"""The load of two runs that take turns: while the clients of one ask, those of the other rest.
+"""Alternates the load between the two runs of a comparison, so that one run is idle while the other is measured.
 
-So both builds of a comparison meet the same moods of the machine, and what is left between them is the builds' own. The turns follow from the
-seed and the time alone, so both runs know them, as long as they have begun at the same moment.
+Short turns expose both builds to the same fluctuations in the machine's speed, so the remaining difference is due to
+the builds. The turns depend only on the seed and the time. Two runs that start at the same moment therefore agree on
+them without communicating.
 
-At first only one operation is under way at a time: its latency is the store's, and no time in a queue. Then all clients ask at once, which shows throughput.
+The load has three phases:
+
+1. The latency phase has one operation in flight at a time, so that latencies include no queueing.
+2. In the throughput phase, all participating clients send operations at once.
+3. Then the turns end, and both runs get their regular load at the same time.
 """
 
 from __future__ import annotations
@@ -11,22 +16,35 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-from splitbrain.workloads.arrivals import MILLISECOND, NANOSECONDS, GeneratedLoad, Invocation
+from splitbrain.workloads.arrivals import MILLISECOND, SECOND, GeneratedLoad, Invocation
 from splitbrain.workloads.generator import Op
 
-TURN = 100 * MILLISECOND  # while all clients ask at once
-LATENCY_PHASE_FRACTION = 2 / 3  # of the time of turns has one operation at a time
-SHARE = 0.25  # of what a build can answer is asked of it later, when both are asked at once
-LEAST_RATE = 20.0
+THROUGHPUT_TURN_NS = 100 * MILLISECOND
+LATENCY_PHASE_FRACTION = 2 / 3
+"""The latency phase takes this fraction of the time in which the runs alternate."""
+REGULAR_LOAD_FRACTION = 0.25
+"""If the regular load has no rate, it gets this fraction of the throughput that was measured."""
+MIN_OPS_PER_SECOND = 20.0
 
 
 class AlternatingLoad:
-    """A `Load` in turns at first, by a few clients that never rest in their own; later the usual one, at a rate that it can answer if it has none."""
+    """A `Load` that is active in only half of the turns at first, and then switches to the regular load.
+
+    Args:
+        closed_loop: The load during this run's turns.
+        regular: The load after the turns have ended.
+        seed: Determines the order of the turns. Both runs must use the same seed.
+        first: True for one of the two runs and False for the other.
+        until: The time in nanoseconds at which the turns end.
+        clients: The workers that send operations during the turns.
+        short: The length of a turn in the latency phase, in nanoseconds.
+
+    """
 
     def __init__(
         self,
-        calm: GeneratedLoad,
-        usual: GeneratedLoad,
+        closed_loop: GeneratedLoad,
+        regular: GeneratedLoad,
         seed: int,
         *,
         first: bool,
@@ -34,38 +52,64 @@ class AlternatingLoad:
         clients: range,
         short: int,
     ) -> None:
-        """`first`: which of the two runs this is; `until`: when the turns end; `clients`: those that ask in turns; `short`: the length of a turn before all ask at once."""
-        self._calm, self._usual, self._answered = calm, usual, 0
-        self._seed, self._first, self._until, self._clients = seed, first, until, clients
-        self._now, self._turn, self._short = 0, short, short
+        self._closed_loop = closed_loop
+        self._regular = regular
+        self._seed = seed
+        self._is_first = first
+        self._clients = clients
+        self._turns_end_ns = until
+        self._latency_end_ns = LATENCY_PHASE_FRACTION * until
+        self._latency_turn_ns = short
+        self._turn_ns = short
+        self._now_ns = 0
+        self._ok_count = 0  # successful operations since the latency phase ended
 
     def next_invocation(self, now: int, free: Sequence[int]) -> Invocation | None:
-        self._now, self._turn = now, self._short if now < LATENCY_PHASE_FRACTION * self._until else TURN
-        if now >= self._until:
-            own_seconds = (1 - LATENCY_PHASE_FRACTION) * self._until / 2 / NANOSECONDS
-            self._usual.rate = self._usual.rate or max(LEAST_RATE, SHARE * self._answered / own_seconds)
-            return self._usual.next_invocation(now, free)
-        return self._calm.next_invocation(now, self._asking(free))
+        self._now_ns = now
+        if now < self._latency_end_ns:
+            self._turn_ns = self._latency_turn_ns
+        else:
+            self._turn_ns = THROUGHPUT_TURN_NS
+        if now < self._turns_end_ns:
+            return self._closed_loop.next_invocation(now, self._eligible_workers(free))
+        if not self._regular.rate:
+            self._regular.rate = self._sustainable_rate()
+        return self._regular.next_invocation(now, free)
 
-    def _asking(self, free: Sequence[int]) -> list[int]:
-        """The clients that may ask now, the one that has rested longest first."""
+    def _sustainable_rate(self) -> float:
+        """Returns a rate, in operations per second, that the build can handle while the other run is active too."""
+        active_seconds = (1 - LATENCY_PHASE_FRACTION) * self._turns_end_ns / 2 / SECOND
+        return max(MIN_OPS_PER_SECOND, REGULAR_LOAD_FRACTION * self._ok_count / active_seconds)
+
+    def _eligible_workers(self, free: Sequence[int]) -> list[int]:
+        """Returns the workers that may invoke an operation now, starting with the one that has been idle longest."""
         idle = [number for number in free if number in self._clients]
-        waits = self._now < LATENCY_PHASE_FRACTION * self._until and len(idle) < len(self._clients)
-        return idle if not waits and self._asks(self._now // self._turn) else []
+        if self._now_ns < self._latency_end_ns and len(idle) < len(self._clients):
+            return []  # An operation is still in flight.
+        if not self._has_turn(self._now_ns // self._turn_ns):
+            return []
+        return idle
 
-    def _asks(self, turn: int) -> bool:
-        """Of each two turns one belongs to either run, in an order that is drawn: nothing that comes regularly favours one."""
-        drawn = Random(f"{self._seed}/turns/{turn // 2}").random() < 0.5  # noqa: S311 - a load, not a secret
-        return (drawn == self._first) == (turn % 2 == 0)
+    def _has_turn(self, turn: int) -> bool:
+        """Checks whether the turn with this number belongs to this run.
+
+        Each run gets one turn of every pair. The order within a pair is random, so that a periodic disturbance cannot
+        favor one of the runs.
+        """
+        rng = Random(f"{self._seed}/turns/{turn // 2}")  # noqa: S311 - not used for cryptography
+        first_run_starts = rng.random() < 0.5
+        return (first_run_starts == self._is_first) == (turn % 2 == 0)
 
     def next_due_ns(self, free: Sequence[int]) -> int:
-        if self._now >= self._until:
-            return self._usual.next_due_ns(free)
-        return min((self._now // self._turn + 1) * self._turn, self._calm.next_due_ns(self._asking(free)), self._until)
+        if self._now_ns >= self._turns_end_ns:
+            return self._regular.next_due_ns(free)
+        next_turn_ns = (self._now_ns // self._turn_ns + 1) * self._turn_ns
+        return min(next_turn_ns, self._closed_loop.next_due_ns(self._eligible_workers(free)), self._turns_end_ns)
 
     def observe(self, op: Op) -> None:
-        self._answered += op.type == "ok" and self._now >= LATENCY_PHASE_FRACTION * self._until
-        self._usual.observe(op)
+        if op.type == "ok" and self._now_ns >= self._latency_end_ns:
+            self._ok_count += 1
+        self._regular.observe(op)
 
     def final_ops(self) -> list[Op]:
-        return self._usual.final_ops()
+        return self._regular.final_ops()

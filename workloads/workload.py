@@ -1,4 +1,4 @@
-"""What a workload is: a name, the model that its history must fit, and a generator made from a seed."""
+"""Defines `Workload`, which ties a generator of operations to the model that checks their history."""
 
 from __future__ import annotations
 
@@ -13,38 +13,57 @@ from splitbrain.workloads.generator import Generator, Op
 
 
 class Workload(msgspec.Struct, frozen=True):
-    """`model` names an entry of `checker/models/catalog.py`; every key of the workload is an object of its own."""
+    """Describes a workload. Each of its keys is checked as a separate object."""
 
     name: str
-    model: str  # or `FILE.py:Name`, of a user's own
-    says: str  # one line for `splitbrain list workloads`
-    kinds: tuple[str, ...]  # the operations (f) that it asks, each of which must have been answered for a pass
-    make: Callable[[int], Generator]  # seed -> generator
-    update: str  # the one of `kinds` that a healed cluster is asked for
-    key: str = ""  # the key that it is asked for; "": one of its own
-    asked_as: Mapping[str, str] = {}  # kinds whose request has another name -> that name
-    eventual: bool = False  # nodes may lag behind until all faults are over: only the final reads are judged
-    promise: str = ""  # what its clients are promised, where that is less than the store promises in general
-    final: str = "read"  # what every node is asked in the end: of `kinds`, what changes nothing or may go on; or DRAIN
-    answers: frozenset[str] = frozenset({"read", "generate", "txn"})  # kinds that are about what was answered
-    value: Callable[[int], Any] = int  # a number, each time another one, as the value of `update`
-    closing: Callable[[Iterable[Any]], Iterable[Any]] = lambda _: (None,)  # final operations' values, by those asked
-    refuses: bool = False  # the state may rightly not allow an operation, as a lock that is held
-    owned: bool = False  # only the process that acquired can release
-    options: Mapping[str, Any] = {}  # of the model; `init`: what there is before the first operation
+    model: str
+    """The name of a model in `checker/models/catalog.py`, or `FILE.py:Name` for a user-defined model."""
+    says: str
+    """A one-line description for `splitbrain list workloads`."""
+    kinds: tuple[str, ...]
+    """The functions (`Op.f`) that the generator uses. A run passes only if each of them got a response."""
+    make: Callable[[int], Generator]
+    """Creates the generator from a seed."""
+    update: str
+    """The function, one of `kinds`, that is used to check that a healed cluster accepts updates again."""
+    key: str = ""
+    """The key for that update. If it is empty, the harness uses a dedicated key."""
+    asked_as: Mapping[str, str] = {}
+    """Maps a function to the name of its request, where the two differ."""
+    eventual: bool = False
+    """Whether nodes may lag behind until all faults are healed. If so, only the final reads are checked."""
+    promise: str = ""
+    """The consistency model for this workload, if it is weaker than the one that the store guarantees in general."""
+    final: str = "read"
+    """The function that is sent to every node at the end: one of `kinds` that is safe to repeat, or `DRAIN`."""
+    answers: frozenset[str] = frozenset({"read", "generate", "txn"})
+    """The functions whose completions record the value in the response instead of the argument."""
+    value: Callable[[int], Any] = int
+    """Turns a number, which is different for each attempt, into the argument of `update`."""
+    closing: Callable[[Iterable[Any]], Iterable[Any]] = lambda _: (None,)
+    """Returns the arguments of the final operations on a key, given the arguments of the earlier operations on it."""
+    refuses: bool = False
+    """Whether a correct store may refuse an operation because of its state, such as an acquire of a held lock."""
+    owned: bool = False
+    """Whether a lock can be released only by the process that acquired it."""
+    options: Mapping[str, Any] = {}
+    """Options for the model, such as `init`, the state before the first operation."""
 
     def judge(self) -> Model:
-        """The model that a history must fit."""
-        return load_model(self.model) if is_file_reference(self.model) else make_model(self.model, **self.options)
+        """Creates the model that checks this workload's history."""
+        if is_file_reference(self.model):
+            return load_model(self.model)
+        return make_model(self.model, **self.options)
 
     def asked(self, f: str) -> str:
-        """The name of the request with which clients ask an operation."""
+        """Returns the name of the request that clients send for the function `f`."""
         return self.asked_as.get(f, f)
 
     def final_ops(self, asked: Iterable[tuple[str, Any]]) -> list[Op]:
-        """What is asked of every node in the end, given the keys and values of all operations."""
-        values: dict[str, list[Any]] = {}
+        """Returns the operations to send to every node at the end, given the key and value of each invocation."""
+        values_by_key: dict[str, list[Any]] = {}
         for key, value in asked:
-            values.setdefault(key, []).append(value)
-        keys = sorted(values, key=lambda key: (len(key), key))  # in the order in which generators make them
-        return [Op(self.name, self.final, key, value) for key in keys for value in self.closing(values[key])]
+            values_by_key.setdefault(key, []).append(value)
+        # Shorter keys come first ("r9" before "r10"), which is the order in which generators create them.
+        keys = sorted(values_by_key, key=lambda key: (len(key), key))
+        return [Op(self.name, self.final, key, value) for key in keys for value in self.closing(values_by_key[key])]
