@@ -1,4 +1,4 @@
-"""What an invalid verdict says is true: held against brute force over random small histories, claim by claim."""
+"""Checks each claim of an invalid verdict against brute force, on small random histories."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import simulate
 from share import seeds, some
 
 from splitbrain.checker import History, Op, Verdict, check
-from splitbrain.checker.explain import phrases
+from splitbrain.checker.explain import explanation, phrases
 from splitbrain.checker.explain.first_failure import prefix_at
 from splitbrain.checker.history import OK
 from splitbrain.checker.models.base import NOTHING, Model
@@ -27,23 +27,25 @@ from splitbrain.checker.models.strings import KeyValueStrings
 MODELS: list[Model] = [Register(), Register(0), AppendList(), KeyValueStrings(), Mutex()]
 
 
-def broken(model: Model, seeds: range) -> list[tuple[list[Op], Verdict]]:
-    """Random histories that are invalid, with their verdicts, and without the reads that these pass over since something else is worse."""
-    found = []
+def invalid_cases(model: Model, seeds: range) -> list[tuple[list[Op], Verdict]]:
+    """Returns the operations and the verdict of each random history that is invalid."""
+    cases = []
     for seed in seeds:
         operations = [simulate.with_timestamps(op) for op in simulate.small_history(Random(seed), model)]
         verdict = check(History(operations), model)
         assert (verdict.verdict == "valid") == referee.is_linearizable(model, operations), seed
         if verdict.verdict == "invalid":
-            found.append((told_of(model, operations, verdict), verdict))
-    return found
+            cases.append((explained_operations(model, operations, verdict), verdict))
+    return cases
 
 
-def told_of(model: Model, operations: Sequence[Op], verdict: Verdict) -> list[Op]:
-    """All operations, but reads before the impossible one that are not in the prefix."""
+def explained_operations(model: Model, operations: Sequence[Op], verdict: Verdict) -> list[Op]:
+    """Returns the operations without the earlier reads that the explanation skipped in favor of a worse violation."""
     end = first_impossible(operations, verdict).returned or 0
-    kept = {step["op"]["invoke_index"] for step in verdict.prefix}
-    return [op for op in operations if op.invoke_index in kept or not model.readonly(op) or (op.returned or end) >= end]
+    in_prefix = {step["op"]["invoke_index"] for step in verdict.prefix}
+    return [
+        op for op in operations if op.invoke_index in in_prefix or not model.readonly(op) or (op.returned or end) >= end
+    ]
 
 
 def first_impossible(operations: Sequence[Op], verdict: Verdict) -> Op:
@@ -52,22 +54,24 @@ def first_impossible(operations: Sequence[Op], verdict: Verdict) -> Op:
 
 
 @pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
-def test_the_first_impossible_operation_is_the_first_that_brute_force_cannot_explain(model: Model) -> None:
-    cases = broken(model, seeds(400))
+def test_first_impossible_operation_matches_brute_force(model: Model) -> None:
+    cases = invalid_cases(model, seeds(400))
     assert len(cases) >= some(40)
     for operations, verdict in cases:
         op = first_impossible(operations, verdict)
         returns = sorted(other.returned for other in operations if other.returned is not None)
-        bad = [end for end in returns if not referee.is_linearizable(model, prefix_at(model, operations, end))]
-        assert op.returned == bad[0], operations
+        impossible_returns = [
+            end for end in returns if not referee.is_linearizable(model, prefix_at(model, operations, end))
+        ]
+        assert op.returned == impossible_returns[0], operations
 
 
 @pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
-def test_the_prefix_is_an_order_of_all_that_came_before_with_the_state_after_each(model: Model) -> None:
-    for operations, verdict in broken(model, seeds(400, 600)):
+def test_prefix_is_a_linearization_with_the_state_after_each_operation(model: Model) -> None:
+    for operations, verdict in invalid_cases(model, seeds(400, 600)):
         before = prefix_at(model, operations, (first_impossible(operations, verdict).returned or 0) - 1)
-        known = {op.invoke_index: op for op in before}
-        order = [known[step["op"]["invoke_index"]] for step in verdict.prefix]
+        by_index = {op.invoke_index: op for op in before}
+        order = [by_index[step["op"]["invoke_index"]] for step in verdict.prefix]
         assert referee.find_witness_error(model, before, order) == ""
         assert verdict.prefix_length == len(order)
         state: Any = model.init
@@ -77,16 +81,16 @@ def test_the_prefix_is_an_order_of_all_that_came_before_with_the_state_after_eac
 
 
 @pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
-def test_the_possible_states_are_those_of_brute_force(model: Model) -> None:
-    """The states in which an operation that only looks, in the place of the impossible one, could have stood."""
+def test_possible_states_match_brute_force(model: Model) -> None:
+    """A state is possible if a read of it, in place of the impossible operation, would be linearizable."""
     counts = set()
-    for operations, verdict in broken(model, seeds(400)):
+    for operations, verdict in invalid_cases(model, seeds(400)):
         op = first_impossible(operations, verdict)
         expected = referee.possible_states(model, prefix_at(model, operations, op.returned or 0), op)
         texts = {model.describe(state) for state in expected}
         if verdict.possible_states_complete:
             assert set(verdict.possible_states) == texts, operations
-        else:  # six concurrent appends can stand in 1,957 ways
+        else:  # Six concurrent appends can leave 1,957 different states.
             assert len(expected) > 20
             assert set(verdict.possible_states) < texts
         counts.add(len(expected))
@@ -94,44 +98,48 @@ def test_the_possible_states_are_those_of_brute_force(model: Model) -> None:
 
 
 @pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
-def test_the_core_is_impossible_by_itself_and_not_for_want_of_a_source(model: Model) -> None:
-    """Without an ok write whose value is read a history stays invalid, but for a silly reason.
+def test_core_is_invalid_for_more_than_a_missing_source(model: Model) -> None:
+    """Removing a write whose value is read leaves a history invalid, but for a trivial reason.
 
-    So the core must be impossible even if those of its operations whose value comes from outside are taken at their word: a
-    cas counts as a write then, and a read as nothing.
+    The core must therefore stay invalid if its operations do not require values that are produced outside of it. Such
+    a cas counts as a write, and such a read is dropped.
     """
-    for operations, verdict in broken(model, seeds(600)):
-        places = {op["invoke_index"] for op in verdict.core}
-        core = [op for op in operations if op.invoke_index in places]
+    for operations, verdict in invalid_cases(model, seeds(600)):
+        core_indices = {op["invoke_index"] for op in verdict.core}
+        core = [op for op in operations if op.invoke_index in core_indices]
         impossible = first_impossible(operations, verdict)
         assert impossible in core
         assert len(core) == len(verdict.core)
         assert not referee.is_linearizable(model, core), (operations, verdict.explanation)
         prefix = [op for op in operations if op.invoked < (impossible.returned or 0)]
-        trusted = [op if op is impossible else trusting(model, op, core, prefix) for op in core]
-        left = [op for op in trusted if op is not None]
-        assert not referee.is_linearizable(model, left), (operations, verdict.explanation)
-        wanted = model.effect(impossible)
-        if wanted is not None and wanted.requires not in (NOTHING, model.init):
-            sources = [op for op in prefix if produces(model, op, wanted.requires)]
+        weakened = []
+        for op in core:
+            if op is impossible:
+                weakened.append(op)
+            elif replacement := drop_outside_requirement(model, op, core, prefix):
+                weakened.append(replacement)
+        assert not referee.is_linearizable(model, weakened), (operations, verdict.explanation)
+        effect = model.effect(impossible)
+        if effect is not None and effect.requires not in (NOTHING, model.init):
+            sources = [op for op in prefix if is_producer(model, op, effect.requires)]
             assert not sources or any(op in core for op in sources), (operations, verdict.explanation)
 
 
-def trusting(model: Model, op: Op, core: Sequence[Op], prefix: Sequence[Op]) -> Op | None:
-    """The operation without what it requires, if that was there but nobody in the core brings it."""
+def drop_outside_requirement(model: Model, op: Op, core: Sequence[Op], prefix: Sequence[Op]) -> Op | None:
+    """Weakens an operation whose required value is produced only outside of the core. None drops the operation."""
     effect = model.effect(op)
     if effect is None or effect.requires in (NOTHING, model.init) or op.returned is None:
         return op
-    if any(produces(model, other, effect.requires) for other in core):
+    if any(is_producer(model, other, effect.requires) for other in core):
         return op
-    if not any(produces(model, other, effect.requires) for other in prefix):
+    if not any(is_producer(model, other, effect.requires) for other in prefix):
         return op
     if effect.produces in (NOTHING, effect.requires):
         return None
     return msgspec.structs.replace(op, f="write", value=op.value[1])
 
 
-def produces(model: Model, op: Op, state: Any) -> bool:
+def is_producer(model: Model, op: Op, state: Any) -> bool:
     effect = model.effect(op)
     return op.type != "fail" and effect is not None and effect.produces == state != effect.requires
 
@@ -142,69 +150,68 @@ MENTION = re.compile(
 
 
 @pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
-def test_the_sentence_names_the_operation_what_it_saw_and_what_was_possible(model: Model) -> None:
-    """Each verdict has a sentence that names the operation, what it saw and what was possible."""
-    for operations, verdict in broken(model, seeds(400)):
+def test_message_names_the_operation_its_response_and_the_possible_states(model: Model) -> None:
+    for operations, verdict in invalid_cases(model, seeds(400)):
         op = first_impossible(operations, verdict)
         text = verdict.explanation
         assert text.startswith(phrases.describe_response(op))
         assert f"process {op.process}" in text
         assert phrases.at_end(op) in text
-        stated = re.search(
+        claim = re.search(
             r"every order of the operations leaves (.*?)(: |\. )|: only (.*?) was possible, because", text
         )
-        if stated:
+        if claim:
             texts = [phrases.shorten(state) for state in verdict.possible_states]
-            left = stated[1] or stated[3]
-            if "unanswered updates" in left:
-                assert left.startswith(phrases.join_alternatives(texts[:1]))
+            listed_states = claim[1] or claim[3]
+            if "unanswered updates" in listed_states:
+                assert listed_states.startswith(phrases.join_alternatives(texts[:1]))
             else:
-                assert left.removeprefix("the lock ") == phrases.join_alternatives(texts)
+                assert listed_states.removeprefix("the lock ") == phrases.join_alternatives(texts)
         effect = model.effect(op)
-        if effect is not None and stated:
+        if effect is not None and claim:
             assert model.describe(effect.requires) not in verdict.possible_states
         if model.name != "append":
             assert ("that were tried" in text) == (not verdict.possible_states_complete)
 
 
 @pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
-def test_operations_that_the_sentence_mentions_are_there_and_stand_as_it_says(model: Model) -> None:
-    mentions = 0
-    for operations, verdict in broken(model, seeds(800)):
+def test_operations_in_the_message_exist_and_are_described_correctly(model: Model) -> None:
+    mention_count = 0
+    for operations, verdict in invalid_cases(model, seeds(800)):
         impossible = first_impossible(operations, verdict)
-        _, _, because = verdict.explanation.partition(": ")
-        for found in MENTION.finditer(because):
-            place = round(float(found["time"]))
-            named = [
-                op
-                for op in operations
-                if str(op.process) == found["process"]
-                and place == (op.invoked if found["how"] == "invoked" else op.returned)
-            ]
-            assert named, verdict.explanation
-            assert found["what"].endswith(phrases.describe_request(named[0])), verdict.explanation
-            assert (found["how"] == "failed") == (named[0].type == "fail")
-            mentions += 1
-            after = because[found.end() :]
+        _, _, reason = verdict.explanation.partition(": ")
+        for match in MENTION.finditer(reason):
+            position = round(float(match["time"]))
+            process_ops = [op for op in operations if str(op.process) == match["process"]]
+            if match["how"] == "invoked":
+                mentioned = [op for op in process_ops if op.invoked == position]
+            else:
+                mentioned = [op for op in process_ops if op.returned == position]
+            assert mentioned, verdict.explanation
+            assert match["what"].endswith(phrases.describe_request(mentioned[0])), verdict.explanation
+            assert (match["how"] == "failed") == (mentioned[0].type == "fail")
+            mention_count += 1
+            after = reason[match.end() :]
             if after.startswith((") had overwritten ", ") replaced it before", ") was acknowledged before")):
-                assert named[0].returned is not None
-                assert named[0].returned < impossible.invoked, verdict.explanation
-        for process in re.findall(r"process (\d+) had already read", because):
+                assert mentioned[0].returned is not None
+                assert mentioned[0].returned < impossible.invoked, verdict.explanation
+        for process in re.findall(r"process (\d+) had already read", reason):
             assert any(op.process == int(process) and (op.returned or 99) < impossible.invoked for op in operations)
-    assert mentions > (20 if isinstance(model, Register | AppendList) else -1)
+    if isinstance(model, Register | AppendList):
+        assert mention_count > 20
 
 
-def test_what_came_after_what_is_true_in_every_order() -> None:
-    """The sentence says that one value came after another: so it is in all orders of what came before."""
+def test_claimed_overwrite_holds_in_every_linearization() -> None:
+    """If the message says that one value overwrote another, every linearization of the prefix must agree."""
     model = Register()
-    checked = 0
-    for operations, verdict in broken(model, seeds(2500)):
-        said = re.search(
+    claim_count = 0
+    for operations, verdict in invalid_cases(model, seeds(2500)):
+        claim = re.search(
             r"(?:write|cas from \S+ to|because|:) (\S+) (?:\([^()]*\) )?had overwritten (\S+?):? ", verdict.explanation
         )
-        if not said:
+        if not claim:
             continue
-        new, old = said.groups()
+        new, old = claim.groups()
         impossible = first_impossible(operations, verdict)
         before = [
             op
@@ -212,15 +219,15 @@ def test_what_came_after_what_is_true_in_every_order() -> None:
             if op.invoked != impossible.invoked
         ]
         for states in referee.state_sequences(model, before):
-            shown = [model.describe(state) for state in states]
-            if old in shown and new in shown:
-                assert shown.index(new) > len(shown) - 1 - shown[::-1].index(old), verdict.explanation
-        checked += 1
-    assert checked >= some(20)
+            texts = [model.describe(state) for state in states]
+            if old in texts and new in texts:
+                assert texts.index(new) > len(texts) - 1 - texts[::-1].index(old), verdict.explanation
+        claim_count += 1
+    assert claim_count >= some(20)
 
 
-def test_a_value_of_another_type_is_said_to_be_one() -> None:
-    """Values are never coerced silently; if all mismatches would vanish under coercion, the explanation says so."""
+def test_type_mismatch_is_pointed_out() -> None:
+    """Values are never converted silently. If converting them would make the history valid, the message says so."""
     write = Op(process=0, f="write", value=6, type=OK, invoked=0, returned=1)
     read = Op(process=1, f="read", result="6", type=OK, invoked=2, returned=3)
     assert (
@@ -228,8 +235,8 @@ def test_a_value_of_another_type_is_said_to_be_one() -> None:
     )
 
 
-def test_where_not_all_is_known_the_sentence_does_not_say_every_order() -> None:
-    """Five concurrent appends leave 326 strings: more states are possible than are tried."""
+def test_message_admits_that_the_possible_states_are_incomplete() -> None:
+    """Five concurrent appends can leave 326 different strings, which is more than the checker probes."""
     appends = [Op(process=n, f="append", value="abcde"[n], type=OK, invoked=n, returned=50 + n) for n in range(5)]
     get = Op(process=9, f="get", result="x", type=OK, invoked=40, returned=41)
     verdict = check(History([*appends, get]), KeyValueStrings())
@@ -238,7 +245,7 @@ def test_where_not_all_is_known_the_sentence_does_not_say_every_order() -> None:
     assert "the orders that were tried leave" in verdict.explanation
 
 
-def test_300_concurrent_writes_may_all_have_been_the_last() -> None:
+def test_each_of_300_concurrent_writes_gives_a_possible_state() -> None:
     writes = [Op(process=n, f="write", value=n, type=OK, invoked=n, returned=500 + n) for n in range(300)]
     read = Op(process=999, f="read", result="x", type=OK, invoked=400, returned=401)
     verdict = check(History([*writes, read]), Register())
@@ -246,10 +253,10 @@ def test_300_concurrent_writes_may_all_have_been_the_last() -> None:
     assert verdict.possible_states_complete
 
 
-def test_what_was_possible_is_found_among_hundreds_of_unanswered_writes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A sweep over writes that nobody saw ran out of time there, and the sentence said nothing of what was possible."""
+def test_possible_states_are_found_despite_hundreds_of_indeterminate_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression test: a sweep over the unobserved writes timed out, so the message named no possible states."""
     monkeypatch.setattr(sys.modules["splitbrain.checker.check"], "_EXPLAIN_SECONDS", 300.0)  # for a busy machine
-    monkeypatch.setattr(sys.modules["splitbrain.checker.explain.explanation"], "_SECONDS", 300.0)
+    monkeypatch.setattr(explanation, "_MIN_SECONDS", 300.0)
     history = simulate.register_history(Random(4), operations=3000, clients=20, unanswered=0.3)
     last = max(op.returned or op.invoked for op in history) + 1
     write = Op(process=10**6, f="write", key="k0", value=-1, type=OK, invoked=last, returned=last + 1)

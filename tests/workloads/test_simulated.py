@@ -1,4 +1,4 @@
-"""Every workload on our own node in the simulator: the right node passes, and a wrong one is found by its answers."""
+"""Runs the workloads on the built-in store in the simulator: the correct build passes, and buggy builds fail."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ from splitbrain.harness.systems.requests import OPERATIONS
 from splitbrain.harness.world.host import Watching
 from splitbrain.workloads.catalog import WORKLOADS
 
-OURS = [
+# Eventually consistent workloads are left out because their exact check can take long.
+SUPPORTED_WORKLOADS = [
     name
-    for name, each in WORKLOADS.items()
-    if {each.asked(f) for f in each.kinds} <= OPERATIONS and not each.eventual  # whose exact check can take long
+    for name, workload in WORKLOADS.items()
+    if {workload.asked(f) for f in workload.kinds} <= OPERATIONS and not workload.eventual
 ]
-WRONG = {  # elsewhere half of the nodes is enough for it
+# The planted bug that each workload has to expose. For all others, it is "quorum-half".
+BUG_BY_WORKLOAD = {
     "bank": "bank-check-before-log",
     "stale": "follower-read-no-wait",
 }
@@ -31,39 +33,39 @@ SOURCES = (
 )
 
 
-def chaos(workload: str, seed: int, build: str = "current") -> Scenario:
+def chaos_scenario(workload: str, seed: int, build: str = "current") -> Scenario:
     plan = Plan(cluster="sim", workloads=(workload,), faults=("chaos",), seed=seed, build=build, given=("workloads",))
     return scenario_of(plan)
 
 
-def passes(workload: str, seed: int) -> None:
-    done = simulate(chaos(workload, seed))
-    # A seed may draw faults that hit nobody.
-    missing = [each for each in done.judgement.findings if each.subject != "faults that took effect"]
-    assert done.outcome == "pass" or not missing, (seed, done.judgement.findings)
+def assert_passes(workload: str, seed: int) -> None:
+    result = simulate(chaos_scenario(workload, seed))
+    # With some seeds, none of the faults takes effect. That is not a failure of the store.
+    problems = [finding for finding in result.judgement.findings if finding.subject != "faults that took effect"]
+    assert result.outcome == "pass" or not problems, (seed, result.judgement.findings)
 
 
-@pytest.mark.parametrize("workload", OURS)
-def test_the_right_node_passes_under_chaos(workload: str) -> None:
-    passes(workload, 1000)
+@pytest.mark.parametrize("workload", SUPPORTED_WORKLOADS)
+def test_correct_build_passes_under_chaos(workload: str) -> None:
+    assert_passes(workload, 1000)
 
 
 @pytest.mark.thorough(*SOURCES)
-@pytest.mark.parametrize("workload", OURS)
-def test_the_right_node_passes_under_much_chaos(workload: str) -> None:
+@pytest.mark.parametrize("workload", SUPPORTED_WORKLOADS)
+def test_correct_build_passes_under_chaos_with_many_seeds(workload: str) -> None:
     for seed in seeds(100):
-        passes(workload, seed)
+        assert_passes(workload, seed)
 
 
-@pytest.mark.parametrize("workload", OURS)
+@pytest.mark.parametrize("workload", SUPPORTED_WORKLOADS)
 @pytest.mark.thorough("workloads", "checker", "raftnode", "harness/simulation", "harness/world")
-def test_answers_alone_convict_a_wrong_node(workload: str) -> None:
-    wrong = f"bug:{WRONG.get(workload, 'quorum-half')}"
-    runs = (simulate(chaos(workload, seed, wrong), Watching()) for seed in range(1, 30))
-    found = (finding for run in runs for finding in run.judgement.findings)
-    assert any((finding.check, finding.subject) == ("history", workload) for finding in found)
+def test_history_alone_exposes_a_buggy_build(workload: str) -> None:
+    build = f"bug:{BUG_BY_WORKLOAD.get(workload, 'quorum-half')}"
+    runs = (simulate(chaos_scenario(workload, seed, build), Watching()) for seed in range(1, 30))
+    findings = (finding for run in runs for finding in run.judgement.findings)
+    assert any((finding.check, finding.subject) == ("history", workload) for finding in findings)
 
 
-def test_a_repetition_that_is_refused_does_not_undo_the_answer_before() -> None:
-    """The repeated request met a node that did not lead, and the append counted as failed."""
-    passes("sessions", 29)
+def test_refused_retry_does_not_override_the_first_response() -> None:
+    """Regression test: the duplicate request reached a follower, and the append was recorded as failed."""
+    assert_passes("sessions", 29)

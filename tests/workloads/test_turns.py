@@ -1,4 +1,4 @@
-"""Two runs whose clients take turns."""
+"""Tests the load of two runs that take turns."""
 
 from __future__ import annotations
 
@@ -6,53 +6,64 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.plan import Plan
-from splitbrain.workloads.arrivals import NANOSECONDS, GeneratedLoad, TimeoutSampler
+from splitbrain.workloads.arrivals import SECOND, GeneratedLoad, TimeoutSampler
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.mix import WorkloadMix
-from splitbrain.workloads.turns import LATENCY_PHASE_FRACTION, TURN, AlternatingLoad
+from splitbrain.workloads.turns import LATENCY_PHASE_FRACTION, THROUGHPUT_TURN_NS, AlternatingLoad
 
-UNTIL = Plan(side="a").calibration
-SHORT_TURN = TURN // 5
-TOGETHER = round(LATENCY_PHASE_FRACTION * UNTIL)
-TURNS = [*range(0, TOGETHER, SHORT_TURN), *range(TOGETHER, UNTIL, TURN)]
-
-
-def load(*, first: bool) -> AlternatingLoad:
-    mix, patience = WorkloadMix([WORKLOADS["register"]], 1), TimeoutSampler(1, 1000, 500)
-    calm, usual = (GeneratedLoad(mix, patience, 0, 1, 10) for _ in "ab")
-    return AlternatingLoad(calm, usual, 1, first=first, until=UNTIL, clients=range(3), short=SHORT_TURN)
+TURNS_END_NS = Plan(side="a").calibration
+LATENCY_TURN_NS = THROUGHPUT_TURN_NS // 5
+LATENCY_END_NS = round(LATENCY_PHASE_FRACTION * TURNS_END_NS)
+TURN_STARTS_NS = [*range(0, LATENCY_END_NS, LATENCY_TURN_NS), *range(LATENCY_END_NS, TURNS_END_NS, THROUGHPUT_TURN_NS)]
 
 
-def test_at_each_moment_one_of_both_asks_and_both_as_long() -> None:
-    a, b = load(first=True), load(first=False)
-    asks = [
-        (a.next_invocation(now, range(10)) is not None, b.next_invocation(now, range(10)) is not None) for now in TURNS
+def make_load(*, first: bool) -> AlternatingLoad:
+    mix = WorkloadMix([WORKLOADS["register"]], 1)
+    timeouts = TimeoutSampler(1, 1000, 500)
+    closed_loop = GeneratedLoad(mix, timeouts, 0, 1, 10)
+    regular = GeneratedLoad(mix, timeouts, 0, 1, 10)
+    return AlternatingLoad(
+        closed_loop, regular, 1, first=first, until=TURNS_END_NS, clients=range(3), short=LATENCY_TURN_NS
+    )
+
+
+def test_exactly_one_run_is_active_and_both_get_equal_time() -> None:
+    a, b = make_load(first=True), make_load(first=False)
+    active = [
+        (a.next_invocation(now, range(10)) is not None, b.next_invocation(now, range(10)) is not None)
+        for now in TURN_STARTS_NS
     ]
-    assert set(asks) == {(True, False), (False, True)}
-    assert sum(mine for mine, _ in asks) == len(asks) / 2
-    assert len(set(zip(asks[::2], asks[2::2], strict=False))) > 2, "in no regular order"
+    assert set(active) == {(True, False), (False, True)}
+    assert sum(is_first_active for is_first_active, _ in active) == len(active) / 2
+    assert len(set(zip(active[::2], active[2::2], strict=False))) > 2, "the order of the turns must be irregular"
 
 
-def test_only_a_few_clients_ask_and_who_rests_is_woken_at_the_next_turn() -> None:
-    turns = load(first=True)
-    for now, following in zip(TURNS, [*TURNS[1:], UNTIL], strict=True):
-        asked = turns.next_invocation(now, range(10))
-        assert asked is None or asked.worker < 3
+def test_only_selected_clients_are_used_and_the_load_wakes_at_the_next_turn() -> None:
+    turns = make_load(first=True)
+    for now, next_turn_ns in zip(TURN_STARTS_NS, [*TURN_STARTS_NS[1:], TURNS_END_NS], strict=True):
+        invocation = turns.next_invocation(now, range(10))
+        assert invocation is None or invocation.worker < 3
         assert turns.next_invocation(now, range(3, 10)) is None
-        assert turns.next_due_ns(range(3, 10)) == following
+        assert turns.next_due_ns(range(3, 10)) == next_turn_ns
 
 
-def test_at_first_one_operation_is_under_way_at_a_time() -> None:
-    turns, without_the_first = load(first=True), range(1, 10)
-    asks = [now for now in range(0, UNTIL, TURN) if turns.next_invocation(now, without_the_first)]
-    assert min(asks) >= LATENCY_PHASE_FRACTION * UNTIL
-    assert len(asks) == pytest.approx((1 - LATENCY_PHASE_FRACTION) * UNTIL / TURN / 2)
+def test_latency_phase_has_one_operation_in_flight() -> None:
+    turns = make_load(first=True)
+    free = range(1, 10)  # Worker 0 is busy.
+    active = [now for now in range(0, TURNS_END_NS, THROUGHPUT_TURN_NS) if turns.next_invocation(now, free)]
+    assert min(active) >= LATENCY_PHASE_FRACTION * TURNS_END_NS
+    assert len(active) == pytest.approx((1 - LATENCY_PHASE_FRACTION) * TURNS_END_NS / THROUGHPUT_TURN_NS / 2)
 
 
-def test_later_both_ask_at_a_quarter_of_the_rate_that_each_can_answer() -> None:
-    turns, per_second = load(first=True), 200
-    for now in range(0, UNTIL, NANOSECONDS // per_second):
-        if ask := turns.next_invocation(now, range(10)):
-            turns.observe(replace(ask.op, type="ok"))
-    later = [now for now in range(UNTIL, 5 * UNTIL, TURN // 100) if turns.next_invocation(now, range(10))]
-    assert len(later) / (4 * UNTIL / NANOSECONDS) == pytest.approx(per_second / 4, rel=0.1)
+def test_regular_load_runs_at_a_quarter_of_the_measured_throughput() -> None:
+    turns = make_load(first=True)
+    per_second = 200
+    for now in range(0, TURNS_END_NS, SECOND // per_second):
+        if invocation := turns.next_invocation(now, range(10)):
+            turns.observe(replace(invocation.op, type="ok"))
+    regular_times = [
+        now
+        for now in range(TURNS_END_NS, 5 * TURNS_END_NS, THROUGHPUT_TURN_NS // 100)
+        if turns.next_invocation(now, range(10))
+    ]
+    assert len(regular_times) / (4 * TURNS_END_NS / SECOND) == pytest.approx(per_second / 4, rel=0.1)

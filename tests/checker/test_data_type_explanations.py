@@ -1,4 +1,4 @@
-"""Explanations of queues, stacks, sets, counters, locks and identifiers: what they say, and that their cores are impossible."""
+"""Tests the messages and cores for queues, stacks, sets, counters, locks and ID generators."""
 
 from __future__ import annotations
 
@@ -16,11 +16,9 @@ from splitbrain.checker.explain import phrases
 from splitbrain.checker.history import History, Op
 from splitbrain.checker.models.catalog import make_model
 
-_Told = tuple[str, list[tuple[str, Any, Any]], str]
-
 
 @pytest.mark.parametrize(
-    "told",
+    "name, calls, message",
     [
         (
             "queue",
@@ -31,22 +29,26 @@ _Told = tuple[str, list[tuple[str, Any, Any]], str]
             "queue",
             [("enqueue", 1, None), ("enqueue", 2, None), ("dequeue", None, 2)],
             (
-                "Dequeue by process 2 returned 2 at 5.000 s, but enqueue 1 (process 0, completed at 1.000 s) came before enqueue 2 "
-                "(process 1, invoked at 2.000 s), and when 2 was out (at 5.000 s) nobody had dequeued it."
+                "Dequeue by process 2 returned 2 at 5.000 s, but enqueue 1 (process 0, completed at 1.000 s) came "
+                "before enqueue 2 (process 1, invoked at 2.000 s), and when 2 was out (at 5.000 s) "
+                "nobody had dequeued it."
             ),
         ),
         (
             "stack",
             [("push", 1, None), ("pop", None, None)],
             (
-                "Pop by process 1 found nothing at 3.000 s, but at each moment something was certainly inside: 1 (put in by process 0, "
-                "done at 1.000 s; never taken)."
+                "Pop by process 1 found nothing at 3.000 s, but at each moment something was certainly inside: "
+                "1 (put in by process 0, done at 1.000 s; never taken)."
             ),
         ),
         (
             "stack",
             [("push", "6", None), ("pop", None, 6)],
-            'Pop by process 1 returned 6 at 3.000 s, but 6 was never put in; "6" is another value: values are never converted here',
+            (
+                "Pop by process 1 returned 6 at 3.000 s, but 6 was never put in; "
+                '"6" is another value: values are never converted here'
+            ),
         ),
         (
             "counter",
@@ -57,8 +59,9 @@ _Told = tuple[str, list[tuple[str, Any, Any]], str]
             "set-full",
             [("add", 1, None), ("add", 2, None), ("read", None, []), ("read", None, [2])],
             (
-                "which shows a lost update: it lacks 1 and 1 more, although add 1 (process 0, completed at 1.000 s) was "
-                "acknowledged before the read began, and no later read has it."
+                "which shows a lost update: it lacks 1 and 1 more, although add 1 "
+                "(process 0, completed at 1.000 s) was acknowledged before the read began, "
+                "and no later read has it."
             ),
         ),
         (
@@ -79,31 +82,21 @@ _Told = tuple[str, list[tuple[str, Any, Any]], str]
         ),
     ],
 )
-def test_sentences(told: _Told) -> None:
-    """Each explanation is one or two sentences, as an engineer would write them by hand."""
-    name, shapes, sentence = told
-    same = name == "fencing-lock"
-    operations = [
-        simulate.with_timestamps(
-            Op(
-                process=0 if same else n,
-                f=f,
-                value=value,
-                type="ok",
-                result=result,
-                invoked=2 * n,
-                returned=2 * n + 1,
-            )
-        )
-        for n, (f, value, result) in enumerate(shapes)
-    ]
+def test_message_gives_the_reason(name: str, calls: list[tuple[str, Any, Any]], message: str) -> None:
+    operations = []
+    for index, (f, value, result) in enumerate(calls):
+        process = index
+        if name == "fencing-lock":
+            process = 0  # Only the process that acquired this kind of lock can release it.
+        op = Op(process=process, f=f, value=value, type="ok", result=result, invoked=2 * index, returned=2 * index + 1)
+        operations.append(simulate.with_timestamps(op))
     verdict = check(History(operations), families.make_linearizable_model(name))
-    assert sentence in verdict.explanation
+    assert message in verdict.explanation
     assert verdict.warnings == []
 
 
-def test_values_are_shown_as_people_write_them() -> None:
-    """Maps by their keys, a lock by name, a transaction with what it read."""
+def test_values_are_formatted_readably() -> None:
+    """Maps are sorted by key, the state of a lock is named, and a transaction includes the values that it read."""
     assert phrases.format_value({"a": 10, "1": [True, None]}) == '{"1": [true nil], a: 10}'
     assert phrases.format_value({2, 1}) == "#{1 2}"
     lock = make_model("mutex")
@@ -117,49 +110,64 @@ def test_values_are_shown_as_people_write_them() -> None:
     "name",
     ["queue", "stack", "grow-only-set", "counter", "mutex", "owner-lock", "reentrant-lock", "fencing-lock", "set"],
 )
-def test_cores_are_impossible_by_themselves(name: str) -> None:
-    """A core is itself impossible; nothing goes wrong on the way (that would be a warning)."""
+def test_core_is_invalid_by_itself(name: str) -> None:
+    """Also checks that there are no warnings, since an exception in the explanation would become one."""
     model = make_model(name)
-    shown = 0
+    invalid_count = 0
     for seed in seeds(60):
         operations = [simulate.with_timestamps(op) for op in simulate.small_history(Random(seed), model)]
         verdict = check(History(operations), model, Budget(seconds=None), workers=1)
         if verdict.verdict == "invalid":
             assert verdict.warnings == [], seed
-            named = {row["invoke_index"]: row["taken_as"] for row in verdict.core}
-            core = [op for op in operations if op.invoked in named]
-            weak = [op if named[op.invoked] == op.type else _unanswered(op) for op in core]
+            taken_as = {row["invoke_index"]: row["taken_as"] for row in verdict.core}
+            core = [op for op in operations if op.invoked in taken_as]
+            weakened = [_weaken(op, taken_as[op.invoked]) for op in core]
             assert core, seed
-            assert not referee.is_linearizable(model, weak), seed
-            shown += 1
-    assert shown >= some(10)
+            assert not referee.is_linearizable(model, weakened), seed
+            invalid_count += 1
+    assert invalid_count >= some(10)
 
 
 @pytest.mark.parametrize("name", ["queue", "stack"])
-def test_a_taking_that_finds_nothing_in_the_end_may_still_take_something_while_it_is_open(name: str) -> None:
-    """Until its answer came, an open taking could have taken what others did not find: the first impossible event is one that
-    no answer of what was open explains.
+def test_take_in_flight_may_remove_an_element_even_if_it_later_finds_nothing(name: str) -> None:
+    """Until its response arrives, a dequeue or pop could have taken an element that others did not find.
+
+    The first impossible event must therefore be impossible for every response that the operations in flight could get.
     """
     model = make_model(name)
-    shown = 0
+    invalid_count = 0
     for seed in seeds(300):
         operations = [simulate.with_timestamps(op) for op in simulate.small_history(Random(seed), model, most=6)]
         verdict = check(History(operations), model, Budget(seconds=None), workers=1)
         if verdict.first_impossible is not None:
             returns = sorted(op.returned for op in operations if op.returned is not None)
-            bad = next(end for end in returns if not referee.is_linearizable(model, _known_at(operations, end)))
-            told = next(op for op in operations if op.invoke_index == verdict.first_impossible["invoke_index"])
-            assert told.returned == bad, seed
-            shown += 1
-    assert shown >= some(40)
+            first_impossible_return = next(
+                end for end in returns if not referee.is_linearizable(model, _prefix_at(operations, end))
+            )
+            reported = next(op for op in operations if op.invoke_index == verdict.first_impossible["invoke_index"])
+            assert reported.returned == first_impossible_return, seed
+            invalid_count += 1
+    assert invalid_count >= some(40)
 
 
-def _known_at(operations: list[Op], end: int) -> list[Op]:
-    """What had begun when the event at `end` happened, with the answers that had come by then; what fails in the end did nothing."""
-    begun = [op for op in operations if op.invoked <= end]
-    known = [op if (op.returned or end) <= end else _unanswered(op) for op in begun]
-    return [op for op, whole in zip(known, begun, strict=True) if op is whole or whole.type != "fail"]
+def _prefix_at(operations: list[Op], end: int) -> list[Op]:
+    """Returns the operations as they were known at the position `end`. One that fails later has had no effect."""
+    prefix = []
+    for op in operations:
+        if op.invoked > end:
+            continue
+        if (op.returned or end) <= end:
+            prefix.append(op)
+        elif op.type != "fail":
+            prefix.append(_as_indeterminate(op))
+    return prefix
 
 
-def _unanswered(op: Op) -> Op:
+def _weaken(op: Op, taken_as: str) -> Op:
+    if taken_as == op.type:
+        return op
+    return _as_indeterminate(op)
+
+
+def _as_indeterminate(op: Op) -> Op:
     return Op(process=op.process, f=op.f, value=op.value, invoked=op.invoked)
