@@ -1,6 +1,8 @@
-"""Histories, models and verdicts: decides whether a recorded history is linearizable; usable alone.
+"""Checks whether a recorded history is linearizable. This package can be used without the rest of Splitbrain.
 
-A history is a list of events, in the order in which they happened. Two clients write, and one reads what was overwritten:
+A history is a list of events in the order in which they happened. `check` compares a history with a model, which
+specifies how the system should behave, and returns a `Verdict`. In this example two clients write one after the other,
+and a third client then reads the value that was overwritten:
 
 >>> from splitbrain.checker import History, check, make_model
 >>> history = History.from_events(
@@ -20,15 +22,17 @@ A history is a list of events, in the order in which they happened. Two clients 
 Read by process 2 returned 1 at event 5, a stale read: only 2 was possible, because write 2 \
 (process 1, completed at event 3) had overwritten 1 before the read began
 
-The same events one by one, as they happen; a violation is reported as soon as it is proved:
+A `Checker` takes events one at a time, as they happen, and reports a violation as soon as it is proved:
 
 >>> from splitbrain.checker import Checker
 >>> checker = Checker(make_model("register"))
->>> proved = [checker.feed(event) for event in [{"process": 0, "type": "invoke", "f": "read"}, {"process": 0, "type": "ok", "f": "read", "value": 7}]]
->>> proved[0], proved[1].verdict
-(None, 'invalid')
+>>> checker.feed({"process": 0, "type": "invoke", "f": "read"}) is None
+True
+>>> checker.feed({"process": 0, "type": "ok", "f": "read", "value": 7}).verdict
+'invalid'
 
-A model of one's own says what one machine would answer; what its states are is its own business:
+To define a model, subclass `Model` and describe how a single machine would behave. `step` returns the state after an
+operation, or None if the operation cannot have returned its result in that state. A state can be any hashable value:
 
 >>> from splitbrain.checker import Model
 >>> class Counter(Model):

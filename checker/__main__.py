@@ -1,4 +1,4 @@
-"""`python -m checker FILE --model M`: checks a history file without the rest of the product."""
+"""Implements `python -m checker FILE --model M`, which checks a history file without the rest of Splitbrain."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import argparse
 import os
 import sys
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -26,18 +27,20 @@ from .printable import (
 from .tail import FollowOptions, follow_file
 from .verdict import INVALID, VALID, Verdict
 
-_STATUS = {VALID: 0, INVALID: 1}
-_OPTIONS = ("meaning", "consistency", "linearizable", "linearizable_keys", "negative_balances")
-_UNKNOWN = 3
-_USAGE = 2
+_EXIT_VALID = 0
+_EXIT_INVALID = 1
+_EXIT_USAGE = 2
+_EXIT_UNKNOWN = 3
+_MODEL_OPTIONS = ("meaning", "consistency", "linearizable", "linearizable_keys", "negative_balances")
 
 
-def _parser() -> argparse.ArgumentParser:
+def _build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m checker", description="Checks whether a history is linearizable.")
     parser.add_argument("file", help="the history, or a folder that has one")
     parser.add_argument(
         "--model",
-        help=f"one of {', '.join(MODELS)}, or FILE.py:Name for your own; default: chosen by the functions in the history",
+        help=f"one of {', '.join(MODELS)}, or FILE.py:Name for your own; "
+        "default: chosen by the functions in the history",
     )
     parser.add_argument("--workload", help="check only this workload")
     parser.add_argument("--init", help="the initial value: JSON, nil, or unknown (any value); default: the model's")
@@ -85,76 +88,96 @@ def _parser() -> argparse.ArgumentParser:
 
 def main(arguments: list[str] | None = None) -> int:
     """Prints the verdict and returns the exit status: 0 valid, 1 invalid, 2 usage or bad input, 3 unknown."""
-    given = _parser().parse_args(arguments)
+    args = _build_parser().parse_args(arguments)
     escape_unencodable_output()
-    for name, number in (("seconds", given.seconds), ("steps", given.steps)):
-        if number is not None and not number > 0:
-            return _refused(f"--{name} must be a number above 0, not {number:g}")
+    for name, limit in (("seconds", args.seconds), ("steps", args.steps)):
+        if limit is not None and not limit > 0:
+            return _report_error(f"--{name} must be a number above 0, not {limit:g}")
+    was_interrupted = False
     try:
-        verdict, interrupted = _verdict(given)
+        verdict = _run_check(args)
+    except Interrupted as interruption:
+        verdict = interruption.verdict
+        was_interrupted = True
     except OSError as error:
-        written = given.witness is not None and error.filename == given.witness
-        return _refused(f"cannot {f'write {given.witness}' if written else f'read {given.file}'}: {error.strerror}")
+        if args.witness is not None and error.filename == args.witness:
+            return _report_error(f"cannot write {args.witness}: {error.strerror}")
+        return _report_error(f"cannot read {args.file}: {error.strerror}")
     except HistoryError as error:
-        return _refused(f"{given.file}: {error}")
+        return _report_error(f"{args.file}: {error}")
     except ModelError as error:
-        return _refused(str(error))
+        return _report_error(str(error))
+    _print_verdict(verdict, args)
+    if verdict.verdict == INVALID:
+        return _EXIT_INVALID
+    if verdict.verdict == VALID and not was_interrupted:
+        return _EXIT_VALID
+    return _EXIT_UNKNOWN
+
+
+def _run_check(args: argparse.Namespace) -> Verdict:
+    init = None
+    if args.init is not None:
+        init = parse_initial_value(args.init)
+    budget = Budget(seconds=args.seconds, bytes=parse_memory_size(args.memory), steps=args.steps)
+    model_options = {name: getattr(args, name) for name in _MODEL_OPTIONS if getattr(args, name)}
+    if args.follow:
+        return _follow_and_check(args, init, model_options, budget)
+    return check_file(
+        args.file,
+        args.model,
+        init,
+        args.format,
+        budget,
+        allow_torn_tail=args.allow_torn_tail,
+        workload=args.workload,
+        workers=args.workers,
+        witness_file=args.witness,
+        options=model_options,
+        order=args.order,
+    )
+
+
+def _follow_and_check(args: argparse.Namespace, init: Any, model_options: dict[str, Any], budget: Budget) -> Verdict:
+    model = None
+    if args.model is not None:
+        model = resolve_model(args.model, init, model_options)
+    path = Path(args.file)
+    options = FollowOptions(path, model, args.workload, args.idle, args.parent, args.allow_torn_tail)
+    verdict = follow_file(options, budget)
+    if args.parent is not None:
+        # A Splitbrain run is following its own history, so the model and the fields involve no guesses to revisit.
+        return verdict
+    return recheck_whole_file(path, verdict, model, args.workload, budget)
+
+
+def _print_verdict(verdict: Verdict, args: argparse.Namespace) -> None:
     for warning in verdict.warnings:
-        print_to_stderr(f"{given.file}: {warning}")
-    if given.json:
-        _print(escape_json_controls(msgspec.json.encode(verdict.as_dict()).decode()))
+        print_to_stderr(f"{args.file}: {warning}")
+    if args.json:
+        _print_line(escape_json_controls(msgspec.json.encode(verdict.as_dict()).decode()))
+        return
+    if verdict.reason:
+        _print_line(f"{verdict.verdict}: {escape_controls(verdict.reason)}")
     else:
-        reason = f": {verdict.reason}" if verdict.reason else ""
-        _print(f"{verdict.verdict}{escape_controls(reason)}")
-        for ignored in verdict.ignored_lines():
-            _print(f"ignored: {escape_single_line(ignored)}")
-        _print(f"{verdict.operations:,} operations, {verdict.way}, {verdict.took()}")
-    return _UNKNOWN if interrupted and verdict.verdict != INVALID else _STATUS.get(verdict.verdict, _UNKNOWN)
+        _print_line(verdict.verdict)
+    for ignored in verdict.ignored_lines():
+        _print_line(f"ignored: {escape_single_line(ignored)}")
+    _print_line(f"{verdict.operations:,} operations, {verdict.way}, {verdict.took()}")
 
 
-def _verdict(given: argparse.Namespace) -> tuple[Verdict, bool]:
-    """The verdict, and whether Ctrl-C cut it short."""
-    init = None if given.init is None else parse_initial_value(given.init)
-    budget = Budget(seconds=given.seconds, bytes=parse_memory_size(given.memory), steps=given.steps)
-    options = {name: value for name in _OPTIONS if (value := getattr(given, name))}
-    try:
-        if given.follow:
-            model = None if given.model is None else resolve_model(given.model, init, options)
-            path = Path(given.file)
-            following = FollowOptions(path, model, given.workload, given.idle, given.parent, given.allow_torn_tail)
-            verdict = follow_file(following, budget)
-            if given.parent is None:  # A run that follows its own history knows its model and its fields.
-                verdict = recheck_whole_file(path, verdict, model, given.workload, budget)
-            return verdict, False
-        verdict = check_file(
-            given.file,
-            given.model,
-            init,
-            given.format,
-            budget,
-            allow_torn_tail=given.allow_torn_tail,
-            workload=given.workload,
-            workers=given.workers,
-            witness_file=given.witness,
-            options=options,
-            order=given.order,
-        )
-    except Interrupted as interrupted:
-        return interrupted.verdict, True
-    return verdict, False
+def _report_error(message: str) -> int:
+    """Prints an error message and returns the exit status for bad usage or input."""
+    print_to_stderr(message)
+    return _EXIT_USAGE
 
 
-def _refused(sentence: str) -> int:
-    print_to_stderr(sentence)
-    return _USAGE
-
-
-def _print(text: str) -> None:
-    """Prints to standard output. If its reader has gone away, such as `head`, the exit status still gives the verdict."""
+def _print_line(text: str) -> None:
+    """Prints to standard output. A closed pipe (as with `| head`) is ignored, so the exit status stays meaningful."""
     try:
         print(text, flush=True)
     except BrokenPipeError:
-        # Python writes what is left once more at its end.
+        # Python flushes stdout again at exit, which would fail in the same way.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 

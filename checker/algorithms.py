@@ -1,21 +1,33 @@
-"""The algorithms that decide one object, and the order in which they are tried.
+"""Lists the algorithms that decide one object, in the order in which they are tried.
 
-No algorithm lives here, and no splitting or merging (`check.py`). Each one is exact or says only what it can prove, so the
-order matters for speed alone. Nearly linear ones come first, then searches under one budget:
+The algorithms themselves are in `fast/` and `search/`; splitting a history and merging verdicts is in `check.py`. Every
+algorithm is either exact or reports only what it can prove, so the order affects nothing but speed. The near-linear
+algorithms come first. The searches follow, and share one budget. "Reductions" are numbered as in `search/`.
 
-| algorithm, in this order | when | may answer | why that is exact |
-|---|---|---|---|
-| trains: `search/trains.py` | many small registers, all at once before any is tried by itself | valid only | an order of all of them one behind the other has one of each |
-| the family's own: `fast/prefixes.py`, `counters.py`, `queues.py`, `stacks.py`, `owners.py`, `identifiers.py` | the model is of that family and values do not repeat | both | the theorem at the head of each file; its condition is checked on the way |
-| settling: `search/settling.py` | each operation declares the state that it requires and the one that it leaves | invalid, or a smaller problem | reductions 5 and 6 |
-| zones: `fast/zones.py` | each value that is required has one producer, and no unanswered operation is left | both | Gibbons & Korach 1997, with chains of cas as blocks |
-| depth first: `search/depth.py`, `search/compiled_depth.py` | always; first with few nodes, later with many, in two orders | both | Lowe 2017: an operation is linearized only when a return forces it |
-| relaxed sweep | unanswered operations are left | invalid only | it allows more than the store may do |
-| beam | unanswered operations are left | valid only | it finds an order or gives up |
-| sweep: `search/sweep.py`, `search/compiled_sweep.py` | no order was found; earlier if the history looks invalid | both | only configurations that another one dominates are dropped (reductions 1 to 4, and 7) |
-| dependencies: `transactions/` | transactions | both for lists; for registers "valid" only means that no contradiction was found | Elle |
+1. Batched search (`search/batch.py`) checks many small registers at once, before any is checked alone. It can only
+   prove "valid": an order of the concatenated objects contains an order of each of them.
+2. The algorithms for particular data types (`append_only.py`, `counters.py`, `queues.py`, `stacks.py`, `locks.py` and
+   `identifiers.py` in `fast/`) apply if the model is of that type and values are unique. They prove both verdicts, by
+   the theorem at the top of each file, and verify the theorem's precondition as they go.
+3. Settling (`search/resolve_info_ops.py`) applies if every operation declares the state that it requires and the state
+   that it produces. It proves "invalid" or shrinks the problem, by reductions 5 and 6.
+4. Zones (`fast/zones.py`) applies if every required value has one producer and no indeterminate operation is left. It
+   proves both verdicts (Gibbons & Korach 1997, with chains of cas operations treated as blocks).
+5. Depth-first search (`search/depth.py`, `search/compiled_depth.py`) always applies. It runs first with a small node
+   limit and later with a large one, in two orders. It proves both verdicts (Lowe 2017: an operation is linearized only
+   when a return forces it).
+6. The relaxed sweep applies if indeterminate operations are left. It allows more than the store may do, so it can only
+   prove "invalid".
+7. Beam search also applies if indeterminate operations are left. It finds an order or gives up, so it can only prove
+   "valid".
+8. The sweep (`search/sweep.py`, `search/compiled_sweep.py`) runs if no order was found, or earlier if the history looks
+   invalid. It proves both verdicts, because it drops only configurations that another one dominates (reductions 1 to 4,
+   and 7).
 
-The searches, from depth first to sweep, exist twice, in plain Python and compiled: `search/searches.py` says why, and chooses.
+Transactions are checked by their dependencies instead (`transactions/`), as in Elle. This proves both verdicts for
+lists. For registers, "valid" means only that no contradiction was found.
+
+The searches (5 to 8) exist in plain Python and in compiled form. `search/dispatch.py` explains why and chooses one.
 """
 
 from __future__ import annotations
@@ -34,60 +46,65 @@ from .search.sweep import Sweep
 from .verdict import GaveUp, Invalid, Outcome
 
 Algorithms = Iterator[tuple[str, Callable[[], Outcome]]]
-"""Names of algorithms with what they do, in order."""
+"""A sequence of algorithms to try, each given as its name and a function that runs it."""
 
 MIN_OPS_FOR_COMPILED_SEARCH = 200
-"""Smaller problems are searched in plain Python: they take milliseconds, and to load compiled code takes a second."""
+"""Smaller problems are searched in plain Python. They take milliseconds, and loading compiled code takes a second."""
 
-_FEW = 20
-"""So few operations are sooner swept than prepared for anything else."""
+_MAX_OPS_FOR_DIRECT_SWEEP = 20
+"""Sweeping a problem of this size is faster than preparing it for any other algorithm."""
 
 
 class AlgorithmResult(NamedTuple):
-    """What came out, and by which way; `of_memory`: some way before it stopped for want of memory."""
+    """An outcome and the algorithm that produced it. `out_of_memory` is true if any attempt ran out of memory."""
 
     outcome: Outcome
     algorithm: str
-    of_memory: bool = False
+    out_of_memory: bool = False
 
 
 class MeteredOperations(Sequence[Op]):
-    """Operations; whoever passes them looks at the budget meanwhile."""
+    """Wraps a sequence of operations so that iterating over it periodically checks the budget."""
 
     def __init__(self, operations: Sequence[Op], meter: BudgetMeter) -> None:
-        self._operations, self._meter = operations, meter
+        self._operations = operations
+        self._meter = meter
 
     def __len__(self) -> int:
         return len(self._operations)
 
-    def __getitem__(self, place: Any) -> Any:
-        return self._operations[place]
+    def __getitem__(self, index: Any) -> Any:
+        return self._operations[index]
 
     def __iter__(self) -> Iterator[Op]:
         return self._meter.iter_with_budget(self._operations)
 
 
 def build_problem(model: Model, operations: Sequence[Op], meter: BudgetMeter | None = None) -> Problem:
-    """The problem of these operations, with as few states as the model can do with. Raises `OutOfBudgetError`."""
-    watched = operations if meter is None else MeteredOperations(operations, meter)
-    return Problem(model.narrowed(watched), operations, meter)
+    """Builds the search problem, with the model narrowed to the states that matter. Raises `OutOfBudgetError`."""
+    metered = operations
+    if meter is not None:
+        metered = MeteredOperations(operations, meter)
+    return Problem(model.narrowed(metered), operations, meter)
 
 
 def quick_algorithms(problem: Problem, meter: BudgetMeter, *, witness: bool = True) -> Algorithms:
-    """The near-linear algorithms, then a depth-first search that ends soon. `witness`: what is valid comes with its order."""
-    yield from _of_families(problem, meter)
-    if (
-        isinstance(problem.model, ElementSet) and len(problem.input_operations) <= _FEW
-    ):  # each element is an object: there are many
+    """Yields the near-linear algorithms, then a short depth-first search.
+
+    If `witness` is true, a `Valid` outcome includes its linearization.
+    """
+    yield from _data_type_algorithms(problem, meter)
+    # Each element of a set is a separate object, so a history of a set has very many tiny problems.
+    if isinstance(problem.model, ElementSet) and len(problem.input_operations) <= _MAX_OPS_FOR_DIRECT_SWEEP:
         yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
-    search = _search(problem, meter, witness=witness)
+    search = _prepare_search(problem, meter, witness=witness)
     yield "settling", search.check_info_ops
     yield "zones", search.check_zones
     yield "depth first", lambda: search.run_depth_first(meter, max(1 << 15, 4 * len(search)), patience=1 << 14)
 
 
-def _of_families(problem: Problem, meter: BudgetMeter) -> Algorithms:
-    """The algorithms for single families of models; each gives up at once if the model is of another one."""
+def _data_type_algorithms(problem: Problem, meter: BudgetMeter) -> Algorithms:
+    """Yields the algorithms for particular data types. Each gives up at once if the model is of another type."""
     yield "prefixes", lambda: append_only.decide(problem)
     yield "counter", lambda: counters.decide(problem, meter)
     yield "queue", lambda: queues.decide(problem)
@@ -98,35 +115,40 @@ def _of_families(problem: Problem, meter: BudgetMeter) -> Algorithms:
 
 
 def thorough_algorithms(problem: Problem, meter: BudgetMeter, *, witness: bool = True) -> Algorithms:
-    """The order that measured best: what may soon say valid, what may soon say invalid, then each with more room."""
-    search = _search(problem, meter, witness=witness)
+    """Yields the full searches, in the order that was fastest in benchmarks.
+
+    Searches that find an order quickly alternate with searches that refute quickly, and their limits grow each time.
+    """
+    search = _prepare_search(problem, meter, witness=witness)
     yield "settling", search.check_info_ops
     if search.has_too_many_open_ops:
         search.compiled = None
-    few = max(1 << 17, 8 * len(search)) if search.compiled else 1 << 16
+    node_limit = 1 << 16
+    if search.compiled:
+        node_limit = max(1 << 17, 8 * len(search))
     if search.has_info_ops:
         yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 11, relaxed=True)
     else:
-        # What is invalid is proved at the first impossible event, where depth first turns back again and again: 100,000 cas of
-        # 20 clients with one stale read took 0.2 s and 1.4 s.
+        # A sweep proves a violation at the first impossible event, where depth-first search would backtrack again and
+        # again. On 100,000 cas operations by 20 clients with one stale read, they took 0.2 s and 1.4 s respectively.
         yield "sweep", lambda: search.run_sweep(meter, 1 << 12)
-    yield "depth first", lambda: search.run_depth_first(meter, few, oldest_first=True, patience=1 << 17)
-    yield "depth first", lambda: search.run_depth_first(meter, few, patience=1 << 17)
+    yield "depth first", lambda: search.run_depth_first(meter, node_limit, oldest_first=True, patience=1 << 17)
+    yield "depth first", lambda: search.run_depth_first(meter, node_limit, patience=1 << 17)
     if search.has_info_ops:
         yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 14, relaxed=True)
         yield "beam of 32", lambda: search.run_sweep(meter, 1 << 20, width=32)
         yield "beam of 256", lambda: search.run_sweep(meter, 1 << 20, width=256)
     yield "sweep", lambda: search.run_sweep(meter, 1 << 14)
-    yield "depth first", lambda: search.run_depth_first(meter, max(1 << 22, 4 * few))
+    yield "depth first", lambda: search.run_depth_first(meter, max(1 << 22, 4 * node_limit))
     yield "sweep", lambda: search.run_sweep(meter, 1 << 20)
     yield "depth first", lambda: search.run_depth_first(meter, 1 << 26, oldest_first=True)
     yield "sweep", lambda: search.run_sweep(meter, 1 << 24)
 
 
 def refuting_algorithms(problem: Problem, meter: BudgetMeter) -> Algorithms:
-    """Algorithms that are good at proving that there is no order, for small objects."""
-    yield from _of_families(problem, meter)
-    if len(problem) <= _FEW:
+    """Yields the algorithms that are good at proving a small object invalid."""
+    yield from _data_type_algorithms(problem, meter)
+    if len(problem) <= _MAX_OPS_FOR_DIRECT_SWEEP:
         yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
     search = ObjectSearch(problem, meter)
     yield "settling", search.check_info_ops
@@ -136,37 +158,45 @@ def refuting_algorithms(problem: Problem, meter: BudgetMeter) -> Algorithms:
     yield "sweep", lambda: search.run_sweep(meter, 1 << 8)
 
 
-def run_algorithms(ways: Algorithms, meter: BudgetMeter) -> AlgorithmResult:
-    """Tries ways until one decides; the end of the budget is a reason like any other.
+def run_algorithms(algorithms: Algorithms, meter: BudgetMeter) -> AlgorithmResult:
+    """Runs algorithms until one decides. If the budget runs out, the outcome is `GaveUp` and nothing is raised.
 
-    A way that would hold too much makes place for the next one, which begins with nothing; time and steps are gone for all.
+    If an algorithm runs out of memory, the next one is tried, since it starts with that memory free again. Time and
+    steps are shared, so running out of these ends the whole sequence.
     """
-    answer = AlgorithmResult(GaveUp("no algorithm applies"), "")
+    result = AlgorithmResult(GaveUp("no algorithm applies"), "")
     while True:
-        name, steps, meter.progress = "", meter.steps, (0, 0)
+        name = None
+        steps_before = meter.steps
+        meter.progress = (0, 0)
         try:
-            following = next(ways, None)  # may have to prepare much
-            if following is None:
-                return answer
-            name, way = following
-            answer = AlgorithmResult(way(), name, answer.of_memory)
+            algorithm = next(algorithms, None)  # Preparing an algorithm can exhaust the budget too.
+            if algorithm is None:
+                return result
+            name, run = algorithm
+            result = AlgorithmResult(run(), name, result.out_of_memory)
         except OutOfBudgetError as error:
-            place, end = meter.progress
-            reached = f", which got to event {place:,} of {end:,} in {meter.steps - steps:,} steps" if end else ""
-            reason = (
-                f"{error} by the algorithm {name!r}{reached}"
-                if name
-                else f"{error} before the next algorithm could start"
-            )
-            answer = AlgorithmResult(GaveUp(reason), name or answer.algorithm, error.of_memory or answer.of_memory)
+            reason = _describe_exhaustion(error, name, meter.progress, meter.steps - steps_before)
+            out_of_memory = error.of_memory or result.out_of_memory
+            result = AlgorithmResult(GaveUp(reason), name or result.algorithm, out_of_memory)
             if meter.is_exhausted():
-                return answer
-        if not isinstance(answer.outcome, GaveUp):
-            return answer
+                return result
+        if not isinstance(result.outcome, GaveUp):
+            return result
+
+
+def _describe_exhaustion(error: OutOfBudgetError, algorithm: str | None, progress: tuple[int, int], steps: int) -> str:
+    if not algorithm:
+        return f"{error} before the next algorithm could start"
+    reason = f"{error} by the algorithm {algorithm!r}"
+    position, last_position = progress
+    if last_position:
+        reason += f", which got to event {position:,} of {last_position:,} in {steps:,} steps"
+    return reason
 
 
 def can_refute(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> bool:
-    """Whether it could be proved with little effort that the operations of this object have no order."""
+    """Checks whether a cheap algorithm proves one object invalid. False does not mean that the object is valid."""
     try:
         problem = build_problem(model, operations, meter)
     except OutOfBudgetError:
@@ -175,9 +205,10 @@ def can_refute(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> bo
 
 
 def decide(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, witness: bool = True) -> Outcome:
-    """Decides one object by whatever way answers, for those who ask about parts of a history.
+    """Decides one object, or a part of its history, with the quick algorithms and then the thorough ones.
 
-    Without `witness` a valid one need not have its order, which spares making the operations of a large object.
+    If `witness` is false, a `Valid` outcome may lack its linearization. This avoids creating an `Op` for every
+    operation of a large object.
     """
     try:
         problem = build_problem(model, operations, meter)
@@ -189,7 +220,6 @@ def decide(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, witnes
     return outcome
 
 
-def _search(problem: Problem, meter: BudgetMeter, *, witness: bool) -> ObjectSearch:
-    return ObjectSearch(
-        problem, meter, witness=witness, large=len(problem.input_operations) >= MIN_OPS_FOR_COMPILED_SEARCH
-    )
+def _prepare_search(problem: Problem, meter: BudgetMeter, *, witness: bool) -> ObjectSearch:
+    is_large = len(problem.input_operations) >= MIN_OPS_FOR_COMPILED_SEARCH
+    return ObjectSearch(problem, meter, witness=witness, large=is_large)

@@ -1,4 +1,4 @@
-"""Refuses a verdict that depends on a guess: another ordinary model, or meaning of a field, would change it."""
+"""Rejects a verdict that depends on a guess, because another plausible model or meaning of a field would reverse it."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ _OBJECT_WORDS = frozenset(
         "topic",
     ]
 )
-"""A field with one of these words in its name usually says which object an operation acts on."""
+"""A field with one of these words in its name usually identifies the object that an operation acts on."""
 _DETAIL_WORDS = frozenset(
     [
         "attempt",
@@ -110,46 +110,61 @@ _DETAIL_WORDS = frozenset(
 _STATUS_FIELDS = frozenset({"ok", "success", "succeeded", "successful", "code"})
 _ERROR_FIELDS = frozenset({"err", "error", "exception"})
 _STRICTER_MODELS = {"mutex": ("owner-lock",)}
-"""For a model that may be guessed, the ordinary models of the same operations that allow less."""
+"""For a model that may be guessed, the common models that have the same operations but allow less."""
 
 
 def require_clear_fields(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
-    """Raises `HistoryError` if an ordinary reading of a field in `verdict.ignored` gives the opposite verdict."""
-    names = [ignored.name for ignored in verdict.ignored if ignored.kind == IgnoredKind.FIELD]
+    """Raises `HistoryError` if a plausible meaning of a field in `verdict.ignored` gives the opposite verdict."""
     if verdict.verdict == UNKNOWN:
         return
-    for name in names:
-        if _may_name_objects(history, name, verdict) and _differs(_split_by(history, name), model, meter, verdict):
-            remedy = "name it 'key'" if history.operations[0].key is None else "join it with 'key', such as t1/x,"
-            raise HistoryError(
-                f"the history is {_opposite(verdict)} if {name!r} tells objects apart, and {verdict.verdict} if it does "
-                f"not: {remedy} if it does, otherwise remove it{_evidence(verdict, 'Without it')}"
-            )
-        failures = _reported_failures(history, name)
-        if failures and _differs(_with_failures(history, failures), model, meter, verdict):
-            first = failures[0]
-            raise HistoryError(
-                f"this {first.f} is recorded as ok, but its field {name!r} is {_field(first, name)!r}. The history is "
-                f"{_opposite(verdict)} if such operations failed, and {verdict.verdict} if they succeeded: record "
-                "them as fail (they certainly did nothing) or info (the outcome is unknown), or remove the field",
-                first.line,
-            )
+    for ignored in verdict.ignored:
+        if ignored.kind == IgnoredKind.FIELD:
+            _reject_possible_key_field(history, ignored.name, model, meter, verdict)
+            _reject_possible_status_field(history, ignored.name, model, meter, verdict)
+
+
+def _reject_possible_key_field(history: History, name: str, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
+    if not _may_identify_objects(history, name, verdict):
+        return
+    if not _has_opposite_verdict(_split_by_field(history, name), model, meter, verdict):
+        return
+    remedy = "join it with 'key', such as t1/x,"
+    if history.operations[0].key is None:
+        remedy = "name it 'key'"
+    raise HistoryError(
+        f"the history is {_opposite_verdict(verdict)} if {name!r} tells objects apart, and {verdict.verdict} if it "
+        f"does not: {remedy} if it does, otherwise remove it{_explanation_suffix(verdict, 'Without it')}"
+    )
+
+
+def _reject_possible_status_field(
+    history: History, name: str, model: Model, meter: BudgetMeter, verdict: Verdict
+) -> None:
+    failures = _reported_failures(history, name)
+    if failures and _has_opposite_verdict(_mark_as_failed(history, failures), model, meter, verdict):
+        first = failures[0]
+        raise HistoryError(
+            f"this {first.f} is recorded as ok, but its field {name!r} is {_field_value(first, name)!r}. The history "
+            f"is {_opposite_verdict(verdict)} if such operations failed, and {verdict.verdict} if they succeeded: "
+            "record them as fail (they certainly did nothing) or info (the outcome is unknown), or remove the field",
+            first.line,
+        )
 
 
 def require_clear_model(
     history: History, verdict: Verdict, meter: BudgetMeter, init: Any = None, options: Mapping[str, Any] | None = None
 ) -> None:
     """Raises `ModelError` if the verdict's model was guessed, and another likely model gives the opposite verdict."""
-    for name in _other_models(history, verdict):
+    for name in _competing_models(history, verdict):
         try:
             other = make_model(name, init, **(options or {}))
         except ModelError:  # The initial value or an option rules this model out.
             continue
-        if _differs(history, other, meter, verdict):
+        if _has_opposite_verdict(history, other, meter, verdict):
             raise ModelError(
-                f"the history is {verdict.verdict} for model {verdict.model} and {_opposite(verdict)} for model "
-                f"{name}, and nothing in it shows which one is meant: choose with --model"
-                f"{_evidence(verdict, f'For {verdict.model}')}"
+                f"the history is {verdict.verdict} for model {verdict.model} and {_opposite_verdict(verdict)} for "
+                f"model {name}, and nothing in it shows which one is meant: choose with --model"
+                f"{_explanation_suffix(verdict, f'For {verdict.model}')}"
             )
 
 
@@ -158,20 +173,20 @@ def require_clear_echoes(
 ) -> None:
     """Raises `ModelError` if a counter is valid only because results that equal the amount were taken for echoes.
 
-    Jepsen repeats the argument in the completion. A recorder with a separate place for results has no reason to.
+    Jepsen repeats the argument in the completion. A recorder with a separate field for results has no reason to.
     """
     if verdict.verdict != VALID or verdict.model != "counter" or not history.has_separate_results:
         return
     if "meaning" in (options or {}) or all(ignored.name != ECHOED_AMOUNTS for ignored in verdict.ignored):
         return
-    if _differs(history, make_model(verdict.model, init, meaning="add=new"), meter, verdict):
+    if _has_opposite_verdict(history, make_model(verdict.model, init, meaning="add=new"), meter, verdict):
         raise ModelError(
             "the history is invalid if add returns the new value, and valid if its results only repeat the amount: "
             "choose with --meaning add=new or --meaning add=ignored"
         )
 
 
-def _other_models(history: History, verdict: Verdict) -> Sequence[str]:
+def _competing_models(history: History, verdict: Verdict) -> Sequence[str]:
     if verdict.verdict == INVALID:
         return alternative_models(verdict.model, history)
     stricter = _STRICTER_MODELS.get(verdict.model, ())
@@ -181,40 +196,45 @@ def _other_models(history: History, verdict: Verdict) -> Sequence[str]:
     return stricter
 
 
-def _differs(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> bool:
+def _has_opposite_verdict(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> bool:
     try:
-        return check(history, model, meter.make_share().budget).verdict == _opposite(verdict)
-    except (HistoryError, ModelError):  # The history makes no sense in this reading.
+        return check(history, model, meter.make_share().budget).verdict == _opposite_verdict(verdict)
+    except (HistoryError, ModelError):  # The history makes no sense under this interpretation.
         return False
 
 
-def _opposite(verdict: Verdict) -> str:
-    return VALID if verdict.verdict == INVALID else INVALID
+def _opposite_verdict(verdict: Verdict) -> str:
+    if verdict.verdict == INVALID:
+        return VALID
+    return INVALID
 
 
-def _evidence(verdict: Verdict, introduction: str) -> str:
-    return f". {introduction}: {verdict.explanation or verdict.reason}" if verdict.verdict == INVALID else ""
+def _explanation_suffix(verdict: Verdict, introduction: str) -> str:
+    if verdict.verdict != INVALID:
+        return ""
+    return f". {introduction}: {verdict.explanation or verdict.reason}"
 
 
-def _field(op: Op, name: str) -> Any:
+def _field_value(op: Op, name: str) -> Any:
     if name == "error" and op.error is not None:
         return op.error
     return (op.result_fields or {}).get(name, (op.fields or {}).get(name))
 
 
-def _words(name: str) -> Iterator[str]:
+def _split_words(name: str) -> Iterator[str]:
+    """Splits a snake_case, kebab-case or camelCase name into lowercase words."""
     return map(str.lower, re.findall(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])", name))
 
 
-def _may_name_objects(history: History, name: str, verdict: Verdict) -> bool:
-    """Decides whether it is an ordinary reading that the field says which object an operation acts on.
+def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool:
+    """Checks whether a field could plausibly identify the object that an operation acts on.
 
-    Splitting a valid history by an arbitrary field nearly always makes it invalid, so that direction needs a telling
-    name. It rarely makes an invalid history valid, so there it is enough that the values repeat.
+    Splitting a valid history by an arbitrary field nearly always makes it invalid, so for a valid history the field
+    must have a key-like name. Splitting rarely makes an invalid history valid, so there it is enough if values repeat.
     """
-    words = set(_words(name))
-    has_telling_name = not words.isdisjoint(_OBJECT_WORDS)
-    if not words.isdisjoint(_DETAIL_WORDS) or (verdict.verdict == VALID and not has_telling_name):
+    words = set(_split_words(name))
+    has_key_like_name = not words.isdisjoint(_OBJECT_WORDS)
+    if not words.isdisjoint(_DETAIL_WORDS) or (verdict.verdict == VALID and not has_key_like_name):
         return False
     values: set[Hashable] = set()
     for op in history:
@@ -222,19 +242,20 @@ def _may_name_objects(history: History, name: str, verdict: Verdict) -> bool:
         if value is None:
             return False
         values.add(freeze(value))
-    return len(values) > 1 and (has_telling_name or len(values) < len(history))
+    return len(values) > 1 and (has_key_like_name or len(values) < len(history))
 
 
-def _split_by(history: History, name: str) -> History:
+def _split_by_field(history: History, name: str) -> History:
+    """Returns a copy of the history in which the value of a field is part of each key."""
     return History(msgspec.structs.replace(op, key=(op.key, freeze((op.fields or {})[name]))) for op in history)
 
 
 def _reported_failures(history: History, name: str) -> list[Op]:
-    """Returns the successful operations whose field may say that they failed, such as `"success": false`."""
+    """Returns the successful operations whose field suggests that they failed, such as `"success": false`."""
     if normalize_cell(name) in _ERROR_FIELDS:
-        return [op for op in history if op.type == OK and is_error(_field(op, name))]
+        return [op for op in history if op.type == OK and is_error(_field_value(op, name))]
     if normalize_cell(name) in _STATUS_FIELDS or is_status_name(name):
-        return [op for op in history if op.type == OK and _is_bad_status(_field(op, name))]
+        return [op for op in history if op.type == OK and _is_bad_status(_field_value(op, name))]
     return []
 
 
@@ -243,6 +264,6 @@ def _is_bad_status(content: Any) -> bool:
     return content is False or is_http_error or is_failure_word(content)
 
 
-def _with_failures(history: History, failures: Sequence[Op]) -> History:
+def _mark_as_failed(history: History, failures: Sequence[Op]) -> History:
     failed = {op.invoked: msgspec.structs.replace(op, type=FAIL, result=None, error=None) for op in failures}
     return History(failed.get(op.invoked, op) for op in history)

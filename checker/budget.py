@@ -1,8 +1,10 @@
-"""Budgets of a check: steps, seconds and bytes, and the meter that enforces them.
+"""Defines the budget of a check (steps, seconds and bytes) and the meter that enforces it.
 
-Steps are deterministic: the same history with the same budget of steps gives the same verdict on every machine. They are shared out
-before any are spent, so the verdict does not depend on the number of workers either. Memory is limited three times: searches
-declare what they are about to hold, the process's real use is measured, and the system refuses more to worker processes (`workers.py`).
+Steps are deterministic: the same history with the same step budget gives the same verdict on every machine. Steps are
+divided among the keys before any are spent, so the verdict does not depend on the number of workers either.
+
+Memory is limited in three ways. Searches declare how much they are about to allocate, the meter measures the resident
+size of the process, and worker processes run under a resource limit (see `scheduling/pool.py`).
 """
 
 from __future__ import annotations
@@ -19,231 +21,272 @@ import msgspec
 _Number = TypeVar("_Number", int, float)
 _Item = TypeVar("_Item")
 
-_FIRST_STRIDE, _LONGEST_STRIDE = 16, 1024
-"""How many steps pass between two looks at the clock, at first and at most: a step costs from a tenth of a microsecond to seconds
-(of a user's model), a look about a third of a microsecond."""
-_SHORT, _LONG = 0.005, 0.02
-"""Seconds between two looks: the stride grows where it takes less than the first, and shrinks where it takes more than the other."""
+# The stride is the number of steps between two checks of the clock. A check costs about a third of a microsecond,
+# whereas a step costs anything from a tenth of a microsecond to seconds (in a user-defined model). So the stride
+# adapts: it grows while checks are less than the minimum interval apart, and shrinks when they exceed the maximum.
+_INITIAL_STRIDE = 16
+_MAX_STRIDE = 1024
+_MIN_CHECK_INTERVAL_SECONDS = 0.005
+_MAX_CHECK_INTERVAL_SECONDS = 0.02
+
 _MEASURE_INTERVAL_SECONDS = 0.02
-"""How often the memory of the process is measured, which costs about ten microseconds, and how often `watch` is called."""
-_SLACK = 1.25
-"""What is measured may exceed the budget by this factor: interpreters give memory back late, and estimates stop searches before."""
+"""The interval between two measurements of memory (about ten microseconds each), and between calls of `on_progress`."""
+_MEMORY_TOLERANCE = 1.25
+"""Measured memory may exceed the budget by this factor, because the interpreter releases memory late. Searches are
+normally stopped earlier, by their own estimates."""
 _STATM = Path("/proc/self/statm")
 
 
 class BudgetClock:
-    """The seconds that count, of any budget: the clock stands still while numba compiles.
+    """A monotonic clock that can be paused, so that the time numba spends compiling does not count against budgets.
 
-    That is done once on a machine, is announced, and says nothing about the history; a budget of seconds would decide
-    nothing in the first check and something in the next. What is stopped twice has to go on twice.
+    Compilation happens once per machine, is announced, and has nothing to do with the history. If it counted, the same
+    budget could be too small for the first check and sufficient for the next. Calls to `pause` and `resume` can nest.
     """
 
     def __init__(self) -> None:
-        self._stopped = 0
-        self._stopped_at = 0.0
-        self._stood = 0.0
+        self._pause_depth = 0
+        self._paused_at = 0.0
+        self._paused_seconds = 0.0
 
     def now(self) -> float:
-        """Seconds since some moment."""
-        return (self._stopped_at if self._stopped else time.monotonic()) - self._stood
+        """Returns the seconds since an arbitrary origin, not counting pauses."""
+        if self._pause_depth:
+            return self._paused_at - self._paused_seconds
+        return time.monotonic() - self._paused_seconds
 
     def pause(self) -> None:
-        """Stands still from now on."""
-        if not self._stopped:
-            self._stopped_at = time.monotonic()
-        self._stopped += 1
+        if not self._pause_depth:
+            self._paused_at = time.monotonic()
+        self._pause_depth += 1
 
     def resume(self) -> None:
-        """Goes on where it stopped."""
-        self._stopped -= 1
-        if not self._stopped:
-            self._stood += time.monotonic() - self._stopped_at
+        self._pause_depth -= 1
+        if not self._pause_depth:
+            self._paused_seconds += time.monotonic() - self._paused_at
 
 
 CLOCK = BudgetClock()
 
 
 class Budget(msgspec.Struct, frozen=True):
-    """What a check may use; None is no limit. `bytes` bounds the memory of the search beside the history."""
+    """Limits the resources of a check. A check that exhausts its budget gives the verdict "unknown".
+
+    `steps` limits the work of the search, and unlike `seconds` it gives the same verdict on every machine. `bytes`
+    limits the memory of the search, not counting the history itself. None means no limit.
+    """
 
     steps: int | None = None
     seconds: float | None = 60.0
     bytes: int | None = 1 << 30
 
     def __post_init__(self) -> None:
-        """Raises `ValueError` for what bounds nothing."""
-        given: tuple[tuple[str, Any], ...] = (("steps", self.steps), ("seconds", self.seconds), ("bytes", self.bytes))
-        for name, most in given:
-            if most is None:
+        """Raises `ValueError` unless every limit is None or a non-negative number."""
+        limits: dict[str, Any] = {"steps": self.steps, "seconds": self.seconds, "bytes": self.bytes}
+        for name, limit in limits.items():
+            if limit is None:
                 continue
-            if isinstance(most, bool) or not isinstance(most, int | float) or not most >= 0:
-                raise ValueError(f"the {name} of a budget must be a number, not below 0, or None: this is {most!r}")
+            if isinstance(limit, bool) or not isinstance(limit, int | float) or not limit >= 0:
+                raise ValueError(f"the {name} of a budget must be a number, not below 0, or None: this is {limit!r}")
 
 
 def require_budget(budget: object) -> None:
-    """Raises `TypeError` for what is neither a budget nor None."""
+    """Raises `TypeError` unless the argument is a `Budget` or None."""
     if not isinstance(budget, Budget | None):
         raise TypeError(f"expected a Budget, such as Budget(seconds=10), or None, this is {budget!r}")
 
 
 class OutOfBudgetError(Exception):
-    """The budget is used up; the message says which part of it. `of_memory`: it was the memory, and time may be left."""
+    """Raised when a limit of the budget is reached. If `of_memory` is true, time and steps may still be left."""
 
-    def __init__(self, sentence: str, *, of_memory: bool = False) -> None:
-        super().__init__(sentence)
+    def __init__(self, message: str, *, of_memory: bool = False) -> None:
+        super().__init__(message)
         self.of_memory = of_memory
 
 
 def resident_bytes() -> int:
-    """The bytes of memory that this process holds now; where nobody tells (no /proc), the most that it ever held."""
+    """Returns the resident set size of this process. On systems without /proc, returns its peak instead."""
     try:
         return int(_STATM.read_bytes().split()[1]) * resource.getpagesize()
     except OSError:
-        most = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        return most if sys.platform == "darwin" else most * 1024
+        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        if sys.platform == "darwin":
+            return peak
+        return peak * 1024  # Other systems report KiB.
 
 
 class BudgetMeter:
-    """Counts what was used of a budget, or of a share of it.
+    """Tracks the use of a budget, or of a share of one, and raises `OutOfBudgetError` when a limit is reached.
 
-    `progress` is how far the present way is: the place of its event and of the last one; `furthest` is how far any way got.
-    `watch` is called now and then while the work goes on. What a share uses is used of the `whole` as well.
+    Steps spent on a share also count against its `parent`. `progress` is how far the current algorithm has got, and
+    `furthest_progress` is the furthest that any algorithm got. `on_progress` is called periodically during the work.
     """
 
-    def __init__(self, budget: Budget, name: str = "the budget", whole: BudgetMeter | None = None) -> None:
+    def __init__(self, budget: Budget, name: str = "the budget", parent: BudgetMeter | None = None) -> None:
         self.budget = budget
         self.started = CLOCK.now()
         self.steps = 0
         self.furthest_progress = (0, 0)
-        self.on_progress: Callable[[], None] | None = None if whole is None else whole.on_progress
+        self.on_progress: Callable[[], None] | None = None
         self._progress = (0, 0)
-        self._name, self._whole = name, whole
-        self._stride = _FIRST_STRIDE
-        self._next_look = _FIRST_STRIDE
-        self._last_look = self.started
-        self._resident_before: int = resident_bytes() if whole is None else whole._resident_before  # noqa: SLF001
-        self._next_measure = self._next_watch = self.started + _MEASURE_INTERVAL_SECONDS
+        self._name = name
+        self._parent = parent
+        self._stride = _INITIAL_STRIDE
+        self._next_check_step = _INITIAL_STRIDE
+        self._last_check_time = self.started
+        self._next_measure_time = self._next_progress_time = self.started + _MEASURE_INTERVAL_SECONDS
+        self._baseline_bytes: int
+        if parent is None:
+            self._baseline_bytes = resident_bytes()
+        else:
+            self._baseline_bytes = parent._baseline_bytes  # noqa: SLF001
+            self.on_progress = parent.on_progress
 
     @property
     def progress(self) -> tuple[int, int]:
-        """The place of the event that the present way is at, and of the last event."""
+        """The position of the event that the current algorithm has reached, and the position of the last event."""
         return self._progress
 
     @progress.setter
-    def progress(self, reached: tuple[int, int]) -> None:
-        self._progress = reached
-        if reached[0] > self.furthest_progress[0]:
-            self.furthest_progress = reached
+    def progress(self, progress: tuple[int, int]) -> None:
+        self._progress = progress
+        if progress[0] > self.furthest_progress[0]:
+            self.furthest_progress = progress
 
-    def spend(self, steps: int, held: int = 0) -> None:
-        """Counts steps; `held` is how many bytes the search holds, or is about to hold. Raises `OutOfBudgetError`."""
+    def spend(self, steps: int, held_bytes: int = 0) -> None:
+        """Counts steps, and raises `OutOfBudgetError` if a limit is reached.
+
+        `held_bytes` is the memory that the search holds or is about to hold.
+        """
         self.add_steps(steps)
         budget = self.budget
         if budget.steps is not None and self.steps > budget.steps:
             raise OutOfBudgetError(f"{self._name} of {budget.steps:,} steps was used up")
-        if budget.bytes is not None and held > budget.bytes:
+        if budget.bytes is not None and held_bytes > budget.bytes:
             raise OutOfBudgetError(
                 f"the search would hold more than the {budget.bytes:,} bytes of its budget", of_memory=True
             )
-        if self.steps >= self._next_look:
-            self._stride = self._look_after(self._stride)
-            self._next_look = self.steps + self._stride
+        if self.steps >= self._next_check_step:
+            self._stride = self._check_and_adapt_stride(self._stride)
+            self._next_check_step = self.steps + self._stride
 
     def iter_with_budget(self, items: Iterable[_Item]) -> Iterator[_Item]:
-        """The items one after the other, with looks meanwhile: for loops that are no search, and count no steps."""
-        stride = due = 1
-        for place, item in enumerate(items):
-            if place >= due:
-                stride = self._look_after(stride)
-                due = place + stride
+        """Yields the items and periodically checks time and memory. This is for long loops that count no steps."""
+        stride = next_check = 1
+        for index, item in enumerate(items):
+            if index >= next_check:
+                stride = self._check_and_adapt_stride(stride)
+                next_check = index + stride
             yield item
 
-    def _look_after(self, stride: int) -> int:
-        """Looks at the budget after so many steps, and says after how many more it is time to look again."""
-        before = self._last_look
+    def _check_and_adapt_stride(self, stride: int) -> int:
+        """Checks the limits after `stride` steps, and returns the number of steps until the next check."""
+        previous_check_time = self._last_check_time
         self.check_limits()
-        took = self._last_look - before
-        if took > _LONG:
-            return max(1, int(stride * _LONG / took))
-        return min(_LONGEST_STRIDE, 2 * stride) if took < _SHORT else stride
+        interval = self._last_check_time - previous_check_time
+        if interval > _MAX_CHECK_INTERVAL_SECONDS:
+            return max(1, int(stride * _MAX_CHECK_INTERVAL_SECONDS / interval))
+        if interval < _MIN_CHECK_INTERVAL_SECONDS:
+            return min(_MAX_STRIDE, 2 * stride)
+        return stride
 
     def check_limits(self) -> None:
-        """Looks at the clock and, less often, at the memory that was really taken. Raises `OutOfBudgetError`."""
-        self._last_look = now = self.check_deadline()
+        """Checks the deadline and, less often, the measured memory use. Raises `OutOfBudgetError`."""
+        self._last_check_time = now = self.check_deadline()
         budget = self.budget
-        if budget.bytes is None or now < self._next_measure:
+        if budget.bytes is None or now < self._next_measure_time:
             return
-        self._next_measure = now + _MEASURE_INTERVAL_SECONDS
-        taken = resident_bytes() - self._resident_before
-        if taken > _SLACK * budget.bytes:
+        self._next_measure_time = now + _MEASURE_INTERVAL_SECONDS
+        used_bytes = resident_bytes() - self._baseline_bytes
+        if used_bytes > _MEMORY_TOLERANCE * budget.bytes:
             raise OutOfBudgetError(
-                f"the check took {taken:,} bytes, more than the {budget.bytes:,} of its budget", of_memory=True
+                f"the check took {used_bytes:,} bytes, more than the {budget.bytes:,} of its budget", of_memory=True
             )
 
     def check_deadline(self) -> float:
-        """Looks at the clock alone, before what may take long in a single step. Raises `OutOfBudgetError`."""
-        seconds, now = self.budget.seconds, CLOCK.now()
+        """Raises `OutOfBudgetError` if the time is up, and otherwise returns the current time.
+
+        Call this before a single step that may take long.
+        """
+        seconds = self.budget.seconds
+        now = CLOCK.now()
         if seconds is not None and now - self.started >= seconds:
             raise OutOfBudgetError(f"{self._name} of {seconds:.3g} seconds was used up")
-        if self.on_progress is not None and now >= self._next_watch:
-            self._next_watch = now + _MEASURE_INTERVAL_SECONDS
+        if self.on_progress is not None and now >= self._next_progress_time:
+            self._next_progress_time = now + _MEASURE_INTERVAL_SECONDS
             self.on_progress()
         return now
 
     def add_steps(self, steps: int) -> None:
-        """Counts steps that were spent, here or in another process."""
+        """Counts steps that were spent in this process or in a worker, without checking any limit."""
         self.steps += steps
-        if self._whole is not None:
-            self._whole.add_steps(steps)
+        if self._parent is not None:
+            self._parent.add_steps(steps)
 
     def is_exhausted(self) -> bool:
-        """Whether the next look at the budget will raise: for those who do much between two steps."""
+        """Checks, without raising, whether the time or the steps are used up."""
         budget = self.budget
-        too_long = budget.seconds is not None and self.elapsed_seconds() >= budget.seconds
-        return too_long or (budget.steps is not None and self.steps > budget.steps)
+        if budget.seconds is not None and self.elapsed_seconds() >= budget.seconds:
+            return True
+        return budget.steps is not None and self.steps > budget.steps
 
     def elapsed_seconds(self) -> float:
-        """Seconds since the check began."""
+        """Returns the seconds since this meter was created."""
         return CLOCK.now() - self.started
 
     def seconds_left(self) -> float | None:
-        """What is left of the seconds, never below zero; None: there is no limit."""
-        return None if self.budget.seconds is None else max(0.0, self.budget.seconds - self.elapsed_seconds())
+        """Returns the remaining seconds, which are never negative, or None if there is no limit."""
+        if self.budget.seconds is None:
+            return None
+        return max(0.0, self.budget.seconds - self.elapsed_seconds())
 
     def steps_left(self) -> int | None:
-        """What is left of the steps, never below zero; None: there is no limit."""
-        return None if self.budget.steps is None else max(0, self.budget.steps - self.steps)
+        """Returns the remaining steps, which are never negative, or None if there is no limit."""
+        if self.budget.steps is None:
+            return None
+        return max(0, self.budget.steps - self.steps)
 
     def make_share(self, *, steps: int | None = None, seconds: float | None = None) -> BudgetMeter:
-        """A meter over what is left of this one, and no more than these steps and seconds."""
+        """Returns a meter for the rest of this budget, further limited to `steps` and `seconds` if they are given."""
         budget = Budget(
-            steps=_least(self.steps_left(), steps),
-            seconds=_least(self.seconds_left(), seconds),
+            steps=_tighter_limit(self.steps_left(), steps),
+            seconds=_tighter_limit(self.seconds_left(), seconds),
             bytes=self.budget.bytes,
         )
         return BudgetMeter(budget, "its share of the budget", self)
 
 
 class KernelPacer:
-    """How many steps a kernel may take until it comes back to look at the budget: so many as take some hundredths of a second."""
+    """Chooses how many steps a compiled kernel may run per call.
 
-    def __init__(self, meter: BudgetMeter, first: int, longest: int) -> None:
-        self.steps = first
-        self._meter, self._longest = meter, longest
-        self._since = meter.elapsed_seconds()
+    A kernel cannot check the budget itself, so it has to return regularly. `steps` adapts so that one call takes a few
+    hundredths of a second.
+    """
 
-    def spend(self, steps: int, held: int) -> None:
-        """Counts what the kernel did since the last time, and sets how long it may go on next. Raises `OutOfBudgetError`."""
+    def __init__(self, meter: BudgetMeter, initial_steps: int, max_steps: int) -> None:
+        self.steps = initial_steps
+        self._meter = meter
+        self._max_steps = max_steps
+        self._last_return_time = meter.elapsed_seconds()
+
+    def spend(self, steps: int, held_bytes: int) -> None:
+        """Counts the steps of the kernel's last call, and adapts `steps` for the next. Raises `OutOfBudgetError`."""
         now = self._meter.elapsed_seconds()
-        took, self._since = now - self._since, now
-        if took > 2 * _LONG:
-            self.steps = max(1, int(min(steps, self.steps) * _LONG / took))
-        elif took < _LONG and steps >= self.steps:
-            self.steps = min(self._longest, 2 * self.steps)
-        self._meter.spend(steps, held)
-        if took > _SHORT:
+        duration = now - self._last_return_time
+        self._last_return_time = now
+        if duration > 2 * _MAX_CHECK_INTERVAL_SECONDS:
+            self.steps = max(1, int(min(steps, self.steps) * _MAX_CHECK_INTERVAL_SECONDS / duration))
+        elif duration < _MAX_CHECK_INTERVAL_SECONDS and steps >= self.steps:
+            self.steps = min(self._max_steps, 2 * self.steps)
+        self._meter.spend(steps, held_bytes)
+        if duration > _MIN_CHECK_INTERVAL_SECONDS:
             self._meter.check_limits()
 
 
-def _least(one: _Number | None, other: _Number | None) -> _Number | None:
-    return other if one is None else one if other is None else min(one, other)
+def _tighter_limit(first: _Number | None, second: _Number | None) -> _Number | None:
+    """Returns the smaller of two limits, where None means no limit."""
+    if first is None:
+        return second
+    if second is None:
+        return first
+    return min(first, second)

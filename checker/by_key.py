@@ -1,4 +1,7 @@
-"""The objects of a history: which operations belong to each, kept as rows of its columns where it has columns."""
+"""Splits a history into the operations of each object, without leaving the columnar form of a large history.
+
+An object is the unit that is checked independently. It is usually a key, but `Model.partition` can define it otherwise.
+"""
 
 from __future__ import annotations
 
@@ -8,79 +11,93 @@ from typing import overload
 import numpy as np
 
 from .columns import Columns
-from .history import ColumnarOperations, History, Op
+from .history import ColumnarOperations, History, Op, select_inexact_ops
 from .models.base import Model, needs_whole_history
 from .models.embedded_keys import has_partial_keys
 from .models.user_model_guard import is_builtin_model, partition_key
 from .values import Integers
 
 _MIN_OPS_FOR_COLUMNS = 200
-"""Smaller histories are quicker handled as operations."""
+"""Smaller histories are faster to handle as `Op` objects."""
 
 
 class SelectedOperations(Sequence[Op]):
-    """Some operations of a history that is kept as columns, in its order; an operation is made when it is asked for."""
+    """A view of some rows of a columnar history, or of all rows if `rows` is None. Each `Op` is created on demand."""
 
-    def __init__(self, columns: Columns, kept: Mapping[int, Op], rows: Integers | None) -> None:
-        self.history_columns = columns  # of the whole history
-        self._kept, self._rows = kept, rows
-        self._size = len(columns) if rows is None else len(rows)
+    def __init__(self, history_columns: Columns, inexact_ops: Mapping[int, Op], rows: Integers | None) -> None:
+        self.history_columns = history_columns
+        self._inexact_ops = inexact_ops
+        self._rows = rows
+        if rows is None:
+            self._length = len(history_columns)
+        else:
+            self._length = len(rows)
 
     @property
     def columns(self) -> Columns:
-        """The columns of these operations alone."""
-        return self.history_columns if self._rows is None else self.history_columns.take(self._rows)
+        """The columns of the selected operations."""
+        if self._rows is None:
+            return self.history_columns
+        return self.history_columns.take(self._rows)
 
     @property
     def rows(self) -> Integers:
-        """Where these operations stand in the history."""
-        return np.arange(len(self.history_columns), dtype=np.int64) if self._rows is None else self._rows
+        """The row numbers of the selected operations in the whole history."""
+        if self._rows is None:
+            return np.arange(len(self.history_columns), dtype=np.int64)
+        return self._rows
 
     @property
     def returned(self) -> Integers:
-        """Their returns alone, without the other columns."""
-        return self.history_columns.returned if self._rows is None else self.history_columns.returned[self._rows]
+        """The same as `columns.returned`, without copying the other columns."""
+        if self._rows is None:
+            return self.history_columns.returned
+        return self.history_columns.returned[self._rows]
 
     @property
     def is_exact(self) -> bool:
-        """Whether columns hold all of the history's operations exactly."""
-        return not self._kept
+        """True if the columns represent every operation of the whole history exactly."""
+        return not self._inexact_ops
 
-    def operations_at(self, places: Integers) -> tuple[Op, ...]:
-        """The operations in these places, in the order given."""
-        rows = places if self._rows is None else self._rows[places]
-        kept = {place: self._kept[row] for place, row in enumerate(rows.tolist()) if row in self._kept}
-        return tuple(ColumnarOperations(self.history_columns.take(rows), kept))
+    def operations_at(self, indices: Integers) -> tuple[Op, ...]:
+        """Returns the operations at the given indices of this sequence, in the order of `indices`."""
+        rows = indices
+        if self._rows is not None:
+            rows = self._rows[indices]
+        return tuple(ColumnarOperations(self.history_columns.take(rows), select_inexact_ops(self._inexact_ops, rows)))
 
     def __len__(self) -> int:
-        return self._size
+        return self._length
 
     @overload
-    def __getitem__(self, place: int) -> Op: ...
+    def __getitem__(self, index: int) -> Op: ...
     @overload
-    def __getitem__(self, place: slice) -> Sequence[Op]: ...
-    def __getitem__(self, place: int | slice) -> Op | Sequence[Op]:
-        if isinstance(place, slice):
-            return self.operations_at(np.arange(len(self), dtype=np.int64)[place])
-        if not -len(self) <= place < len(self):
-            raise IndexError(f"operation {place} of {len(self)}")
-        return self.operations_at(np.array([place % len(self)]))[0]
+    def __getitem__(self, index: slice) -> Sequence[Op]: ...
+    def __getitem__(self, index: int | slice) -> Op | Sequence[Op]:
+        if isinstance(index, slice):
+            return self.operations_at(np.arange(len(self), dtype=np.int64)[index])
+        if not -len(self) <= index < len(self):
+            raise IndexError(f"operation {index} of {len(self)}")
+        return self.operations_at(np.array([index % len(self)]))[0]
 
     def __iter__(self) -> Iterator[Op]:
         if self._rows is None:
-            return iter(ColumnarOperations(self.history_columns, self._kept))
+            return iter(ColumnarOperations(self.history_columns, self._inexact_ops))
         return iter(self.operations_at(np.arange(len(self), dtype=np.int64)))
 
 
 def concatenate_objects(objects: Sequence[SelectedOperations]) -> tuple[Columns, Integers]:
-    """The columns of several objects of one history, one behind the other, and the number of the object of each row."""
-    rows = [each.rows for each in objects]
-    owners = np.repeat(np.arange(len(rows)), [len(each) for each in rows])
-    return objects[0].history_columns.take(np.concatenate(rows)), owners
+    """Concatenates the columns of several objects of one history. Also returns the index of each row's object."""
+    rows_by_object = [operations.rows for operations in objects]
+    object_indices = np.repeat(np.arange(len(objects)), [len(rows) for rows in rows_by_object])
+    return objects[0].history_columns.take(np.concatenate(rows_by_object)), object_indices
 
 
 def has_unspecified_partition(model: Model) -> bool:
-    """Whether this is a user's own model that does not say what its objects are: `step` may know one key, or all."""
+    """Checks whether a model is user-defined and does not override `partition`.
+
+    The state of such a model may describe one key or all keys, and the checker cannot tell which.
+    """
     return (
         type(model).partition is Model.partition
         and not is_builtin_model(model)
@@ -88,29 +105,37 @@ def has_unspecified_partition(model: Model) -> bool:
     )
 
 
-def find_keyless_function(history: History, model: Model) -> str:
-    """The function of an operation without a key where others have one, so that it concerns all; empty if there is none, or if the model knows."""
+def find_keyless_function(history: History, model: Model) -> str | None:
+    """Returns the function of an operation that forces all keys to be checked together, or None if there is none.
+
+    If some operations have a key and others do not, and the model does not define `partition`, then an operation
+    without a key is assumed to affect all keys.
+    """
     if not has_unspecified_partition(model) or not has_partial_keys(history):
-        return ""
+        return None
     return next(op.f for op in history if op.key is None)
 
 
 def split_by_object(history: History, model: Model) -> dict[Hashable, Sequence[Op]]:
-    """The operations of each object, the objects in the order in which they first appear."""
+    """Returns the operations of each object. The objects are in order of first appearance."""
     if find_keyless_function(history, model):
         return {None: history.operations}
-    columnar = isinstance(history.operations, ColumnarOperations) and len(history) >= _MIN_OPS_FOR_COLUMNS
-    if not columnar or type(model).partition is not Model.partition:
-        grouped: dict[Hashable, list[Op]] = {}
-        for op in history:
-            grouped.setdefault(partition_key(model, op), []).append(op)
-        return dict(grouped)
-    columns, kept = history.columns, history.kept
-    keys, first, places = np.unique(columns.key, return_index=True, return_inverse=True)
-    if len(keys) <= 1:
-        return {columns.values.frozen_value(int(key)): SelectedOperations(columns, kept, None) for key in keys}
-    rows = np.split(np.argsort(places, kind="stable"), np.cumsum(np.bincount(places))[:-1])
+    is_columnar = isinstance(history.operations, ColumnarOperations) and len(history) >= _MIN_OPS_FOR_COLUMNS
+    if is_columnar and type(model).partition is Model.partition:
+        return _split_columns_by_key(history.columns, history.kept)
+    ops_by_object: dict[Hashable, list[Op]] = {}
+    for op in history:
+        ops_by_object.setdefault(partition_key(model, op), []).append(op)
+    return dict(ops_by_object)
+
+
+def _split_columns_by_key(columns: Columns, inexact_ops: Mapping[int, Op]) -> dict[Hashable, Sequence[Op]]:
+    key_codes, first_rows, key_indices = np.unique(columns.key, return_index=True, return_inverse=True)
+    decode_key = columns.values.frozen_value
+    if len(key_codes) <= 1:
+        return {decode_key(int(code)): SelectedOperations(columns, inexact_ops, None) for code in key_codes}
+    rows_by_key = np.split(np.argsort(key_indices, kind="stable"), np.cumsum(np.bincount(key_indices))[:-1])
     return {
-        columns.values.frozen_value(int(keys[at])): SelectedOperations(columns, kept, rows[at])
-        for at in np.argsort(first)
+        decode_key(int(key_codes[index])): SelectedOperations(columns, inexact_ops, rows_by_key[index])
+        for index in np.argsort(first_rows)
     }

@@ -1,7 +1,8 @@
-"""`check`, the only entry point: splits a history by object, shares out the budget, merges the verdicts.
+"""Implements `check`, which splits a history by object, divides the budget among the objects and merges the verdicts.
 
-All objects get the fast algorithms first, then the hard ones share what is left: an object that stays unknown never hides an invalid one.
-How one object is decided is in `algorithms.py`, how an invalid one is explained in `reasons/explain.py`.
+The fast algorithms run on all objects first, and the undecided objects then share the remaining budget. This way a hard
+object never hides a violation on another one. `algorithms.py` decides a single object, and `explain/explanation.py`
+explains a violation.
 """
 
 from __future__ import annotations
@@ -18,7 +19,6 @@ from .by_key import find_keyless_function, split_by_object
 from .explain import explanation
 from .history import History, Op, require_history
 from .models import results
-from .models import warnings as remarks
 from .models.aliases import normalize_history
 from .models.base import Model, ModelError, show, validate_operations
 from .models.embedded_keys import reject_implicit_keys, require_keys_on_reads, split_keys_from_values
@@ -27,6 +27,7 @@ from .models.result_checking import ResultCheckingModel
 from .models.unused_results import find_unused_results
 from .models.user_model_guard import is_builtin_model, require_model
 from .models.versioned import Versioned
+from .models.warnings import history_warnings, type_mismatch_warnings
 from .scheduling.key_check import KeyCheck, KeyResult
 from .scheduling.scheduler import KeyScheduler, Progress
 from .unused_fields import find_unused_fields
@@ -34,15 +35,22 @@ from .verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Valid, Verdict, w
 from .verify_witness import find_witness_error
 
 _EXPLAIN_SECONDS = 2.0
-"""How long a check that was interrupted may still explain what it proved."""
-_HELP = "; a larger budget may decide it, or fewer clients per key, unique values and fewer unanswered operations"
-"""What makes searches short: few operations at once, and answers that one operation alone explains."""
-_FIRST_ROUND_SHARES, _RELAXED_SHARES = 4, 4
-"""The first round over several readings takes a quarter of the budget at most, and so does a relaxed reading."""
+"""The time that an interrupted check may still spend on explaining a violation that it has already proved."""
+_UNKNOWN_ADVICE = (
+    "; a larger budget may decide it, or fewer clients per key, unique values and fewer unanswered operations"
+)
+"""A search is short if few operations are concurrent and each result can come from only one operation."""
+_FIRST_ROUND_SHARES = 4
+"""The first round over several interpretations takes at most a quarter of the budget."""
+_RELAXED_SHARES = 4
+"""A relaxed interpretation takes at most a quarter of the budget."""
 
 
 class Interrupted(KeyboardInterrupt):
-    """Ctrl-C during a check; `verdict` is what was known by then: invalid if that was proved, unknown if nothing was."""
+    """Raised on Ctrl-C during a check.
+
+    `verdict` holds what was known at that time: it is invalid if a violation was already proved, and otherwise unknown.
+    """
 
     def __init__(self, verdict: Verdict) -> None:
         super().__init__()
@@ -58,115 +66,138 @@ def check(
     progress: Callable[[Progress], None] | None = None,
     witness: bool = False,
 ) -> Verdict:
-    """Decides whether the history is linearizable to the model: valid, invalid with evidence, or unknown with a reason.
+    """Checks whether a history is linearizable with respect to a model.
 
-    Quick ways are tried on every object first, each with its share, so that no hard one takes the budget from the others;
-    the hard ones then share what is left, unless a violation is proved already. `workers` is how many processes may try
-    objects at once: None is one for each core where that is safe, 1 is this process alone. The verdict does not depend on
-    it. `progress` is called now and then. With `witness` a valid
-    verdict has an order that shows it, searched anew and replayed (not for transactions). Raises `HistoryError` if the model can't read the history,
-    `ModelError` for a model that lacks what each needs or breaks a promise, and if the verdict depends on what results mean
-    (see `Interpretation`), `Interrupted` on Ctrl-C.
+    The verdict is "valid", "invalid" with evidence, or "unknown" with a reason. Keys are checked independently. The
+    fast algorithms run on every key first, each with a share of the budget, so that one hard key cannot starve the
+    others. Unless that proves a violation, the undecided keys then share the rest of the budget.
+
+    Args:
+        history: The history to check.
+        model: The specification: a built-in model from `make_model`, or an instance of a subclass of `Model`.
+        budget: Limits on time, steps and memory. The default is `Budget()`.
+        workers: The number of processes that check keys in parallel. None means one per core where forking is safe,
+            and 1 means this process alone. The verdict does not depend on this number.
+        progress: A function that is called periodically with a `Progress`.
+        witness: If true, a valid verdict includes a linearization, which is found by a second search and verified
+            against the model. This is not available for transactions.
+
+    Raises:
+        HistoryError: The model cannot interpret the history.
+        ModelError: The model is incomplete or violates its own declarations, or the verdict depends on what the results
+            in the history mean (see `Interpretation`).
+        Interrupted: The user pressed Ctrl-C.
     """
     require_history(history)
     require_model(model)
     require_budget(budget)
     meter = BudgetMeter(budget or Budget())
-    recorded = history
-    asked, history = _read(recorded, model)
-    validate_operations(history, model)
-    require_keys_on_reads(history, model)
-    readings = _interpretations(asked, history, model)
-    attempt = _Search(meter, workers, progress).best_attempt(readings)
-    verdict, reading = attempt.verdict, attempt.reading
-    if verdict.verdict == INVALID and attempt.parts is not None:
-        reject_implicit_keys(history, model)
-    warnings = _warnings(asked, history, reading, attempt.model)
-    verdict.warnings = [*verdict.warnings, *warnings, *_guesses(reading, verdict)]
-    verdict.ignored = [*find_unused_fields(recorded, model), *verdict.ignored, *reading.ignored]
+    keyed, normalized = _normalize(history, model)
+    validate_operations(normalized, model)
+    require_keys_on_reads(normalized, model)
+    interpretations = _list_interpretations(keyed, normalized, model)
+    attempt = _InterpretationSearch(meter, workers, progress).best_attempt(interpretations)
+    verdict = attempt.verdict
+    if verdict.verdict == INVALID and attempt.key_checks is not None:
+        reject_implicit_keys(normalized, model)
+
+    verdict.warnings = [*verdict.warnings, *_collect_warnings(keyed, normalized, attempt)]
+    verdict.ignored = [*find_unused_fields(history, model), *verdict.ignored, *attempt.interpretation.ignored]
     if not is_builtin_model(model):
-        verdict.ignored += find_unused_results(history, model, meter)
-    verdict.ignored += recorded.ignored
-    if attempt.parts is not None and (whole := find_keyless_function(history, attempt.model)):
-        _require_one_object(whole, history, attempt.model, meter, verdict)
+        verdict.ignored += find_unused_results(normalized, model, meter)
+    verdict.ignored += history.ignored
+    if attempt.key_checks is not None:
+        _report_merged_keys(normalized, attempt.model, meter, verdict)
     verdict.seconds = round(meter.elapsed_seconds() - verdict.explanation_seconds, 6)
+
     try:
         attempt.explain(meter)
-        if witness and verdict.verdict == VALID and attempt.parts is not None:
-            orders = _orders(attempt.model, {part.key: part.operations for part in attempt.parts}, meter)
-            verdict.witness = [
-                {"key": key, "order": [op.as_dict() for op in order]} for key, order in (orders or {}).items()
-            ]
+        if witness:
+            attempt.add_witness(meter)
     except KeyboardInterrupt:
         raise Interrupted(verdict) from None
     return verdict
 
 
 class _Attempt(msgspec.Struct):
-    """The verdict on one interpretation. `parts` is None if the model checked the whole history by itself."""
+    """The verdict on one interpretation. `key_checks` is None if the model checked the whole history by itself."""
 
-    reading: Interpretation
+    interpretation: Interpretation
     model: Model
     verdict: Verdict
-    parts: list[KeyCheck] | None = None
+    key_checks: list[KeyCheck] | None = None
 
     def explain(self, meter: BudgetMeter) -> None:
-        if self.parts is not None and not self.verdict.explanation:
-            _add_explanation(self.verdict, self.model, self.parts, meter)
+        if self.key_checks is not None and not self.verdict.explanation:
+            _add_explanation(self.verdict, self.model, self.key_checks, meter)
+
+    def add_witness(self, meter: BudgetMeter) -> None:
+        if self.verdict.verdict != VALID or self.key_checks is None:
+            return
+        objects = {key_check.key: key_check.operations for key_check in self.key_checks}
+        orders = _find_linearizations(self.model, objects, meter) or {}
+        self.verdict.witness = [{"key": key, "order": [op.as_dict() for op in order]} for key, order in orders.items()]
 
     def violation_position(self) -> int:
         """Returns a number that grows with the position of the explained violation in the history."""
         impossible = self.verdict.first_impossible or {}
         return int(impossible.get("return_index") or impossible.get("return_time") or self.verdict.prefix_length)
 
-    def blames(self, op: Mapping[str, Any] | None) -> bool:
-        """Returns whether the operation, given as in a verdict, is in this attempt's core."""
+    def has_in_core(self, op: Mapping[str, Any] | None) -> bool:
+        """Checks whether an operation, in the form of `Op.as_dict`, is in the core of this attempt's violation."""
+        if op is None:
+            return False
         names = ("process", "f", "key", "value", "invoke_index", "invoke_time")
-        return op is not None and any(all(row[name] == op[name] for name in names) for row in self.verdict.core)
+        return any(all(row[name] == op[name] for name in names) for row in self.verdict.core)
 
 
-class _Search:
-    """Checks interpretations of one history under one budget."""
+class _InterpretationSearch:
+    """Checks several interpretations of one history under one budget."""
 
     def __init__(self, meter: BudgetMeter, workers: int | None, progress: Callable[[Progress], None] | None) -> None:
-        self._meter, self._workers, self._progress = meter, workers, progress
-        self._relaxed_attempts: dict[int, _Attempt] = {}
+        self._meter = meter
+        self._workers = workers
+        self._progress = progress
+        self._relaxed_attempts: dict[int, _Attempt] = {}  # by the id() of the relaxed interpretation
 
-    def best_attempt(self, readings: Sequence[Interpretation]) -> _Attempt:
+    def best_attempt(self, interpretations: Sequence[Interpretation]) -> _Attempt:
         """Returns the first valid attempt, else an undecided one, else the invalid one that explains the most.
 
-        Raises `ModelError` if the history is invalid for all usual readings and valid for a fallback.
+        Raises `ModelError` if the history is invalid for all usual interpretations and valid for a fallback.
         """
-        if len(readings) == 1:
-            return self._attempt(readings[0], self._meter)
-        usual = [reading for reading in readings if not reading.is_fallback]
-        attempts = self._attempt_all(usual)
-        fallbacks = []
-        if all(attempt.verdict.verdict == INVALID for attempt in attempts):
-            fallbacks = self._attempt_all([reading for reading in readings if reading.is_fallback])
-        for attempt in (*attempts, *fallbacks):
-            if attempt.verdict.verdict == VALID and attempt.reading.is_fallback:
-                raise ModelError(_question(self._closest(attempts), attempt.reading))
-            if attempt.verdict.verdict == VALID:
+        if len(interpretations) == 1:
+            return self._check_one(interpretations[0], self._meter)
+        usual_attempts = self._check_until_valid([option for option in interpretations if not option.is_fallback])
+        attempts = list(usual_attempts)
+        if all(attempt.verdict.verdict == INVALID for attempt in usual_attempts):
+            attempts += self._check_until_valid([option for option in interpretations if option.is_fallback])
+        for attempt in attempts:
+            if attempt.verdict.verdict != VALID:
+                continue
+            if attempt.interpretation.is_fallback:
+                raise ModelError(_ambiguity_message(self._most_plausible(usual_attempts), attempt.interpretation))
+            return attempt
+        for attempt in attempts:
+            if attempt.verdict.verdict == UNKNOWN:
                 return attempt
-        undecided = next((attempt for attempt in (*attempts, *fallbacks) if attempt.verdict.verdict == UNKNOWN), None)
-        return undecided or self._closest([*attempts, *fallbacks])
+        return self._most_plausible(attempts)
 
-    def _attempt_all(self, readings: Sequence[Interpretation]) -> list[_Attempt]:
-        """Checks the readings until one is valid.
+    def _check_until_valid(self, interpretations: Sequence[Interpretation]) -> list[_Attempt]:
+        """Checks the interpretations until one is valid.
 
-        A wrong reading is usually refuted at once. So each gets a small share of the budget first, and the undecided
-        ones then share the rest.
+        A wrong interpretation is usually refuted at once. So each gets a small share of the budget first, and the
+        undecided ones then share the rest.
         """
         attempts: dict[int, _Attempt] = {}
-        undecided = list(range(len(readings)))
+        undecided = list(range(len(interpretations)))
         for is_final_round in (False, True):
             for position, index in enumerate(undecided):
                 shares = len(undecided) - position
                 if not is_final_round:
                     is_only_candidate = shares == 1 and all(a.verdict.verdict == INVALID for a in attempts.values())
-                    shares = 1 if is_only_candidate else _FIRST_ROUND_SHARES * len(readings)
-                attempts[index] = self._attempt(readings[index], self._share(shares))
+                    if not is_only_candidate:
+                        shares = _FIRST_ROUND_SHARES * len(interpretations)
+                attempts[index] = self._check_one(interpretations[index], self._make_share(shares))
                 if attempts[index].verdict.verdict == VALID:
                     return list(attempts.values())
             undecided = [index for index in undecided if attempts[index].verdict.verdict == UNKNOWN]
@@ -174,135 +205,160 @@ class _Search:
                 break
         return list(attempts.values())
 
-    def _share(self, shares: int) -> BudgetMeter:
-        """Returns a meter for one of so many equal parts of the remaining budget."""
-        seconds, steps = self._meter.seconds_left(), self._meter.steps_left()
+    def _make_share(self, shares: int) -> BudgetMeter:
+        """Divides the remaining budget into `shares` equal parts, and returns a meter for one of them."""
+        seconds = self._meter.seconds_left()
+        steps = self._meter.steps_left()
         return self._meter.make_share(seconds=seconds and seconds / shares, steps=steps and steps // shares)
 
-    def _closest(self, attempts: Sequence[_Attempt]) -> _Attempt:
-        """Returns the invalid attempt whose violation comes last: its reading is most likely the intended one."""
+    def _most_plausible(self, attempts: Sequence[_Attempt]) -> _Attempt:
+        """Returns the invalid attempt whose violation comes last: it most likely has the intended interpretation."""
         for attempt in attempts:
             attempt.explain(self._meter)
         furthest = max(attempts, key=_Attempt.violation_position)
-        if not furthest.reading.is_fallback:
-            return furthest
-        # A stricter reading may notice the same violation earlier, and then explains it more simply.
-        return next((attempt for attempt in attempts if furthest.blames(attempt.verdict.first_impossible)), furthest)
+        if furthest.interpretation.is_fallback:
+            # A stricter interpretation may notice the same violation earlier, and then explains it more simply.
+            for attempt in attempts:
+                if furthest.has_in_core(attempt.verdict.first_impossible):
+                    return attempt
+        return furthest
 
-    def _attempt(self, reading: Interpretation, meter: BudgetMeter) -> _Attempt:
-        if reading.relaxed is not None:
-            if id(reading.relaxed) not in self._relaxed_attempts:
-                # Results narrow the search, so the relaxed history can be the harder one.
-                self._relaxed_attempts[id(reading.relaxed)] = self._attempt(
-                    reading.relaxed, self._share(_RELAXED_SHARES)
-                )
-            relaxed = self._relaxed_attempts[id(reading.relaxed)]
+    def _check_one(self, interpretation: Interpretation, meter: BudgetMeter) -> _Attempt:
+        history = interpretation.history
+        if interpretation.relaxed is not None:
+            relaxed = self._check_relaxed(interpretation.relaxed)
             if relaxed.verdict.verdict == INVALID:
-                relaxed.verdict.operations = len(reading.history)
-                return msgspec.structs.replace(relaxed, reading=reading)
-        history = reading.history
-        judged = _judged(history, reading.model, meter)
-        if judged is not None:
-            return _Attempt(reading, reading.model, judged)
-        model = reading.model.prepared(history)
+                relaxed.verdict.operations = len(history)
+                return msgspec.structs.replace(relaxed, interpretation=interpretation)
+        whole_history_verdict = _check_whole_history(history, interpretation.model, meter)
+        if whole_history_verdict is not None:
+            return _Attempt(interpretation, interpretation.model, whole_history_verdict)
+        model = interpretation.model.prepared(history)
         untried = KeyResult(GaveUp("not tried"))
-        todo = [KeyCheck(key, operations, untried) for key, operations in split_by_object(history, model).items()]
+        key_checks = [KeyCheck(key, ops, untried) for key, ops in split_by_object(history, model).items()]
         try:
-            KeyScheduler(model, todo, meter, self._workers, self._progress).run()
+            KeyScheduler(model, key_checks, meter, self._workers, self._progress).run()
         except KeyboardInterrupt:
-            raise Interrupted(self._interrupted_verdict(reading, model, todo, meter)) from None
-        return _Attempt(reading, model, _summary(history, model, todo), todo)
+            raise Interrupted(self._interrupted_verdict(history, model, key_checks, meter)) from None
+        return _Attempt(interpretation, model, _merge_key_verdicts(history, model, key_checks), key_checks)
+
+    def _check_relaxed(self, relaxed: Interpretation) -> _Attempt:
+        """Checks a relaxed interpretation, only once even if several interpretations share it."""
+        if id(relaxed) not in self._relaxed_attempts:
+            # Results narrow the search, so the relaxed history can be the harder one and must not take all the budget.
+            self._relaxed_attempts[id(relaxed)] = self._check_one(relaxed, self._make_share(_RELAXED_SHARES))
+        return self._relaxed_attempts[id(relaxed)]
 
     def _interrupted_verdict(
-        self, reading: Interpretation, model: Model, todo: list[KeyCheck], meter: BudgetMeter
+        self, history: History, model: Model, key_checks: list[KeyCheck], meter: BudgetMeter
     ) -> Verdict:
-        _tell_of_interrupt(todo)
-        verdict = _summary(reading.history, model, todo)
+        _mark_interrupted(key_checks)
+        verdict = _merge_key_verdicts(history, model, key_checks)
         verdict.seconds = round(self._meter.elapsed_seconds(), 6)
-        if meter is not self._meter:  # another reading may still be valid
+        if meter is not self._meter:  # This was one of several interpretations, and another may still be valid.
             return Verdict(verdict=UNKNOWN, reason="interrupted", model=model.name, operations=verdict.operations)
         with contextlib.suppress(KeyboardInterrupt):
-            _add_explanation(
-                verdict, model, todo, BudgetMeter(Budget(seconds=_EXPLAIN_SECONDS, bytes=meter.budget.bytes))
-            )
+            explain_budget = Budget(seconds=_EXPLAIN_SECONDS, bytes=meter.budget.bytes)
+            _add_explanation(verdict, model, key_checks, BudgetMeter(explain_budget))
         return verdict
 
 
-def _interpretations(asked: History, history: History, model: Model) -> list[Interpretation]:
+def _normalize(history: History, model: Model) -> tuple[History, History]:
+    """Returns the history after each of two steps: splitting keys from values, and adopting the model's function names.
+
+    The first step is skipped for a user-defined model, which expects values as they were recorded.
+    """
+    keyed = history
+    if is_builtin_model(model):
+        keyed = split_keys_from_values(history)
+    return keyed, normalize_history(keyed, model)
+
+
+def _list_interpretations(keyed: History, normalized: History, model: Model) -> list[Interpretation]:
     if isinstance(model, Versioned):
-        return model.interpretations(history)
-    return results.interpretations(asked, history, model)
+        return model.interpretations(normalized)
+    return results.interpretations(keyed, normalized, model)
 
 
-def _question(invalid: _Attempt, valid: Interpretation) -> str:
-    """Returns the message that asks the user to choose between two readings."""
-    strict = [choice for choice in invalid.reading.choices if choice.option not in _options(valid.choices)]
-    lenient = [choice for choice in valid.choices if choice.option not in _options(invalid.reading.choices)]
+def _ambiguity_message(invalid: _Attempt, valid: Interpretation) -> str:
+    """Returns the message that asks the user to choose between two interpretations."""
+    invalid_choices = invalid.interpretation.choices
+    strict = [choice for choice in invalid_choices if choice.option not in _option_names(valid.choices)]
+    lenient = [choice for choice in valid.choices if choice.option not in _option_names(invalid_choices)]
     return (
-        f"the history is invalid if {_clauses(strict)}, and valid if {_clauses(lenient)}: "
-        f"choose with --meaning {','.join(_options(strict))} or --meaning {','.join(_options(lenient))}. "
+        f"the history is invalid if {_join_clauses(strict)}, and valid if {_join_clauses(lenient)}: "
+        f"choose with --meaning {','.join(_option_names(strict))} or --meaning {','.join(_option_names(lenient))}. "
         f"In the first case: {invalid.verdict.explanation}"
     )
 
 
-def _options(choices: Sequence[MeaningChoice]) -> list[str]:
+def _option_names(choices: Sequence[MeaningChoice]) -> list[str]:
     return [choice.option for choice in choices]
 
 
-def _clauses(choices: Sequence[MeaningChoice]) -> str:
+def _join_clauses(choices: Sequence[MeaningChoice]) -> str:
     return " and ".join(choice.clause for choice in choices)
 
 
-def _guesses(reading: Interpretation, verdict: Verdict) -> list[str]:
-    """Returns a warning for each meaning that was chosen among several that fit."""
-    others = "; no other usual meaning makes the history valid" if verdict.verdict == INVALID else ""
-    guesses = (choice for choice in reading.choices if choice.is_guess)
-    return [f"assuming that {choice.clause} (--meaning {choice.option}){others}" for choice in guesses]
+def _collect_warnings(keyed: History, normalized: History, attempt: _Attempt) -> list[str]:
+    """Returns the warnings from normalizing the history, about its content, and about meanings that were guessed."""
+    warnings = []
+    if normalized is not keyed:
+        warnings += normalized.warnings
+
+    interpretation = attempt.interpretation
+    history = interpretation.history
+    if interpretation.relaxed and isinstance(interpretation.model, ResultCheckingModel):
+        # This model keeps a call that returned false as a success, whereas its relaxed history has it as a failure.
+        history = interpretation.relaxed.history
+    warnings += history_warnings(history, attempt.model)
+
+    suffix = ""
+    if attempt.verdict.verdict == INVALID:
+        suffix = "; no other usual meaning makes the history valid"
+    guesses = [choice for choice in interpretation.choices if choice.is_guess]
+    warnings += [f"assuming that {choice.clause} (--meaning {choice.option}){suffix}" for choice in guesses]
+    return warnings
 
 
-def _read(history: History, model: Model) -> tuple[History, History]:
-    """The history with its keys apart, as a user's own model does not expect it, and the same in the words of the model."""
-    asked = split_keys_from_values(history) if is_builtin_model(model) else history
-    return asked, normalize_history(asked, model)
+def _report_merged_keys(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
+    """Adds a warning if an operation without a key caused all keys to be checked as one object.
 
-
-def _require_one_object(whole: str, history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
-    """Tells that all keys were judged together. Raises `ModelError` where that alone makes the history invalid."""
-    together = f"{whole} has no key, so the operations of all keys were judged together, as one object"
-    verdict.warnings = [*verdict.warnings, together]
-    by_key: dict[Hashable, list[Op]] = {}
-    for op in history if verdict.verdict == INVALID else ():
-        by_key.setdefault(op.key, []).append(op)
-    if by_key and all(
-        check(History(each), model, meter.make_share().budget).verdict == VALID for each in by_key.values()
-    ):
+    Raises `ModelError` if the history is invalid only for that reason.
+    """
+    keyless_function = find_keyless_function(history, model)
+    if not keyless_function:
+        return
+    warning = f"{keyless_function} has no key, so the operations of all keys were judged together, as one object"
+    verdict.warnings = [*verdict.warnings, warning]
+    if verdict.verdict != INVALID:
+        return
+    ops_by_key: dict[Hashable, list[Op]] = {}
+    for op in history:
+        ops_by_key.setdefault(op.key, []).append(op)
+    if all(check(History(ops), model, meter.make_share().budget).verdict == VALID for ops in ops_by_key.values()):
         raise ModelError(
-            f"{together}, and the verdict depends on it: the history is invalid together and valid key by key. Add "
+            f"{warning}, and the verdict depends on it: the history is invalid together and valid key by key. Add "
             f"partition(self, op) to model {model.name}: it returns op.key if step knows one key, None if it knows all"
         )
 
 
-def _judged(history: History, model: Model, meter: BudgetMeter) -> Verdict | None:
-    """The verdict of a model that judges whole histories."""
+def _check_whole_history(history: History, model: Model, meter: BudgetMeter) -> Verdict | None:
+    """Returns the verdict of a model that checks whole histories by itself, or None for any other model."""
     try:
-        judged = model.judge(history, meter)
+        verdict = model.judge(history, meter)
     except OutOfBudgetError as error:
         return Verdict(verdict=UNKNOWN, reason=str(error), model=model.name, operations=len(history))
-    if judged is not None and judged.verdict != VALID:
-        judged.reason = judged.reason or judged.explanation
-    if judged is not None and judged.verdict == INVALID:
-        # Elle's names for what transactions may not do, and those of other findings; a bank has one rule.
-        judged.rule = next((kind for kind, row in judged.anomalies.items() if row["forbidden"]), model.name)
-        judged.warnings = [*judged.warnings, *remarks.type_mismatch_warnings(history)]
-    return judged
-
-
-def _warnings(asked: History, history: History, reading: Interpretation, model: Model) -> list[str]:
-    """Returns the warnings from reading `asked` as `history`, and the remarks on its interpretation."""
-    read = [] if history is asked else history.warnings
-    # `ResultChecking` keeps a call that returned false as a success, and its relaxed history has it as a failure.
-    interpreted = reading.relaxed if reading.relaxed and isinstance(reading.model, ResultCheckingModel) else reading
-    return [*read, *remarks.history_warnings(interpreted.history, model)]
+    if verdict is None:
+        return None
+    if verdict.verdict != VALID:
+        verdict.reason = verdict.reason or verdict.explanation
+    if verdict.verdict == INVALID:
+        # The rule is named after the first forbidden anomaly, which for transactions is Elle's name. A model that has
+        # only one rule, such as the bank, lists no anomalies and gives the rule its own name.
+        verdict.rule = next((kind for kind, row in verdict.anomalies.items() if row["forbidden"]), model.name)
+        verdict.warnings = [*verdict.warnings, *type_mismatch_warnings(history)]
+    return verdict
 
 
 def find_witness(history: History, model: Model, budget: Budget | None = None) -> dict[Hashable, tuple[Op, ...]] | None:
@@ -311,68 +367,81 @@ def find_witness(history: History, model: Model, budget: Budget | None = None) -
     Each order is replayed against the model. A wrong one is a bug of the checker, and raises `AssertionError`.
     """
     meter = BudgetMeter(budget or Budget())
-    asked, history = _read(history, model)
-    for reading in _interpretations(asked, history, model):
-        if reading.is_fallback or reading.model.judge(reading.history, meter) is not None:
+    keyed, normalized = _normalize(history, model)
+    for interpretation in _list_interpretations(keyed, normalized, model):
+        if interpretation.is_fallback or interpretation.model.judge(interpretation.history, meter) is not None:
             return None
-        prepared = reading.model.prepared(reading.history)
-        orders = _orders(prepared, split_by_object(reading.history, prepared), meter)
+        prepared_model = interpretation.model.prepared(interpretation.history)
+        orders = _find_linearizations(prepared_model, split_by_object(interpretation.history, prepared_model), meter)
         if orders is not None:
             return orders
     return None
 
 
-def _orders(
+def _find_linearizations(
     model: Model, objects: Mapping[Hashable, Sequence[Op]], meter: BudgetMeter
 ) -> dict[Hashable, tuple[Op, ...]] | None:
+    """Returns a verified linearization of every object, or None if any object is invalid or undecided."""
     orders: dict[Hashable, tuple[Op, ...]] = {}
     for key, operations in objects.items():
         outcome = algorithms.decide(model, operations, meter)
         if not isinstance(outcome, Valid):
             return None
         try:
-            wrong = find_witness_error(model, operations, algorithms.MeteredOperations(outcome.witness, meter))
+            error = find_witness_error(model, operations, algorithms.MeteredOperations(outcome.witness, meter))
         except OutOfBudgetError:
             return None
-        if wrong:
-            raise AssertionError(f"the witness of key {key!r} is wrong: {wrong}")
+        if error:
+            raise AssertionError(f"the witness of key {key!r} is wrong: {error}")
         orders[key] = outcome.witness
     return orders
 
 
-def _tell_of_interrupt(todo: Sequence[KeyCheck]) -> None:
-    for part in todo:
-        if part.verdict == UNKNOWN:
-            assert isinstance(part.result.outcome, GaveUp)
-            part.record_result(KeyResult(GaveUp(f"interrupted ({part.result.outcome.reason})"), part.result.algorithm))
+def _mark_interrupted(key_checks: Sequence[KeyCheck]) -> None:
+    """Notes the interruption in the reason of every undecided key."""
+    for key_check in key_checks:
+        result = key_check.result
+        if isinstance(result.outcome, GaveUp):
+            key_check.record_result(KeyResult(GaveUp(f"interrupted ({result.outcome.reason})"), result.algorithm))
 
 
-def _add_explanation(verdict: Verdict, model: Model, todo: Sequence[KeyCheck], meter: BudgetMeter) -> None:
-    broken = {
-        part.key: explanation.InvalidObject(part.operations, part.result.outcome.evidence)
-        for part in todo
-        if isinstance(part.result.outcome, Invalid)
+def _add_explanation(verdict: Verdict, model: Model, key_checks: Sequence[KeyCheck], meter: BudgetMeter) -> None:
+    invalid_objects = {
+        key_check.key: explanation.InvalidObject(key_check.operations, key_check.result.outcome.evidence)
+        for key_check in key_checks
+        if isinstance(key_check.result.outcome, Invalid)
     }
-    if broken:
-        spent = BudgetMeter(Budget())
-        explanation.explain(verdict, model, broken, meter)
-        verdict.explanation_seconds = round(spent.elapsed_seconds(), 6)
+    if invalid_objects:
+        stopwatch = BudgetMeter(Budget())
+        explanation.explain(verdict, model, invalid_objects, meter)
+        verdict.explanation_seconds = round(stopwatch.elapsed_seconds(), 6)
 
 
-def _summary(history: History, model: Model, todo: Sequence[KeyCheck]) -> Verdict:
-    """The verdict of the whole: invalid beats unknown beats valid."""
-    word = worst_verdict(part.verdict for part in todo)
-    decisive = [part for part in todo if part.verdict == word]
+def _merge_key_verdicts(history: History, model: Model, key_checks: Sequence[KeyCheck]) -> Verdict:
+    """Returns the verdict on the whole history, which is the worst verdict of any key."""
+    overall = worst_verdict(key_check.verdict for key_check in key_checks)
+    decisive = [key_check for key_check in key_checks if key_check.verdict == overall]
     reason = ""
-    if word == UNKNOWN:
-        where = "" if decisive[0].key is None else f"key {show(decisive[0].key)}, "
-        more = f"; {len(decisive) - 1} more keys are undecided" if len(decisive) > 1 else ""
-        reason = f"{where}{len(decisive[0].operations):,} operations: {decisive[0].reason}{more}{'' if decisive[0].result.raised_exception else _HELP}"
+    if overall == UNKNOWN:
+        reason = _describe_undecided(decisive)
     return Verdict(
-        verdict=word,
+        verdict=overall,
         reason=reason,
         model=model.name,
-        way=", ".join(sorted({part.result.algorithm for part in decisive})),
+        way=", ".join(sorted({key_check.result.algorithm for key_check in decisive})),
         operations=len(history),
-        per_key=[part.summary_row() for part in todo],
+        per_key=[key_check.summary_row() for key_check in key_checks],
     )
+
+
+def _describe_undecided(undecided: Sequence[KeyCheck]) -> str:
+    """Returns the reason for an unknown verdict, which describes the first undecided key and counts the others."""
+    first = undecided[0]
+    reason = f"{len(first.operations):,} operations: {first.reason}"
+    if first.key is not None:
+        reason = f"key {show(first.key)}, {reason}"
+    if len(undecided) > 1:
+        reason += f"; {len(undecided) - 1} more keys are undecided"
+    if not first.result.raised_exception:
+        reason += _UNKNOWN_ADVICE
+    return reason

@@ -1,6 +1,6 @@
-"""Checks a history file: what `splitbrain check FILE` and `python -m checker FILE` do.
+"""Checks a history file. This is the logic behind `splitbrain check FILE` and `python -m checker FILE`.
 
-Printing for people, exit statuses and options of the whole product live in the harness; nothing is decided here.
+Printing and exit statuses belong to those two commands, and deciding the verdict belongs to `check.py`.
 """
 
 from __future__ import annotations
@@ -31,14 +31,22 @@ from .verdict import INVALID, UNKNOWN, VALID, Verdict
 
 INTERRUPTED_REASON = "interrupted before anything was decided"
 ORDERS = (EVENTS, TIME) = ("events", "time")
-"""What may order a history: its events as they stand, or their times."""
+"""The values of `--order`: a history is ordered either by the sequence of its events or by their timestamps."""
+
+_BYTES_PER_UNIT = {
+    "": 1,
+    "b": 1,
+    **{unit: 1000**power for power, unit in enumerate(("k", "m", "g", "t"), 1)},
+    **{unit: 1000**power for power, unit in enumerate(("kb", "mb", "gb", "tb"), 1)},
+    **{unit: 1024**power for power, unit in enumerate(("kib", "mib", "gib", "tib"), 1)},
+}
 
 
 def check_file(
     path: str | Path,
     model: str | None = None,
     init: Any = None,
-    format: str | None = None,  # noqa: A002 - the option is called so
+    format: str | None = None,  # noqa: A002 - named after the option
     budget: Budget | None = None,
     *,
     allow_torn_tail: bool = False,
@@ -49,52 +57,51 @@ def check_file(
     witness_file: str | Path | None = None,
     order: str | None = None,
 ) -> Verdict:
-    """The verdict on the history in a file or folder, by the name of a model and an initial value (None: nil, empty).
+    """Reads the history in a file or folder and checks it. `workers` and `progress` are passed on to `check`.
 
-    `model` None takes the one that knows all functions of the history, if there is only one; FILE.py:Name is one of the user's.
-    `format` is one of `formats.files.FORMATS`; None finds it by content. Of a history whose events name their workloads,
-    `workload` takes the operations of one; with several and none chosen no model fits, which is refused. `workers` and
-    `progress` are those of `check`. `witness_file` gets the order that shows that a valid history is valid, one operation a
-    line; a warning tells where there is none. `options` are those of the model, such as the `consistency` that transactions
-    must have. `order` is what orders the history where times contradict the order of the events, one of
-    `ORDERS`; None refuses a history whose verdict depends on it.
+    - `model` is the name of a built-in model, or FILE.py:Name. None chooses the model that has all functions of the
+      history, provided that there is only one.
+    - `init` is the initial value. None means the model's default, which is nil or empty.
+    - `format` is one of `formats.files.FORMATS`. None detects the format from the content.
+    - `budget` limits the seconds of reading and searching together, and the bytes of each of the two.
+    - `workload` selects the operations of one workload. It is required if the history has several.
+    - `options` are passed to the model, for example the `consistency` that transactions must have.
+    - `witness_file` receives a linearization of a valid history. If there is none, the verdict has a warning.
+    - `order` is one of `ORDERS`, and applies if timestamps contradict the order of events. None rejects a history whose
+      verdict depends on this choice.
 
-    The budget's seconds cover reading and searching together. Its bytes limit each of the two.
-
-    Raises `HistoryError` (not well formed; with the line), `ModelError` (no such model), `OSError` (no such file; where the
-    witness can't be written, `filename` is its own), and `Interrupted` on Ctrl-C, also while the file is being read.
+    Raises:
+        HistoryError: The history is malformed.
+        ModelError: There is no such model.
+        OSError: The history cannot be read, or the witness cannot be written (`filename` is then the witness file).
+        Interrupted: The user pressed Ctrl-C, possibly while the file was still being read.
     """
     if witness_file is not None and Path(witness_file).exists() and Path(witness_file).samefile(path):
         raise HistoryError(f"the witness {witness_file} is the history itself: choose another file")
     verdict = Verdict(verdict=UNKNOWN, reason=INTERRUPTED_REASON, model=model or "")
     try:
         budget = budget or Budget()
-        reading = BudgetMeter(budget)
-        read = read_history(path, format, budget, allow_torn_tail=allow_torn_tail)
-        if isinstance(read, Verdict):
-            return read
-        history = _of_workload(read, workload)
-        budget = _remaining_budget(reading)
+        read_meter = BudgetMeter(budget)
+        history = read_history(path, format, budget, allow_torn_tail=allow_torn_tail)
+        if isinstance(history, Verdict):
+            return history
+        history = _select_workload(history, workload)
+        budget = _remaining_budget(read_meter)
         if order == TIME:
             history = timestamp_order.reorder_by_time(history)
-        history, judge = _with_model(history, model, init, options)
+        history, chosen_model = _choose_model(history, model, init, options)
         meter = BudgetMeter(budget)
-        verdict = check(history, judge, budget, workers=workers, progress=progress)
-        require_clear_fields(history, judge, meter, verdict)
+        verdict = check(history, chosen_model, budget, workers=workers, progress=progress)
+        require_clear_fields(history, chosen_model, meter, verdict)
         require_clear_echoes(history, verdict, meter, init, options)
         if model is None:
             require_clear_model(history, verdict, meter, init, options)
-        back = timestamp_order.timestamp_warnings(history.columns)
-        if back and order is None and verdict.verdict != UNKNOWN:
-            _require_same_by_time(history, judge, meter, verdict)
-        verdict.warnings = [*history.warnings, *back, *verdict.warnings]
+        time_warnings = timestamp_order.timestamp_warnings(history.columns)
+        if time_warnings and order is None and verdict.verdict != UNKNOWN:
+            _require_same_verdict_by_time(history, chosen_model, meter, verdict)
+        verdict.warnings = [*history.warnings, *time_warnings, *verdict.warnings]
         if witness_file is not None:
-            valid = verdict.verdict == VALID
-            if valid and (orders := find_witness(history, judge, budget)) is not None:
-                write_witness(witness_file, orders)
-            else:
-                why = "no order was found within the budget" if valid else f"the verdict is {verdict.verdict}"
-                verdict.warnings.append(f"no witness was written: {why}")
+            _write_witness_or_warn(witness_file, history, chosen_model, budget, verdict)
     except Interrupted:
         raise
     except KeyboardInterrupt:
@@ -105,28 +112,28 @@ def check_file(
 def relate_to_original(
     verdict: Verdict, original: History, budget: Budget, init: Any, options: Mapping[str, Any] | None
 ) -> None:
-    """Completes the verdict on a converted copy with what only the original shows.
+    """Updates the verdict on a converted copy of a history with information that only the original has.
 
     Raises `ModelError` if the verdict depends on what the original's results mean.
     """
-    of_copy = [msgspec.structs.replace(ignored, line=None) for ignored in verdict.ignored]
-    verdict.ignored = [*of_copy, *original.ignored]
-    require_clear_echoes(_respelled(original, None), verdict, BudgetMeter(budget), init, options)
+    # Line numbers of the copy would be misleading.
+    ignored_in_copy = [msgspec.structs.replace(ignored, line=None) for ignored in verdict.ignored]
+    verdict.ignored = [*ignored_in_copy, *original.ignored]
+    require_clear_echoes(_normalize_function_names(original, None), verdict, BudgetMeter(budget), init, options)
 
 
-def _remaining_budget(reading: BudgetMeter) -> Budget:
+def _remaining_budget(read_meter: BudgetMeter) -> Budget:
     """Returns the budget for the search. Only whole seconds of reading count, so that messages keep round numbers."""
-    if reading.budget.seconds is None:
-        return reading.budget
-    return msgspec.structs.replace(
-        reading.budget, seconds=max(0.0, reading.budget.seconds - int(reading.elapsed_seconds()))
-    )
+    budget = read_meter.budget
+    if budget.seconds is None:
+        return budget
+    return msgspec.structs.replace(budget, seconds=max(0.0, budget.seconds - int(read_meter.elapsed_seconds())))
 
 
 def read_history(
     path: str | Path, format_name: str | None, budget: Budget, *, allow_torn_tail: bool
 ) -> History | Verdict:
-    """Reads a history as `files.load` does, or returns the verdict unknown if that exceeds the budget."""
+    """Reads a history as `files.load` does, or returns an unknown verdict if reading exceeds the budget."""
     try:
         return files.load(path, format_name, allow_torn_tail=allow_torn_tail, meter=BudgetMeter(budget))
     except OutOfBudgetError as error:
@@ -135,18 +142,18 @@ def read_history(
         return Verdict(verdict=UNKNOWN, reason=reason)
 
 
-def _with_model(
+def _choose_model(
     history: History, name: str | None, init: Any, options: Mapping[str, Any] | None
 ) -> tuple[History, Model]:
-    """Returns the model, which is guessed if it has no name, and the history in the model's spelling of functions."""
+    """Returns the history with the model's spelling of functions, and the model, which is guessed if `name` is None."""
     if name is None:
-        history = _respelled(history, None)
+        history = _normalize_function_names(history, None)
         return history, resolve_model(infer_model_name(history), init, options)
     model = resolve_model(name, init, options)
-    return _respelled(history, model), model
+    return _normalize_function_names(history, model), model
 
 
-def _respelled(history: History, model: Model | None) -> History:
+def _normalize_function_names(history: History, model: Model | None) -> History:
     spellings = {f: normalize_function_name(f, model) for f in history.functions()}
     if all(f == spelling for f, spelling in spellings.items()):
         return history
@@ -154,55 +161,60 @@ def _respelled(history: History, model: Model | None) -> History:
 
 
 def resolve_model(name: str, init: Any = None, options: Mapping[str, Any] | None = None) -> Model:
-    """The model that `--model` names: one of ours, or one of the user's own, which has its initial value in its class.
+    """Returns the built-in or user-defined model that `--model` names. Raises `ModelError`.
 
-    Raises `ModelError`.
+    A user-defined model takes no initial value and no options, since its class defines them.
     """
     if not is_file_reference(name):
         return make_model(name, init, **(options or {}))
-    if init is not None or options:
-        what = "--init" if init is not None else f"--{next(iter(options or ())).replace('_', '-')}"
-        raise ModelError(f"{what} works only with built-in models: set the value in the class of {name}")
-    return load_model(name)
+    if init is not None:
+        option = "--init"
+    elif options:
+        option = f"--{next(iter(options)).replace('_', '-')}"
+    else:
+        return load_model(name)
+    raise ModelError(f"{option} works only with built-in models: set the value in the class of {name}")
 
 
-def _require_same_by_time(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
-    """Raises `HistoryError` where the verdict is another one if times order the events, and nobody knows which order is right."""
+def _require_same_verdict_by_time(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
+    """Raises `HistoryError` if the timestamps could be the true order of the events and give the opposite verdict."""
     if not timestamp_order.can_order_by_time(history.columns):
         return
-    other = check(timestamp_order.reorder_by_time(history), model, meter.make_share().budget).verdict
-    if other not in {UNKNOWN, verdict.verdict}:
-        (sentence,) = timestamp_order.timestamp_warnings(history.columns)
+    verdict_by_time = check(timestamp_order.reorder_by_time(history), model, meter.make_share().budget).verdict
+    if verdict_by_time not in {UNKNOWN, verdict.verdict}:
+        (warning,) = timestamp_order.timestamp_warnings(history.columns)
         raise HistoryError(
-            f"{sentence.partition(': ')[0]}, and the verdict depends on it: the history is {verdict.verdict} in the order of its "
-            f"events and {other} in the order of their times. Use --order time if all times come from one clock, otherwise --order events"
+            f"{warning.partition(': ')[0]}, and the verdict depends on it: the history is {verdict.verdict} in the "
+            f"order of its events and {verdict_by_time} in the order of their times. "
+            "Use --order time if all times come from one clock, otherwise --order events"
         )
 
 
 def recheck_whole_file(
     path: Path, verdict: Verdict, model: Model | None, workload: str | None, budget: Budget
 ) -> Verdict:
-    """Reconsiders the verdict on a followed file, whose whole may show more than its single events did.
+    """Revises the verdict that `--follow` reached event by event, now that the whole file is available.
 
-    The whole may suggest another model, show that values hold keys, or give a meaning to results. `model` is None if it
-    was guessed. Raises `HistoryError` and `ModelError` if the verdict depends on a guess.
+    The whole file may suggest another model, show that values contain keys, or give a meaning to results. `model` is
+    None if it was guessed. Raises `HistoryError` or `ModelError` if the verdict depends on a guess.
     """
     meter = BudgetMeter(budget)
     try:
-        history = _of_workload(files.load(path, allow_torn_tail=True, meter=meter), workload)
+        history = _select_workload(files.load(path, allow_torn_tail=True, meter=meter), workload)
     except (OutOfBudgetError, OSError) as error:
         verdict.warnings = [*verdict.warnings, f"the file was checked only event by event, not as a whole: {error}"]
         return verdict
-    history = _respelled(history, model)
-    judge = model or make_model(infer_model_name(history))
-    if verdict.verdict != INVALID or judge.name != verdict.model or _is_reinterpreted(history, judge):
-        whole = check(history, judge, budget)
-        whole.warnings = list(dict.fromkeys([*verdict.warnings, *history.warnings, *whole.warnings]))
-        if verdict.verdict == VALID and whole.verdict != INVALID and judge.name == verdict.model:
-            verdict = msgspec.structs.replace(verdict, ignored=whole.ignored, warnings=whole.warnings)
+    history = _normalize_function_names(history, model)
+    chosen_model = model or make_model(infer_model_name(history))
+    is_same_model = chosen_model.name == verdict.model
+    if verdict.verdict != INVALID or not is_same_model or _is_reinterpreted(history, chosen_model):
+        revised = check(history, chosen_model, budget)
+        revised.warnings = list(dict.fromkeys([*verdict.warnings, *history.warnings, *revised.warnings]))
+        if verdict.verdict == VALID and revised.verdict != INVALID and is_same_model:
+            verdict = msgspec.structs.replace(verdict, ignored=revised.ignored, warnings=revised.warnings)
         else:
-            verdict = whole
-    require_clear_fields(history, judge, meter, verdict)
+            verdict = revised
+    require_clear_fields(history, chosen_model, meter, verdict)
     if model is None:
         require_clear_echoes(history, verdict, meter)
         require_clear_model(history, verdict, meter)
@@ -210,14 +222,14 @@ def recheck_whole_file(
 
 
 def _is_reinterpreted(history: History, model: Model) -> bool:
-    """Returns whether `check` reads the history differently from its single events."""
+    """Checks whether `check` interprets the whole history differently than `Checker` interprets its single events."""
     if split_keys_from_values(history) is not history or has_http_outcomes(history):
         return True
     return any(has_informative_result(model, resolve_alias(op, model)) for op in history if not op.workload)
 
 
-def _of_workload(history: History, workload: str | None) -> History:
-    """What is asked about; raises `HistoryError` where that is nothing, or more than one model could fit."""
+def _select_workload(history: History, workload: str | None) -> History:
+    """Returns the operations to check. Raises `HistoryError` if there are none, or if a workload must be chosen."""
     workloads = history.workloads()
     if workload is not None:
         history = history.of_workload(workload)
@@ -228,39 +240,48 @@ def _of_workload(history: History, workload: str | None) -> History:
     return history
 
 
-def write_witness(path: str | Path, orders: Mapping[Hashable, Sequence[Op]]) -> None:
-    """Writes the order of each object, one operation a line: its place in the order of its object, from 1, and what it is.
+def _write_witness_or_warn(path: str | Path, history: History, model: Model, budget: Budget, verdict: Verdict) -> None:
+    if verdict.verdict != VALID:
+        verdict.warnings.append(f"no witness was written: the verdict is {verdict.verdict}")
+        return
+    orders = find_witness(history, model, budget)
+    if orders is None:
+        verdict.warnings.append("no witness was written: no order was found within the budget")
+        return
+    write_witness(path, orders)
 
-    Raises `OSError` that names the file.
+
+def write_witness(path: str | Path, orders: Mapping[Hashable, Sequence[Op]]) -> None:
+    """Writes the linearization of each object as JSON lines, one operation per line.
+
+    The field `place` numbers the operations of each object from 1. Raises `OSError` with `filename` set to `path`.
     """
     try:
         with open(path, "wb") as file:
             for operations in orders.values():
-                for place, op in enumerate(operations, 1):
-                    file.write(msgspec.json.encode({"place": place, **op.as_dict()}, enc_hook=str) + b"\n")
-    except OSError as error:  # one of writing names no file, and whoever is told would take it for the history
+                for position, op in enumerate(operations, 1):
+                    file.write(msgspec.json.encode({"place": position, **op.as_dict()}, enc_hook=str) + b"\n")
+    except OSError as error:
+        # An error from write() has no file name, so callers would blame the history file.
         raise OSError(error.errno, error.strerror, str(path)) from error
 
 
-_UNITS = {"": 1, "b": 1}
-for _power, _letter in enumerate("kmgt", 1):
-    _UNITS |= {_letter: 1000**_power, f"{_letter}b": 1000**_power, f"{_letter}ib": 1024**_power}
-
-
 def parse_memory_size(text: str) -> int:
-    """What `--memory` means: a number with B, kB, MB, GB, TB (powers of 1000), KiB, MiB, GiB, TiB (of 1024) or no unit (bytes).
+    """Converts the argument of `--memory` to bytes. Raises `ModelError` if it is not a positive amount of memory.
 
-    Raises `ModelError` for anything else.
+    The units are B, kB, MB, GB and TB (powers of 1000), and KiB, MiB, GiB and TiB (powers of 1024). The default is B.
     """
     match = re.fullmatch(r"\s*(\d+(?:\.\d+)?)\s*([a-zA-Z]*)\s*", text)
-    amount = 0 if match is None else int(float(match[1]) * _UNITS.get(match[2].lower(), 0))
-    if amount <= 0:
+    size_bytes = 0
+    if match is not None:
+        size_bytes = int(float(match[1]) * _BYTES_PER_UNIT.get(match[2].lower(), 0))
+    if size_bytes <= 0:
         raise ModelError(f"--memory must be an amount of memory above 0, for example 2GiB or 500MB, not {text!r}")
-    return amount
+    return size_bytes
 
 
 def parse_initial_value(text: str) -> Any:
-    """What `--init` means: nil, unknown (any value), or a JSON value. Raises `ModelError` for anything else."""
+    """Parses the argument of `--init`, which is "nil", "unknown" (any value) or JSON. Raises `ModelError` otherwise."""
     if text == "nil":
         return None
     if text == Start.UNKNOWN.value:

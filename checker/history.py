@@ -1,14 +1,15 @@
-"""Histories: what clients asked and were answered, paired, ordered and found well formed.
+"""Defines operations and histories, pairs events into operations, and rejects malformed histories.
 
-An event is a mapping as one line of `history.jsonl` holds it; an operation (`Op`) is an invocation with its completion.
-Order is the order of the events, never that of their times: times of one recorder can be equal, times of several
-machines can't be compared at all, and an interval that is too narrow accuses an innocent store. Opinions about what an
-operation means do not live here (`checker/models/`), nor do files (`checker/formats/`).
+An event is a mapping, like one line of `history.jsonl`. An operation (`Op`) is an invocation together with its
+completion. Operations are ordered by the positions of their events, never by timestamps: timestamps from one recorder
+can be equal, timestamps from different machines are not comparable, and an interval that is too narrow makes a correct
+store look wrong.
+
+The meaning of operations belongs in `checker/models/`, and file formats belong in `checker/formats/`.
 """
 
 from __future__ import annotations
 
-import importlib
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from pathlib import Path
@@ -28,37 +29,66 @@ from .columns import (
     UNKNOWN,
     Columns,
     ColumnsBuilder,
+    none_if_unknown,
 )
 from .ignored import Ignored
-from .values import TOO_DEEP, Integers, short_repr, thaw
-from .values import freeze as freeze  # noqa: PLC0414 - most modules take it from here
+from .values import NONE_CODE, TOO_DEEP, Integers, short_repr, thaw
+from .values import freeze as freeze  # noqa: PLC0414 - most modules import it from here
 
 INVOKE, OK, FAIL, INFO = "invoke", "ok", "fail", "info"
 TYPES = (INVOKE, OK, FAIL, INFO)
 NEMESIS = "nemesis"
-"""The process whose events are no operations of a client."""
+"""The process that injects faults. Its events are not client operations."""
+
+EVENT_FIELDS = frozenset(
+    {"type", "process", "f", "key", "value", "error", "i", "index", "t", "time", "node", "op", "workload"}
+)
+"""The fields of an event that correspond to attributes of `Op`."""
+RUN_FIELDS = frozenset({"worker", "patience", "final", "attempts", "waited"})
+"""The bookkeeping fields that a Splitbrain run adds to its events. Such events have both `worker` and `workload`."""
+_EVENT_AND_RUN_FIELDS = EVENT_FIELDS | RUN_FIELDS
+
+OPS_PER_BLOCK = 4096
+"""The number of `Op` objects that are created at a time when iterating over a columnar history."""
+
+_TYPE_CODES = {OK: OK_CODE, FAIL: FAIL_CODE, INFO: INFO_CODE}
+_TYPE_NAMES = (OK, FAIL, INFO)
+_LOG_FUNCTIONS = ("send", ":send", "poll", ":poll")
+_OMITTED_FROM_JSON = frozenset({"invoked", "returned", "workload", "line", *EXTRA_FIELDS})
 
 
 class HistoryError(ValueError):
-    """A history that is not well formed: says where (`line`, from 1), what is wrong and what was expected."""
+    """Raised when a history is malformed.
+
+    `problem` describes what is wrong and what was expected. `line` is the line number, starting at 1, if it is known.
+    """
 
     def __init__(self, problem: str, line: int | None = None) -> None:
-        super().__init__(problem if line is None else f"line {line}: {problem}")
+        message = problem
+        if line is not None:
+            message = f"line {line}: {problem}"
+        super().__init__(message)
         self.problem = problem
         self.line = line
 
 
 class Op(msgspec.Struct, frozen=True, kw_only=True):
-    """One operation: what was asked (`value`), and what is known of its answer (`type`, `result`).
+    """One operation of a client: an invocation together with its completion.
 
-    `invoked` and `returned` are places in the order of events; `returned` is None for an operation that never
-    returned (`info`), which may take effect at any time after its invocation, or never. `line` is where its invocation
-    stands in the file that it was read from.
+    The client `process` called the function `f` on `key` with the argument `value`. `type` is the outcome:
+
+    - "ok": the operation took effect and returned `result`.
+    - "fail": the operation certainly did not take effect.
+    - "info": the outcome is unknown, for example after a timeout. The operation may take effect at any time after its
+      invocation, or never.
+
+    `invoked` and `returned` are positions in the order of events; `returned` is None for an "info" operation. `line` is
+    the line of the invocation in the file that the history was read from.
 
     `fields` and `result_fields` hold the extra fields of the invocation and of the completion, such as `if_match` or
-    `etag`; they are None if there are none. A table's row is both events, and all its extra columns are in `fields`.
-    Only a successful operation has a `result`. If another completion carries a value that is not the argument once
-    more, that value is `result_fields["value"]`.
+    `etag`; they are None if there are none. A row of a table stands for both events, and all its extra columns are in
+    `fields`. Only a successful operation has a `result`. If another completion carries a value that differs from the
+    argument, that value is `result_fields["value"]`.
     """
 
     process: int | str
@@ -76,22 +106,26 @@ class Op(msgspec.Struct, frozen=True, kw_only=True):
     return_time: int | None = None
     node: str | None = None
     op: str | None = None
-    workload: str = ""  # which of a run's workloads asked, where there are several
+    workload: str = ""  # the workload that issued the operation, since a run can have several
     line: int | None = None
     fields: Mapping[str, Any] | None = None
     result_fields: Mapping[str, Any] | None = None
 
     def as_dict(self) -> dict[str, Any]:
-        """The operation as JSON: `invoke_index` and `return_index` are its events' `i`, times are in nanoseconds."""
-        parts = {name: getattr(self, name) for name in self.__struct_fields__ if name not in _NOT_TOLD}
-        return parts | {name: extra for name in EXTRA_FIELDS if (extra := getattr(self, name))}
+        """Returns the operation as a JSON object.
+
+        `invoke_index` and `return_index` are the `i` fields of its two events. Times are in nanoseconds.
+        """
+        attributes = {name: getattr(self, name) for name in self.__struct_fields__ if name not in _OMITTED_FROM_JSON}
+        if self.fields:
+            attributes["fields"] = self.fields
+        if self.result_fields:
+            attributes["result_fields"] = self.result_fields
+        return attributes
 
 
-_NOT_TOLD = frozenset({"invoked", "returned", "workload", "line", *EXTRA_FIELDS})
-
-
-class _Open(msgspec.Struct):
-    """An invocation that waits for its completion."""
+class _OpenInvocation(msgspec.Struct):
+    """An invocation whose completion has not arrived yet."""
 
     position: int
     line: int | None
@@ -99,248 +133,281 @@ class _Open(msgspec.Struct):
 
 
 class EventPairer:
-    """Pairs events as they come, and refuses the first one that breaks a rule of well-formed histories.
+    """Pairs invocations with completions as events arrive, and rejects the first event that is malformed.
 
-    The rules: a process has at most one open operation; a completion belongs to an open invocation of the same
-    function; indices grow. A process may continue after an `info`. That operation stays open for ever, so it may also
-    take effect after the process's later operations.
+    In a well-formed history, a process has at most one open operation, every completion matches an open invocation of
+    the same function, and indices increase. A process may continue after an `info` completion. That operation stays
+    open forever, so it may also take effect after the later operations of the process.
     """
 
     def __init__(self) -> None:
         self.position = 0
-        self.open: dict[Any, _Open] = {}
-        self._index: int | None = None
+        self.open: dict[Any, _OpenInvocation] = {}
+        self._last_index: int | None = None
 
     def add_event(self, event: Mapping[str, Any], line: int | None = None) -> Op | None:
-        """Takes the next event and returns the operation that it completes, if it does; what it refuses changes nothing.
+        """Adds the next event, and returns the operation that it completes, if any.
 
-        Events of the nemesis are skipped. Raises `HistoryError`.
+        Events of the nemesis are skipped. A malformed event raises `HistoryError` and leaves the pairer unchanged.
         """
         if type(event) is not dict and not isinstance(event, Mapping):
-            raise HistoryError(f"an event must be a map, this is {_short(event)}", line)
+            raise HistoryError(f"an event must be a map, this is {_quote(event)}", line)
         process = event_process(event)
         if process == NEMESIS:
             return None
         if not isinstance(process, int | str) or isinstance(process, bool) or process == "":
-            raise HistoryError(f'an event needs a "process" (a number or a name), this one has {_short(process)}', line)
-        kind = event.get("type")
-        if kind is None:
+            raise HistoryError(f'an event needs a "process" (a number or a name), this one has {_quote(process)}', line)
+        event_type = event.get("type")
+        if event_type is None:
             raise HistoryError(f'an event needs a "type", one of {", ".join(TYPES)}', line)
-        if kind not in TYPES:
-            raise HistoryError(f"unknown type {_short(kind)}, expected one of {', '.join(TYPES)}", line)
-        index = self._checked_index(event, line)
+        if event_type not in TYPES:
+            raise HistoryError(f"unknown type {_quote(event_type)}, expected one of {', '.join(TYPES)}", line)
+        index = self._validate_index(event, line)
         time = event.get("t", event.get("time"))
         if time is not None and (not isinstance(time, int | float) or isinstance(time, bool)):
-            raise HistoryError(f"the time of an event must be a number of nanoseconds, this is {_short(time)}", line)
+            raise HistoryError(f"the time of an event must be a number of nanoseconds, this is {_quote(time)}", line)
         completed = None
-        if kind == INVOKE:
-            self._invoke(process, _Open(self.position, line, event))
+        if event_type == INVOKE:
+            self._add_invocation(process, _OpenInvocation(self.position, line, event))
         else:
-            completed = self._complete(process, self.position, line, event)
-        self._index = index
+            completed = self._add_completion(process, self.position, line, event)
+        self._last_index = index
         self.position += 1
         return completed
 
     def unfinished_operations(self) -> list[Op]:
-        """The operations whose completion never came, in the order of their invocations."""
-        left = sorted(self.open.items(), key=lambda item: item[1].position)
-        return [_operation(process, start, None, INFO, {}) for process, start in left]
+        """Returns the operations that have no completion, as `info` operations in invocation order."""
+        still_open = sorted(self.open.items(), key=lambda item: item[1].position)
+        return [_make_operation(process, invocation, None, INFO, {}) for process, invocation in still_open]
 
-    def _checked_index(self, event: Mapping[str, Any], line: int | None) -> int | None:
+    def _validate_index(self, event: Mapping[str, Any], line: int | None) -> int | None:
+        """Returns the event's index, or the previous index if the event has none."""
         index = event.get("i", event.get("index"))
         if index is None:
-            return self._index
+            return self._last_index
         if not isinstance(index, int) or isinstance(index, bool):
-            raise HistoryError(f"the index of an event must be a whole number, this is {_short(index)}", line)
-        if self._index is not None and index <= self._index:
+            raise HistoryError(f"the index of an event must be a whole number, this is {_quote(index)}", line)
+        if self._last_index is not None and index <= self._last_index:
             raise HistoryError(
-                f"index {index} after {self._index}: events must stand in the order of their index", line
+                f"index {index} after {self._last_index}: events must stand in the order of their index", line
             )
         return index
 
-    def _invoke(self, process: int | str, start: _Open) -> None:
-        if not isinstance(start.event.get("f"), str):
+    def _add_invocation(self, process: int | str, invocation: _OpenInvocation) -> None:
+        f = invocation.event.get("f")
+        if not isinstance(f, str):
+            raise HistoryError(f'an event needs an "f" (what was asked), this one has {_quote(f)}', invocation.line)
+        previous = self.open.get(process)
+        if previous is not None:
             raise HistoryError(
-                f'an event needs an "f" (what was asked), this one has {_short(start.event.get("f"))}', start.line
+                f"process {process} invokes {f} while its {previous.event['f']}{_line_suffix(previous.line)} "
+                "is still open: expected the completion of that one first",
+                invocation.line,
             )
-        before = self.open.get(process)
-        if before is not None:
-            raise HistoryError(
-                f"process {process} invokes {start.event['f']} while its {before.event['f']}{_at(before.line)} is still open: "
-                "expected the completion of that one first",
-                start.line,
-            )
-        self.open[process] = start
+        self.open[process] = invocation
 
-    def _complete(self, process: int | str, position: int, line: int | None, event: Mapping[str, Any]) -> Op:
-        start = self.open.get(process)
-        kind = event["type"]
-        if start is None:
+    def _add_completion(self, process: int | str, position: int, line: int | None, event: Mapping[str, Any]) -> Op:
+        invocation = self.open.get(process)
+        event_type = event["type"]
+        if invocation is None:
             raise HistoryError(
-                f"{kind} of process {process} completes nothing: expected an invoke of that process before it", line
-            )
-        asked, answered = start.event["f"], event.get("f", start.event["f"])
-        if asked != answered:
-            raise HistoryError(
-                f"process {process} invoked {asked}{_at(start.line)}, but this completes {_short(answered)}", line
-            )
-        key, given = start.event.get("key"), event.get("key")
-        if given is not None and given != key:
-            raise HistoryError(
-                f"process {process} invoked {asked} of key {_short(key)}{_at(start.line)}, but this completes one of key {_short(given)}",
+                f"{event_type} of process {process} completes nothing: expected an invoke of that process before it",
                 line,
             )
-        began, ended = (each.get("t", each.get("time")) for each in (start.event, event))
-        if began is not None and ended is not None and ended < began:
+        f = invocation.event["f"]
+        completed_f = event.get("f", f)
+        if f != completed_f:
             raise HistoryError(
-                f"this completes {asked} of process {process} at {_short(ended)}, before it was invoked{_at(start.line)}, at {_short(began)}",
+                f"process {process} invoked {f}{_line_suffix(invocation.line)}, "
+                f"but this completes {_quote(completed_f)}",
+                line,
+            )
+        key = invocation.event.get("key")
+        completed_key = event.get("key")
+        if completed_key is not None and completed_key != key:
+            raise HistoryError(
+                f"process {process} invoked {f} of key {_quote(key)}{_line_suffix(invocation.line)}, "
+                f"but this completes one of key {_quote(completed_key)}",
+                line,
+            )
+        invoke_time = invocation.event.get("t", invocation.event.get("time"))
+        return_time = event.get("t", event.get("time"))
+        if invoke_time is not None and return_time is not None and return_time < invoke_time:
+            raise HistoryError(
+                f"this completes {f} of process {process} at {_quote(return_time)}, "
+                f"before it was invoked{_line_suffix(invocation.line)}, at {_quote(invoke_time)}",
                 line,
             )
         del self.open[process]
-        return _operation(process, start, position, kind, event)
+        return _make_operation(process, invocation, position, event_type, event)
 
 
 def event_process(event: Mapping[str, Any]) -> Any:
-    """The process of an event; many recorders call it the client."""
+    """Returns the process of an event. Many recorders call this field `client`."""
     process = event.get("process")
-    return event.get("client") if process is None else process
+    if process is None:
+        return event.get("client")
+    return process
 
 
 class ColumnarOperations(Sequence[Op]):
-    """The operations of columns, each made when it is asked for.
+    """Presents `Columns` as a sequence of operations, and creates each `Op` on demand.
 
-    `kept` holds those that columns can't hold exactly, such as times that are no whole numbers, by row.
+    `inexact_ops` maps row numbers to the operations that columns cannot represent exactly, such as those with
+    fractional times.
     """
 
-    def __init__(self, columns: Columns, kept: Mapping[int, Op]) -> None:
+    def __init__(self, columns: Columns, inexact_ops: Mapping[int, Op]) -> None:
         self.columns = columns
-        self._kept = kept
+        self._inexact_ops = inexact_ops
 
     def __len__(self) -> int:
         return len(self.columns)
 
     @overload
-    def __getitem__(self, place: int) -> Op: ...
+    def __getitem__(self, index: int) -> Op: ...
     @overload
-    def __getitem__(self, place: slice) -> list[Op]: ...
-    def __getitem__(self, place: int | slice) -> Op | list[Op]:
-        if isinstance(place, slice):
-            start, stop, step = place.indices(len(self))
+    def __getitem__(self, index: slice) -> list[Op]: ...
+    def __getitem__(self, index: int | slice) -> Op | list[Op]:
+        if isinstance(index, slice):
+            start, stop, step = index.indices(len(self))
             if step == 1:
-                return self._made(start, max(start, stop))
-            return [self[each] for each in range(start, stop, step)]
-        at = place + len(self) if place < 0 else place
-        if not 0 <= at < len(self):
-            raise IndexError(f"operation {place} of {len(self)}")
-        return self._made(at, at + 1)[0]
+                return self._decode_rows(start, max(start, stop))
+            return [self[row] for row in range(start, stop, step)]
+        if not -len(self) <= index < len(self):
+            raise IndexError(f"operation {index} of {len(self)}")
+        row = index % len(self)
+        return self._decode_rows(row, row + 1)[0]
 
     def __iter__(self) -> Iterator[Op]:
-        return chain.from_iterable(
-            self._made(start, start + OPS_PER_BLOCK) for start in range(0, len(self), OPS_PER_BLOCK)
-        )
+        block_starts = range(0, len(self), OPS_PER_BLOCK)
+        return chain.from_iterable(self._decode_rows(start, start + OPS_PER_BLOCK) for start in block_starts)
 
-    def _made(self, start: int, stop: int) -> list[Op]:
+    def _decode_rows(self, start: int, stop: int) -> list[Op]:
         columns = self.columns
-        length = min(stop, len(self)) - start
-        nothing = [0] * length
+        absent_column = [NONE_CODE] * (min(stop, len(self)) - start)
         arrays = columns.arrays()
-        lists = [nothing if (column := arrays[name]) is None else column[start:stop].tolist() for name in FIELDS]
-        rows = zip(*lists, strict=True)
-        return [self._kept.get(number) or decode_operation(row, columns) for number, row in enumerate(rows, start)]
+        column_lists = []
+        for name in FIELDS:
+            column = arrays[name]
+            if column is None:
+                column_lists.append(absent_column)
+            else:
+                column_lists.append(column[start:stop].tolist())
+        rows = enumerate(zip(*column_lists, strict=True), start)
+        return [self._inexact_ops.get(number) or decode_operation(row, columns) for number, row in rows]
 
 
 class HistoryBuilder:
-    """Collects operations as columns, in any order: what a loader hands over instead of a list of all of them."""
+    """Collects operations, in any order, directly into columns, so that a loader need not hold a list of them all."""
 
     def __init__(self) -> None:
         self.columns = ColumnsBuilder()
-        self._kept: dict[int, Op] = {}
-        self._rows = 0
+        self._inexact_ops: dict[int, Op] = {}
+        self._row_count = 0
 
     def add(self, op: Op) -> None:
         try:
-            row, exact = _row_of(op, self.columns)
+            row, is_exact = _encode_operation(op, self.columns)
         except RecursionError:
             raise HistoryError(TOO_DEEP, op.line) from None
-        if not exact:
-            self._kept[self._rows] = op
+        if not is_exact:
+            self._inexact_ops[self._row_count] = op
         self.columns.add(row)
-        self._rows += 1
+        self._row_count += 1
 
     def finish(self) -> History:
-        """The history of all that were taken; the builder must not be used any more."""
+        """Returns the history of all added operations. The builder must not be used afterwards."""
         columns, order = self.columns.finish()
-        kept = self._kept
-        if order is not None and kept:
-            kept = {place: kept[row] for place, row in enumerate(order.tolist()) if row in kept}
-        return History.of_columns(columns, kept)
+        inexact_ops = self._inexact_ops
+        if order is not None and inexact_ops:
+            inexact_ops = select_inexact_ops(inexact_ops, order)
+        return History.of_columns(columns, inexact_ops)
+
+
+def select_inexact_ops(inexact_ops: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
+    """Renumbers the inexact operations of some columns so that they match `columns.take(rows)`."""
+    return {new_row: inexact_ops[row] for new_row, row in enumerate(rows.tolist()) if row in inexact_ops}
 
 
 class History:
-    """A well-formed history: its operations in the order of their invocations, each with its place in the order of events.
+    """A well-formed history: a sequence of operations (`Op`) in the order of their invocations.
 
-    The same history twice: `operations` are objects, `columns` are arrays of integers; which of the two is kept and
-    which is made when it is asked for depends on where the history came from.
+    Create one with `from_events`, `from_intervals`, `from_frame` or `open`. A history supports `len` and iteration.
+
+    It has two equivalent representations: `operations` are objects, and `columns` are arrays of integers. One of them
+    is stored, depending on where the history came from, and the other is created on demand.
     """
 
     def __init__(self, operations: Iterable[Op]) -> None:
-        self._listed: list[Op] | None = sorted(operations, key=lambda op: op.invoked)
+        self._op_list: list[Op] | None = sorted(operations, key=lambda op: op.invoked)
         self._columns: Columns | None = None
-        self._kept: Mapping[int, Op] = {}
+        self._inexact_ops: Mapping[int, Op] = {}
         self.warnings: list[str] = []
         self.ignored: list[Ignored] = []
         """The lines, events, sheets and files of the input that the reader skipped."""
         self.has_separate_results = False
-        """Results had a column or field of their own, so one that equals the argument is not just Jepsen's echo."""
+        """True if results had a separate column or field. A result that equals the argument is then a real result,
+        whereas Jepsen's completions just repeat the argument."""
 
     @staticmethod
     def of_columns(columns: Columns, kept: Mapping[int, Op] | None = None) -> History:
-        """The history that columns hold; `kept` are the operations that they can't hold exactly, by row."""
+        """Creates a history from columns. `kept` holds, by row, the operations that they cannot represent exactly."""
         history = History(())
-        history._listed, history._columns, history._kept = None, columns, kept or {}
+        history._op_list = None
+        history._columns = columns
+        history._inexact_ops = kept or {}
         return history
 
     @property
     def operations(self) -> Sequence[Op]:
         """The operations in the order of their invocations."""
-        if self._listed is not None:
-            return self._listed
+        if self._op_list is not None:
+            return self._op_list
         assert self._columns is not None
-        return ColumnarOperations(self._columns, self._kept)
+        return ColumnarOperations(self._columns, self._inexact_ops)
 
     @property
     def columns(self) -> Columns:
         """The operations as columns of integers."""
         if self._columns is None:
-            assert self._listed is not None
+            assert self._op_list is not None
             builder = HistoryBuilder()
-            for op in self._listed:
+            for op in self._op_list:
                 builder.add(op)
-            built = builder.finish()
-            self._columns, self._kept = built.columns, built.kept
+            columnar = builder.finish()
+            self._columns = columnar.columns
+            self._inexact_ops = columnar.kept
         return self._columns
 
     @property
     def kept(self) -> Mapping[int, Op]:
-        """The operations that columns can't hold exactly, such as those with times that are no whole numbers, by row."""
-        assert self.columns is not None  # they are found when the columns are made
-        return self._kept
+        """The operations that `columns` cannot represent exactly, such as those with fractional times, by row."""
+        assert self.columns is not None  # Building the columns finds these operations.
+        return self._inexact_ops
 
     @staticmethod
     def open(path: str | Path, format_name: str | None = None) -> History:
-        """The history in a file or a folder, whatever its format; see `formats.files.load`. Raises `HistoryError`, `OSError`."""
-        history: History = importlib.import_module(".formats.files", __package__).load(path, format_name)
-        return history
+        """Reads a history from a file or a folder. The format is detected from the content unless it is given.
+
+        Raises `HistoryError` if the history is malformed, and `OSError` if it cannot be read. See `formats.files.load`.
+        """
+        from .formats import files  # Imported late because the readers import this module.
+
+        return files.load(path, format_name)
 
     def to_frame(self) -> Any:
-        """A pandas `DataFrame`, a row an operation; see `formats.tables.to_frame`."""
-        return importlib.import_module(".formats.tables", __package__).to_frame(self)
+        """Returns a pandas `DataFrame` with one row per operation. See `formats.tables.to_frame`."""
+        from .formats import tables  # Imported late because the readers import this module.
+
+        return tables.to_frame(self)
 
     @staticmethod
     def from_frame(frame: Any) -> History:
-        """The history that a pandas `DataFrame` holds; see `formats.tables.from_frame`. Raises `HistoryError`."""
-        history: History = importlib.import_module(".formats.tables", __package__).from_frame(frame)
-        return history
+        """Creates a history from a pandas `DataFrame`. Raises `HistoryError`. See `formats.tables.from_frame`."""
+        from .formats import tables  # Imported late because the readers import this module.
+
+        return tables.from_frame(frame)
 
     def __len__(self) -> int:
         return len(self.operations)
@@ -349,107 +416,121 @@ class History:
         return iter(self.operations)
 
     def workloads(self) -> list[str]:
-        """The names of the workloads that asked, sorted; without the empty name."""
-        if self._listed is not None:
-            return sorted({op.workload for op in self._listed} - {""})
+        """Returns the sorted names of the workloads that issued operations. The empty name is left out."""
+        if self._op_list is not None:
+            return sorted({op.workload for op in self._op_list} - {""})
         columns = self.columns
         if columns.workload is None:
             return []
         return sorted({str(columns.values[code]) for code in np.unique(columns.workload).tolist() if code})
 
     def functions(self) -> list[str]:
-        """What was asked, sorted."""
-        if self._listed is not None:
-            return sorted({op.f for op in self._listed})
+        """Returns the sorted names of the functions (`Op.f`) that occur in the history."""
+        if self._op_list is not None:
+            return sorted({op.f for op in self._op_list})
         return sorted(self.columns.names[number] for number in np.unique(self.columns.f).tolist())
 
     def of_workload(self, name: str) -> History:
-        """The operations of one workload, in the places that they have among all."""
-        if self._listed is not None:
-            part = History(op for op in self._listed if op.workload == name)
-        else:
-            columns = self.columns
-            code = columns.values.find_code(name or None)
-            named = np.zeros(len(columns), dtype=np.int64) if columns.workload is None else columns.workload
-            rows: Integers = np.flatnonzero(named == (-1 if code is None else code))
-            kept = {place: self._kept[row] for place, row in enumerate(rows.tolist()) if row in self._kept}
-            part = History.of_columns(columns.take(rows), kept)
-        return part.with_notes_of(self)
+        """Returns the history of one workload. Its operations keep the positions that they have in this history."""
+        if self._op_list is not None:
+            return History(op for op in self._op_list if op.workload == name).with_notes_of(self)
+        columns = self.columns
+        code = columns.values.find_code(name or None)
+        if code is None:
+            code = -1  # matches no row
+        workload_codes = columns.workload
+        if workload_codes is None:
+            workload_codes = np.zeros(len(columns), dtype=np.int64)
+        rows: Integers = np.flatnonzero(workload_codes == code)
+        return History.of_columns(columns.take(rows), select_inexact_ops(self._inexact_ops, rows)).with_notes_of(self)
 
     def with_notes_of(self, original: History) -> History:
         """Copies the reader's warnings and ignored parts from the history that this one was made from; returns self."""
-        self.warnings, self.ignored = list(original.warnings), list(original.ignored)
+        self.warnings = list(original.warnings)
+        self.ignored = list(original.ignored)
         self.has_separate_results = original.has_separate_results
         return self
 
     @staticmethod
     def from_events(events: Iterable[Mapping[str, Any]], lines: Iterable[int] | None = None) -> History:
-        """Pairs events, given in the order in which they happened; `lines` are their places in a file, for errors.
+        """Creates a history from events, which must be in the order in which they happened.
 
-        An invocation without a completion becomes `info`. Raises `HistoryError` on what is not well formed.
+        An event is a mapping such as `{"process": 0, "type": "invoke", "f": "write", "key": "x", "value": 1}`. The type
+        of a completion is "ok", "fail" or "info". An invocation without a completion becomes an "info" operation.
+        `lines` gives the line number of each event for error messages; by default, events are numbered from 1.
+
+        Raises `HistoryError` if the history is malformed.
         """
-        numbers: Iterable[int | None] = range(1, NEVER) if lines is None else lines
-        return History.paired(zip(numbers, events, strict=False))
+        if lines is None:
+            lines = range(1, NEVER)
+        return History.paired(zip(lines, events, strict=False))
 
     @staticmethod
     def paired(numbered: Iterable[tuple[int | None, Mapping[str, Any]]]) -> History:
-        """Pairs events, each with its line; see `from_events`."""
-        pairing = EventPairer()
-        completed = (op for line, event in numbered if (op := pairing.add_event(event, line)) is not None)
-        few = list(islice(completed, OPS_PER_BLOCK))
-        if len(few) < OPS_PER_BLOCK:
-            return History([*few, *pairing.unfinished_operations()])  # columns are made if they are asked for
+        """Creates a history from (line number, event) pairs. See `from_events`."""
+        pairer = EventPairer()
+        completed = (op for line, event in numbered if (op := pairer.add_event(event, line)) is not None)
+        first_block = list(islice(completed, OPS_PER_BLOCK))
+        if len(first_block) < OPS_PER_BLOCK:
+            # A small history is stored as a list, and gets columns only on demand.
+            return History([*first_block, *pairer.unfinished_operations()])
         builder = HistoryBuilder()
-        for op in chain(few, completed):
+        for op in chain(first_block, completed):
             builder.add(op)
-        for op in pairing.unfinished_operations():
+        for op in pairer.unfinished_operations():
             builder.add(op)
         return builder.finish()
 
     @staticmethod
     def from_intervals(operations: Sequence[Op]) -> History:
-        """Orders operations of which only times are known: `invoke_time`, and `return_time` (None: never returned).
+        """Creates a history from operations that are ordered only by their `invoke_time` and `return_time`.
 
-        Intervals are closed, so at equal times invocations come before returns: an operation that returned in the very
-        tick in which another one was invoked may have run beside it. The other order raises false alarms on coarse clocks.
+        A `return_time` of None means that the operation never returned. Intervals are closed, so at equal times
+        invocations come before returns: an operation that returned in the same clock tick in which another one was
+        invoked may have been concurrent with it. The opposite order would raise false alarms on coarse clocks.
         """
-        spans = [(op.invoke_time or 0, None if op.type == INFO else op.return_time) for op in operations]
+        spans: list[tuple[int, int | None]] = []
+        for op in operations:
+            if op.type == INFO:
+                spans.append((op.invoke_time or 0, None))
+            else:
+                spans.append((op.invoke_time or 0, op.return_time))
         return History.placed(operations, spans)
 
     @staticmethod
     def placed(operations: Sequence[Op], spans: Sequence[tuple[int, int | None]]) -> History:
-        """Orders operations by closed intervals on any scale: (invocation, return or None), one for each."""
+        """Creates a history from operations and a closed interval (start, end) for each, on any time scale.
+
+        `end` is None if the operation never returned. Raises `HistoryError` if an interval ends before it starts.
+        """
         for op, (start, end) in zip(operations, spans, strict=True):
             if end is not None and end < start:
                 raise HistoryError(
                     f"{op.f} of process {op.process} returned at {end}, before it was called at {start}", op.line
                 )
-        moments = [(start, 0, number) for number, (start, _) in enumerate(spans)]
-        moments += [(end, 1, number) for number, (_, end) in enumerate(spans) if end is not None]
-        places = {(end, number): place for place, (_, end, number) in enumerate(sorted(moments))}
+        # An endpoint is (time, is_return, index of the operation), so invocations sort first at equal times.
+        endpoints = [(start, False, index) for index, (start, _) in enumerate(spans)]
+        endpoints += [(end, True, index) for index, (_, end) in enumerate(spans) if end is not None]
+        endpoints.sort()
+        positions = {(is_return, index): position for position, (_, is_return, index) in enumerate(endpoints)}
         return History(
-            msgspec.structs.replace(op, invoked=places[0, number], returned=places.get((1, number)))
-            for number, op in enumerate(operations)
+            msgspec.structs.replace(op, invoked=positions[False, index], returned=positions.get((True, index)))
+            for index, op in enumerate(operations)
         )
 
 
 def require_history(history: object) -> None:
-    """Raises `HistoryError` for what is no history."""
+    """Raises `HistoryError` if the argument is not a `History`."""
     if not isinstance(history, History):
         raise HistoryError(
-            f"expected a History, such as History.from_events(events) makes, this is of the type {type(history).__name__}"
+            "expected a History, such as History.from_events(events) makes, "
+            f"this is of the type {type(history).__name__}"
         )
 
 
-_TYPE_CODES = {OK: OK_CODE, FAIL: FAIL_CODE, INFO: INFO_CODE}
-_TYPE_NAMES = (OK, FAIL, INFO)
-OPS_PER_BLOCK = 4096
-"""How many operations are made at once where all are walked through."""
-
-
 def decode_operation(row: Sequence[int], columns: Columns) -> Op:
-    """The operation that a row of columns stands for."""
-    process, f, key, value, result, error, kind, invoked, returned = row[:9]
+    """Creates the operation that a row of `columns` stands for."""
+    process, f, key, value, result, error, type_code, invoked, returned = row[:9]
     invoke_index, return_index, invoke_time, return_time, line, node, op, workload, fields, result_fields = row[9:]
     values = columns.values
     return Op(
@@ -457,93 +538,100 @@ def decode_operation(row: Sequence[int], columns: Columns) -> Op:
         f=columns.names[f],
         key=values.frozen_value(key),
         value=values[value],
-        type=_TYPE_NAMES[kind],
+        type=_TYPE_NAMES[type_code],
         result=values[result],
         error=values[error],
         invoked=invoked,
         returned=None if returned == NEVER else returned,
-        invoke_index=_known(invoke_index),
-        return_index=_known(return_index),
-        invoke_time=_known(invoke_time),
-        return_time=_known(return_time),
+        invoke_index=none_if_unknown(invoke_index),
+        return_index=none_if_unknown(return_index),
+        invoke_time=none_if_unknown(invoke_time),
+        return_time=none_if_unknown(return_time),
         node=values[node],
         op=values[op],
         workload=values[workload] or "",
-        line=_known(line),
+        line=none_if_unknown(line),
         fields=values[fields] if fields else None,
         result_fields=values[result_fields] if result_fields else None,
     )
 
 
-def _known(number: int) -> int | None:
-    return None if number == UNKNOWN else number
-
-
-def _row_of(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...], bool]:
-    """The numbers of an operation, and whether they hold it exactly: else they are what is nearest."""
-    code = builder.values.intern
-    given = (op.invoke_index, op.return_index, op.invoke_time, op.return_time, op.line)
-    numbers = [UNKNOWN if each is None or not -NEVER < each < NEVER else int(each) for each in given]
-    exact = all(
-        each is None or (type(each) is int and each == number != UNKNOWN)
-        for each, number in zip(given, numbers, strict=True)
-    )
-    is_number = type(op.process) is int and -NEVER < op.process < NEVER
+def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...], bool]:
+    """Returns the row for an operation, and whether the row represents it exactly rather than approximately."""
+    intern = builder.values.intern
+    is_exact = True
+    numbers = []
+    for number in (op.invoke_index, op.return_index, op.invoke_time, op.return_time, op.line):
+        if number is None:
+            numbers.append(UNKNOWN)
+        elif -NEVER < number < NEVER:
+            numbers.append(int(number))
+            is_exact = is_exact and type(number) is int and number != UNKNOWN
+        else:
+            numbers.append(UNKNOWN)
+            is_exact = False
+    if type(op.process) is int and -NEVER < op.process < NEVER:
+        process = op.process
+    else:
+        process = NAMED_PROCESS_BASE - intern(op.process)
+        is_exact = is_exact and isinstance(op.process, str)
     row = (
-        int(op.process) if is_number else NAMED_PROCESS_BASE - code(op.process),
+        process,
         builder.intern_function(op.f),
-        code(thaw(op.key)),  # else a later value that equals it would come back as frozen as keys are
-        code(op.value),
-        code(op.result),
-        code(op.error),
+        # The table returns a value as it was first interned, so a frozen key would also freeze later, equal values.
+        intern(thaw(op.key)),
+        intern(op.value),
+        intern(op.result),
+        intern(op.error),
         _TYPE_CODES[op.type],
         op.invoked,
         NEVER if op.returned is None else op.returned,
         *numbers,
-        code(op.node),
-        code(op.op),
-        code(op.workload or None),
-        code(op.fields) if op.fields else 0,
-        code(op.result_fields) if op.result_fields else 0,
+        intern(op.node),
+        intern(op.op),
+        intern(op.workload or None),
+        intern(op.fields) if op.fields else NONE_CODE,
+        intern(op.result_fields) if op.result_fields else NONE_CODE,
     )
-    return row, exact and (is_number or isinstance(op.process, str))
+    return row, is_exact
 
 
-_OF_LOGS = ("send", ":send", "poll", ":poll")
+def has_log_messages(value: Any) -> bool:
+    """Checks whether the value of a completion lists messages that were sent to or polled from a log such as Kafka.
 
-
-def has_log_messages(answer: Any) -> bool:
-    """Whether this is what an operation sent to logs such as Kafka's, or polled: that is known, whatever became of the operation."""
-    return isinstance(answer, list) and any(isinstance(step, list) and step and step[0] in _OF_LOGS for step in answer)
-
-
-EVENT_FIELDS = frozenset(
-    {"type", "process", "f", "key", "value", "error", "i", "index", "t", "time", "node", "op", "workload"}
-)
-"""The fields of an event that have a place of their own in `Op`."""
-RUN_FIELDS = frozenset({"worker", "patience", "final", "attempts", "waited"})
-"""The bookkeeping that a run adds to its events. An event of a run has both `worker` and `workload`."""
-_FIELDS_OF_A_RUN = EVENT_FIELDS | RUN_FIELDS
+    These messages were observed even if the operation as a whole failed or timed out.
+    """
+    if not isinstance(value, list):
+        return False
+    return any(isinstance(step, list) and step and step[0] in _LOG_FUNCTIONS for step in value)
 
 
 def extra_fields(event: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Returns the fields of an event that `Op` has no other place for. A null field counts as absent."""
-    known = _FIELDS_OF_A_RUN if "worker" in event and "workload" in event else EVENT_FIELDS
+    """Returns the fields of an event that `Op` has no attribute for. A null field counts as absent."""
+    known = EVENT_FIELDS
+    if "worker" in event and "workload" in event:
+        known = _EVENT_AND_RUN_FIELDS
     if known.issuperset(event):
         return None
     extra = {name: content for name, content in event.items() if name not in known and content is not None}
     if event.get("process") is None:
-        extra.pop("client", None)  # the other name of the process
+        extra.pop("client", None)  # This field names the process; see `event_process`.
     return extra or None
 
 
 def as_event_fields(extra: Mapping[str, Any]) -> dict[str, Any]:
     """Renames the extra columns of a table whose names mean something else in an event, such as `index`."""
-    return {f"{name} column" if name in EVENT_FIELDS else name: content for name, content in extra.items()}
+    fields = {}
+    for name, content in extra.items():
+        if name in EVENT_FIELDS:
+            fields[f"{name} column"] = content
+        else:
+            fields[name] = content
+    return fields
 
 
 def split_result(kind: str, argument: Any, returned: Any) -> tuple[Any, dict[str, Any] | None]:
-    """Returns `Op.result` and `Op.result_fields` for the value of a completion."""
+    """Returns `Op.result` and `Op.result_fields` for a completion of type `kind` that carries the value `returned`."""
     if kind == OK or has_log_messages(returned):
         return returned, None
     if returned is None or returned == argument:
@@ -551,38 +639,51 @@ def split_result(kind: str, argument: Any, returned: Any) -> tuple[Any, dict[str
     return None, {"value": returned}
 
 
-def _operation(process: int | str, start: _Open, position: int | None, kind: str, end: Mapping[str, Any]) -> Op:
-    """Makes an operation of an invocation and its completion (empty when it never came)."""
-    asked = start.event
-    result, result_fields = split_result(kind, asked.get("value"), end.get("value"))
-    if (extra := extra_fields(end)) is not None:
+def _make_operation(
+    process: int | str,
+    invocation: _OpenInvocation,
+    return_position: int | None,
+    op_type: str,
+    completion: Mapping[str, Any],
+) -> Op:
+    """Creates an operation from an invocation and its completion. `completion` is empty if there was none."""
+    request = invocation.event
+    result, result_fields = split_result(op_type, request.get("value"), completion.get("value"))
+    extra = extra_fields(completion)
+    if extra is not None:
         result_fields = extra | (result_fields or {})
+    if op_type == INFO:
+        return_position = None
     return Op(
         process=process,
-        f=asked["f"],
-        key=freeze(asked.get("key")),
-        value=asked.get("value"),
-        type=kind,
+        f=request["f"],
+        key=freeze(request.get("key")),
+        value=request.get("value"),
+        type=op_type,
         result=result,
-        error=end.get("error"),
-        invoked=start.position,
-        returned=None if kind == INFO else position,
-        invoke_index=asked.get("i", asked.get("index")),
-        return_index=end.get("i", end.get("index")),
-        invoke_time=asked.get("t", asked.get("time")),
-        return_time=end.get("t", end.get("time")),
-        node=end.get("node", asked.get("node")),
-        op=asked.get("op"),
-        workload=str(asked.get("workload") or ""),
-        line=start.line,
-        fields=extra_fields(asked),
+        error=completion.get("error"),
+        invoked=invocation.position,
+        returned=return_position,
+        invoke_index=request.get("i", request.get("index")),
+        return_index=completion.get("i", completion.get("index")),
+        invoke_time=request.get("t", request.get("time")),
+        return_time=completion.get("t", completion.get("time")),
+        node=completion.get("node", request.get("node")),
+        op=request.get("op"),
+        workload=str(request.get("workload") or ""),
+        line=invocation.line,
+        fields=extra_fields(request),
         result_fields=result_fields,
     )
 
 
-def _short(value: Any) -> str:
-    return "nothing" if value is None else short_repr(value)
+def _quote(value: Any) -> str:
+    if value is None:
+        return "nothing"
+    return short_repr(value)
 
 
-def _at(line: int | None) -> str:
-    return "" if line is None else f" (line {line})"
+def _line_suffix(line: int | None) -> str:
+    if line is None:
+        return ""
+    return f" (line {line})"

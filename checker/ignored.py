@@ -23,8 +23,8 @@ class IgnoredKind(enum.StrEnum):
 class Ignored(msgspec.Struct, frozen=True):
     """A part of the input that had no influence on the verdict.
 
-    `name` is the name of the field, function, sheet or file; for events and lines it says which ones are meant. `count`
-    is the number of operations, events, lines or files, and `line` is the line of the first one.
+    `name` is the name of the field, function, sheet or file; for events and lines it describes which ones are meant.
+    `count` is the number of operations, events, lines or files, and `line` is the line of the first one.
     """
 
     kind: IgnoredKind
@@ -38,10 +38,14 @@ class Ignored(msgspec.Struct, frozen=True):
         details = []
         if self.count > 1:
             details.append(f"{self.count:,} {unit}")
-        if self.line is not None:
-            details.append(f"first in line {self.line}" if details else f"line {self.line}")
+            if self.line is not None:
+                details.append(f"first in line {self.line}")
+        elif self.line is not None:
+            details.append(f"line {self.line}")
         phrase = subject.format(self.name)
-        return f"{phrase} ({', '.join(details)})" if details else phrase
+        if details:
+            phrase += f" ({', '.join(details)})"
+        return phrase
 
 
 _PHRASES = {
@@ -69,11 +73,11 @@ class IgnoredTally:
         self._records: dict[tuple[IgnoredKind, str], Ignored] = {}
 
     def add(self, kind: IgnoredKind, name: str, line: int | None, count: int = 1) -> None:
-        before = self._records.get((kind, name))
-        if before is not None:
-            count += before.count
-            if line is None or (before.line is not None and before.line < line):
-                line = before.line
+        previous = self._records.get((kind, name))
+        if previous is not None:
+            count += previous.count
+            if line is None or (previous.line is not None and previous.line < line):
+                line = previous.line
         self._records[kind, name] = Ignored(kind, name, count, line)
 
     def sorted_records(self) -> list[Ignored]:

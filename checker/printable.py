@@ -1,4 +1,7 @@
-"""Text as a terminal may get it: values, keys and names of files come from others, and must not move the cursor or hide words."""
+"""Escapes text before it is printed to a terminal.
+
+Values, keys and file names come from untrusted input, and must not be able to move the cursor or hide other output.
+"""
 
 from __future__ import annotations
 
@@ -7,43 +10,42 @@ import io
 import re
 import sys
 
-# Control characters but for the tab and the end of a line, marks that reverse the direction of text, other ends of lines, and
-# halves of surrogate pairs, by which Python stands for bytes that are no text.
+# Matches control characters other than tab and newline, bidirectional text marks, the Unicode line and paragraph
+# separators, and lone surrogates, which Python uses to represent undecodable bytes.
 CONTROLS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+
+_CODEC_ERROR_HANDLER = "splitbrain.codes"
 
 
 def escape_controls(text: str) -> str:
-    """The text with each such character written as its escape sequence."""
-    return CONTROLS.sub(lambda found: found[0].encode("unicode_escape").decode("ascii"), text)
+    """Replaces each control character with its Python escape sequence."""
+    return CONTROLS.sub(lambda match: match[0].encode("unicode_escape").decode("ascii"), text)
 
 
 def escape_json_controls(text: str) -> str:
-    """The same for JSON, which stays the same value."""
-    return CONTROLS.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+    """Replaces each control character in a JSON document with a JSON escape, which does not change the JSON value."""
+    return CONTROLS.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def escape_single_line(name: object) -> str:
-    """The name of a file, in one line."""
+    """Escapes newlines as well as control characters, so that a file name or similar text stays on one line."""
     return escape_controls(str(name)).replace("\n", "\\n")
 
 
-def print_to_stderr(sentence: str) -> None:
-    """Writes a sentence to standard error."""
-    sys.stderr.write(f"{escape_controls(sentence)}\n")
+def print_to_stderr(message: str) -> None:
+    """Writes a message to standard error, with control characters escaped."""
+    sys.stderr.write(f"{escape_controls(message)}\n")
 
 
 def escape_unencodable_output() -> None:
-    """From now on a letter that a terminal or a pipe can't take is written as its code in JSON, where Python would give up."""
-    codecs.register_error(_CODES, _replaced)
+    """Makes stdout and stderr write JSON escapes for characters that they cannot encode, instead of raising."""
+    codecs.register_error(_CODEC_ERROR_HANDLER, _replace_with_json_escapes)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(errors=_CODES)
+            stream.reconfigure(errors=_CODEC_ERROR_HANDLER)
 
 
-_CODES = "splitbrain.codes"
-
-
-def _replaced(error: UnicodeError) -> tuple[str, int]:
+def _replace_with_json_escapes(error: UnicodeError) -> tuple[str, int]:
     assert isinstance(error, UnicodeEncodeError)
-    data = error.object[error.start : error.end].encode("utf-16-be", "surrogatepass")
-    return "".join(f"\\u{data[place : place + 2].hex()}" for place in range(0, len(data), 2)), error.end
+    utf16 = error.object[error.start : error.end].encode("utf-16-be", "surrogatepass")
+    return "".join(f"\\u{utf16[offset : offset + 2].hex()}" for offset in range(0, len(utf16), 2)), error.end

@@ -1,7 +1,4 @@
-"""Records a history as it happens: JSON lines, each written and flushed before the next event.
-
-What a line must say is decided in `history.py`.
-"""
+"""Records a history as JSON lines while it happens. `history.py` defines what an event must contain."""
 
 from __future__ import annotations
 
@@ -15,26 +12,29 @@ from .history import EventPairer
 
 
 class HistoryWriter:
-    """Writes a history as JSON lines, each flushed as it happens, and refuses what would not be well formed.
+    """Appends events to a JSON lines file, and rejects any event that would make the history malformed.
 
-    Opened for appending in binary, one write a line: what was written survives a killed harness.
+    Each event is written and flushed in a single call, so the file remains usable if the process is killed.
     """
 
     def __init__(self, path: str | Path) -> None:
-        self._file: BinaryIO = open(path, "ab")  # noqa: SIM115 - closed by close(), it lives as long as the run
+        self._file: BinaryIO = open(path, "ab")  # noqa: SIM115 - stays open until close()
         self._encoder = msgspec.json.Encoder(enc_hook=str)
-        self._pairing = EventPairer()
-        self._next = 0
+        self._pairer = EventPairer()
+        self._next_index = 0
 
     def append(self, event: Mapping[str, Any]) -> dict[str, Any]:
-        """Writes one event, numbered (`i`) if it has no number, and returns it as written. Raises `HistoryError`."""
-        numbered = {"i": self._next, **event}
-        self._pairing.add_event(numbered, self._next + 1)
-        self._next = numbered["i"] + 1
-        self._file.write(self._encoder.encode(numbered) + b"\n")
+        """Writes one event and returns it as written, with an index `i` added if it had none.
+
+        Raises `HistoryError` if the event is malformed; nothing is written in that case.
+        """
+        indexed_event = {"i": self._next_index, **event}
+        self._pairer.add_event(indexed_event, self._next_index + 1)
+        self._next_index = indexed_event["i"] + 1
+        self._file.write(self._encoder.encode(indexed_event) + b"\n")
         self._file.flush()
-        return numbered
+        return indexed_event
 
     def close(self) -> None:
-        """Closes the file; operations that are still open stay so, which is what their readers must know."""
+        """Closes the file. Open operations get no completion, so readers treat their outcome as unknown."""
         self._file.close()

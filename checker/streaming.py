@@ -1,9 +1,14 @@
-"""Checks a history while it grows: `Checker` takes one event after the other and says "invalid" as soon as that is proved.
+"""Checks a history while it grows: `Checker` takes one event at a time and reports a violation as soon as it is proved.
 
-Lists are followed by the chain of their reads (`fast/growing.py`), everything else by a frontier sweep that
-lags behind by as long as operations are open (`search/online.py`). Both forget what is decided. What they cannot follow (a frontier
-beyond its limit, a model that judges whole histories) is checked as a whole from time to time, as long as its history may be kept.
-An invalid prefix stays invalid, so a run can be stopped by it; the verdict of the run is still that of the check of the whole history.
+Each object has an online algorithm. Lists are checked against the chain of their reads (`fast/append_only_online.py`).
+All other objects are checked by a frontier sweep that lags behind the open operations (`search/online.py`). Both forget
+what is already decided.
+
+Some objects cannot be checked online, for example because the frontier grows too large or the model needs the whole
+history. These are checked with `check` from time to time, as long as their operations fit into memory.
+
+An invalid prefix stays invalid, so a run can stop at the first violation. The final verdict of a run still comes from
+checking its whole history.
 """
 
 from __future__ import annotations
@@ -11,6 +16,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Hashable, Mapping, Sequence
 from copy import deepcopy
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -31,305 +37,357 @@ from .timestamp_order import TimestampMonitor
 from .unused_fields import count_unused_fields
 from .verdict import INVALID, UNKNOWN, VALID, Verdict, worst_verdict
 
-_WIDEST = 1 << 9
-"""How many configurations a frontier may have: beyond them each event would take seconds."""
+_MAX_FRONTIER_SIZE = 1 << 9
+"""The limit for the configurations in a frontier. With more of them, each event would take seconds."""
 _OPERATION_BYTES = 700
-"""What a kept operation costs beside its values, measured on CPython 3.11."""
-_AGAIN_STEPS = 1 << 18
-"""How long an object that can't be followed may be searched from time to time; the end has the whole budget."""
-_AGAIN_AFTER = 64
-"""An object that can't be followed is checked again when its history has grown by this and by a quarter."""
+"""The memory that a stored operation takes apart from its values, as measured on CPython 3.11."""
+_RECHECK_STEPS = 1 << 18
+"""The budget for each periodic check of an object that is not checked online. `finish` has the full budget."""
+_RECHECK_AFTER_OPS = 64
+"""An object that is not checked online is checked again when it has grown by a quarter plus this many operations."""
+_EVICTION_DIVISOR = 8
+"""When the stored operations exceed their memory limit, one eighth of that limit is freed."""
+_MAX_STATES_IN_MESSAGE = 3
 
-_SPARE = 8
-"""When the histories that are kept outgrow their part of the budget, one eighth of it is made free."""
 
-
-class _Followed:
-    """One object: who follows it, and its history as long as that may be kept (`kept` is None afterwards)."""
+class _StreamedObject:
+    """Checks the operations of one object as they arrive, and stores them for as long as memory allows."""
 
     def __init__(self, key: Hashable, model: Model, meter: BudgetMeter) -> None:
         self.key = key
-        self.operations = 0
-        self.unanswered = 0
-        self.kept: list[Op] | None = []
-        self.held = 0
-        self.why_not = ""  # why nobody follows it
-        self.impossible: Op | None = None
-        self.possible: list[str] = []
-        self.open: dict[int, Op] = {}
-        self._model, self._meter = model, meter
-        self._list = OnlineListChecker(model) if type(model) is AppendList else None
-        self._sweep = None if self._list is not None else OnlineSweep(model, meter, _WIDEST)
-        self._check_at = 0
-        self._waits = model.waits  # A prefix that looks invalid proves nothing.
+        self.op_count = 0
+        self.info_count = 0
+        self.open_ops: dict[int, Op] = {}  # by the position of the invocation
+        self.stored_ops: list[Op] | None = []  # the completed operations, or None once they have been evicted
+        self.stored_bytes = 0
+        self.offline_reason: str | None = None  # set once the object is no longer checked online
+        self.impossible_op: Op | None = None
+        self.possible_states: list[str] = []  # the states that `impossible_op` could have observed
+        self._model = model
+        self._meter = meter
+        self._list_checker: OnlineListChecker | None = None
+        self._sweep: OnlineSweep | None = None
+        if type(model) is AppendList:
+            self._list_checker = OnlineListChecker(model)
+        else:
+            self._sweep = OnlineSweep(model, meter, _MAX_FRONTIER_SIZE)
+        self._next_recheck_at = 0
+        self._must_wait_for_end = model.waits  # If true, a prefix that looks invalid proves nothing.
 
     @property
-    def way(self) -> str:
-        """The name of the way that follows it."""
-        return "" if self.why_not else "growing prefixes" if self._list is not None else "online sweep"
+    def algorithm(self) -> str:
+        """The name of the online algorithm that checks this object, or "" if there is none."""
+        if self.offline_reason:
+            return ""
+        if self._list_checker is not None:
+            return "growing prefixes"
+        return "online sweep"
 
-    def reached(self, now: int) -> int:
-        """The event up to which all is judged."""
-        return min(now, self._sweep.processed_until) if self._sweep is not None and not self.why_not else now
+    def checked_until(self, current_position: int) -> int:
+        """Returns the position up to which all events of this object have been checked."""
+        if self._sweep is None:
+            return current_position
+        return min(current_position, self._sweep.processed_until)
 
-    def invoke(self, op: Op) -> None:
-        """An operation was invoked."""
-        self.operations += 1
-        self.open[op.invoked] = op
-        if self.why_not:
-            return
+    def add_invocation(self, op: Op) -> None:
+        self.op_count += 1
+        self.open_ops[op.invoked] = op
         try:
-            if self._list is not None:
-                self._list.invoke(op.invoked, op.f, op.value)
+            if self._list_checker is not None:
+                self._list_checker.invoke(op.invoked, op.f, op.value)
             elif self._sweep is not None:
                 self._sweep.invoke(op)
         except DuplicateAppendError as error:
-            self.leave(str(error))
+            self.stop_online_check(str(error))
 
-    def complete(self, op: Op) -> None:
-        """An operation is complete."""
-        del self.open[op.invoked]
-        self.unanswered += op.returned is None
-        if self.kept is not None:
-            self.kept.append(op)
-            self.held += _OPERATION_BYTES + sys.getsizeof(op.value) + sys.getsizeof(op.result)
-        if not self._waits and not op.workload and has_informative_result(self._model, op):
-            self._waits = True
-            self.leave(f"only the whole history shows what the results of {op.f} mean")
-        if not self.why_not:
-            self._follow(op)
-        elif self.kept is not None and len(self.kept) >= self._check_at and not self._waits:
-            self._check_again()
+    def add_completion(self, op: Op) -> None:
+        del self.open_ops[op.invoked]
+        if op.returned is None:
+            self.info_count += 1
+        if self.stored_ops is not None:
+            self.stored_ops.append(op)
+            self.stored_bytes += _OPERATION_BYTES + sys.getsizeof(op.value) + sys.getsizeof(op.result)
+        if not self._must_wait_for_end and not op.workload and has_informative_result(self._model, op):
+            self._must_wait_for_end = True
+            self.stop_online_check(f"only the whole history shows what the results of {op.f} mean")
+        if not self.offline_reason:
+            self._check_online(op)
+        elif not self._must_wait_for_end:
+            self._recheck_if_due()
 
-    def leave(self, why: str) -> None:
-        """From now on nobody follows it."""
-        self.why_not = why
-        self._list = self._sweep = None
+    def stop_online_check(self, reason: str) -> None:
+        self.offline_reason = reason
+        self._list_checker = self._sweep = None
 
-    def _follow(self, op: Op) -> None:
+    def _check_online(self, op: Op) -> None:
+        self.possible_states = []
         try:
-            if self._list is not None:
-                self.impossible = self._list.complete(op)
-                self.possible = [show(tuple(self._list.chain))] if self.impossible else []
+            if self._list_checker is not None:
+                self.impossible_op = self._list_checker.complete(op)
+                if self.impossible_op:
+                    self.possible_states = [show(tuple(self._list_checker.chain))]
             elif self._sweep is not None:
                 self._sweep.complete(op)
-                self.impossible = self._sweep.advance()
-                self.possible = (
-                    [self._model.describe(state) for state in self._sweep.possible_states] if self.impossible else []
-                )
+                self.impossible_op = self._sweep.advance()
+                if self.impossible_op:
+                    self.possible_states = [self._model.describe(state) for state in self._sweep.possible_states]
         except (CannotCheckOnlineError, OutOfBudgetError) as error:
-            self.leave(str(error))
+            self.stop_online_check(str(error))
         except (ModelError, MemoryError):
             raise
-        except Exception as error:  # noqa: BLE001 - of a user's model: the other objects are judged all the same
-            self.leave(describe_exception(error))
+        except Exception as error:  # noqa: BLE001 - a bug in a user-defined model must not affect the other objects
+            self.stop_online_check(describe_exception(error))
 
-    def sentence(self) -> str:
-        """What is impossible, in few words."""
-        op = self.impossible
+    def _recheck_if_due(self) -> None:
+        """Checks the stored operations on a small budget. Open operations may or may not have taken effect."""
+        if self.stored_ops is None or len(self.stored_ops) < self._next_recheck_at:
+            return
+        self._next_recheck_at = len(self.stored_ops) * 5 // 4 + _RECHECK_AFTER_OPS
+        history = History([*self.stored_ops, *self.open_ops.values()])
+        budget = Budget(steps=_RECHECK_STEPS, bytes=self._meter.budget.bytes)
+        if check(history, self._model, budget, workers=1).verdict == INVALID:
+            self.impossible_op = max(self.stored_ops, key=lambda op: op.returned or -1)
+
+    def describe_violation(self) -> str:
+        op = self.impossible_op
         assert op is not None
-        of_key = "" if self.key is None else f" of key {show(self.key)}"
-        met = f"; possible was {' or '.join(self.possible[:3])}" if self.possible else ""
-        return f"{op.f}{of_key} by process {op.process} fits no order of the operations before it{met}"
+        message = op.f
+        if self.key is not None:
+            message += f" of key {show(self.key)}"
+        message += f" by process {op.process} fits no order of the operations before it"
+        if self.possible_states:
+            message += f"; possible was {' or '.join(self.possible_states[:_MAX_STATES_IN_MESSAGE])}"
+        return message
 
-    def row(self, verdict: str, reason: str = "") -> dict[str, Any]:
-        """Its line in the statistics of a verdict."""
+    def summary_row(self, verdict: str, reason: str = "") -> dict[str, Any]:
+        """Returns this object's row for `Verdict.per_key`."""
+        if not reason and verdict == UNKNOWN:
+            reason = self.offline_reason or "not checked to its end"
         return {
             "key": self.key,
             "verdict": verdict,
-            "operations": self.operations,
-            "unanswered": self.unanswered,
-            "way": self.way,
+            "operations": self.op_count,
+            "unanswered": self.info_count,
+            "way": self.algorithm,
             "seconds": 0.0,
-            "reason": reason or (self.why_not or "not checked to its end" if verdict == UNKNOWN else ""),
+            "reason": reason,
         }
-
-    def _check_again(self) -> None:
-        """Checks what is known by now with little effort: operations that are open may happen, or may not."""
-        assert self.kept is not None
-        self._check_at = len(self.kept) * 5 // 4 + _AGAIN_AFTER
-        known = sorted([*self.kept, *self.open.values()], key=lambda op: op.invoked)
-        budget = Budget(steps=_AGAIN_STEPS, bytes=self._meter.budget.bytes)
-        if check(History(known), self._model, budget, workers=1).verdict == INVALID:
-            self.impossible = max(self.kept, key=lambda op: op.returned or -1)
 
 
 class Checker:
-    """Judges a history event by event: `feed` each one, then `finish`.
+    """Checks a history incrementally. Call `feed` with each event as it happens, and `finish` at the end.
 
-    `Checker(model, budget)`: the budget's bytes bound what is kept (half of them the histories of objects, which are dropped
-    when they outgrow it; then a violation is told in fewer words), its seconds and steps what `finish` may still search.
-    Operations that stand for several, such as drains of a queue, are refused: what they came to is known only afterwards.
+    The budget's `bytes` limit the memory of the checker. Half of them are for stored operations, which are evicted when
+    they no longer fit; a violation on such a key is then explained in less detail. The budget's `seconds` and `steps`
+    limit only the search that `finish` may still need.
+
+    Operations that stand for several operations, such as draining a queue, are rejected, because their parts are known
+    only once they have completed.
     """
 
     def __init__(self, model: Model, budget: Budget | None = None) -> None:
         require_model(model)
         require_budget(budget)
-        self.model, self.budget = model, budget or Budget()
+        self.model = model
+        self.budget = budget or Budget()
         self.verdict: Verdict | None = None
-        self._pairing = EventPairer()
-        self._keys: dict[int | str, Hashable] = {}
-        self._objects: dict[Hashable, _Followed] = {}
-        self._keeping: list[_Followed] = []
-        self._broken: _Followed | None = None
-        self._held = 0
+        """The invalid verdict once a violation has been proved, and None until then."""
         self.operations = 0
-        """How many operations were invoked so far."""
-        self._clock = TimestampMonitor()
+        """The number of operations that have been invoked so far."""
+        self._pairer = EventPairer()
+        self._open_keys: dict[int | str, Hashable] = {}  # the object of each process's open operation
+        self._objects: dict[Hashable, _StreamedObject] = {}
+        self._invalid_object: _StreamedObject | None = None
+        self._timestamps = TimestampMonitor()
         self._ignored = IgnoredTally()
-        limit = None if self.budget.bytes is None else self.budget.bytes // 2
-        self._may_hold = limit
-        self._meter = BudgetMeter(Budget(seconds=None, bytes=limit))
+        self._objects_with_stored_ops: list[_StreamedObject] = []
+        self._stored_bytes = 0
+        self._max_stored_bytes = None
+        if self.budget.bytes is not None:
+            self._max_stored_bytes = self.budget.bytes // 2
+        # The online algorithms get the other half of the memory.
+        self._meter = BudgetMeter(Budget(seconds=None, bytes=self._max_stored_bytes))
 
     @property
     def lag(self) -> int:
-        """How many events were fed that are not all judged yet, since an operation that was invoked before is open."""
-        now = self._pairing.position
-        # An object without an open operation is judged up to now, so that only as many are asked as there are clients.
-        return now - min((self._objects[key].reached(now) for key in self._keys.values()), default=now)
+        """The number of events that were fed but are not fully checked, because an earlier operation is still open."""
+        position = self._pairer.position
+        # Objects without an open operation are fully checked, so at most one object per client needs to be examined.
+        checked_until = (self._objects[key].checked_until(position) for key in self._open_keys.values())
+        return position - min(checked_until, default=position)
 
     def feed(self, event: Mapping[str, Any], line: int | None = None) -> Verdict | None:
-        """Takes the next event. The verdict as soon as it is decided: invalid, for good; None as long as it is not.
+        """Adds the next event. Returns an invalid verdict once a violation has been proved, and None until then.
 
-        Raises `HistoryError` on an event that is not well formed or that the model does not know.
+        A violation is final: later calls ignore their event and return the same verdict. `line` is used in error
+        messages. Raises `HistoryError` if the event is malformed or the model does not support it.
         """
         if self.verdict is not None:
             return self.verdict
-        place = self._pairing.position
-        done = self._pairing.add_event(event, line)
-        if self._pairing.position == place:
+        position = self._pairer.position
+        completed = self._pairer.add_event(event, line)
+        if self._pairer.position == position:  # The pairer skips only events of the nemesis.
             self._ignored.add(IgnoredKind.EVENT, NEMESIS_EVENTS, line)
             return None
-        self._clock.take(event.get("t", event.get("time")), line)
-        if done is not None:
-            count_unused_fields(self._ignored, done, self.model)
-            done = resolve_alias(done, self.model)
-            followed = self._objects[self._keys.pop(done.process)]
-            validate_operations([done], self.model)
-            held = followed.held
-            followed.complete(done)
-            self._held += followed.held - held
-            if followed.held and not held:
-                self._keeping.append(followed)
-            self._drop_histories()
-            if followed.impossible is not None:
-                self._broken = followed
-                self.verdict = self._short(followed)
-        else:
-            self._invoke(event_process(event), event, place, line)
+        self._timestamps.observe(event.get("t", event.get("time")), line)
+        if completed is None:
+            self._add_invocation(event_process(event), event, position, line)
+            return None
+
+        count_unused_fields(self._ignored, completed, self.model)
+        completed = resolve_alias(completed, self.model)
+        streamed = self._objects[self._open_keys.pop(completed.process)]
+        validate_operations([completed], self.model)
+        bytes_before = streamed.stored_bytes
+        streamed.add_completion(completed)
+        self._stored_bytes += streamed.stored_bytes - bytes_before
+        if streamed.stored_bytes and not bytes_before:
+            self._objects_with_stored_ops.append(streamed)
+        self._evict_stored_ops()
+        if streamed.impossible_op is not None:
+            self._record_violation(streamed)
         return self.verdict
 
     def finish(self) -> Verdict:
-        """The verdict on all that was fed, as `check` gives it on the whole; on a violation with its explanation."""
-        ignored = deepcopy(self._ignored)
-        for op in self._pairing.unfinished_operations():
-            count_unused_fields(ignored, op, self.model)
-            if self.verdict is None and op.process in self._keys:
-                followed = self._objects[self._keys.pop(op.process)]
-                followed.complete(resolve_alias(op, self.model))
-                if followed.impossible is not None:
-                    self._broken = followed
-                    self.verdict = self._short(followed)
-        if self._broken is not None:
-            told = self._explained(self._broken)
-        else:
-            told = _summed_up(self.model, self.budget, list(self._objects.values()))
-        told.warnings = [*self._clock.warnings, *(each for each in told.warnings if each not in self._clock.warnings)]
-        # `check` lists the unused fields too, but only those of the objects that it was given.
-        of_events = ignored.sorted_records()
-        listed = {(record.kind, record.name) for record in of_events}
-        others = [record for record in told.ignored if (record.kind, record.name) not in listed]
-        return msgspec.structs.replace(told, ignored=[*of_events, *others])
+        """Returns the verdict on all events that were fed, as `check` would. A violation comes with its explanation.
 
-    def _invoke(self, process: int | str, event: Mapping[str, Any], place: int, line: int | None) -> None:
+        Operations that are still open count as indeterminate ("info").
+        """
+        ignored = deepcopy(self._ignored)
+        for op in self._pairer.unfinished_operations():
+            count_unused_fields(ignored, op, self.model)
+            if self.verdict is None and op.process in self._open_keys:
+                streamed = self._objects[self._open_keys.pop(op.process)]
+                streamed.add_completion(resolve_alias(op, self.model))
+                if streamed.impossible_op is not None:
+                    self._record_violation(streamed)
+        if self._invalid_object is not None:
+            verdict = self._explain_violation(self._invalid_object)
+        else:
+            verdict = _check_remaining_objects(self.model, self.budget, list(self._objects.values()))
+        time_warnings = self._timestamps.warnings
+        verdict.warnings = [*time_warnings, *(warning for warning in verdict.warnings if warning not in time_warnings)]
+        # `check` lists the unused fields too, but only those of the objects that it was given.
+        from_events = ignored.sorted_records()
+        listed = {(record.kind, record.name) for record in from_events}
+        from_check = [record for record in verdict.ignored if (record.kind, record.name) not in listed]
+        return msgspec.structs.replace(verdict, ignored=[*from_events, *from_check])
+
+    def _add_invocation(self, process: int | str, event: Mapping[str, Any], position: int, line: int | None) -> None:
         op = Op(
             process=process,
             f=event["f"],
             key=freeze(event.get("key")),
             value=event.get("value"),
-            invoked=place,
+            invoked=position,
             line=line,
             fields=extra_fields(event),
         )
         op = resolve_alias(op, self.model)
         validate_operations([op], self.model)
-        whole = needs_whole_history(type(self.model))
-        key = self._keys[process] = None if whole else partition_key(self.model, op)
+        is_single_object = needs_whole_history(type(self.model))
+        key = None
+        if not is_single_object:
+            key = partition_key(self.model, op)
+        self._open_keys[process] = key
         if self._objects and has_unspecified_partition(self.model) and (key is None) != (None in self._objects):
             raise ModelError(
-                f"{op.f} of process {op.process} has {'no' if key is None else 'a'} key, unlike the operations before it: add "
-                f"partition(self, op) to model {self.model.name}, which returns op.key if step knows one key, None if it knows all"
+                f"{op.f} of process {op.process} has {'no' if key is None else 'a'} key, unlike the operations before "
+                f"it: add partition(self, op) to model {self.model.name}, which returns op.key if step knows one key, "
+                "None if it knows all"
             )
         if key not in self._objects:
-            self._objects[key] = _Followed(key, self.model, self._meter)
-            if whole:
-                self._objects[key].leave("the model looks at whole histories")
-        self._objects[key].invoke(op)
+            self._objects[key] = _StreamedObject(key, self.model, self._meter)
+            if is_single_object:
+                self._objects[key].stop_online_check("the model looks at whole histories")
+        self._objects[key].add_invocation(op)
         self.operations += 1
 
-    def _drop_histories(self) -> None:
-        """Keeps what is held within the budget: first go the largest of those that are followed without them.
+    def _evict_stored_ops(self) -> None:
+        """Keeps the stored operations within their memory limit.
 
-        A little more goes than has to, so that not each operation has to look for the largest.
+        Objects that are checked online are evicted first, since they need their operations only for an explanation.
+        Among these, the largest go first. More is freed than necessary, so that not every operation causes a sort.
         """
-        if self._may_hold is None or self._held <= self._may_hold:
+        if self._max_stored_bytes is None or self._stored_bytes <= self._max_stored_bytes:
             return
-        self._keeping.sort(key=lambda each: (not each.why_not, each.held))
-        while self._held > self._may_hold - self._may_hold // _SPARE:
-            largest = self._keeping.pop()
-            self._held -= largest.held
-            largest.kept, largest.held = None, 0
+        self._objects_with_stored_ops.sort(key=lambda streamed: (not streamed.offline_reason, streamed.stored_bytes))
+        target_bytes = self._max_stored_bytes - self._max_stored_bytes // _EVICTION_DIVISOR
+        while self._stored_bytes > target_bytes:
+            evicted = self._objects_with_stored_ops.pop()
+            self._stored_bytes -= evicted.stored_bytes
+            evicted.stored_ops = None
+            evicted.stored_bytes = 0
 
-    def _short(self, broken: _Followed) -> Verdict:
-        """What is proved at once: which operation is impossible, and what it could have met."""
-        assert broken.impossible is not None
-        sentence = broken.sentence()
-        return Verdict(
+    def _record_violation(self, invalid: _StreamedObject) -> None:
+        """Sets `verdict` to what is known at once: the impossible operation, and the states it could have observed."""
+        assert invalid.impossible_op is not None
+        self._invalid_object = invalid
+        message = invalid.describe_violation()
+        rows = []
+        for streamed in self._objects.values():
+            if streamed is invalid:
+                rows.append(streamed.summary_row(INVALID))
+            else:
+                rows.append(streamed.summary_row(UNKNOWN))
+        self.verdict = Verdict(
             verdict=INVALID,
-            reason=sentence,
+            reason=message,
             model=self.model.name,
-            way=broken.way or "quick ways",
+            way=invalid.algorithm or "quick ways",
             operations=self.operations,
-            key=broken.key,
-            first_impossible=broken.impossible.as_dict(),
-            possible_states=broken.possible,
-            explanation=sentence,
-            per_key=[each.row(INVALID if each is broken else UNKNOWN) for each in self._objects.values()],
+            key=invalid.key,
+            first_impossible=invalid.impossible_op.as_dict(),
+            possible_states=invalid.possible_states,
+            explanation=message,
+            per_key=rows,
         )
 
-    def _explained(self, broken: _Followed) -> Verdict:
-        """The violation as `check` explains it, where the history of its object was kept."""
+    def _explain_violation(self, invalid: _StreamedObject) -> Verdict:
+        """Returns the full explanation from `check` if the object's operations are still stored, else the short one."""
         assert self.verdict is not None
-        if broken.kept is None:
+        if invalid.stored_ops is None:
             return self.verdict
-        known = [*broken.kept, *broken.open.values()]
-        told = check(History(known), self.model, self.budget)
-        if told.verdict != INVALID:
+        explained = check(History([*invalid.stored_ops, *invalid.open_ops.values()]), self.model, self.budget)
+        if explained.verdict != INVALID:
             return self.verdict
-        told.operations, told.per_key = self.operations, self.verdict.per_key
-        return told
+        explained.operations = self.operations
+        explained.per_key = self.verdict.per_key
+        return explained
 
 
-def _summed_up(model: Model, budget: Budget, objects: Sequence[_Followed]) -> Verdict:
-    """The verdict where everything that is followed was found valid; the rest is checked now."""
-    left = [each for each in objects if each.why_not]
-    kept = [each for each in left if each.kept is not None]
-    rows = {each.key: each.row(VALID) for each in objects if not each.why_not}
-    for each in left:
-        rows[each.key] = each.row(UNKNOWN, f"{each.why_not}, and its history was not kept")
-    told = Verdict(verdict=VALID)
-    if kept:
-        told = check(History(op for each in kept for op in each.kept or ()), model, budget)
+def _check_remaining_objects(model: Model, budget: Budget, objects: Sequence[_StreamedObject]) -> Verdict:
+    """Checks the objects that were not checked online, and returns the overall verdict. All others must be valid."""
+    offline = [streamed for streamed in objects if streamed.offline_reason]
+    rows = {streamed.key: streamed.summary_row(VALID) for streamed in objects if not streamed.offline_reason}
+    for streamed in offline:
+        rows[streamed.key] = streamed.summary_row(UNKNOWN, f"{streamed.offline_reason}, and its history was not kept")
+    stored_histories = [streamed.stored_ops for streamed in offline if streamed.stored_ops is not None]
+    verdict = Verdict(verdict=VALID)
+    if stored_histories:
+        verdict = check(History(chain.from_iterable(stored_histories)), model, budget)
         if needs_whole_history(type(model)):
-            return told  # of all objects at once: its rows, if it has any, are the keys of a history and not what is followed
-        rows |= {row["key"]: row for row in told.per_key}
-    if told.verdict != INVALID:
-        word = worst_verdict(row["verdict"] for row in rows.values())
-        ways = {row["way"] for row in rows.values() if row["verdict"] == word} - {""}
-        reasons = [told.reason, *(row["reason"] for row in rows.values() if row["verdict"] == word)]
-        way = ", ".join(sorted(ways))
-        told = Verdict(verdict=word, model=model.name, way=way, warnings=told.warnings, ignored=told.ignored)
-        told.reason = next(filter(None, reasons), "") if word == UNKNOWN else ""
-    told.operations = sum(each.operations for each in objects)
-    told.per_key = list(rows.values())
-    return told
+            # The whole history was streamed as one object. The rows of this verdict, if any, describe the real keys.
+            return verdict
+        rows |= {row["key"]: row for row in verdict.per_key}
+    if verdict.verdict != INVALID:
+        verdict = _merge_rows(model, verdict, list(rows.values()))
+    verdict.operations = sum(streamed.op_count for streamed in objects)
+    verdict.per_key = list(rows.values())
+    return verdict
+
+
+def _merge_rows(model: Model, offline_verdict: Verdict, rows: Sequence[Mapping[str, Any]]) -> Verdict:
+    """Returns the worst verdict among the rows, with the warnings and ignored parts of `offline_verdict`."""
+    overall = worst_verdict(row["verdict"] for row in rows)
+    decisive = [row for row in rows if row["verdict"] == overall]
+    verdict = Verdict(
+        verdict=overall,
+        model=model.name,
+        way=", ".join(sorted({row["way"] for row in decisive} - {""})),
+        warnings=offline_verdict.warnings,
+        ignored=offline_verdict.ignored,
+    )
+    if overall == UNKNOWN:
+        verdict.reason = offline_verdict.reason or next((row["reason"] for row in decisive if row["reason"]), "")
+    return verdict

@@ -1,6 +1,7 @@
-"""Follows a history that is still being written (JSON lines): the verdict as soon as it is decided, or when the file ends.
+"""Checks a JSON lines history while it is still being written, in the manner of `tail -f`.
 
-A file ends when nothing was added for a while, on Ctrl-C, or when the process that started this one is gone.
+A violation is reported as soon as it is proved. Otherwise the check ends when the file has not grown for a while, on
+Ctrl-C, or when the parent process exits.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from .formats.fast_reader import has_key_value_pairs
 from .formats.files import split_key_from_value
 from .formats.jsonl import constant_to_edn
 from .formats.tabular.rows import ResultFields, rename_fields
-from .history import NEMESIS, History, HistoryError, event_process
+from .history import INVOKE, NEMESIS, OK, History, HistoryError, event_process
 from .ignored import NEMESIS_EVENTS, Ignored, IgnoredKind
 from .models.aliases import normalize_function_name
 from .models.base import Model, ModelError
@@ -33,28 +34,31 @@ from .values import TOO_DEEP, require_shallow
 from .verdict import INVALID, UNKNOWN, Verdict
 
 _POLL_SECONDS = 0.05
-_POLL_SECONDS_FOR_RUN = 0.25  # a run shares the machine with its nodes, and larger batches take less CPU time
-_BLOCK = 1 << 20
+_POLL_SECONDS_FOR_RUN = 0.25  # A run shares the machine with its nodes, and larger batches take less CPU time.
+_READ_BLOCK_BYTES = 1 << 20
 _WORKLOAD_FIELD = b'"workload":"'
-_ENOUGH = 1000
-"""So many events wait at most for an answer that shows which model they are of."""
-_READ_TO_THE_END = frozenset({"queue"})
-"""Models that the last operations may rule out: a final `drain` says that nobody promised an order."""
-_COMPARED = 64
-"""So many bytes before the place up to which a file was read are looked at again: they differ where it was written anew."""
+_MAX_SAMPLE_EVENTS = 1000
+"""The number of events that suffice to guess the model, or to find out whether values contain keys."""
+_MODELS_GUESSED_AT_END = frozenset({"queue"})
+"""The last operations can still rule these models out: a final `drain` shows that a queue is not meant to be FIFO."""
+_COMPARED_BYTES = 64
+"""This many of the most recently read bytes are read again on each poll. They differ if the file was rewritten."""
+_END_OF_BATCH = (0, b"")
+"""Yielded in place of a line after each batch of lines and each empty poll, so that progress can be reported."""
 
 
 class FollowProgress(NamedTuple):
-    """How far somebody who follows is: operations that were invoked, and events that wait for an older operation to end."""
+    """The number of operations invoked so far, and the number of events that wait for an older operation to end."""
 
     operations: int
     lag: int
 
 
 class FollowOptions(NamedTuple):
-    """What is followed, and how long nothing may be added to it before it is at its end; `model` None: found by functions.
+    """Specifies which file to follow, and when to stop.
 
-    `parent` is the process that asked: when it is gone, the file is at its end.
+    If `model` is None, it is guessed from the functions in the history. Following ends when the file has not grown for
+    `idle_seconds`, or when the process `parent_pid` has exited.
     """
 
     path: Path
@@ -63,151 +67,184 @@ class FollowOptions(NamedTuple):
     idle_seconds: float = 5.0
     parent_pid: int | None = None
     allow_torn_tail: bool = False
-    keyed: bool = False  # its values are [key, value]: found out where they seem to break a promise
+    # Values are [key, value] pairs. This is detected only after an apparent violation, and the check then restarts.
+    keyed: bool = False
 
 
 def follow_file(
-    following: FollowOptions, budget: Budget | None = None, watch: Callable[[FollowProgress], None] | None = None
+    options: FollowOptions, budget: Budget | None = None, watch: Callable[[FollowProgress], None] | None = None
 ) -> Verdict:
-    """The verdict on a growing file: invalid as soon as that is proved, else what `check` says of all that was written.
+    """Follows a growing file. Returns as soon as a violation is proved, or else returns the verdict on the whole file.
 
-    When the file ends, a last line that lacks its end counts if it is a whole event. A torn one is refused as `check_file`
-    refuses it, but where somebody stopped waiting (Ctrl-C, the parent's end) it is still being written: a warning.
+    `watch` is called periodically with the progress. A last line without a newline counts if it is a complete event. An
+    incomplete one is an error, as in `check_file`. But after Ctrl-C or the parent's exit that line may still be being
+    written, so it causes only a warning.
 
-    Raises `HistoryError` as `check_file` does, and for a file that was truncated or replaced before it proved a violation;
-    `OSError` where there is no such file; and `Interrupted` on Ctrl-C, with the verdict on what was written by then.
+    Raises:
+        HistoryError: The history is malformed, or the file was truncated or replaced before it proved a violation.
+        OSError: The file cannot be opened.
+        Interrupted: The user pressed Ctrl-C. The exception holds the verdict on what was written until then.
     """
-    reader = _Reader(following, budget)
-    with following.path.open("rb") as file:
-        growing = _Growing(following, file)
+    feeder = _LineFeeder(options, budget)
+    with options.path.open("rb") as file:
+        growing_file = _GrowingFile(options, file)
         try:
-            for line, text in growing.lines():
-                if line == 0:
-                    if watch is not None and reader.checker is not None:
-                        watch(FollowProgress(reader.checker.operations, reader.checker.lag))
-                elif reader.take(line, text) is not None:
-                    if not following.keyed and _has_keys(following, line):
-                        return follow_file(following._replace(keyed=True), budget, watch)
-                    return reader.finish()
+            for line, text in growing_file.read_lines():
+                if not text:  # _END_OF_BATCH
+                    if watch is not None and feeder.checker is not None:
+                        watch(FollowProgress(feeder.checker.operations, feeder.checker.lag))
+                elif feeder.feed_line(line, text) is not None:
+                    if _should_restart_with_keys(options, line):
+                        return follow_file(options._replace(keyed=True), budget, watch)
+                    return feeder.finish()
         except KeyboardInterrupt:
-            reader.take_tail(growing, waited=False)
-            found = reader.so_far()
-            if found.verdict == INVALID and not following.keyed and _has_keys(following, growing.number):
-                found = follow_file(following._replace(keyed=True, idle_seconds=0.0), budget)
-            raise Interrupted(found) from None
-        if growing.replaced:
-            return _proved_before(reader, growing.number)
-        reader.take_tail(growing, waited=not growing.left)
-    verdict = reader.finish()
-    if verdict.verdict == INVALID and not following.keyed and _has_keys(following, growing.number):
-        return follow_file(following._replace(keyed=True), budget, watch)
+            feeder.feed_partial_line(growing_file, is_writer_done=False)
+            verdict = feeder.finish_after_interrupt()
+            if verdict.verdict == INVALID and _should_restart_with_keys(options, growing_file.line_count):
+                verdict = follow_file(options._replace(keyed=True, idle_seconds=0.0), budget)
+            raise Interrupted(verdict) from None
+        if growing_file.was_replaced:
+            return _finish_replaced_file(feeder, growing_file.line_count)
+        feeder.feed_partial_line(growing_file, is_writer_done=not growing_file.has_parent_exited)
+    verdict = feeder.finish()
+    if verdict.verdict == INVALID and _should_restart_with_keys(options, growing_file.line_count):
+        return follow_file(options._replace(keyed=True), budget, watch)
     return verdict
 
 
-def _has_keys(following: FollowOptions, lines: int) -> bool:
-    """Whether these lines of a file, or the first ones of many, hold values with their keys, as `check` finds it out."""
-    with following.path.open("rb") as file:
-        numbered = enumerate(islice(file, min(lines, _ENOUGH)), 1)
-        events = [_event(number, text, following.model) for number, text in numbered if text.strip()]
+def _should_restart_with_keys(options: FollowOptions, line_count: int) -> bool:
+    """Checks whether the first lines of the file have [key, value] pairs that were mistaken for plain values."""
+    if options.keyed:
+        return False
+    with options.path.open("rb") as file:
+        numbered_lines = enumerate(islice(file, min(line_count, _MAX_SAMPLE_EVENTS)), 1)
+        events = [_parse_event(line, text, options.model) for line, text in numbered_lines if text.strip()]
     return has_key_value_pairs(History.from_events(events).columns)
 
 
-def _proved_before(reader: _Reader, lines: int) -> Verdict:
-    """The violation that the lines of a file prove that was then truncated or replaced; nothing else is known of it."""
-    sentence = f"the file was truncated or replaced after {lines} lines: --follow needs a file that only grows"
+def _finish_replaced_file(feeder: _LineFeeder, line_count: int) -> Verdict:
+    """Returns the violation in the lines read before the file was truncated or replaced, or raises `HistoryError`."""
+    message = f"the file was truncated or replaced after {line_count} lines: --follow needs a file that only grows"
     with contextlib.suppress(HistoryError, ModelError):
-        verdict = reader.finish()
+        verdict = feeder.finish()
         if verdict.verdict == INVALID:
-            verdict.warnings = [*verdict.warnings, sentence]
+            verdict.warnings = [*verdict.warnings, message]
             return verdict
-    raise HistoryError(sentence)
+    raise HistoryError(message)
 
 
-class _Reader:
-    """Feeds lines to a checker; before its model is known they wait."""
+class _LineFeeder:
+    """Parses lines and feeds them to a `Checker`. If the model must be guessed, events are buffered until it is."""
 
-    def __init__(self, following: FollowOptions, budget: Budget | None) -> None:
-        self._following, self._budget = following, budget
-        self._waiting: list[tuple[int, dict[str, Any]]] = []
-        self._asked: dict[Any, Any] = {}
-        self._functions: set[str] = set()
-        self._fitting: list[str] = []  # the models that know all of these
+    def __init__(self, options: FollowOptions, budget: Budget | None) -> None:
+        self._options = options
+        self._budget = budget
         self._workloads: set[str] = set()
         self._warnings: list[str] = []
         self._result_fields = ResultFields()
-        # A run writes its history in one known way, so the lines of other workloads need not be parsed.
-        self._own_workload: bytes | None = None
-        if following.parent_pid is not None and following.workload is not None:
-            self._own_workload = json.dumps(following.workload, ensure_ascii=False).encode()
-        self.checker = None if following.model is None else Checker(following.model, budget)
+        # These four are used only until the model is known.
+        self._buffered_events: list[tuple[int, dict[str, Any]]] = []
+        self._open_arguments: dict[str, Any] = {}  # by process
+        self._functions: set[str] = set()
+        self._candidate_models: list[str] = []  # the models that have all of `_functions`
+        # A run writes its history in a known form, so the lines of other workloads can be skipped without parsing.
+        self._encoded_workload: bytes | None = None
+        if options.parent_pid is not None and options.workload is not None:
+            self._encoded_workload = json.dumps(options.workload, ensure_ascii=False).encode()
+        self.checker: Checker | None = None
+        if options.model is not None:
+            self.checker = Checker(options.model, budget)
 
-    def take(self, line: int, text: bytes) -> Verdict | None:
-        """Takes one line; the verdict if it is decided."""
-        if self._own_workload and _WORKLOAD_FIELD in text and self._own_workload not in text:
+    def feed_line(self, line: int, text: bytes) -> Verdict | None:
+        """Processes one line. Returns a verdict once a violation has been proved."""
+        if self._encoded_workload and _WORKLOAD_FIELD in text and self._encoded_workload not in text:
             return None
-        event = self._result_fields.apply(_event(line, text, self._following.model))
-        event = dict(split_key_from_value(event)) if self._following.keyed else event
+        event = self._result_fields.apply(_parse_event(line, text, self._options.model))
+        if self._options.keyed:
+            event = dict(split_key_from_value(event))
         workload = event.get("workload")
         if isinstance(workload, str) and workload:
             self._workloads.add(workload)
-        if self._following.workload is not None:
-            if workload != self._following.workload:
+        if self._options.workload is not None:
+            if workload != self._options.workload:
                 return None
         elif len(self._workloads) > 1:
-            several = ", ".join(sorted(self._workloads))
-            raise HistoryError(f"it has several workloads ({several}): choose one with --workload", line)
+            names = ", ".join(sorted(self._workloads))
+            raise HistoryError(f"it has several workloads ({names}): choose one with --workload", line)
         if self.checker is not None:
             return self.checker.feed(event, line)
-        self._waiting.append((line, event))
-        if event.get("type") == "invoke" and isinstance(event.get("f"), str) and event["f"] not in self._functions:
+        self._buffered_events.append((line, event))
+        model_name = self._guess_model(event)
+        if model_name is None:
+            return None
+        return self._start_checker(make_model(model_name))
+
+    def _guess_model(self, event: dict[str, Any]) -> str | None:
+        """Takes a newly buffered event into account. Returns the name of the model, or None if it is too early."""
+        if event.get("type") == INVOKE and isinstance(event.get("f"), str) and event["f"] not in self._functions:
             self._functions.add(event["f"])
-            before, self._fitting = self._fitting, models_for_functions(self._functions)
-            if len(before) == 1 and not self._fitting and not self._functions <= Versioned.functions:
-                return self._begin(make_model(before[0]))  # which says what it does not know
-        tells = self._tells(event) or len(self._waiting) == _ENOUGH
-        if tells and len(self._fitting) == 1 and self._fitting[0] not in _READ_TO_THE_END:
-            return self._begin(make_model(infer_model_name(self._history())))
+            previous_candidates = self._candidate_models
+            self._candidate_models = models_for_functions(self._functions)
+            fits_no_model = not self._candidate_models and not self._functions <= Versioned.functions
+            if len(previous_candidates) == 1 and fits_no_model:
+                return previous_candidates[0]  # This model will report the function that it does not have.
+        has_enough_events = self._track_result(event) or len(self._buffered_events) == _MAX_SAMPLE_EVENTS
+        candidates = self._candidate_models
+        if has_enough_events and len(candidates) == 1 and candidates[0] not in _MODELS_GUESSED_AT_END:
+            return infer_model_name(self._buffered_history())
         return None
 
-    def _tells(self, event: dict[str, Any]) -> bool:
-        """Whether an event has an answer, and not only what was asked once more: then its model can be chosen."""
-        process, value = str(event_process(event)), event.get("value")
-        if event.get("type") == "invoke":
-            self._asked[process] = value
+    def _track_result(self, event: dict[str, Any]) -> bool:
+        """Pairs an event with its invocation. Returns True if it has a real result, not just an echo of the argument.
+
+        Models that have the same functions can differ in their results, so guessing waits for the first real result.
+        """
+        process = str(event_process(event))
+        value = event.get("value")
+        if event.get("type") == INVOKE:
+            self._open_arguments[process] = value
             return False
-        asked = self._asked.pop(process, None)
-        return event.get("type") == "ok" and (asked is None or (value is not None and value != asked))
+        argument = self._open_arguments.pop(process, None)
+        return event.get("type") == OK and (argument is None or (value is not None and value != argument))
 
-    def _history(self) -> History:
-        """What was read so far, while it waits for its model."""
-        return History.from_events([event for _, event in self._waiting], [line for line, _ in self._waiting])
+    def _buffered_history(self) -> History:
+        return History.paired(self._buffered_events)
 
-    def take_tail(self, growing: _Growing, *, waited: bool) -> None:
-        """Takes what stands behind the last line's end; `waited`: long enough that nobody writes on."""
-        if not growing.torn.strip():
+    def _start_checker(self, model: Model) -> Verdict | None:
+        self.checker = Checker(model, self._budget)
+        verdict = None
+        for line, event in self._buffered_events:
+            verdict = self.checker.feed(event, line)
+        self._buffered_events.clear()
+        return verdict
+
+    def feed_partial_line(self, growing_file: _GrowingFile, *, is_writer_done: bool) -> None:
+        """Processes the text after the last newline. If `is_writer_done`, an incomplete event there is an error."""
+        text = growing_file.partial_line
+        if not text.strip():
             return
-        line = growing.number + 1
+        line = growing_file.line_count + 1
         try:
-            json.loads(growing.torn, parse_constant=constant_to_edn)
+            json.loads(text, parse_constant=constant_to_edn)
         except (ValueError, RecursionError) as error:
-            what = f"expected one JSON object per line, this is {growing.torn[:40]!r} ({error})"
-            if waited and not self._following.allow_torn_tail:
+            problem = f"expected one JSON object per line, this is {text[:40]!r} ({error})"
+            if is_writer_done and not self._options.allow_torn_tail:
                 raise HistoryError(
-                    f"the file is truncated: {what} (--allow-torn-tail ignores an incomplete end)", line
+                    f"the file is truncated: {problem} (--allow-torn-tail ignores an incomplete end)", line
                 ) from None
-            self._warnings.append(f"line {line}: the file is truncated, its last event is ignored: {what}")
+            self._warnings.append(f"line {line}: the file is truncated, its last event is ignored: {problem}")
         else:
-            self.take(line, growing.torn)
+            self.feed_line(line, text)
 
     def finish(self) -> Verdict:
-        """The verdict on all that was taken."""
+        """Returns the verdict on all lines that were fed."""
         if self.checker is None and self._functions:
-            history = self._history()
+            history = self._buffered_history()
             model = make_model(infer_model_name(history))
             verdict = check(history, model, self._budget)
-            nemesis = [line for line, event in self._waiting if event_process(event) == NEMESIS]
-            if nemesis:
-                verdict.ignored.append(Ignored(IgnoredKind.EVENT, NEMESIS_EVENTS, len(nemesis), nemesis[0]))
+            nemesis_lines = [line for line, event in self._buffered_events if event_process(event) == NEMESIS]
+            if nemesis_lines:
+                verdict.ignored.append(Ignored(IgnoredKind.EVENT, NEMESIS_EVENTS, len(nemesis_lines), nemesis_lines[0]))
         elif self.checker is None or not self.checker.operations:
             raise HistoryError("it has no operations: expected at least one invoke")
         else:
@@ -215,30 +252,24 @@ class _Reader:
         verdict.warnings = [*self._warnings, *verdict.warnings]
         return verdict
 
-    def so_far(self) -> Verdict:
-        """The same where somebody stopped waiting, maybe for the first operation."""
-        if self._waiting or (self.checker is not None and self.checker.operations):
+    def finish_after_interrupt(self) -> Verdict:
+        """Like `finish`, but returns an unknown verdict instead of raising if no operation has arrived yet."""
+        if self._buffered_events or (self.checker is not None and self.checker.operations):
             return self.finish()
         return Verdict(verdict=UNKNOWN, reason=INTERRUPTED_REASON, warnings=self._warnings)
 
-    def _begin(self, model: Model) -> Verdict | None:
-        self.checker = Checker(model, self._budget)
-        verdict = None
-        for line, event in self._waiting:
-            verdict = self.checker.feed(event, line)
-        self._waiting.clear()
-        return verdict
 
-
-def _event(line: int, text: bytes, model: Model | None) -> dict[str, Any]:
+def _parse_event(line: int, text: bytes, model: Model | None) -> dict[str, Any]:
     try:
         event = json.loads(text, parse_constant=constant_to_edn)
         require_shallow(event, depth=0)
     except RecursionError:
         raise HistoryError(TOO_DEEP, line) from None
     except ValueError as error:
-        only = "; --follow reads no other format" if line == 1 else ""
-        raise HistoryError(f"expected one JSON object per line, this is {text[:40]!r} ({error}){only}", line) from None
+        problem = f"expected one JSON object per line, this is {text[:40]!r} ({error})"
+        if line == 1:
+            problem += "; --follow reads no other format"
+        raise HistoryError(problem, line) from None
     if not isinstance(event, dict):
         raise HistoryError(f"expected one JSON object per line, this is {text[:40]!r}", line)
     rename_fields(event)
@@ -247,53 +278,64 @@ def _event(line: int, text: bytes, model: Model | None) -> dict[str, Any]:
     return event
 
 
-class _Growing:
-    """The lines of a file that is being written: how many there were (`number`), and what follows the last one's end (`torn`).
+class _GrowingFile:
+    """Reads the lines of a file while another process appends to it."""
 
-    `left`: whoever asked is gone. `replaced`: the file no longer begins with what was read, or its name leads to another one.
-    """
+    def __init__(self, options: FollowOptions, file: BinaryIO) -> None:
+        self.line_count = 0
+        self.partial_line = b""  # the text after the last newline
+        self.has_parent_exited = False
+        self.was_replaced = False
+        self._options = options
+        self._file = file
+        self._last_bytes_read = b""
 
-    def __init__(self, following: FollowOptions, file: BinaryIO) -> None:
-        self.number, self.torn = 0, b""
-        self.left = self.replaced = False
-        self._following, self._file = following, file
-        self._end = b""  # the last bytes that were read
+    def read_lines(self) -> Iterator[tuple[int, bytes]]:
+        """Yields (line number, text) for each complete line as it appears, with `_END_OF_BATCH` in between.
 
-    def lines(self) -> Iterator[tuple[int, bytes]]:
-        """The whole lines with their numbers, from 1, as they are written; number 0 now and then: nothing new."""
-        quiet_since = time.monotonic()
-        while not self._is_another():
-            block = self._file.read(_BLOCK)
+        Stops when the file has been idle for too long, when it is replaced, or when the parent process exits.
+        """
+        last_growth_time = time.monotonic()
+        while not self._detect_replacement():
+            block = self._file.read(_READ_BLOCK_BYTES)
             if block:
-                quiet_since = time.monotonic()
-                self._end = (self._end + block)[-_COMPARED:]
-                if len(self.torn) + len(block.partition(b"\n")[0]) > limits.MAX_LINE_BYTES:
-                    raise limits.long_line_error(self.number + 1)
-                if b"\n" not in block:
-                    self.torn += block
-                    continue
-                *whole, rest = (self.torn + block).split(b"\n")
-                self.torn = b""  # Ctrl-C among the lines before it: then it is not the next
-                for line in whole:
-                    self.number += 1
-                    if line.strip():
-                        yield self.number, line
-                self.torn = rest
-                yield 0, b""
+                last_growth_time = time.monotonic()
+                yield from self._split_block(block)
                 continue
-            yield 0, b""
-            parent = self._following.parent_pid
-            self.left = parent is not None and os.getppid() != parent
-            if self.left or time.monotonic() - quiet_since >= self._following.idle_seconds:
+            yield _END_OF_BATCH
+            parent_pid = self._options.parent_pid
+            self.has_parent_exited = parent_pid is not None and os.getppid() != parent_pid
+            if self.has_parent_exited or time.monotonic() - last_growth_time >= self._options.idle_seconds:
                 return
-            time.sleep(_POLL_SECONDS if parent is None else _POLL_SECONDS_FOR_RUN)
+            time.sleep(_POLL_SECONDS if parent_pid is None else _POLL_SECONDS_FOR_RUN)
 
-    def _is_another(self) -> bool:
-        """Whether the file was truncated, written anew, or replaced by another of its name; one that is removed stays."""
-        place = self._file.tell() - len(self._end)
-        if os.pread(self._file.fileno(), len(self._end), place) != self._end:
-            self.replaced = True
+    def _split_block(self, block: bytes) -> Iterator[tuple[int, bytes]]:
+        """Yields the non-blank lines that a block completes, and keeps the rest in `partial_line`."""
+        self._last_bytes_read = (self._last_bytes_read + block)[-_COMPARED_BYTES:]
+        if len(self.partial_line) + len(block.partition(b"\n")[0]) > limits.MAX_LINE_BYTES:
+            raise limits.long_line_error(self.line_count + 1)
+        if b"\n" not in block:
+            self.partial_line += block
+            return
+        *complete_lines, rest = (self.partial_line + block).split(b"\n")
+        # If Ctrl-C interrupts the loop, `rest` does not directly follow the lines yielded so far, and must not be used.
+        self.partial_line = b""
+        for text in complete_lines:
+            self.line_count += 1
+            if text.strip():
+                yield self.line_count, text
+        self.partial_line = rest
+        yield _END_OF_BATCH
+
+    def _detect_replacement(self) -> bool:
+        """Sets and returns `was_replaced`: the file was truncated or rewritten, or its path now names another file.
+
+        A file that was only deleted is still followed.
+        """
+        offset = self._file.tell() - len(self._last_bytes_read)
+        if os.pread(self._file.fileno(), len(self._last_bytes_read), offset) != self._last_bytes_read:
+            self.was_replaced = True
         with contextlib.suppress(FileNotFoundError):
-            named = self._following.path.stat()
-            self.replaced |= not os.path.samestat(named, os.fstat(self._file.fileno()))
-        return self.replaced
+            if not os.path.samestat(self._options.path.stat(), os.fstat(self._file.fileno())):
+                self.was_replaced = True
+        return self.was_replaced

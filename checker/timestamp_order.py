@@ -1,7 +1,8 @@
-"""Times that contradict the order of the events.
+"""Detects timestamps that contradict the order of the events, and reorders a history by its timestamps.
 
-Where a recorder numbered the events, their order counts and the user is warned: clocks differ from machine to machine. Without
-numbers the events may have been written down later, in pairs or client by client, and then only their times show what happened.
+If the recorder numbered the events, their order is trusted and the user gets a warning, because clocks differ between
+machines. Events without numbers may have been written down afterwards, in pairs or client by client. In that case only
+their timestamps show what happened.
 """
 
 from __future__ import annotations
@@ -13,63 +14,67 @@ from .history import History, HistoryError
 
 
 class TimestampMonitor:
-    """Takes the times of events in their order; `warnings` holds a sentence from the first one that goes back on.
+    """Watches the timestamps of a stream of events, and adds a message to `warnings` when one goes backwards.
 
-    One sentence is enough: clocks that differ from node to node, or a recorder that joined several files, go back often.
+    Only the first occurrence is reported. With skewed clocks, or in a concatenation of files, there would be very many.
     """
 
     def __init__(self) -> None:
         self.warnings: list[str] = []
-        self._latest: float | None = None
+        self._previous_time: float | None = None
 
-    def take(self, time: float | None, line: int | None) -> None:
-        """The time of the next event, in nanoseconds; None: it has none."""
+    def observe(self, time: float | None, line: int | None) -> None:
+        """Records the timestamp of the next event, in nanoseconds, or None if the event has none."""
         if time is None or time == UNKNOWN or self.warnings:
             return
-        if self._latest is not None and time < self._latest:
-            self.warnings.append(_sentence("" if line is None else f" at line {line}", time, self._latest))
-        self._latest = time
+        if self._previous_time is not None and time < self._previous_time:
+            location = ""
+            if line is not None:
+                location = f" at line {line}"
+            self.warnings.append(_format_warning(location, time, self._previous_time))
+        self._previous_time = time
 
 
 def timestamp_warnings(columns: Columns) -> list[str]:
-    """The same of a history as columns: at most one sentence.
+    """Returns a warning about the first timestamp that goes backwards, or an empty list if none does.
 
-    Completions that say "unknown" have no place in the order of the events, so their times are not looked at. The line of a
-    completion is not kept; its operation is named by the line of the invocation.
+    `info` completions have no position in the order of events, so their timestamps are ignored. The line of a
+    completion is not stored, so the warning refers to the line of its invocation.
     """
-    ended = np.flatnonzero(columns.returned < NEVER)
-    places = np.concatenate([columns.invoked, columns.returned[ended]])
-    times = np.concatenate([columns.invoke_time, columns.return_time[ended]])
-    rows = np.concatenate([np.arange(len(columns)), ended])
-    known = np.flatnonzero(times != UNKNOWN)
-    order = known[np.argsort(places[known], kind="stable")]
-    back = np.flatnonzero(times[order][1:] < times[order][:-1])
-    if not len(back):
+    # These arrays have one entry per event: first all invocations, then all completions.
+    completed_rows = np.flatnonzero(columns.returned < NEVER)
+    positions = np.concatenate([columns.invoked, columns.returned[completed_rows]])
+    times = np.concatenate([columns.invoke_time, columns.return_time[completed_rows]])
+    rows = np.concatenate([np.arange(len(columns)), completed_rows])
+
+    timed_events = np.flatnonzero(times != UNKNOWN)
+    order = timed_events[np.argsort(positions[timed_events], kind="stable")]
+    decreases = np.flatnonzero(times[order][1:] < times[order][:-1])
+    if not len(decreases):
         return []
-    before, at = order[back[0]], order[back[0] + 1]
-    line = int(columns.line[rows[at]])
-    where = (
-        ""
-        if line == UNKNOWN
-        else f" at line {line}"
-        if at < len(columns)
-        else f" at the end of line {line}'s operation"
-    )
-    return [_sentence(where, int(times[at]), int(times[before]))]
+    previous_event, event = order[decreases[0]], order[decreases[0] + 1]
+    line = int(columns.line[rows[event]])
+    if line == UNKNOWN:
+        location = ""
+    elif event < len(columns):
+        location = f" at line {line}"
+    else:
+        location = f" at the end of line {line}'s operation"
+    return [_format_warning(location, int(times[event]), int(times[previous_event]))]
 
 
 def can_order_by_time(columns: Columns) -> bool:
-    """Whether nobody numbered the events, and all have times."""
-    answered = columns.type != INFO_CODE
+    """Checks whether the events are unnumbered and all have timestamps, so that these may be the true order."""
+    is_completed = columns.type != INFO_CODE
     return bool(
         np.all(columns.invoke_index == UNKNOWN)
         and np.all(columns.invoke_time != UNKNOWN)
-        and np.all(columns.return_time[answered] != UNKNOWN)
+        and np.all(columns.return_time[is_completed] != UNKNOWN)
     )
 
 
 def reorder_by_time(history: History) -> History:
-    """The same operations in the order of their times. Raises `HistoryError` where an event has none."""
+    """Returns the history ordered by its timestamps. Raises `HistoryError` if an event has none."""
     operations = list(history)
     for op in operations:
         if op.invoke_time is None or (op.returned is not None and op.return_time is None):
@@ -77,5 +82,7 @@ def reorder_by_time(history: History) -> History:
     return History.from_intervals(operations).with_notes_of(history)
 
 
-def _sentence(where: str, time: float, latest: float) -> str:
-    return f"times go back{where} (t={time} after t={latest}): the order of the events counts, not their times"
+def _format_warning(location: str, time: float, previous_time: float) -> str:
+    return (
+        f"times go back{location} (t={time} after t={previous_time}): the order of the events counts, not their times"
+    )

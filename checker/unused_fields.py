@@ -17,7 +17,7 @@ def find_unused_fields(history: History, model: Model) -> list[Ignored]:
     """Lists the fields of the history that the model does not declare in `Model.fields`."""
     tally = IgnoredTally()
     if isinstance(history.operations, ColumnarOperations):
-        for row, count in _rows_by_field_names(history):
+        for row, count in _group_rows_by_fields(history):
             count_unused_fields(tally, history.operations[row], model, count)
     else:
         for op in history:
@@ -26,7 +26,7 @@ def find_unused_fields(history: History, model: Model) -> list[Ignored]:
 
 
 def count_unused_fields(tally: IgnoredTally, op: Op, model: Model, count: int = 1) -> None:
-    """Adds the unused fields of an operation that stands for `count` operations with the same fields."""
+    """Adds the unused fields of an operation to `tally`, on behalf of `count` operations with the same fields."""
     for name in set(_optional_fields(op)) - declared_fields(model):
         if name == "value":  # see `Op.result_fields`
             tally.add(IgnoredKind.RESULT, "failed or indeterminate operations", op.line, count)
@@ -47,7 +47,7 @@ def _optional_fields(op: Op) -> Iterator[str]:
         yield "op"
 
 
-def _rows_by_field_names(history: History) -> Iterator[tuple[int, int]]:
+def _group_rows_by_fields(history: History) -> Iterator[tuple[int, int]]:
     """Groups the rows by the optional fields that they have, and yields the first row and the size of each group."""
     columns = history.columns
     traits = [(columns.type == OK_CODE) & (columns.error != 0)]
@@ -58,11 +58,12 @@ def _rows_by_field_names(history: History) -> Iterator[tuple[int, int]]:
     for codes in (columns.fields, columns.result_fields):
         if codes is not None:
             distinct, inverse = np.unique(codes, return_inverse=True)
-            numbers: dict[tuple[str, ...], int] = {(): 0}
-            name_sets = [
-                numbers.setdefault(tuple(columns.values[code] or ()), len(numbers)) for code in distinct.tolist()
+            ids_by_names: dict[tuple[str, ...], int] = {(): 0}
+            name_set_ids = [
+                ids_by_names.setdefault(tuple(columns.values[code] or ()), len(ids_by_names))
+                for code in distinct.tolist()
             ]
-            groups = len(numbers) * groups + np.array(name_sets, dtype=np.int64)[inverse]
+            groups = len(ids_by_names) * groups + np.array(name_set_ids, dtype=np.int64)[inverse]
     rows = np.flatnonzero(groups)
     _, first, counts = np.unique(groups[rows], return_index=True, return_counts=True)
     return zip(rows[first].tolist(), counts.tolist(), strict=True)

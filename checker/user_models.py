@@ -1,4 +1,4 @@
-"""Models of a user's own, found by the file and the class that `--model FILE.py:Name` names."""
+"""Loads a user-defined model from the file and class that `--model FILE.py:Name` names."""
 
 from __future__ import annotations
 
@@ -12,39 +12,51 @@ from .models.base import Model, ModelError
 from .models.user_model_guard import describe_exception, require_model
 
 EXITED_WHILE_LOADING = "ended the program while it was loaded: put what it runs under if __name__ == '__main__'"
-_NAME = re.compile(r"(?P<file>.+\.py)(?::(?P<name>\w+))?")
+_FILE_REFERENCE = re.compile(r"(?P<file>.+\.py)(?::(?P<name>\w+))?")
 
 
 def is_file_reference(name: str) -> bool:
-    """Whether a name of a model is that of a file."""
-    return _NAME.fullmatch(name) is not None
+    """Checks whether a name has the form FILE.py or FILE.py:Name."""
+    return _FILE_REFERENCE.fullmatch(name) is not None
 
 
 def load_model(name: str) -> Model:
-    """The model that `FILE.py:Name` names, or the only one of FILE.py. Raises `ModelError`."""
-    match = _NAME.fullmatch(name)
+    """Returns the model that FILE.py:Name refers to, or the only model in FILE.py. Raises `ModelError`."""
+    match = _FILE_REFERENCE.fullmatch(name)
     assert match is not None
     file = match["file"]
-    module = _loaded(Path(file))
-    own = {
-        each.__name__: each
-        for each in vars(module).values()
-        if isinstance(each, type) and each.__module__ == module.__name__
+    module = _load_model_file(Path(file))
+    classes = {
+        member.__name__: member
+        for member in vars(module).values()
+        if isinstance(member, type) and member.__module__ == module.__name__
     }
-    models = [each for each, made in own.items() if issubclass(made, Model)]
-    wanted = match["name"] or (models[0] if len(models) == 1 else None)
-    if wanted is None or wanted not in own:
-        has = f"its models are {', '.join(models)}" if models else "it has no class that inherits from Model"
-        raise ModelError(f"{file}{f' has no class {wanted}' if wanted else ''}: {has}; expected --model {file}:Name")
-    made = own[wanted]
-    if not issubclass(made, Model):
+    model_names = [class_name for class_name, cls in classes.items() if issubclass(cls, Model)]
+    class_name = match["name"]
+    if not class_name and len(model_names) == 1:
+        class_name = model_names[0]
+    if class_name not in classes:
+        raise _missing_class_error(file, class_name, model_names)
+    if not issubclass(classes[class_name], Model):
         raise ModelError(
-            f"the class {wanted} of {file} does not inherit from the Model of this checker: expected from {__package__} import Model"
+            f"the class {class_name} of {file} does not inherit from the Model of this checker: "
+            f"expected from {__package__} import Model"
         )
-    return _made(made, file)
+    return _instantiate_model(classes[class_name], file)
 
 
-def _loaded(file: Path) -> ModuleType:
+def _missing_class_error(file: str, class_name: str | None, model_names: list[str]) -> ModelError:
+    problem = file
+    if class_name:
+        problem += f" has no class {class_name}"
+    available = "it has no class that inherits from Model"
+    if model_names:
+        available = f"its models are {', '.join(model_names)}"
+    return ModelError(f"{problem}: {available}; expected --model {file}:Name")
+
+
+def _load_model_file(file: Path) -> ModuleType:
+    """Like `load_user_module`, but turns every failure into a `ModelError`."""
     if not file.is_file():
         raise ModelError(f"there is no file {file}: expected --model FILE.py:Name with the file of your model")
     try:
@@ -58,24 +70,28 @@ def _loaded(file: Path) -> ModuleType:
 
 
 def load_user_module(file: Path) -> ModuleType:
-    """A user's file as a module; what stands beside it can be imported, as if it were started. Raises whatever it raises."""
+    """Executes a user's file and returns it as a module. Exceptions from the file propagate.
+
+    Like a script, the file can import the other files in its directory.
+    """
     file = file.resolve()
     module = ModuleType(f"own_{file.stem}")
     module.__file__ = str(file)
-    sys.modules[module.__name__] = module  # dataclasses look for it there
+    sys.modules[module.__name__] = module  # The dataclass decorator looks the module up there.
     if str(file.parent) not in sys.path:
         sys.path.append(str(file.parent))
-    exec(compile(file.read_bytes(), file, "exec", dont_inherit=True), vars(module))  # noqa: S102 - what the user asked for
+    code = compile(file.read_bytes(), file, "exec", dont_inherit=True)
+    exec(code, vars(module))  # noqa: S102 - the user asked to run this file
     return module
 
 
-def _made(made: Any, file: str) -> Model:
+def _instantiate_model(model_class: Any, file: str) -> Model:
     try:
-        model: Model = made()
+        model: Model = model_class()
     except Exception as error:
         raise ModelError(
-            f"{file}:{made.__name__} can't be made without arguments: {describe_exception(error)}"
+            f"{file}:{model_class.__name__} can't be made without arguments: {describe_exception(error)}"
         ) from error
-    model.name = model.name or made.__name__
+    model.name = model.name or model_class.__name__
     require_model(model)
     return model

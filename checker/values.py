@@ -1,4 +1,7 @@
-"""Values of histories as small numbers: equal ones share a code, and nothing is coerced on the way."""
+"""Makes the values of a history hashable, and interns them as small integer codes.
+
+Equal values share a code. Types are never coerced, so 1, "1" and true are three different values.
+"""
 
 from __future__ import annotations
 
@@ -12,34 +15,55 @@ import numpy.typing as npt
 
 Integers: TypeAlias = npt.NDArray[np.int64]
 Flags: TypeAlias = npt.NDArray[np.bool_]
+
 NONE_CODE = 0
-"""The code of None: nothing was given, or nothing was answered."""
+"""The code of None, which stands for a missing argument or result."""
 MAX_NESTING = 100
 """The limit for lists and maps within each other. It keeps all recursive code far from the interpreter's limit."""
 TOO_DEEP = f"a value that can't be read: lists in lists, too deep (the limit is {MAX_NESTING} levels)"
 
+_MAX_QUOTED_LENGTH = 60
+_ELLIPSIS = "..."
+
 
 class Truth(enum.Enum):
-    """Booleans as they appear in frozen values: in Python True equals 1, in a history it does not."""
+    """Replaces booleans in frozen values, because True equals 1 in Python but not in a history."""
 
     FALSE = "false"
     TRUE = "true"
 
 
 class Shape(enum.Enum):
-    """What marks a frozen map or set, so that no list in a history can equal it: ["set", [1]] is no set."""
+    """Tags a frozen map or set. A string would not do as the tag: the list ["set", [1]] must not equal a set."""
 
     MAP = "map"
     SET = "set"
 
 
-def freeze(value: Any) -> Hashable:
-    """A hashable twin of a JSON or EDN value, equal to another one if and only if the values are the same.
+_SCALAR_TYPES = frozenset({int, str, float, bool, type(None), Truth})
+_CONTAINER_TYPES = (list, tuple, Mapping, set, frozenset)
+# msgpack decodes values of these types, and lists of them, exactly as they were encoded.
+_PLAIN_TYPES = frozenset({int, str, bool, type(None)})
+_PLAIN_OR_LIST_TYPES = _PLAIN_TYPES | {list}
 
-    Nothing is coerced: 6 and "6" differ, and so do true and 1. Lists become tuples, maps sorted tuples of pairs.
+# The forms in which a `ValueTable` stores a value.
+_STORED_AS_OBJECT, _STORED_AS_PAIR, _STORED_AS_BYTES = range(3)
+# A pair is one integer, with the code of the first element in the high bits and that of the second in the low bits.
+_CODE_BITS = 32
+_CODE_MASK = (1 << _CODE_BITS) - 1
+
+_pack = msgspec.msgpack.Encoder().encode
+_unpack = msgspec.msgpack.Decoder().decode
+
+
+def freeze(value: Any) -> Hashable:
+    """Returns a hashable form of a JSON or EDN value. Two frozen values are equal if and only if the values are.
+
+    Nothing is coerced: 6 and "6" differ, and so do true and 1. Lists become tuples, and maps become sorted tuples of
+    pairs.
     """
     kind = type(value)
-    if kind is str or kind is int or value is None:  # as nearly always
+    if kind is str or kind is int or value is None:  # by far the most common case
         return value  # type: ignore[no-any-return]
     if value is True or value is False:
         return Truth.TRUE if value else Truth.FALSE
@@ -53,23 +77,31 @@ def freeze(value: Any) -> Hashable:
 
 
 def is_list(frozen: Hashable) -> TypeGuard[tuple[Hashable, ...]]:
-    """Whether a frozen value is a list: maps and sets are frozen to tuples as well, which begin with what they are."""
+    """Checks whether a frozen value is a list. Frozen maps and sets are tuples too, but start with a `Shape` tag."""
     return isinstance(frozen, tuple) and not (frozen and isinstance(frozen[0], Shape))
 
 
 def thaw(frozen: Hashable) -> Any:
-    """A value that `freeze` turns into this one; sets come back as frozen sets, keys of maps as they are."""
+    """Reverses `freeze`. The elements of sets and the compound keys of maps stay frozen, so they remain hashable."""
     if isinstance(frozen, Truth):
         return frozen is Truth.TRUE
     if not isinstance(frozen, tuple):
         return frozen
     if frozen and frozen[0] is Shape.MAP:
-        return {key if isinstance(key, tuple) else thaw(key): thaw(value) for key, value in frozen[1]}
-    return frozenset(frozen[1]) if frozen and frozen[0] is Shape.SET else [thaw(item) for item in frozen]
+        return {_thaw_map_key(key): thaw(value) for key, value in frozen[1]}
+    if frozen and frozen[0] is Shape.SET:
+        return frozenset(frozen[1])
+    return [thaw(item) for item in frozen]
+
+
+def _thaw_map_key(key: Hashable) -> Any:
+    if isinstance(key, tuple):
+        return key
+    return thaw(key)
 
 
 def untyped_text(frozen: Hashable) -> str:
-    """What a frozen value looks like, whatever its type: 1, 1.0 and "1" alike, and a keyword as its name."""
+    """Returns the text of a frozen value regardless of its type: 1, 1.0 and "1" all give "1", and :x gives "x"."""
     if isinstance(frozen, Truth):
         return frozen.value
     if isinstance(frozen, float) and frozen.is_integer():
@@ -78,185 +110,199 @@ def untyped_text(frozen: Hashable) -> str:
 
 
 def truncate_text(text: str) -> str:
-    """A text as it appears in an error: never longer than the error itself."""
-    return text if len(text) <= 60 else text[:57] + "..."
+    """Shortens a text so that it can be quoted in an error message."""
+    if len(text) <= _MAX_QUOTED_LENGTH:
+        return text
+    return text[: _MAX_QUOTED_LENGTH - len(_ELLIPSIS)] + _ELLIPSIS
 
 
 def short_repr(value: Any) -> str:
-    """The same of a value as Python writes it."""
+    """Returns the `repr` of a value, shortened so that it can be quoted in an error message."""
     return truncate_text(repr(value))
 
 
-def match_to_keys(given: Mapping[Any, Any], keys: Collection[Hashable]) -> dict[Any, Any]:
-    """Values by the keys of a history: a name that is no key of it means the one that looks like it, as JSON has only strings for names."""
-    alike: dict[str, list[Hashable]] = {}
+def match_to_keys(mapping: Mapping[Any, Any], keys: Collection[Hashable]) -> dict[Any, Any]:
+    """Returns a copy of `mapping` whose names are replaced by the keys of a history that they refer to.
+
+    The names in a JSON object are always strings, so `{"1": 5}` may refer to the key 1. A name that is not among `keys`
+    is replaced if exactly one key has the same `untyped_text`.
+    """
+    keys_by_text: dict[str, list[Hashable]] = {}
     for key in keys:
-        alike.setdefault(untyped_text(key), []).append(key)
-    found = {}
-    for name, value in given.items():
-        meant = alike.get(untyped_text(freeze(name)), [])
-        found[meant[0] if len(meant) == 1 and freeze(name) not in keys else name] = value
-    return found
-
-
-_SINGLE = frozenset({int, str, float, bool, type(None), Truth})
-_CONTAINERS = (list, tuple, Mapping, set, frozenset)
+        keys_by_text.setdefault(untyped_text(key), []).append(key)
+    matched = {}
+    for name, value in mapping.items():
+        candidates = keys_by_text.get(untyped_text(freeze(name)), [])
+        if len(candidates) == 1 and freeze(name) not in keys:
+            matched[candidates[0]] = value
+        else:
+            matched[name] = value
+    return matched
 
 
 class ValueTable:
-    """A table of values: `code` gives a value its number, `values[code]` gives the value back as it first came.
+    """Interns values: `intern` returns a value's code, and `table[code]` returns the value as it was first interned.
 
-    Two values have one code if and only if they are equal when frozen. Code 0 is None. Codes are given in the order in
-    which values come, so the same history has the same codes.
+    Two values have the same code if and only if they are equal when frozen. Code 0 is None. Codes are assigned in order
+    of first appearance, so the same history always gets the same codes.
     """
 
     def __init__(self) -> None:
         self._codes: dict[Hashable, int] = {None: NONE_CODE}
-        # Lists of two, such as those of cas, are kept as the codes of their elements in one number: a third of the memory.
+        # A list of two scalars, such as the argument of a cas, is stored as one integer that holds the codes of both
+        # elements. This takes a third of the memory.
         self._pair_codes: dict[int, int] = {}
-        self._objects: list[Any] = [None]
-        self._packed = bytearray(1)
-        # Longer lists, such as the steps of transactions, are kept as bytes, which take a quarter of the lists' memory.
+        # Other lists, such as the micro-operations of a transaction, are stored as msgpack, in a quarter of the memory.
         self._list_codes: dict[bytes, int] = {}
-        self._others: dict[int, tuple[int, int]] = {}
-        self._nested: list[int] = []
-        self._pairs: tuple[Integers, Integers] | None = None
+        # These two are indexed by code: the stored value, and the form in which it is stored.
+        self._stored: list[Any] = [None]
+        self._storage_forms = bytearray(1)
+        # Two-element lists that are not stored as pairs. Transactions contain very many of them, so their elements are
+        # interned only when `element_codes` is called; until then their codes wait in `_pending_nested`.
+        self._pending_nested: list[int] = []
+        self._nested_elements: dict[int, tuple[int, int]] = {}
+        self._cached_element_codes: tuple[Integers, Integers] | None = None
 
     def __len__(self) -> int:
-        return len(self._objects)
+        return len(self._stored)
 
     def __getitem__(self, code: int) -> Any:
-        value = self._objects[code]
-        packed = self._packed[code]
-        if packed == _AS_PAIR:
-            return [self._objects[value >> _HALF], self._objects[value & _LOW]]
-        return _unpack(value) if packed == _AS_BYTES else value
+        stored = self._stored[code]
+        form = self._storage_forms[code]
+        if form == _STORED_AS_PAIR:
+            return [self._stored[stored >> _CODE_BITS], self._stored[stored & _CODE_MASK]]
+        if form == _STORED_AS_BYTES:
+            return _unpack(stored)
+        return stored
 
     def intern(self, value: Any) -> int:
-        """The code of a value, a new one if it never came before. Raises `TypeError` for what can't be hashed."""
+        """Returns the code of a value, and assigns one if the value is new. Raises `TypeError` if it is unhashable."""
         kind = type(value)
         codes, key = self._codes, value
         if kind is not int and kind is not str:
-            codes, key = self._place(value, self.intern)
+            codes, key = self._locate(value, self.intern)
         code = codes.get(key)
         if code is None:
-            code = codes[key] = len(self._objects)
-            way = _AS_IT_IS
+            code = codes[key] = len(self._stored)
+            form = _STORED_AS_OBJECT
             if kind is list and codes is self._pair_codes:
-                way = _AS_IT_IS if type(value[0]) is Truth or type(value[1]) is Truth else _AS_PAIR
+                if type(value[0]) is not Truth and type(value[1]) is not Truth:
+                    form = _STORED_AS_PAIR
             elif kind is list and codes is self._list_codes and _is_plain(value):
-                way = _AS_BYTES
-            self._objects.append(value if way == _AS_IT_IS else key)
-            self._packed.append(way)
-            if way != _AS_PAIR and (kind is list or kind is tuple) and len(value) == 2:
-                self._nested.append(code)  # lists in lists wait until somebody asks: steps of transactions are many
+                form = _STORED_AS_BYTES
+            if form == _STORED_AS_OBJECT:
+                self._stored.append(value)
+            else:
+                self._stored.append(key)
+            self._storage_forms.append(form)
+            if form != _STORED_AS_PAIR and (kind is list or kind is tuple) and len(value) == 2:
+                self._pending_nested.append(code)
         return code
 
     def find_code(self, value: Any) -> int | None:
-        """The code of a value if it ever came."""
-        codes, key = self._place(value, self.find_code)
+        """Returns the code of a value, or None if the value was never interned."""
+        codes, key = self._locate(value, self.find_code)
         return codes.get(key)
 
-    def _place(self, value: Any, code: Callable[[Any], int | None]) -> tuple[dict[Any, int], Any]:
-        """Where the code of a value stands, and by which key; `code` gives those of its elements."""
+    def _locate(self, value: Any, element_code: Callable[[Any], int | None]) -> tuple[dict[Any, int], Any]:
+        """Returns the dictionary in which the code of a value belongs, and the value's key in that dictionary."""
         kind = type(value)
         if kind is list or kind is tuple:
-            if len(value) == 2 and _is_single(value[0]) and _is_single(value[1]):
-                first, second = code(value[0]), code(value[1])
-                return self._pair_codes, None if first is None or second is None else first << _HALF | second
-            key = _bytes_of(value)
+            if len(value) == 2 and _is_scalar(value[0]) and _is_scalar(value[1]):
+                first, second = element_code(value[0]), element_code(value[1])
+                if first is None or second is None:
+                    return self._pair_codes, None
+                return self._pair_codes, first << _CODE_BITS | second
+            key = _pack_list(value)
             if key is not None:
                 return self._list_codes, key
-        if kind not in _SINGLE:
+        if kind not in _SCALAR_TYPES:
             require_shallow(value)
         return self._codes, freeze(value)
 
     def may_contain(self, value: Any) -> bool:
-        """False only if the value never came, neither by itself nor within another one."""
+        """Returns False only if the value certainly does not occur in the table, not even inside another value."""
         return self.find_code(value) is not None or bool(self._list_codes) or tuple in set(map(type, self._codes))
 
     def frozen_value(self, code: int) -> Hashable:
-        """The frozen twin of the value of a code."""
         return freeze(self[code])
 
     def element_codes(self) -> tuple[Integers, Integers]:
-        """By code: the codes of the first and of the second element of a list of exactly two, -1 for all other values.
+        """Returns two arrays, indexed by code, with the codes of the first and second element of two-element lists.
 
-        Elements have codes of their own: for a cas [expected, new] these are the codes of the states.
+        Both arrays hold -1 for all other values. For the argument [expected, new] of a cas, the two codes are those of
+        the states before and after it.
         """
-        if self._pairs is not None and len(self._pairs[0]) == len(self):
-            return self._pairs
-        while self._nested:
-            nested, self._nested = self._nested, []
-            for code in nested:
-                one, other = self[code]
-                self._others[code] = self.intern(one), self.intern(other)
-        first = np.full(len(self), -1, dtype=np.int64)
-        second = first.copy()
-        codes = np.flatnonzero(np.frombuffer(self._packed, dtype=np.uint8) == _AS_PAIR)
-        numbers = np.fromiter((self._objects[code] for code in codes.tolist()), dtype=np.int64, count=len(codes))
-        first[codes] = numbers >> _HALF
-        second[codes] = numbers & _LOW
-        for code, (one, other) in self._others.items():
-            first[code], second[code] = one, other
-        self._pairs = first, second
-        return self._pairs
-
-
-_HALF = 32
-_LOW = (1 << _HALF) - 1
-_AS_IT_IS, _AS_PAIR, _AS_BYTES = range(3)
-_PLAIN = frozenset({int, str, bool, type(None)})
-_PLAIN_OR_LIST = _PLAIN | {list}
-_pack = msgspec.msgpack.Encoder().encode
-_unpack = msgspec.msgpack.Decoder().decode
+        if self._cached_element_codes is not None and len(self._cached_element_codes[0]) == len(self):
+            return self._cached_element_codes
+        while self._pending_nested:  # Interning an element can add further lists.
+            pending = self._pending_nested
+            self._pending_nested = []
+            for code in pending:
+                first, second = self[code]
+                self._nested_elements[code] = self.intern(first), self.intern(second)
+        first_codes = np.full(len(self), -1, dtype=np.int64)
+        second_codes = first_codes.copy()
+        codes = np.flatnonzero(np.frombuffer(self._storage_forms, dtype=np.uint8) == _STORED_AS_PAIR)
+        pairs = np.fromiter((self._stored[code] for code in codes.tolist()), dtype=np.int64, count=len(codes))
+        first_codes[codes] = pairs >> _CODE_BITS
+        second_codes[codes] = pairs & _CODE_MASK
+        for code, (first, second) in self._nested_elements.items():
+            first_codes[code], second_codes[code] = first, second
+        self._cached_element_codes = first_codes, second_codes
+        return self._cached_element_codes
 
 
 def require_shallow(value: Any, depth: int = 1) -> None:
     """Raises `RecursionError` if a value has more than `MAX_NESTING` levels."""
-    if _is_single(value):
+    if _is_scalar(value):
         return
     if depth > MAX_NESTING:
         raise RecursionError(TOO_DEEP)
-    items = value.values() if isinstance(value, Mapping) else value
-    if not _SINGLE.issuperset(map(type, items)):
+    items = value
+    if isinstance(value, Mapping):
+        items = value.values()
+    if not _SCALAR_TYPES.issuperset(map(type, items)):
         for item in items:
             require_shallow(item, depth + 1)
 
 
 def _is_plain(value: list[Any], depth: int = 1) -> bool:
-    """Whether a list holds numbers, strings, booleans, nothing, and lists of these: what bytes give back as it was."""
+    """Checks whether a list holds only what msgpack preserves: integers, strings, booleans, None and such lists."""
     kinds = set(map(type, value))
-    if kinds <= _PLAIN:
+    if kinds <= _PLAIN_TYPES:
         return True
     if depth == MAX_NESTING:
         return False
-    return kinds <= _PLAIN_OR_LIST and all(_is_plain(item, depth + 1) for item in value if type(item) is list)
+    return kinds <= _PLAIN_OR_LIST_TYPES and all(_is_plain(item, depth + 1) for item in value if type(item) is list)
 
 
-def _bytes_of(value: Sequence[Any]) -> bytes | None:
-    """The same bytes for two lists if and only if they are equal when frozen; None for what has no such bytes."""
+def _pack_list(value: Sequence[Any]) -> bytes | None:
+    """Encodes a list so that two lists get the same bytes if and only if they are equal when frozen.
+
+    Returns None if the list contains a map, a set, an integer beyond 64 bits or a lone surrogate.
+    """
     try:
         if type(value) is list and _is_plain(value):
             return _pack(value)
         require_shallow(value)
-        return _pack(_canonical(value))
+        return _pack(_canonicalize(value))
     except (TypeError, OverflowError, UnicodeEncodeError):
-        return None  # maps and sets, whole numbers beyond 64 bits, half a character
+        return None
 
 
-def _canonical(value: Any) -> Any:
-    """A value in the one form that all its equals have. Raises `TypeError` for maps, sets and what is nothing of JSON."""
+def _canonicalize(value: Any) -> Any:
+    """Returns the form that a value shares with all equal values. Raises `TypeError` for maps, sets and non-JSON."""
     if isinstance(value, Truth):
         return value is Truth.TRUE
     if isinstance(value, list | tuple):
-        return [_canonical(item) for item in value]
+        return [_canonicalize(item) for item in value]
     if isinstance(value, float) and value == value // 1:
         return int(value)  # 1.0 equals 1
-    if isinstance(value, bool | str | int | float | None) and value == value:  # noqa: PLR0124 - NaN has no equal
+    if isinstance(value, bool | str | int | float | None) and value == value:  # noqa: PLR0124 - excludes NaN
         return value
     raise TypeError
 
 
-def _is_single(value: Any) -> bool:
-    return type(value) in _SINGLE or not isinstance(value, _CONTAINERS)
+def _is_scalar(value: Any) -> bool:
+    return type(value) in _SCALAR_TYPES or not isinstance(value, _CONTAINER_TYPES)

@@ -1,7 +1,8 @@
-"""Verdicts: valid, invalid with its evidence, or unknown with its reason; and how several become one.
+"""Defines the verdict on a history, the outcomes of single algorithms, and how several verdicts combine into one.
 
-The three outcomes of an algorithm (`Valid`, `Invalid`, `GaveUp`) are types of their own, so that an approximation which can
-prove only one answer cannot return the other: a beam returns `Valid | GaveUp`, a relaxed search `Invalid | GaveUp`.
+The three outcomes (`Valid`, `Invalid`, `GaveUp`) are separate types, so that the type checker keeps an approximation
+from returning an answer that it cannot prove: a beam search returns `Valid | GaveUp`, and a relaxed search returns
+`Invalid | GaveUp`.
 """
 
 from __future__ import annotations
@@ -20,22 +21,22 @@ _WORST_FIRST = (INVALID, UNKNOWN, VALID)
 
 
 class Valid(msgspec.Struct, frozen=True):
-    """The operations fit together; `witness` is an order that shows it.
+    """The operations are linearizable, and `witness` is an order that proves it.
 
-    Operations that never returned and are not needed are left out of the witness.
+    The witness leaves out operations that never returned and are not needed.
     """
 
     witness: tuple[Op, ...]
 
 
 class Invalid(msgspec.Struct, frozen=True):
-    """No order exists; `evidence` are the operations that show it where the way knows (else empty)."""
+    """The operations are not linearizable. `evidence` holds operations that show this, if the algorithm found any."""
 
     evidence: tuple[Op, ...] = ()
 
 
 class GaveUp(msgspec.Struct, frozen=True):
-    """The way did not decide: it does not apply, or its limit was reached; `reason` says how far it got."""
+    """The algorithm does not apply, or reached a limit before it could decide. `reason` describes how far it got."""
 
     reason: str
 
@@ -44,16 +45,38 @@ Outcome = Valid | Invalid | GaveUp
 
 
 class Verdict(msgspec.Struct, kw_only=True):
-    """What is known about a history, JSON-able as it stands (`as_dict`).
+    """The result of a check. `as_dict` converts it to JSON values.
 
-    `verdict` is valid, invalid or unknown. On invalid: the `rule` that was broken, such as stale-read (`reasons/rules.py`), `key`, the `first_impossible` operation, the longest linearizable
-    `prefix` (its last operations, each with the state after it; all in all `prefix_length`), the `possible_states` that it
-    could have met (all of them if `possible_states_complete`), the `core` (a small set of operations that is impossible by
-    itself; `taken_as`: how much of what is known of each is needed, `core_from`: beginning in which state), an `explanation`
-    in plain English, and which weaker `promises` were kept all the same (`promises.judge`). On valid, if it was asked for:
-    the `witness`, for each key an order that shows it. `per_key` has one row a key; `warnings` tell what was done to the file.
-    `ignored` lists the parts of the input that the check did not use.
-    `seconds` is what the verdict took, `explanation_seconds` what it took to say why beside that (0 where both are one work).
+    Every verdict has:
+
+    - `verdict`: "valid", "invalid" or "unknown".
+    - `reason`: why the verdict is not "valid".
+    - `model`: the name of the model.
+    - `way`: the names of the algorithms that decided.
+    - `operations`: the number of operations in the history.
+    - `per_key`: one row of statistics for each key.
+    - `warnings`: assumptions that were made while reading and interpreting the history.
+    - `ignored`: the parts of the input that the check did not use.
+    - `seconds`: the time it took to reach the verdict.
+    - `explanation_seconds`: the additional time it took to explain it, or 0 if that was not a separate step.
+
+    An invalid verdict also has:
+
+    - `explanation`: the violation in plain English.
+    - `rule`: the rule that was broken, such as "stale-read" (see `explain/rules.py`).
+    - `key`: the key on which the violation happened.
+    - `first_impossible`: the first operation that no linearization can include.
+    - `prefix`: the last operations of the longest linearizable prefix, each with the state after it. `prefix_length` is
+      the length of the whole prefix.
+    - `possible_states`: states that the impossible operation could have observed. The list is exhaustive if
+      `possible_states_complete` is true.
+    - `core`: a small set of operations that is not linearizable by itself, starting from the state `core_from`. The
+      `taken_as` field of each operation says how much of the knowledge about that operation the proof needs.
+    - `promises`: the weaker guarantees that still held (see `sessions/guarantees.py`).
+
+    A valid verdict has a `witness` if one was requested: a linearization of each key. Models that check a history as a
+    whole list the `anomalies` that they found, and for transactions `consistency` compares these with the consistency
+    models.
     """
 
     verdict: str
@@ -82,24 +105,29 @@ class Verdict(msgspec.Struct, kw_only=True):
     ignored: list[Ignored] = []
 
     def as_dict(self) -> dict[str, Any]:
-        """The verdict as a map of JSON values."""
+        """Returns the verdict as a dictionary of JSON values."""
         result: dict[str, Any] = msgspec.to_builtins(self, enc_hook=str, str_keys=True)
         return result
 
     def took(self) -> str:
-        """How long it took, in words."""
-        explained = f", explained in {self.explanation_seconds:.3f} s" if self.explanation_seconds else ""
-        return f"{self.seconds:.3f} s{explained}"
+        """Describes how long the check took, for example "0.120 s, explained in 0.030 s"."""
+        text = f"{self.seconds:.3f} s"
+        if self.explanation_seconds:
+            text += f", explained in {self.explanation_seconds:.3f} s"
+        return text
 
     def ignored_lines(self) -> list[str]:
         """Describes the ignored parts of the input for a terminal."""
         return describe_ignored(self.ignored)
 
     def graph(self) -> Any:
-        """The core as a `networkx.MultiDiGraph`: see `reasons.graphs.graph`. Raises ImportError without networkx."""
+        """Returns the core as a `networkx.MultiDiGraph`; see `explain/graphs.py`.
+
+        Raises `ImportError` if networkx is not installed.
+        """
         return graphs.build_core_graph(self.core)
 
 
 def worst_verdict(verdicts: Iterable[str]) -> str:
-    """The verdict of a whole from those of its parts: invalid beats unknown beats valid; of no parts, valid."""
+    """Combines verdicts: invalid beats unknown, and unknown beats valid. An empty collection is valid."""
     return min(verdicts, key=_WORST_FIRST.index, default=VALID)

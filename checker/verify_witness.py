@@ -1,6 +1,6 @@
-"""Replays an order of operations against a model: whether it shows that a history is linearizable.
+"""Verifies that an order of operations is a linearization, by replaying it against a model.
 
-Straight from the definition (Herlihy & Wing 1990), and shares nothing with the searches that find orders.
+This follows the definition (Herlihy & Wing 1990) directly, and shares no code with the searches that find such orders.
 """
 
 from __future__ import annotations
@@ -13,25 +13,29 @@ from .models.user_model_guard import with_declared_fields
 
 
 def find_witness_error(model: Model, operations: Sequence[Op], order: Sequence[Op]) -> str:
-    """What is wrong with an order of some operations of one object; empty if nothing is.
+    """Returns the reason why `order` is not a linearization of one object's operations, or "" if it is one.
 
-    Every operation that was answered must stand in it once, failed ones must not (unless they observed something), each must
-    be legal in the state that it meets, and none may stand behind one that was invoked after its return.
+    Every completed operation must appear exactly once, except that failed operations must not appear unless they
+    observed the state. Each operation must be legal in the state that the previous ones leave, and must not come after
+    an operation that was invoked after it returned.
     """
-    places = {op.invoked for op in order}
-    if len(places) < len(order):
+    # Operations are identified by the positions of their invocations.
+    included = {op.invoked for op in order}
+    if len(included) < len(order):
         return "an operation stands in it twice"
-    relevant = {op.invoked for op in operations if op.type != FAIL or model.observes(op)}
-    answered = {op.invoked for op in operations if op.returned is not None} & relevant
-    if answered - places or places - relevant:
-        return "an answered operation is missing" if answered - places else "an operation is in it that did not happen"
+    allowed = {op.invoked for op in operations if op.type != FAIL or model.observes(op)}
+    required = {op.invoked for op in operations if op.returned is not None} & allowed
+    if required - included:
+        return "an answered operation is missing"
+    if included - allowed:
+        return "an operation is in it that did not happen"
     state: State | None = model.init
-    latest = -1
+    latest_invocation = -1
     for op in order:
         state = model.step(state, with_declared_fields(model, op))
         if state is None:
             return f"{op.f} of process {op.process} is illegal in its place"
-        if op.returned is not None and op.returned < latest:
+        if op.returned is not None and op.returned < latest_invocation:
             return f"{op.f} of process {op.process} returned before an earlier one was invoked"
-        latest = max(latest, op.invoked)
+        latest_invocation = max(latest_invocation, op.invoked)
     return ""

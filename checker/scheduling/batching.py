@@ -1,8 +1,10 @@
-"""Small objects of a large history, decided many at once where that is possible: one by one each of them costs far more than its search."""
+"""Checks many small objects of a large history in one compiled search.
+
+For a small object, setting up a search costs far more than running it, so batching saves most of the time.
+"""
 
 from __future__ import annotations
 
-import importlib
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
@@ -15,39 +17,51 @@ from ..verdict import Valid
 from .key_check import KeyCheck, KeyResult
 
 _MIN_TOTAL_OPS = 1 << 13
-"""So many operations take longer one object at a time than it takes to load the compiled search."""
-_LARGEST = 1 << 10
-"""An object of more operations is worth a search of its own."""
+"""With fewer operations in all, checking the objects one by one is faster than loading the compiled search."""
+_MAX_OPS_PER_OBJECT = 1 << 10
+"""A larger object gets a search of its own."""
 _OPS_PER_BATCH = 1 << 13
-"""How many operations are searched at once."""
 
 
-def check_in_batches(model: Model, todo: Sequence[KeyCheck], meter: BudgetMeter) -> Iterator[list[KeyCheck]]:
-    """The parts that were found valid, by and by; all others are left as they are."""
+def check_in_batches(model: Model, checks: Sequence[KeyCheck], meter: BudgetMeter) -> Iterator[list[KeyCheck]]:
+    """Marks the small objects that a batched search proves valid, and yields them batch by batch.
+
+    All other objects are left unchanged.
+    """
     if type(model).assignment is Model.assignment:
         return
-    small = [
-        part for part in todo if isinstance(part.operations, SelectedOperations) and len(part.operations) <= _LARGEST
-    ]
-    ends = np.cumsum([len(part.operations) for part in small])
-    if len(small) < 2 or ends[-1] < _MIN_TOTAL_OPS:
+    small_checks = []
+    small_objects = []
+    for check in checks:
+        if isinstance(check.operations, SelectedOperations) and len(check.operations) <= _MAX_OPS_PER_OBJECT:
+            small_checks.append(check)
+            small_objects.append(check.operations)
+    cumulative_ops = np.cumsum([len(operations) for operations in small_objects])
+    if len(small_checks) < 2 or cumulative_ops[-1] < _MIN_TOTAL_OPS:
         return
-    trains = importlib.import_module("..search.batch", __package__)  # by name and only now: numba takes a second
-    left = meter.steps_left()
-    bounds = np.unique(np.searchsorted(ends, np.arange(0, ends[-1] + _OPS_PER_BATCH, _OPS_PER_BATCH), "right"))
-    for begin, end in pairwise(bounds.tolist()):
-        train = small[begin:end]
-        began, steps = meter.elapsed_seconds(), meter.steps
-        own = meter.make_share(steps=None if left is None else left * len(train) // len(small))
+    from ..search.batch import find_valid_objects  # Imported late because importing numba takes a second.
+
+    steps_left = meter.steps_left()
+    op_boundaries = np.arange(0, cumulative_ops[-1] + _OPS_PER_BATCH, _OPS_PER_BATCH)
+    batch_boundaries = np.unique(np.searchsorted(cumulative_ops, op_boundaries, "right"))
+    for start, stop in pairwise(batch_boundaries.tolist()):
+        batch = small_checks[start:stop]
+        seconds_before = meter.elapsed_seconds()
+        steps_before = meter.steps
+        step_limit = None
+        if steps_left is not None:
+            step_limit = steps_left * len(batch) // len(small_checks)
+        share = meter.make_share(steps=step_limit)
         try:
-            ordered = trains.find_valid_objects(model, [part.operations for part in train], own)
+            validity = find_valid_objects(model, small_objects[start:stop], share)
         except OutOfBudgetError:
             return
-        if ordered is None:
+        if validity is None:
             return
-        seconds, steps = (meter.elapsed_seconds() - began) / len(train), (meter.steps - steps) // len(train)
-        valid = [part for part, is_ordered in zip(train, ordered, strict=True) if is_ordered]
-        finding = KeyResult(Valid(()), "depth first", seconds, steps)
-        for part in valid:
-            part.record_result(finding)
-        yield valid
+        seconds_per_object = (meter.elapsed_seconds() - seconds_before) / len(batch)
+        steps_per_object = (meter.steps - steps_before) // len(batch)
+        result = KeyResult(Valid(()), "depth first", seconds_per_object, steps_per_object)
+        valid_checks = [check for check, is_valid in zip(batch, validity, strict=True) if is_valid]
+        for check in valid_checks:
+            check.record_result(result)
+        yield valid_checks

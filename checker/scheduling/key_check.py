@@ -1,7 +1,7 @@
-"""One object of a history and what is known about it: tried by the algorithms, in this process or in another one.
+"""Checks one object of a history (usually one key), in this process or in a worker, and records the result.
 
-If anything goes wrong with one object (budget, memory, a mistake in its model), that object is unknown, with the reason, and the
-others are not affected: unknown never hides an invalid elsewhere.
+If the check runs out of budget or memory, or the model raises an exception, then only this object becomes unknown. The
+other objects are still checked, so an unknown object never hides a violation elsewhere.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import msgspec
 import numpy as np
 
 from .. import algorithms
+from ..algorithms import AlgorithmResult
 from ..budget import BudgetMeter, OutOfBudgetError
 from ..by_key import SelectedOperations
 from ..history import Op
@@ -23,69 +24,71 @@ from ..verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Outcome, Valid
 
 
 class KeyResult(msgspec.Struct):
-    """What a try came to: the outcome (of a valid one without its witness), its way, and what it cost.
-
-    `of_memory`: a way stopped for want of memory, so a try with more of it may decide. `reached`: the furthest event.
-    `mistaken`: a mistake in the model, or of ours. `refused`: why the model is none, which a worker can only tell.
-    """
+    """The outcome and the cost of one attempt to check an object. A `Valid` outcome has no witness here."""
 
     outcome: Outcome
     algorithm: str = ""
     seconds: float = 0.0
     steps: int = 0
-    of_memory: bool = False
+    out_of_memory: bool = False
+    """An algorithm ran out of memory, so another attempt with more memory may decide."""
     furthest_position: int = 0
+    """The position of the furthest event that any algorithm reached."""
     raised_exception: bool = False
-    model_error: str = ""
+    """The model or the checker raised an unexpected exception."""
+    model_error: str | None = None
+    """The message of a `ModelError`. A worker cannot raise it in its parent, so `record_result` does."""
 
 
 class KeyCheck(msgspec.Struct):
-    """One object of the history, and what is known about it so far; `window` is what resisted, once somebody asked."""
+    """One object of the history, with the result of the latest attempt to check it."""
 
     key: Hashable
     operations: Sequence[Op]
     result: KeyResult
     seconds: float = 0.0
-    window: str | None = None
+    """The total time of all attempts."""
+    hardest_window: str | None = None
+    """Caches the result of `describe_hardest_window`."""
 
     @property
     def verdict(self) -> str:
-        """The outcome as a word."""
         if isinstance(self.result.outcome, GaveUp):
             return UNKNOWN
-        return INVALID if isinstance(self.result.outcome, Invalid) else VALID
+        if isinstance(self.result.outcome, Invalid):
+            return INVALID
+        return VALID
 
     @property
     def reason(self) -> str:
-        """Why it is unknown, and what resisted; empty if it is not."""
-        if not isinstance(self.result.outcome, GaveUp):
+        """The reason why the object is undecided, with the part that was hardest; "" if the object is decided."""
+        outcome = self.result.outcome
+        if not isinstance(outcome, GaveUp):
             return ""
-        if self.result.raised_exception:
-            return self.result.outcome.reason
-        if self.window is None:
-            self.window = (
-                describe_hardest_window(self.operations, self.result.furthest_position)
-                if self.result.furthest_position
-                else ""
-            )
-        return f"{self.result.outcome.reason}; {self.window}" if self.window else self.result.outcome.reason
+        if self.result.raised_exception or not self.result.furthest_position:
+            return outcome.reason
+        if self.hardest_window is None:
+            self.hardest_window = describe_hardest_window(self.operations, self.result.furthest_position)
+        if not self.hardest_window:
+            return outcome.reason
+        return f"{outcome.reason}; {self.hardest_window}"
 
-    def record_result(self, finding: KeyResult) -> None:
-        """Notes what a further try came to. Raises `ModelError` where it came to a model that breaks its promises."""
-        if finding.model_error:
-            raise ModelError(finding.model_error)
-        finding.furthest_position = max(finding.furthest_position, self.result.furthest_position)
-        self.result = finding
-        self.window = None
-        self.seconds += finding.seconds
+    def record_result(self, result: KeyResult) -> None:
+        """Records the result of another attempt. Raises `ModelError` if the attempt found the model to be faulty."""
+        if result.model_error:
+            raise ModelError(result.model_error)
+        result.furthest_position = max(result.furthest_position, self.result.furthest_position)
+        self.result = result
+        self.hardest_window = None
+        self.seconds += result.seconds
 
     def summary_row(self) -> dict[str, object]:
-        """The line of this object in the verdict's statistics."""
+        """Returns this object's row for `Verdict.per_key`."""
         return {
             "key": self.key,
             "verdict": self.verdict,
             "operations": len(self.operations),
-            "unanswered": int(np.count_nonzero(_returned(self.operations) == NEVER)),
+            "unanswered": int(np.count_nonzero(_return_positions(self.operations) == NEVER)),
             "way": self.result.algorithm,
             "seconds": round(self.seconds, 6),
             "reason": self.reason,
@@ -93,66 +96,92 @@ class KeyCheck(msgspec.Struct):
 
 
 def check_key(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, hard: bool) -> KeyResult:
-    """Tries one object by the quick algorithms, or by the thorough ones."""
-    seconds, steps = meter.elapsed_seconds(), meter.steps
+    """Checks one object with the quick algorithms, or with the thorough ones if `hard` is true."""
+    seconds_before = meter.elapsed_seconds()
+    steps_before = meter.steps
     meter.furthest_progress = (0, 0)
-    mistaken = False
+    raised_exception = False
     try:
-        meter.check_deadline()  # of many objects the last ones may have nothing left
-        if not hard:
-            probe_model(model, operations, meter)
-        problem = algorithms.build_problem(model, operations, meter)
-        tried = (algorithms.thorough_algorithms if hard else algorithms.quick_algorithms)(problem, meter, witness=False)
-        answer = algorithms.run_algorithms(tried, meter)
+        result = _run_key_algorithms(model, operations, meter, hard=hard)
     except OutOfBudgetError as error:
-        answer = algorithms.AlgorithmResult(
-            GaveUp(f"{error} before any algorithm could start"), "", of_memory=error.of_memory
-        )
+        result = AlgorithmResult(GaveUp(f"{error} before any algorithm could start"), "", error.of_memory)
     except MemoryError:
-        answer = algorithms.AlgorithmResult(GaveUp("the machine has no more memory"), "", of_memory=True)
+        result = AlgorithmResult(GaveUp("the machine has no more memory"), "", out_of_memory=True)
     except ModelError as error:
         return KeyResult(GaveUp(str(error)), model_error=str(error))
-    except Exception as error:  # noqa: BLE001 - of a model, or of our own: the other objects are judged all the same
-        answer, mistaken = algorithms.AlgorithmResult(GaveUp(describe_exception(error)), ""), True
-    outcome = Valid(()) if isinstance(answer.outcome, Valid) else answer.outcome
-    spent = meter.elapsed_seconds() - seconds, meter.steps - steps
-    return KeyResult(outcome, answer.algorithm, *spent, answer.of_memory, meter.furthest_progress[0], mistaken)
+    except Exception as error:  # noqa: BLE001 - a bug in the model or the checker must not affect the other objects
+        result = AlgorithmResult(GaveUp(describe_exception(error)), "")
+        raised_exception = True
+    outcome = result.outcome
+    if isinstance(outcome, Valid):
+        outcome = Valid(())  # A witness would only take memory, and time to send from a worker.
+    return KeyResult(
+        outcome,
+        result.algorithm,
+        seconds=meter.elapsed_seconds() - seconds_before,
+        steps=meter.steps - steps_before,
+        out_of_memory=result.out_of_memory,
+        furthest_position=meter.furthest_progress[0],
+        raised_exception=raised_exception,
+    )
 
 
-def describe_hardest_window(operations: Sequence[Op], place: int) -> str:
-    """The window that held a search up, in words: of those up to the event at `place`, the one with most at once.
+def _run_key_algorithms(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, hard: bool) -> AlgorithmResult:
+    meter.check_deadline()  # The last of many objects may have no time left at all.
+    if hard:
+        list_algorithms = algorithms.thorough_algorithms
+    else:
+        probe_model(model, operations, meter)
+        list_algorithms = algorithms.quick_algorithms
+    problem = algorithms.build_problem(model, operations, meter)
+    return algorithms.run_algorithms(list_algorithms(problem, meter, witness=False), meter)
 
-    A window lasts from one moment without an open operation to the next: nothing but the states that are possible there
-    passes from one to another, so the work of a search is the sum of the work in each. `operations` stand in the order of
-    their invocations.
+
+def describe_hardest_window(operations: Sequence[Op], position: int) -> str:
+    """Describes the window with the highest concurrency among those that start no later than `position`.
+
+    A window lasts from one moment without any open operation to the next. Only the set of possible states carries over
+    from one window to the next, so the cost of a search is the sum of its costs in each window. `operations` must be in
+    invocation order. Returns "" if there is no such window.
     """
-    returned = _returned(operations)
+    returned = _return_positions(operations)
     if isinstance(operations, SelectedOperations):
         invoked = operations.columns.invoked
     else:
         invoked = np.array([op.invoked for op in operations], np.int64)
-    answered = returned != NEVER
-    begins, ends = invoked[answered], returned[answered]
-    before = np.concatenate([[-1], np.maximum.accumulate(ends)])[:-1]
-    starts = np.flatnonzero((begins > before) & (begins <= place))  # nothing is open there
-    if not len(starts):
+    # Windows consist of completed operations only, since an indeterminate operation stays open forever.
+    is_completed = returned != NEVER
+    starts, ends = invoked[is_completed], returned[is_completed]
+    latest_earlier_end = np.concatenate([[-1], np.maximum.accumulate(ends)])[:-1]
+    opens_window = starts > latest_earlier_end
+    window_starts = np.flatnonzero(opens_window & (starts <= position))
+    if not len(window_starts):
         return ""
-    after = starts[-1] + 1 + np.flatnonzero(begins[starts[-1] + 1 :] > before[starts[-1] + 1 :])[:1]
-    stop = int(after[0]) if len(after) else len(begins)
-    at_once = np.arange(1, stop + 1) - np.searchsorted(np.sort(ends), begins[:stop], side="right")
-    most_at_once = np.maximum.reduceat(at_once, starts)
-    sizes = np.diff(np.append(starts, stop))
-    last = np.maximum.reduceat(ends[:stop], starts)
-    chosen = int(np.lexsort((sizes, most_at_once))[-1])  # of equals the later one
-    most, inside = int(most_at_once[chosen]), int(sizes[chosen])
-    begin, end = int(begins[starts[chosen]]), int(last[chosen])
-    unanswered = int(np.count_nonzero(~answered & (invoked <= end)))
-    beside = f", and {unanswered:,} more that were never answered" if unanswered else ""
-    return f"the hardest part is the window of events {begin:,} to {end:,}: {inside:,} operations, up to {most:,} at once{beside}"
+
+    # `stop` is the index of the first operation after the last of these windows.
+    stop = len(starts)
+    later_window_starts = np.flatnonzero(opens_window & (starts > position))
+    if len(later_window_starts):
+        stop = int(later_window_starts[0])
+    concurrency = np.arange(1, stop + 1) - np.searchsorted(np.sort(ends), starts[:stop], side="right")
+    peak_concurrency = np.maximum.reduceat(concurrency, window_starts)
+    sizes = np.diff(np.append(window_starts, stop))
+    window_ends = np.maximum.reduceat(ends[:stop], window_starts)
+
+    hardest = int(np.lexsort((sizes, peak_concurrency))[-1])  # Ties go to the larger window, then to the later one.
+    first_event = int(starts[window_starts[hardest]])
+    last_event = int(window_ends[hardest])
+    description = (
+        f"the hardest part is the window of events {first_event:,} to {last_event:,}: "
+        f"{int(sizes[hardest]):,} operations, up to {int(peak_concurrency[hardest]):,} at once"
+    )
+    info_count = int(np.count_nonzero(~is_completed & (invoked <= last_event)))
+    if info_count:
+        description += f", and {info_count:,} more that were never answered"
+    return description
 
 
-def _returned(operations: Sequence[Op]) -> Integers:
-    """Where operations returned."""
+def _return_positions(operations: Sequence[Op]) -> Integers:
     if isinstance(operations, SelectedOperations):
         return operations.returned
     return np.array([NEVER if op.returned is None else op.returned for op in operations], np.int64)

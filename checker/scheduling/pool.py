@@ -1,10 +1,13 @@
-"""Worker processes that check the objects of a large history; one that dies or takes too long leaves its object unknown.
+"""Checks the objects of a large history in worker processes. A worker that dies or overruns leaves its object unknown.
 
-The system limits their memory, and they are ended at their deadline, since not every algorithm looks at a clock. They
-are forked where that is safe: on Linux, while this process has one thread (a lock that another thread holds would
-stay locked in the child for ever). A fork finds the history in its memory. Elsewhere workers are started anew, only on request, and are
-sent what they need. A worker ignores Ctrl-C, which its parent handles, and does not outlive its parent: Linux kills it
-(prctl), elsewhere it ends when its pipe does.
+Workers run under a memory limit, and are killed at their deadline because not every algorithm checks the clock.
+
+Workers are forked where that is safe, which is on Linux while this process has a single thread: a lock held by another
+thread would stay locked in the child forever. A forked worker inherits the history. Otherwise workers are spawned, but
+only on request, and their operations are sent to them.
+
+A worker ignores Ctrl-C, which its parent handles. It does not outlive its parent: on Linux the kernel kills it (see
+PR_SET_PDEATHSIG in prctl(2)), and elsewhere it exits when its pipe is closed.
 """
 
 from __future__ import annotations
@@ -32,207 +35,246 @@ from . import key_check
 from .key_check import KeyCheck, KeyResult
 
 IN_PROCESS_SECONDS = 0.1
-"""What is decided by then is decided without workers: to start them costs as much."""
-_DEATH_SIGNAL = 1  # PR_SET_PDEATHSIG
-_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
-_PATIENCE = 1.1
-"""A worker that takes longer than this times its seconds, and half a second more, is killed: some ways look at no clock."""
-_GRACE = 0.5
-_LOOK_SECONDS = 0.1
-_SPARE_BYTES = 192 << 20
-"""What a worker may take beside its budget before the system refuses: half of it goes to compiled code and the libraries that
-numba loads. One of them waits for ever if it is refused memory."""
+"""Objects are checked in this process for this long before workers are started, since starting them costs as much."""
+
+_PR_SET_PDEATHSIG = 1
+_STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
+# A worker is killed when it has run for its time budget multiplied by this factor, plus the grace period.
+_DEADLINE_FACTOR = 1.1
+_DEADLINE_GRACE_SECONDS = 0.5
+_POLL_SECONDS = 0.1
+_MEMORY_HEADROOM_BYTES = 192 << 20
+"""The memory that a worker may allocate beyond its budget. Half of it goes to compiled code and to the libraries that
+numba loads, one of which hangs forever if an allocation fails."""
 
 
-class _Order(NamedTuple):
-    """One object to try: its place among the parts, and what may be used; `operations` if the worker can't know them."""
+class _KeyTask(NamedTuple):
+    """Asks a worker to check the object at `check_index`. `operations` is None if the worker has inherited them."""
 
-    place: int
+    check_index: int
     budget: Budget
     operations: list[Op] | None
 
 
-class _Work(NamedTuple):
-    """What a worker knows from the start; `groups` are the operations of each part, where it was forked."""
+class _WorkerSetup(NamedTuple):
+    """The data that a worker gets when it starts. `inherited_operations` is empty unless the worker is forked."""
 
     model: Model
     hard: bool
-    bytes: int | None
-    parent: int
-    groups: list[Sequence[Op]]
+    memory_bytes: int | None
+    parent_pid: int
+    inherited_operations: list[Sequence[Op]]
+
+
+class _RunningTask(NamedTuple):
+    check_index: int
+    deadline_seconds: float | None  # on the scale of `BudgetMeter.elapsed_seconds`
 
 
 def count_available_cores() -> int:
-    """How many processors this process may use."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    """Returns the number of processors that this process may use."""
+    if hasattr(os, "sched_getaffinity"):
+        return len(os.sched_getaffinity(0))
+    return os.cpu_count() or 1
 
 
 def can_fork() -> bool:
-    """Whether a fork is safe here and now."""
+    """Checks whether it is safe to fork right now."""
     return sys.platform == "linux" and threading.active_count() == 1
 
 
-def can_use_workers(model: Model, *, asked: bool) -> bool:
-    """Whether there can be workers at all; without a fork only where somebody asked for them.
+def can_use_workers(model: Model, *, requested: bool) -> bool:
+    """Checks whether workers can be started. If they cannot be forked, the caller must have `requested` them.
 
-    A process that is started anew imports the main program again: one that is a script without `if __name__ == "__main__"`
-    would do all its work twice.
+    A spawned process imports the main module again, so a script without an `if __name__ == "__main__"` guard would do
+    all its work twice.
     """
     if multiprocessing.current_process().daemon:
-        return False  # it may have no children: this is a worker itself
+        return False  # This process is a worker itself, and daemonic processes may not have children.
     if can_fork():
         return True
     try:
         pickle.dumps(model)
     except (pickle.PicklingError, AttributeError, TypeError):
         return False
-    return asked
+    return requested
 
 
 class KeyWorkerPool:
-    """So many workers for some parts of a history; `run` returns when each part was tried."""
+    """Checks a list of objects in parallel, with at most `workers` processes that share the memory budget equally."""
 
-    def __init__(self, model: Model, todo: Sequence[KeyCheck], *, workers: int, hard: bool, meter: BudgetMeter) -> None:
-        self._todo, self._meter, self._size = todo, meter, min(workers, len(todo))
-        whole = meter.budget.bytes
-        self._bytes = None if whole is None else whole // self._size
-        self._forked = can_fork()
-        self._context: Any = multiprocessing.get_context("fork" if self._forked else "spawn")
-        groups = [part.operations for part in todo] if self._forked else []
-        self._work = _Work(model, hard, self._bytes, os.getpid(), groups)
+    def __init__(
+        self, model: Model, checks: Sequence[KeyCheck], *, workers: int, hard: bool, meter: BudgetMeter
+    ) -> None:
+        self._checks = checks
+        self._meter = meter
+        self._worker_count = min(workers, len(checks))
+        self._bytes_per_worker = None
+        if meter.budget.bytes is not None:
+            self._bytes_per_worker = meter.budget.bytes // self._worker_count
+        self._uses_fork = can_fork()
+        self._context: Any
+        if self._uses_fork:
+            self._context = multiprocessing.get_context("fork")
+            inherited_operations = [check.operations for check in checks]
+        else:
+            self._context = multiprocessing.get_context("spawn")
+            inherited_operations = []
+        self._setup = _WorkerSetup(model, hard, self._bytes_per_worker, os.getpid(), inherited_operations)
+        # Each worker is identified by the parent's end of its pipe.
         self._processes: dict[Connection, BaseProcess] = {}
-        self._busy: dict[Connection, tuple[int, float | None]] = {}
+        self._running: dict[Connection, _RunningTask] = {}
 
-    def run(self, share: Callable[[int], BudgetMeter], told: Callable[[KeyCheck], None]) -> None:
-        """Tries every part, and tells of each when it was tried. `share`: the meter of one, from how many are not decided yet."""
-        waiting = list(range(len(self._todo) - 1, -1, -1))
+    def run(self, make_share: Callable[[int], BudgetMeter], on_result: Callable[[KeyCheck], None]) -> None:
+        """Checks every object, and calls `on_result` for each as soon as it has a result.
+
+        `make_share` takes the number of unfinished objects, and returns the meter for the next one.
+        """
+        pending = list(reversed(range(len(self._checks))))
         try:
-            while waiting or self._busy:
-                while waiting and len(self._busy) < self._size:
-                    self._send(waiting.pop(), share(len(waiting) + len(self._busy) + 1), told)
-                for connection in wait(list(self._busy), _LOOK_SECONDS):
+            while pending or self._running:
+                while pending and len(self._running) < self._worker_count:
+                    share = make_share(len(pending) + len(self._running))
+                    self._submit(pending.pop(), share, on_result)
+                for connection in wait(list(self._running), _POLL_SECONDS):
                     assert isinstance(connection, Connection)
-                    self._take(connection, told)
-                self._end_overdue(told)
+                    self._receive_result(connection, on_result)
+                self._kill_overdue_workers(on_result)
                 if self._meter.on_progress is not None:
                     self._meter.on_progress()
         finally:
-            self._dismiss()
+            self._kill_all_workers()
 
-    def _send(self, place: int, meter: BudgetMeter, told: Callable[[KeyCheck], None]) -> None:
-        connection = next((each for each in self._processes if each not in self._busy), None) or self._hire()
+    def _submit(self, index: int, share: BudgetMeter, on_result: Callable[[KeyCheck], None]) -> None:
+        """Sends an object to an idle or new worker. If no worker can be started, checks the object in this process."""
+        check = self._checks[index]
+        idle_connections = (connection for connection in self._processes if connection not in self._running)
+        connection = next(idle_connections, None) or self._start_worker()
         if connection is None:
-            part = self._todo[place]
-            part.record_result(key_check.check_key(self._work.model, part.operations, meter, hard=self._work.hard))
-            told(part)
+            check.record_result(key_check.check_key(self._setup.model, check.operations, share, hard=self._setup.hard))
+            on_result(check)
             return
-        budget = Budget(steps=meter.budget.steps, seconds=meter.budget.seconds, bytes=self._bytes)
-        due = None if budget.seconds is None else self._meter.elapsed_seconds() + _PATIENCE * budget.seconds + _GRACE
-        self._busy[connection] = (place, due)
-        operations = None if self._forked else list(self._todo[place].operations)
-        with contextlib.suppress(OSError):  # it is dead: reading from it says so, too
-            connection.send(_Order(place, budget, operations))
+        budget = Budget(steps=share.budget.steps, seconds=share.budget.seconds, bytes=self._bytes_per_worker)
+        deadline = None
+        if budget.seconds is not None:
+            deadline = self._meter.elapsed_seconds() + _DEADLINE_FACTOR * budget.seconds + _DEADLINE_GRACE_SECONDS
+        self._running[connection] = _RunningTask(index, deadline)
+        operations = None
+        if not self._uses_fork:
+            operations = list(check.operations)
+        with contextlib.suppress(OSError):  # If the worker is dead, `_receive_result` will notice.
+            connection.send(_KeyTask(index, budget, operations))
 
-    def _hire(self) -> Connection | None:
-        """One more worker; None if the system gives no more processes."""
-        ours, theirs = self._context.Pipe()
-        inherited = [ours, *self._processes] if self._forked else []
-        process = self._context.Process(target=_serve, args=(theirs, inherited, self._work), daemon=True)
-        # Ctrl-C between the fork and the moment from which the worker ignores it would print a traceback there.
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+    def _start_worker(self) -> Connection | None:
+        """Starts a worker and returns the connection to it, or None if the system cannot create another process."""
+        parent_end, worker_end = self._context.Pipe()
+        inherited_connections = []
+        if self._uses_fork:
+            inherited_connections = [parent_end, *self._processes]
+        process = self._context.Process(
+            target=_run_worker, args=(worker_end, inherited_connections, self._setup), daemon=True
+        )
+        # A Ctrl-C that arrived after the fork, but before the worker ignores it, would print a traceback.
+        previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
         try:
             process.start()
-            self._processes[ours] = process
+            self._processes[parent_end] = process
         except OSError:
             return None
         finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, before)
-            theirs.close()
-        return ours  # type: ignore[no-any-return]
+            signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
+            worker_end.close()
+        return parent_end  # type: ignore[no-any-return]
 
-    def _take(self, connection: Connection, told: Callable[[KeyCheck], None]) -> None:
-        place, _ = self._busy.pop(connection)
+    def _receive_result(self, connection: Connection, on_result: Callable[[KeyCheck], None]) -> None:
+        check = self._checks[self._running.pop(connection).check_index]
         try:
-            finding: KeyResult = connection.recv()
+            result: KeyResult = connection.recv()
         except (EOFError, OSError):
-            finding = self._bury(connection)
-        self._meter.add_steps(finding.steps)
-        self._todo[place].record_result(finding)
-        told(self._todo[place])
+            result = _dead_worker_result(self._reap_worker(connection))
+        self._meter.add_steps(result.steps)
+        check.record_result(result)
+        on_result(check)
 
-    def _bury(self, connection: Connection) -> KeyResult:
-        """What is left of a worker that died: a reason."""
+    def _reap_worker(self, connection: Connection) -> int:
+        """Removes a dead worker from the pool and returns its exit code, which is -N if signal N killed it."""
         process = self._processes.pop(connection)
         connection.close()
         process.join()
-        code = process.exitcode or 0
-        how = f"by {signal.Signals(-code).name}" if code < 0 else f"with exit status {code}"
-        hint = ", as the system does when memory runs out" if code == -signal.SIGKILL else ""
-        return KeyResult(GaveUp(f"its worker process was ended {how}{hint}"), of_memory=bool(hint))
+        return process.exitcode or 0
 
-    def _end_overdue(self, told: Callable[[KeyCheck], None]) -> None:
-        """Kills workers that did not look at the clock for too long."""
+    def _kill_overdue_workers(self, on_result: Callable[[KeyCheck], None]) -> None:
+        """Kills the workers that have missed their deadline because they did not check the clock."""
         now = self._meter.elapsed_seconds()
-        for connection, (place, due) in list(self._busy.items()):
-            if due is None or now < due:
+        for connection, task in list(self._running.items()):
+            if task.deadline_seconds is None or now < task.deadline_seconds:
                 continue
-            self._busy.pop(connection)
+            self._running.pop(connection)
             self._processes[connection].kill()
-            self._bury(connection)
-            self._todo[place].record_result(
-                KeyResult(GaveUp("its share of the budget was used up in a single long step"))
-            )
-            told(self._todo[place])
+            self._reap_worker(connection)
+            check = self._checks[task.check_index]
+            check.record_result(KeyResult(GaveUp("its share of the budget was used up in a single long step")))
+            on_result(check)
 
-    def _dismiss(self) -> None:
-        """Nobody is left behind, busy or not."""
+    def _kill_all_workers(self) -> None:
         for connection, process in self._processes.items():
             process.kill()
             connection.close()
         for process in self._processes.values():
             process.join()
         self._processes.clear()
-        self._busy.clear()
+        self._running.clear()
 
 
-def _serve(connection: Connection, inherited: Sequence[Connection], work: _Work) -> None:
-    """The life of a worker."""
+def _dead_worker_result(exit_code: int) -> KeyResult:
+    if exit_code < 0:
+        reason = f"its worker process was ended by {signal.Signals(-exit_code).name}"
+    else:
+        reason = f"its worker process was ended with exit status {exit_code}"
+    out_of_memory = exit_code == -signal.SIGKILL  # the signal that the kernel's OOM killer sends
+    if out_of_memory:
+        reason += ", as the system does when memory runs out"
+    return KeyResult(GaveUp(reason), out_of_memory=out_of_memory)
+
+
+def _run_worker(connection: Connection, inherited_connections: Sequence[Connection], setup: _WorkerSetup) -> None:
+    """Runs in a worker process, and answers tasks until the connection is closed."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.SIG_DFL)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
-    _die_with(work.parent)
-    for each in inherited:
-        each.close()  # else a worker would hold the other end of its own pipe, and never see that its parent is gone
-    os.environ["OPENBLAS_NUM_THREADS"] = "1"  # which nobody needs here: 32 MB for each core
-    gc.freeze()  # collections would touch, and so copy, the pages of the whole history
-    _limit_memory(work.bytes)
+    for signal_number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(signal_number, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_SIGNALS)
+    _die_with_parent(setup.parent_pid)
+    # A worker that kept the parent's end of a pipe open would never see the end of file when the parent exits.
+    for inherited in inherited_connections:
+        inherited.close()
+    os.environ["OPENBLAS_NUM_THREADS"] = "1"  # These threads are not needed, and take 32 MB per core.
+    gc.freeze()  # A collection would touch, and so copy, every page of the inherited history.
+    _limit_memory(setup.memory_bytes)
     while True:
         try:
-            order: _Order = connection.recv()
+            task: _KeyTask = connection.recv()
         except EOFError:
             return
-        operations = work.groups[order.place] if order.operations is None else order.operations
-        connection.send(
-            key_check.check_key(
-                work.model, operations, BudgetMeter(order.budget, "its share of the budget"), hard=work.hard
-            )
-        )
+        operations: Sequence[Op] | None = task.operations
+        if operations is None:
+            operations = setup.inherited_operations[task.check_index]
+        meter = BudgetMeter(task.budget, "its share of the budget")
+        connection.send(key_check.check_key(setup.model, operations, meter, hard=setup.hard))
 
 
-def _die_with(parent: int) -> None:
-    """Asks Linux to kill this process when its parent ends, however that comes about."""
+def _die_with_parent(parent_pid: int) -> None:
+    """Asks Linux to kill this process when its parent exits for any reason."""
     if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(_DEATH_SIGNAL, signal.SIGKILL)
-        if os.getppid() != parent:
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        if os.getppid() != parent_pid:  # The parent exited before the call.
             os.kill(os.getpid(), signal.SIGKILL)
 
 
-def _limit_memory(budget: int | None) -> None:
-    """Lets the system refuse what goes far beyond the budget: a refusal is a `MemoryError`, no death of others."""
-    if budget is None or sys.platform != "linux":
+def _limit_memory(budget_bytes: int | None) -> None:
+    """Makes allocations far beyond the budget raise `MemoryError`, so that they cannot trigger the OOM killer."""
+    if budget_bytes is None or sys.platform != "linux":
         return
     with open("/proc/self/status", encoding="ascii") as status:
-        data = next(int(line.split()[1]) * 1024 for line in status if line.startswith("VmData"))
-    most = data + budget + budget // 4 + _SPARE_BYTES
-    resource.setrlimit(resource.RLIMIT_DATA, (most, resource.getrlimit(resource.RLIMIT_DATA)[1]))
+        data_bytes = next(int(line.split()[1]) * 1024 for line in status if line.startswith("VmData"))
+    limit_bytes = data_bytes + budget_bytes + budget_bytes // 4 + _MEMORY_HEADROOM_BYTES
+    resource.setrlimit(resource.RLIMIT_DATA, (limit_bytes, resource.getrlimit(resource.RLIMIT_DATA)[1]))

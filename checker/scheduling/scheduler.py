@@ -1,10 +1,11 @@
-"""Has the objects of a history tried, in turns: first all of them quickly, then the hard ones; and says how far that is.
+"""Decides in which order the objects of a history are checked, divides the budget among them, and reports progress.
 
-How the budget is shared out is decided here, for this process and for workers alike; how one object is decided is in `parts.py`.
+The budget is divided in the same way for this process and for workers. `key_check.py` checks a single object.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
@@ -15,11 +16,12 @@ from . import key_check, pool
 from .batching import check_in_batches
 from .key_check import KeyCheck
 
-_MOST = 1 << 62
-
 
 class Progress(NamedTuple):
-    """How far a check is: keys that are done with, of how many, and operations that were passed, of how many."""
+    """The progress of a check: `keys_done` of all `keys`, and `operations_done` of all `operations`.
+
+    `operations_done` includes an estimate for the key that is being searched, and never decreases.
+    """
 
     keys_done: int
     keys: int
@@ -28,110 +30,132 @@ class Progress(NamedTuple):
 
 
 class KeyScheduler:
-    """Has the objects of a history tried, in turns: first all of them quickly, then the hard ones."""
+    """Checks all keys in two passes: the fast algorithms first, then full search on those that are still undecided."""
 
     def __init__(
         self,
         model: Model,
-        todo: Sequence[KeyCheck],
+        checks: Sequence[KeyCheck],
         meter: BudgetMeter,
-        hands: int | None,
-        progress: Callable[[Progress], None] | None,
+        workers: int | None,
+        on_progress: Callable[[Progress], None] | None,
     ) -> None:
-        self._model, self._parts, self._meter, self._progress = model, todo, meter, progress
-        self._hands = pool.count_available_cores() if hands is None else hands
-        self._asked = hands is not None
-        self._finished: set[int] = set()
-        self._passed = 0  # the operations of these
-        self._told = Progress(0, len(todo), 0, sum(len(part.operations) for part in todo))
-        self._present: tuple[BudgetMeter, KeyCheck] | None = None
-        if progress is not None:
-            meter.on_progress = self._tell
+        self._model = model
+        self._checks = checks
+        self._meter = meter
+        self._on_progress = on_progress
+        self._were_workers_requested = workers is not None
+        if workers is None:
+            workers = pool.count_available_cores()
+        self._worker_count = workers
+        self._finished_ids: set[int] = set()  # the id() of each `KeyCheck` that needs no further attempt
+        self._finished_op_count = 0
+        self._last_progress = Progress(0, len(checks), 0, sum(len(check.operations) for check in checks))
+        self._current: tuple[BudgetMeter, KeyCheck] | None = None  # the check that is running in this process
+        if on_progress is not None:
+            meter.on_progress = self._report_progress
 
     def run(self) -> None:
-        for decided in check_in_batches(self._model, self._parts, self._meter):
-            self._count(decided)
-        left = [part for part in self._parts if part.verdict == UNKNOWN]
-        self._turn(sorted(left, key=lambda part: len(part.operations)), hard=False)
-        if not any(part.verdict == INVALID for part in self._parts):
-            self._work_hard()
-        self._count(self._parts)
+        """Checks the objects, and records the result of each in its `KeyCheck`."""
+        for valid_checks in check_in_batches(self._model, self._checks, self._meter):
+            self._mark_finished(valid_checks)
+        self._run_pass(sorted(self._undecided_checks(), key=lambda check: len(check.operations)), hard=False)
+        if not any(check.verdict == INVALID for check in self._checks):
+            self._run_hard_pass()
+        self._mark_finished(self._checks)
 
-    def _work_hard(self) -> None:
+    def _undecided_checks(self) -> list[KeyCheck]:
+        return [check for check in self._checks if check.verdict == UNKNOWN]
+
+    def _run_hard_pass(self) -> None:
         if self._meter.seconds_left() == 0:
-            return  # and what the first turn says of each object tells more
-        self._turn([part for part in self._parts if part.verdict == UNKNOWN], hard=True)
-        # What had too little memory beside others has all of it now, alone: more workers must not mean fewer verdicts.
-        short = [part for part in self._parts if part.result.of_memory and part.verdict == UNKNOWN]
-        if len(self._parts) > 1 and self._hands > 1:
-            self._alone(short, self._shares(len(short)), hard=True, until=_MOST)
+            return  # Another attempt would only replace the more informative reasons from the first pass.
+        self._run_pass(self._undecided_checks(), hard=True)
+        if len(self._checks) > 1 and self._worker_count > 1:
+            # Workers split the memory budget. An object that ran out of memory gets another attempt with all of it,
+            # because more workers must never mean fewer verdicts.
+            retries = [check for check in self._undecided_checks() if check.result.out_of_memory]
+            self._check_in_process(retries, self._divide_budget(len(retries)), hard=True, until_seconds=math.inf)
 
-    def _turn(self, todo: Sequence[KeyCheck], *, hard: bool) -> None:
-        share = self._shares(len(todo))
-        left = self._alone(
-            todo,
-            share,
-            hard=hard,
-            until=_MOST if self._hands == 1 else self._meter.elapsed_seconds() + pool.IN_PROCESS_SECONDS,
-        )
-        if left:
-            crew = pool.KeyWorkerPool(self._model, left, workers=self._hands, hard=hard, meter=self._meter)
-            crew.run(share, lambda part: self._done(part, hard=hard))
+    def _run_pass(self, checks: Sequence[KeyCheck], *, hard: bool) -> None:
+        """Makes one attempt at each object: in this process at first, and in workers if that takes long."""
+        make_share = self._divide_budget(len(checks))
+        until_seconds = math.inf
+        if self._worker_count != 1:
+            until_seconds = self._meter.elapsed_seconds() + pool.IN_PROCESS_SECONDS
+        remaining = self._check_in_process(checks, make_share, hard=hard, until_seconds=until_seconds)
+        if remaining:
+            workers = pool.KeyWorkerPool(
+                self._model, remaining, workers=self._worker_count, hard=hard, meter=self._meter
+            )
+            workers.run(make_share, lambda check: self._on_result(check, hard=hard))
 
-    def _alone(
-        self, todo: Sequence[KeyCheck], share: Callable[[int], BudgetMeter], *, hard: bool, until: float
+    def _check_in_process(
+        self, checks: Sequence[KeyCheck], make_share: Callable[[int], BudgetMeter], *, hard: bool, until_seconds: float
     ) -> Sequence[KeyCheck]:
-        """Tries parts in this process; after a while those are returned that workers may try as well."""
-        may_help: bool | None = None
-        for place, part in enumerate(todo):
-            left = len(todo) - place
-            if left > 1 and self._meter.elapsed_seconds() > until:
-                if may_help is None:
-                    may_help = pool.can_use_workers(self._model, asked=self._asked)
-                if may_help:
-                    return todo[place:]
-            meter = share(left)
-            self._present = (meter, part)
-            part.record_result(key_check.check_key(self._model, part.operations, meter, hard=hard))
-            self._present = None
-            self._done(part, hard=hard)
+        """Checks objects in this process, and returns those that are left for workers.
+
+        Objects are left only once `until_seconds` have elapsed, and only if there are several and workers can be used.
+        """
+        can_use_workers: bool | None = None
+        for index, check in enumerate(checks):
+            remaining_count = len(checks) - index
+            if remaining_count > 1 and self._meter.elapsed_seconds() > until_seconds:
+                if can_use_workers is None:
+                    can_use_workers = pool.can_use_workers(self._model, requested=self._were_workers_requested)
+                if can_use_workers:
+                    return checks[index:]
+            share = make_share(remaining_count)
+            self._current = (share, check)
+            check.record_result(key_check.check_key(self._model, check.operations, share, hard=hard))
+            self._current = None
+            self._on_result(check, hard=hard)
         return ()
 
-    def _shares(self, count: int) -> Callable[[int], BudgetMeter]:
-        """Of what is left now: steps in equal shares, whoever tries them and when; seconds by who is left and how many hands."""
+    def _divide_budget(self, check_count: int) -> Callable[[int], BudgetMeter]:
+        """Returns a function that takes the number of unfinished objects and returns the meter for the next one.
+
+        Steps are divided equally up front, so that a share does not depend on when or where its object is checked.
+        Seconds are divided when each object starts, among the unfinished objects and according to the parallelism.
+        """
         meter = self._meter
-        if count == 1:
+        if check_count == 1:
             return lambda _: meter
-        steps_left = meter.steps_left()
-        steps = None if steps_left is None else steps_left // max(1, count)
+        steps = meter.steps_left()
+        if steps is not None:
+            steps //= max(1, check_count)
 
-        def share(left: int) -> BudgetMeter:
+        def make_share(remaining_count: int) -> BudgetMeter:
             seconds = meter.seconds_left()
-            hands = min(self._hands, left)
-            return meter.make_share(steps=steps, seconds=None if seconds is None else seconds * hands / left)
+            if seconds is not None:
+                parallelism = min(self._worker_count, remaining_count)
+                seconds = seconds * parallelism / remaining_count
+            return meter.make_share(steps=steps, seconds=seconds)
 
-        return share
+        return make_share
 
-    def _done(self, part: KeyCheck, *, hard: bool) -> None:
-        """Counts a part that is decided, or that nobody will try again."""
-        if hard or part.verdict != UNKNOWN:
-            self._count([part])
+    def _on_result(self, check: KeyCheck, *, hard: bool) -> None:
+        """Counts an object as finished if it is decided, or if this was the last pass."""
+        if hard or check.verdict != UNKNOWN:
+            self._mark_finished([check])
 
-    def _count(self, finished: Sequence[KeyCheck]) -> None:
-        new = [part for part in finished if id(part) not in self._finished]
-        self._finished.update(map(id, new))
-        self._passed += sum(len(part.operations) for part in new)
-        if new and self._progress is not None:
-            self._tell()
+    def _mark_finished(self, checks: Sequence[KeyCheck]) -> None:
+        newly_finished = [check for check in checks if id(check) not in self._finished_ids]
+        self._finished_ids.update(map(id, newly_finished))
+        self._finished_op_count += sum(len(check.operations) for check in newly_finished)
+        if newly_finished and self._on_progress is not None:
+            self._report_progress()
 
-    def _tell(self) -> None:
-        """Tells of what is finished, and of the part that is under way in this process; never of less than before."""
-        assert self._progress is not None
-        passed = self._passed
-        if self._present is not None:
-            meter, part = self._present
-            place, end = meter.furthest_progress
-            passed += 0 if id(part) in self._finished else len(part.operations) * place // max(1, end)
-        told = self._told
-        self._told = Progress(len(self._finished), told.keys, max(passed, told.operations_done), told.operations)
-        self._progress(self._told)
+    def _report_progress(self) -> None:
+        """Reports the finished objects, plus the fraction of the object that this process is checking."""
+        assert self._on_progress is not None
+        operations_done = self._finished_op_count
+        if self._current is not None:
+            meter, check = self._current
+            if id(check) not in self._finished_ids:
+                position, last_position = meter.furthest_progress
+                operations_done += len(check.operations) * position // max(1, last_position)
+        last = self._last_progress
+        operations_done = max(operations_done, last.operations_done)
+        self._last_progress = Progress(len(self._finished_ids), last.keys, operations_done, last.operations)
+        self._on_progress(self._last_progress)

@@ -1,1 +1,1 @@
-"""What sessions of clients still got of a store that is not linearizable: the parts that `promises.py` asks."""
+"""Determines which session guarantees still held in a history that is not linearizable, and how stale reads were."""

@@ -1,4 +1,4 @@
-"""The words that the parts of `promises.py` share: guarantees, what is known of one, and sessions."""
+"""Defines what the modules of this package share: the four session guarantees, their results, and sessions."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ GUARANTEES = (READ_YOUR_WRITES, MONOTONIC_READS, MONOTONIC_WRITES, WRITES_FOLLOW
 
 
 class GuaranteeResult(NamedTuple):
-    """Whether a guarantee holds (None: not decided), and why not, or why nobody knows; `shown` are operations that show that it does not."""
+    """The result of checking one guarantee. `holds` is None if it could not be decided.
+
+    `because` explains a violation or an undecided result, and `evidence` holds the operations that show a violation.
+    """
 
     holds: bool | None
     because: str = ""
@@ -25,27 +28,27 @@ class GuaranteeResult(NamedTuple):
 HOLDS = GuaranteeResult(holds=True)
 
 
-def broken(because: str, *shown: Op) -> GuaranteeResult:
-    """It does not hold."""
-    return GuaranteeResult(holds=False, because=because, evidence=shown)
+def make_violation(because: str, *evidence: Op) -> GuaranteeResult:
+    return GuaranteeResult(holds=False, because=because, evidence=evidence)
 
 
-def undecided(because: str) -> dict[str, GuaranteeResult]:
-    """None of them is decided, for one reason."""
+def all_undecided(because: str) -> dict[str, GuaranteeResult]:
+    """Returns an undecided result for every guarantee, all with the same reason."""
     return dict.fromkeys(GUARANTEES, GuaranteeResult(holds=None, because=because))
 
 
-def by_process(operations: Iterable[Op]) -> list[list[Op]]:
-    """The sessions: what each process did, in its order, until an operation was not answered: nobody knows what it has seen then.
+def split_into_sessions(operations: Iterable[Op]) -> list[list[Op]]:
+    """Groups operations, given in invocation order, into sessions.
 
-    Operations are given in the order of their invocations.
+    A session is a sequence of operations of one process. It ends with an indeterminate operation, because it is unknown
+    what that operation observed or whether it came before the process's next one.
     """
     sessions: list[list[Op]] = []
-    last: dict[int | str, list[Op]] = {}
+    current_sessions: dict[int | str, list[Op]] = {}
     for op in operations:
-        session = last.get(op.process)
+        session = current_sessions.get(op.process)
         if session is None or session[-1].returned is None:
-            session = last[op.process] = []
+            session = current_sessions[op.process] = []
             sessions.append(session)
         session.append(op)
     return sessions

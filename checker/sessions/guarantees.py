@@ -1,32 +1,38 @@
-"""Weaker promises than linearizability: what each client still got, so that a violation can be placed.
+"""Reports which weaker guarantees still held in a history that is not linearizable, to show how severe a violation is.
 
-The four session guarantees of Terry et al. 1994 ("Session guarantees for weakly consistent replicated data"), and how stale
-reads were. A session is what one process number did on one object, in its order; after an unanswered operation a client
-goes on under a new number, as a new session. Decided exactly where each value that was read was brought once, and for
-lists whose elements were appended once; elsewhere they are "not decided", never guessed.
+This covers the four session guarantees of Terry et al. 1994 ("Session guarantees for weakly consistent replicated
+data"), and the staleness of reads. A session is the sequence of operations of one process on one object. After an
+indeterminate operation, the client continues under a new process number, as a new session.
 
-*Registers.* A guarantee holds if some order of the updates, the same for all clients, makes it so: reads may return any older
-version, but the updates themselves are taken to be ordered in real time (an update precedes all that were invoked after it
-had returned, or after its value had been returned by some read) and each cas right after what it replaced. In that order:
+The guarantees are decided exactly for registers in which every value that was read was written once, and for lists in
+which every element was appended once. In all other cases they are reported as undecided, and never guessed.
 
-- read your writes: a read returns the last write of its session before it, or a later one;
-- monotonic reads: a read returns what the read before it in its session returned, or a later version;
-- writes follow reads: a write stands after whatever its session had read before. What was read before a write began had
-  taken effect by then, so real time alone makes that true: on one register nobody can see it broken;
-- monotonic writes: writes of a session stand in its order. Real time would make that true, too, so it is left out here:
-  chains of cas can show another order. (That somebody reads a client's second write and then its first shows reads that go
-  back, not writes in the wrong order: the second read may have been answered by a replica that had only the first.)
+*Registers.* A guarantee holds if there is an order of the updates, the same for all clients, that satisfies it. Reads
+may return any older version. But the updates must respect real time (an update precedes every update that was invoked
+after it returned, or after a read returned its value), and each cas must directly follow the version that it replaced.
+In terms of that order:
 
-Each says "a before b, or the same" of versions. If these and the order of real time have no cycle they have a topological
-order, and if they have one no order can be right; so the check is exact (`sessions/order.py`).
+- Read your writes: a read returns the last earlier write of its session, or a later version.
+- Monotonic reads: a read returns the same version as the previous read of its session, or a later one.
+- Writes follow reads: a write comes after every version that its session has read. A version that was read before the
+  write began had already taken effect, so real time implies this guarantee. A single register cannot show a violation.
+- Monotonic writes: the writes of a session appear in session order. Real time would imply this too, so it is not
+  assumed for this guarantee, and a chain of cas operations can then reveal a different order. If a client reads
+  another's second write and then its first, that violates monotonic reads and not monotonic writes: the second read may
+  have come from a replica that had only the first write.
 
-*Lists* show the whole content of the replica that answered, so the definitions apply as they stand: its reads must have
-whatever the guarantee says that the replica must have.
+Each guarantee is thus a set of constraints "version a precedes or equals version b". If these constraints and real time
+form no cycle, they have a topological order, and if they do form one, no order can satisfy them. So the check is exact
+(see `order.py`).
+
+*Lists.* A read returns the entire content of the replica that served it, so the paper's definitions apply directly: the
+read must contain whatever the guarantee requires that replica to have.
 """
 
 from __future__ import annotations
 
 from collections.abc import Hashable, Mapping, Sequence
+from itertools import chain
 from typing import Any, NamedTuple
 
 import msgspec
@@ -37,106 +43,124 @@ from ..models.base import Model
 from ..models.lists import AppendList
 from ..search.problem import can_affect_verdict
 from . import lists, registers, staleness
-from .definitions import GUARANTEES, MONOTONIC_READS, READ_YOUR_WRITES, GuaranteeResult
+from .definitions import GUARANTEES, HOLDS, MONOTONIC_READS, READ_YOUR_WRITES, GuaranteeResult
 from .staleness import StaleRead, StaleReads
 
 SESSIONS = "one process number on one key; after an info a client goes on under a new number, as a new session"
-_KEPT = {READ_YOUR_WRITES: "read its own writes", MONOTONIC_READS: "never went back to an older value"}
-"""What a sentence says of guarantees that hold; the other two are mentioned only if they do not."""
+_PHRASES_IF_HELD = {READ_YOUR_WRITES: "read its own writes", MONOTONIC_READS: "never went back to an older value"}
+"""The summary mentions these two guarantees if they hold. It mentions the other two only if they are violated."""
 
 
 class ObjectGuarantees(NamedTuple):
-    """What still held on one object."""
+    """The guarantees and the stale reads of one object. `stale` is None if staleness could not be determined."""
 
     guarantees: dict[str, GuaranteeResult]
     stale: StaleReads | None
 
 
 def analyze_object(model: Model, operations: Sequence[Op], lost: int = NEVER) -> ObjectGuarantees:
-    """The guarantees and the stale reads of one object; no stale reads (None) where it can't be known which are.
+    """Checks the session guarantees of one object and finds its stale reads.
 
-    From the place `lost` on, reads lack an update that is gone: no value will overtake theirs, so none of them is called stale.
+    From the position `lost` on, reads lack an update that was lost for good. They will never catch up, so they do not
+    count as stale.
     """
     if not isinstance(model, AppendList):
         return ObjectGuarantees(*registers.analyze_register(model, operations, lost))
-    known = [op for op in operations if can_affect_verdict(model, op)]
-    found = lists.guarantees(model.init, known)
-    decided = any(answer.holds is not None for answer in found.values())
-    return ObjectGuarantees(found, staleness.of_list(known, lost) if decided and not model.init else None)
+    relevant_ops = [op for op in operations if can_affect_verdict(model, op)]
+    results = lists.check_guarantees(model.init, relevant_ops)
+    stale_reads = None
+    is_decided = any(result.holds is not None for result in results.values())
+    if is_decided and not model.init:
+        stale_reads = staleness.find_stale_list_reads(relevant_ops, lost)
+    return ObjectGuarantees(results, stale_reads)
 
 
 def summarize_guarantees(
-    model: Model, broken: Mapping[Hashable, Sequence[Op]], *, undecided_keys: int, lost: Mapping[Hashable, int]
+    model: Model, invalid_objects: Mapping[Hashable, Sequence[Op]], *, undecided_keys: int, lost: Mapping[Hashable, int]
 ) -> dict[str, Any]:
-    """The field `promises` of an invalid verdict: what held on the objects that are not linearizable; on the others all do.
+    """Returns `Verdict.promises` for an invalid history. Linearizable objects satisfy every guarantee and are skipped.
 
-    `lost` has the places from which on reads lack an update for good.
+    `lost` gives, by key, the position from which reads lack an update that was lost for good. The result has:
 
-    `guarantees` has for each name `holds` (true, false, or null: not decided), `because`, and `operations` that show it if it is broken; `stale_reads` has `count`, `worst`
-    (see `StaleRead`) and `events`, the numbers of their invocations, and is null where nothing is known; `sentence` says it all in words, and is empty if nothing is known.
+    - `sessions`: the definition of a session.
+    - `guarantees`: for each guarantee, `holds` (true, false, or null if undecided), `because`, and the `operations`
+      that show a violation.
+    - `stale_reads`: their `count`, the `worst` of them (see `StaleRead`), and the indices of their invocations as
+      `events`. It is null if staleness could not be determined.
+    - `sentence`: a summary in English, which is empty if nothing is known.
     """
-    found = {key: analyze_object(model, operations, lost.get(key, NEVER)) for key, operations in broken.items()}
-    answers = {
-        name: _together([each.guarantees[name] for each in found.values()], undecided_keys) for name in GUARANTEES
-    }
-    stale = [each.stale for each in found.values() if each.stale is not None]
-    worst = sorted((read for each in stale for read in each.worst), key=staleness.oldest)
-    count = sum(each.read_count for each in stale)
+    objects = [analyze_object(model, ops, lost.get(key, NEVER)) for key, ops in invalid_objects.items()]
+    results = {}
+    for name in GUARANTEES:
+        results[name] = _combine_results([analysis.guarantees[name] for analysis in objects], undecided_keys)
+
+    stale_by_object = [analysis.stale for analysis in objects if analysis.stale is not None]
+    worst = sorted(chain.from_iterable(stale.worst for stale in stale_by_object), key=staleness.stalest_first)
+    stale_reads = None
+    if stale_by_object:
+        events = sorted(chain.from_iterable(stale.events for stale in stale_by_object))
+        stale_reads = {
+            "count": sum(stale.read_count for stale in stale_by_object),
+            "worst": msgspec.to_builtins(worst[: staleness.MAX_WORST_READS], enc_hook=str),
+            "events": events[: staleness.MAX_LISTED_EVENTS],
+        }
     return {
         "sessions": SESSIONS,
-        "guarantees": {
-            name: {
-                "holds": answer.holds,
-                "because": answer.because,
-                "operations": [op.as_dict() for op in sorted(answer.evidence, key=lambda op: op.invoked)],
-            }
-            for name, answer in answers.items()
-        },
-        "stale_reads": {
-            "count": count,
-            "worst": msgspec.to_builtins(worst[: staleness.WORST], enc_hook=str),
-            "events": sorted(event for each in stale for event in each.events)[: staleness.MOST_EVENTS],
-        }
-        if stale
-        else None,
-        "sentence": _sentence(answers, worst),
+        "guarantees": {name: _result_as_dict(result) for name, result in results.items()},
+        "stale_reads": stale_reads,
+        "sentence": _format_summary(results, worst),
     }
 
 
-def _together(answers: Sequence[GuaranteeResult], undecided_keys: int) -> GuaranteeResult:
-    """Of several objects: one that breaks it decides, then one that is not decided."""
-    for answer in sorted(answers, key=lambda each: (each.holds is not False, each.holds is not None)):
-        if not answer.holds:
-            return answer
+def _result_as_dict(result: GuaranteeResult) -> dict[str, Any]:
+    operations = [op.as_dict() for op in sorted(result.evidence, key=lambda op: op.invoked)]
+    return {"holds": result.holds, "because": result.because, "operations": operations}
+
+
+def _combine_results(results: Sequence[GuaranteeResult], undecided_keys: int) -> GuaranteeResult:
+    """Combines the results of several objects: a violation beats an undecided result, which beats one that holds."""
+    for holds in (False, None):
+        for result in results:
+            if result.holds is holds:
+                return result
     if undecided_keys:
         return GuaranteeResult(holds=None, because=f"{undecided_keys} keys are not decided")
-    return GuaranteeResult(holds=True)
+    return HOLDS
 
 
-def _sentence(answers: Mapping[str, GuaranteeResult], worst: Sequence[StaleRead]) -> str:
-    """As an engineer would say it: how stale, what each client still got, and what not."""
-    parts = []
+def _format_summary(results: Mapping[str, GuaranteeResult], worst: Sequence[StaleRead]) -> str:
+    """Returns one sentence on how stale the reads were, which guarantees held, and which were violated."""
+    clauses = []
     if worst:
-        parts.append(_how_stale(worst[0]))
-    kept = [words for name, words in _KEPT.items() if answers[name].holds]
-    if kept:
-        parts.append(f"each client still {' and '.join(kept)}")
-    lost = [f"not {name}: {answers[name].because}" for name in GUARANTEES if answers[name].holds is False]
-    text = "; ".join([*parts, *lost])
-    return f"{text[:1].upper()}{text[1:]}." if text else ""
+        clauses.append(_describe_staleness(worst[0]))
+    held = [phrase for name, phrase in _PHRASES_IF_HELD.items() if results[name].holds]
+    if held:
+        clauses.append(f"each client still {' and '.join(held)}")
+    clauses += [f"not {name}: {results[name].because}" for name in GUARANTEES if results[name].holds is False]
+    if not clauses:
+        return ""
+    text = "; ".join(clauses)
+    return f"{text[:1].upper()}{text[1:]}."
 
 
-def _how_stale(read: StaleRead) -> str:
-    behind = f"{read.versions_at_least} {'update' if read.versions_at_least == 1 else 'updates'} behind"
+def _describe_staleness(read: StaleRead) -> str:
+    noun = "update" if read.versions_at_least == 1 else "updates"
+    versions = f"{read.versions_at_least} {noun} behind"
     if read.versions_at_most != read.versions_at_least:
-        behind += f" (at most {read.versions_at_most})"
+        versions += f" (at most {read.versions_at_most})"
     if read.milliseconds_at_least is None or read.milliseconds_at_most is None:
-        return f"reads were up to {behind}"
-    least, most = (_figure(bound) for bound in (read.milliseconds_at_least, read.milliseconds_at_most))
-    bound = "" if least == most else f" (at most {most})"
-    return f"reads were up to {least} ms stale{bound}, {behind}"
+        return f"reads were up to {versions}"
+    min_ms = _format_milliseconds(read.milliseconds_at_least)
+    max_ms = _format_milliseconds(read.milliseconds_at_most)
+    age = f"{min_ms} ms stale"
+    if max_ms != min_ms:
+        age += f" (at most {max_ms})"
+    return f"reads were up to {age}, {versions}"
 
 
-def _figure(bound: float) -> str:
-    shown = f"{bound:.3g}" if abs(bound) < 100 else f"{bound:,.0f}"
-    return "0" if float(shown.replace(",", "")) == 0 else shown  # never -0
+def _format_milliseconds(milliseconds: float) -> str:
+    if milliseconds == 0:
+        return "0"  # not "-0"
+    if abs(milliseconds) < 100:
+        return f"{milliseconds:.3g}"
+    return f"{milliseconds:,.0f}"

@@ -1,13 +1,13 @@
-"""The session guarantees on lists that are read whole: each read shows all that the replica that answered knew, in its order."""
+"""Checks the session guarantees on an append-only list, where each read shows the entire state of one replica."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from ..explain import phrases
+from ..explain.phrases import at_end, format_value
 from ..history import FAIL, OK, Op, freeze
 from .definitions import (
     HOLDS,
@@ -16,138 +16,165 @@ from .definitions import (
     READ_YOUR_WRITES,
     WRITES_FOLLOW_READS,
     GuaranteeResult,
-    broken,
-    by_process,
-    undecided,
+    all_undecided,
+    make_violation,
+    split_into_sessions,
 )
 
-PAIRS = 4_000_000
-"""So many pairs of elements are compared where the reads do not agree on one order; more are not decided."""
-_PLAIN = {int, str}
-"""The types of values that are their own frozen form."""
+MAX_COMPARISONS = 4_000_000
+"""If the reads disagree on the order of the elements, each must be examined. Beyond this limit the check gives up."""
+_ALREADY_FROZEN_TYPES = {int, str}
 
-_List = tuple[Hashable, ...]
+Elements = tuple[Hashable, ...]
+ElementsByRead = Mapping[int, Elements]
+"""Maps the invocation position of each successful read to the elements that it returned."""
 
 
-class _Read(NamedTuple):
-    """A read, and where each element stands in it."""
+class _IndexedRead(NamedTuple):
+    """A read, with the index of each element in the list that it returned."""
 
     op: Op
-    places: dict[Hashable, int]
+    indices: dict[Hashable, int]
 
-    def has_before(self, one: Hashable, other: Hashable) -> bool:
-        """Whether it lacks the second element, or has the first one before it."""
-        at = self.places.get(other)
-        return at is None or self.places.get(one, at) < at
+    def respects_order(self, first: Hashable, second: Hashable) -> bool:
+        """Checks that the list either lacks `second`, or contains `first` before it."""
+        second_index = self.indices.get(second)
+        return second_index is None or self.indices.get(first, second_index) < second_index
 
 
-def guarantees(initial: Sequence[Hashable], operations: Sequence[Op]) -> dict[str, GuaranteeResult]:
-    """Whether each of the guarantees holds."""
-    reads = {op.invoked: read_of(op) for op in operations if op.f == "read" and op.type == OK}
-    appended = Counter(initial)
-    appended.update(freeze(op.value) for op in operations if op.f == "append" and op.type != FAIL)
-    if any(count > 1 for count in appended.values()) or any(len(set(items)) < len(items) for items in reads.values()):
-        return undecided("an element was appended, or stands in a read, more than once")
-    kept = [op for op in operations if op.invoked in reads or (op.f == "append" and op.type != FAIL)]
-    shown = [_Read(op, {item: at for at, item in enumerate(reads[op.invoked])}) for op in telling(kept, reads)]
-    if len(shown) > 1 and len(shown) * sum(map(len, reads.values())) > PAIRS:
-        return undecided("the reads do not agree on one order, and there are too many to compare")
-    sessions = by_process(kept)
+def check_guarantees(initial: Sequence[Hashable], operations: Sequence[Op]) -> dict[str, GuaranteeResult]:
+    """Returns the result for each of the four guarantees."""
+    reads = {op.invoked: read_elements(op) for op in operations if op.f == "read" and op.type == OK}
+    append_counts = Counter(initial)
+    append_counts.update(freeze(op.value) for op in operations if op.f == "append" and op.type != FAIL)
+    has_repeated_append = any(count > 1 for count in append_counts.values())
+    if has_repeated_append or any(len(set(elements)) < len(elements) for elements in reads.values()):
+        return all_undecided("an element was appended, or stands in a read, more than once")
+
+    effective_ops = [op for op in operations if op.invoked in reads or (op.f == "append" and op.type != FAIL)]
+    representatives = []
+    for op in representative_reads(effective_ops, reads):
+        representatives.append(_IndexedRead(op, {element: index for index, element in enumerate(reads[op.invoked])}))
+    if len(representatives) > 1 and len(representatives) * sum(map(len, reads.values())) > MAX_COMPARISONS:
+        return all_undecided("the reads do not agree on one order, and there are too many to compare")
+    sessions = split_into_sessions(effective_ops)
     return {
-        READ_YOUR_WRITES: next(_own_lost(sessions, reads), HOLDS),
-        MONOTONIC_READS: next(_gone_again(sessions, reads), HOLDS),
-        MONOTONIC_WRITES: next(_swapped(sessions, shown), HOLDS),
-        WRITES_FOLLOW_READS: next(_before_read(sessions, reads, shown), HOLDS),
+        READ_YOUR_WRITES: next(_read_your_writes_violations(sessions, reads), HOLDS),
+        MONOTONIC_READS: next(_monotonic_reads_violations(sessions, reads), HOLDS),
+        MONOTONIC_WRITES: next(_monotonic_writes_violations(sessions, representatives), HOLDS),
+        WRITES_FOLLOW_READS: next(_writes_follow_reads_violations(sessions, reads, representatives), HOLDS),
     }
 
 
-def read_of(op: Op) -> _List:
-    """What a read returned."""
-    items = op.result or ()
-    return tuple(items) if set(map(type, items)) <= _PLAIN else tuple(freeze(item) for item in items)
+def read_elements(op: Op) -> Elements:
+    """Returns the frozen elements of the list that a read returned."""
+    elements = op.result or ()
+    if set(map(type, elements)) <= _ALREADY_FROZEN_TYPES:
+        return tuple(elements)
+    return tuple(freeze(element) for element in elements)
 
 
-def telling(operations: Sequence[Op], reads: dict[int, _List]) -> list[Op]:
-    """The longest read, if all others are prefixes of it and so show nothing else; else all reads."""
-    by_size = sorted((op for op in operations if op.invoked in reads), key=lambda op: len(reads[op.invoked]))
-    lists = [reads[op.invoked] for op in by_size]
-    agree = all(two[: len(one)] == one for one, two in pairwise(lists))
-    return by_size[-1:] if agree else by_size
+def representative_reads(operations: Sequence[Op], reads: ElementsByRead) -> list[Op]:
+    """Returns the reads that must be examined to see every order of elements that any read showed.
+
+    This is only the longest read if all others are prefixes of it. Otherwise it is all reads, the shortest first.
+    """
+    by_length = sorted((op for op in operations if op.invoked in reads), key=lambda op: len(reads[op.invoked]))
+    lists = [reads[op.invoked] for op in by_length]
+    if all(longer[: len(shorter)] == shorter for shorter, longer in pairwise(lists)):
+        return by_length[-1:]
+    return by_length
 
 
-def _own_lost(sessions: Sequence[Sequence[Op]], reads: dict[int, _List]) -> Iterator[GuaranteeResult]:
-    """Reads that lack an append of their own session."""
+def _read_your_writes_violations(sessions: Sequence[Sequence[Op]], reads: ElementsByRead) -> Iterator[GuaranteeResult]:
+    """Finds reads that lack an element which their own session had appended."""
     for session in sessions:
-        own: dict[Hashable, Op] = {}
+        appends: dict[Hashable, Op] = {}
         for op in session:
             if op.f == "append":
-                own[freeze(op.value)] = op
-            elif own and (lost := own.keys() - set(reads[op.invoked])):
-                first = min((own[item] for item in lost), key=lambda each: each.invoked)
-                yield broken(
-                    f"process {op.process} appended {phrases.format_value(first.value)} ({phrases.at_end(first)}) and then read a list "
-                    f"without it ({phrases.at_end(op)})",
+                appends[freeze(op.value)] = op
+            elif appends and (missing := appends.keys() - set(reads[op.invoked])):
+                first = min((appends[element] for element in missing), key=lambda append: append.invoked)
+                yield make_violation(
+                    f"process {op.process} appended {format_value(first.value)} ({at_end(first)}) and then read a list "
+                    f"without it ({at_end(op)})",
                     first,
                     op,
                 )
 
 
-def _gone_again(sessions: Sequence[Sequence[Op]], reads: dict[int, _List]) -> Iterator[GuaranteeResult]:
-    """Reads that lack what the read before them in their session had."""
+def _monotonic_reads_violations(sessions: Sequence[Sequence[Op]], reads: ElementsByRead) -> Iterator[GuaranteeResult]:
+    """Finds reads that lack an element which the previous read of their session returned."""
     for session in sessions:
-        before: _List = ()
-        earlier: Op | None = None
-        for op in session:
-            if op.f == "read":
-                now = reads[op.invoked]
-                if earlier is not None and now[: len(before)] != before:
-                    have = set(now)
-                    lost = next((item for item in before if item not in have), None)
-                    if lost is not None:
-                        yield broken(
-                            f"process {op.process} read a list with {phrases.format_value(lost)} and then one without it "
-                            f"({phrases.at_end(op)})",
-                            earlier,
-                            op,
-                        )
-                before, earlier = now, op
+        for earlier, later in pairwise(op for op in session if op.f == "read"):
+            earlier_list, later_list = reads[earlier.invoked], reads[later.invoked]
+            if later_list[: len(earlier_list)] == earlier_list:
+                continue
+            present = set(later_list)
+            missing = next((element for element in earlier_list if element not in present), None)
+            if missing is not None:
+                yield make_violation(
+                    f"process {later.process} read a list with {format_value(missing)} and then one without it "
+                    f"({at_end(later)})",
+                    earlier,
+                    later,
+                )
 
 
-def _swapped(sessions: Sequence[Sequence[Op]], shown: Sequence[_Read]) -> Iterator[GuaranteeResult]:
-    """Reads that have an append of a session without the one before it, or before it. By induction neighbours are enough."""
-    for session in sessions:
-        appends = [op for op in session if op.f == "append"]
-        for one, other in pairwise(appends):
-            for read in shown:
-                if not read.has_before(freeze(one.value), freeze(other.value)):
-                    done = f"process {one.process} appended {phrases.format_value(one.value)} and then {phrases.format_value(other.value)}"
-                    yield broken(f"{done}, but {_has(read)}", one, other, read.op)
-
-
-def _before_read(
-    sessions: Sequence[Sequence[Op]], reads: dict[int, _List], shown: Sequence[_Read]
+def _monotonic_writes_violations(
+    sessions: Sequence[Sequence[Op]], representatives: Sequence[_IndexedRead]
 ) -> Iterator[GuaranteeResult]:
-    """Reads that have an append of a session without what the session had read before it, or before that.
+    """Finds reads in which a session's append is not preceded by the previous append of that session.
 
-    Of what the session had read only that matters which the read in question has last, or not at all.
+    By induction, it is enough to compare consecutive appends.
     """
     for session in sessions:
-        for read in shown:
-            last: Hashable = None
-            latest = -1
+        appends = [op for op in session if op.f == "append"]
+        for first, second in pairwise(appends):
+            for read in representatives:
+                if not read.respects_order(freeze(first.value), freeze(second.value)):
+                    yield make_violation(
+                        f"process {first.process} appended {format_value(first.value)} and then "
+                        f"{format_value(second.value)}, but {_describe_wrong_order(read)}",
+                        first,
+                        second,
+                        read.op,
+                    )
+
+
+def _writes_follow_reads_violations(
+    sessions: Sequence[Sequence[Op]], reads: ElementsByRead, representatives: Sequence[_IndexedRead]
+) -> Iterator[GuaranteeResult]:
+    """Finds reads in which a session's append is not preceded by everything that the session had read before it.
+
+    Of the elements that the session had read, only one needs to be compared: the one that comes last in the examined
+    read, where a missing element counts as coming after all others.
+    """
+    for session in sessions:
+        for read in representatives:
+            last_element: Hashable = None
+            last_index = -1
             for op in session:
                 if op.f == "read":
-                    for item in reads[op.invoked] if len(shown) > 1 else reads[op.invoked][latest + 1 :]:
-                        at = read.places.get(item, len(read.places))
-                        if at > latest:
-                            last, latest = item, at
-                elif latest >= 0 and not read.has_before(last, freeze(op.value)):
-                    done = f"process {op.process} read a list with {phrases.format_value(last)} and then appended {phrases.format_value(op.value)}"
-                    seen = next(each for each in session if each.f == "read" and last in reads[each.invoked])
-                    yield broken(f"{done}, but {_has(read)}", seen, op, read.op)
+                    elements = reads[op.invoked]
+                    if len(representatives) == 1:
+                        elements = elements[last_index + 1 :]  # All reads are prefixes, so only the new part matters.
+                    for element in elements:
+                        index = read.indices.get(element, len(read.indices))
+                        if index > last_index:
+                            last_element, last_index = element, index
+                elif last_index >= 0 and not read.respects_order(last_element, freeze(op.value)):
+                    source = next(
+                        other for other in session if other.f == "read" and last_element in reads[other.invoked]
+                    )
+                    yield make_violation(
+                        f"process {op.process} read a list with {format_value(last_element)} and then appended "
+                        f"{format_value(op.value)}, but {_describe_wrong_order(read)}",
+                        source,
+                        op,
+                        read.op,
+                    )
 
 
-def _has(read: _Read) -> str:
-    return (
-        f"the read by process {read.op.process} ({phrases.at_end(read.op)}) has the second without or before the first"
-    )
+def _describe_wrong_order(read: _IndexedRead) -> str:
+    return f"the read by process {read.op.process} ({at_end(read.op)}) has the second without or before the first"

@@ -1,4 +1,4 @@
-"""Whether blocks of versions have an order, given real time and what else must stand before what."""
+"""Decides whether blocks of versions can be ordered consistently with real time and with additional constraints."""
 
 from __future__ import annotations
 
@@ -7,39 +7,42 @@ from heapq import heapify, heappop, heappush
 
 
 def has_order(ends: Sequence[int], starts: Sequence[int], edges: Sequence[tuple[int, int]]) -> bool:
-    """Whether blocks have an order in which a precedes b by time (`ends` of a < `starts` of b) and for each edge (a, b).
+    """Checks for an order in which block a precedes block b whenever `ends[a] < starts[b]` or (a, b) is an edge.
 
-    Takes away a block that nothing left must precede, again and again. By time that is one whose `starts` is no later than
-    the least `ends` of all others; so only the least `starts` without an edge matters, and the block with the least `ends`.
+    This is a topological sort that never builds the real-time edges. It repeatedly removes a block that no remaining
+    block must precede: one that has no incoming edge and starts no later than the earliest end of all other blocks. So
+    there are only two candidates in each round: the block with the earliest start among those without incoming edges,
+    and the block with the earliest end.
     """
-    before = [0] * len(ends)
-    after: dict[int, list[int]] = {}
-    for one, other in edges:
-        if one != other:
-            before[other] += 1
-            after.setdefault(one, []).append(other)
-    left = sorted(range(len(ends)), key=ends.__getitem__, reverse=True)
-    ready = [(starts[block], block) for block in left if not before[block]]
+    in_degree = [0] * len(ends)
+    successors: dict[int, list[int]] = {}
+    for source, target in edges:
+        if source != target:
+            in_degree[target] += 1
+            successors.setdefault(source, []).append(target)
+    # Removed blocks are deleted lazily from both of these.
+    by_end = sorted(range(len(ends)), key=ends.__getitem__, reverse=True)  # a stack, with the earliest end on top
+    ready = [(starts[block], block) for block in by_end if not in_degree[block]]  # a heap of blocks without edges
     heapify(ready)
-    gone = [False] * len(ends)
-    while left:
-        leader = left.pop()
-        if gone[leader]:
+    is_removed = [False] * len(ends)
+    while by_end:
+        first_to_end = by_end.pop()
+        if is_removed[first_to_end]:
             continue
-        while left and gone[left[-1]]:
-            left.pop()
-        while ready and gone[ready[0][1]]:
+        while by_end and is_removed[by_end[-1]]:
+            by_end.pop()
+        while ready and is_removed[ready[0][1]]:
             heappop(ready)
-        if ready and ready[0][1] != leader and ready[0][0] <= ends[leader]:
+        if ready and ready[0][1] != first_to_end and ready[0][0] <= ends[first_to_end]:
             chosen = ready[0][1]
-            left.append(leader)
-        elif not before[leader] and (not left or starts[leader] <= ends[left[-1]]):
-            chosen = leader
+            by_end.append(first_to_end)
+        elif not in_degree[first_to_end] and (not by_end or starts[first_to_end] <= ends[by_end[-1]]):
+            chosen = first_to_end
         else:
             return False
-        gone[chosen] = True
-        for other in after.get(chosen, ()):
-            before[other] -= 1
-            if not before[other]:
-                heappush(ready, (starts[other], other))
+        is_removed[chosen] = True
+        for target in successors.get(chosen, ()):
+            in_degree[target] -= 1
+            if not in_degree[target]:
+                heappush(ready, (starts[target], target))
     return True

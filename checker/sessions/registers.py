@@ -1,14 +1,17 @@
-"""What sessions still got of a register, and its stale reads, where each value that was read was brought once.
+"""Checks the session guarantees on a register and finds its stale reads, if every value that was read was written once.
 
-A *version* is an update that took effect, or the initial value. Reads say nothing here but that their value was there when they
-returned: they may return old values. A write and what cas made of it one after the other are a *block*: nothing stands between them in
-any order. A guarantee is a set of "a before b, or the same" between versions, which must have no cycle together with real time.
+A *version* is the initial value or an update that took effect. Reads may return old values here, so a read proves only
+that its value existed when the read returned. A *block* is a write together with the chain of cas operations that built
+on it; no other version can come between these in any order. A guarantee is a set of constraints "version a precedes or
+equals version b", and it holds if these constraints and real time form no cycle.
 
-All is done on arrays, since a history may have a million operations, and whether versions have an order is asked of few of them. Let
-L be the order of all blocks by the lesser of `ends` and `starts`, reads counted. A cycle must come back: each place between its first and
-its last block in L is passed by a step against L. So every cycle lies within one of the stretches that such steps cover, and only the
-blocks of these are given to `has_order`. In a history that is linearizable no step goes against L (an operation of a session returned
-before the next began, so the blocks of the two are in order by time); in one with few faults few do.
+A history can have a million operations, so everything is computed on arrays, and only a few blocks are passed to
+`has_order`. To choose them, let L be the order of all blocks by the smaller of their `ends` and `starts`, where
+`starts` also counts reads. A cycle must return to its origin, so every rank in L between its first and its last block
+is spanned by an edge that points backwards in L. Every cycle therefore lies within a range that backward edges cover,
+and only the blocks in such ranges need to be ordered. A linearizable history has no backward edge, because each
+operation of a session returned before the next one began, so that their blocks are in real-time order. A history with
+few faults has few backward edges.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from typing import NamedTuple
 import numpy as np
 
 from ..by_key import SelectedOperations
-from ..columns import UNKNOWN
+from ..columns import UNKNOWN, none_if_unknown
 from ..explain import phrases
 from ..explain.value_lifetimes import BEFORE_ALL
 from ..fast import zones
@@ -35,39 +38,39 @@ from .definitions import (
     READ_YOUR_WRITES,
     WRITES_FOLLOW_READS,
     GuaranteeResult,
-    broken,
-    undecided,
+    all_undecided,
+    make_violation,
 )
 from .order import has_order
-from .staleness import MOST_EVENTS, WORST, StaleRead, StaleReads, oldest, stale_read
+from .staleness import MAX_LISTED_EVENTS, MAX_WORST_READS, StaleRead, StaleReads, make_stale_read, stalest_first
 
 
-class _Spans(NamedTuple):
-    """Blocks in time: something of each had taken effect at `ends`, not all of it before `starts`."""
+class _BlockSpans(NamedTuple):
+    """Places each block in time: its first version had taken effect by `ends`, and its last not before `starts`."""
 
     ends: Int64Array
     starts: Int64Array
 
 
 class _Versions(NamedTuple):
-    """Versions by the number of the operation that made them, the initial one last. `made`: which of these numbers are versions.
+    """The versions of a register. A version has the index of its update; the initial value has the last index."""
 
-    `end` is the place at which a version had certainly taken effect, `link` its place in its block. `spans` and `place` (in L) are
-    those of blocks; `in_time`: the updates alone, whatever was read, have an order that respects real time.
-    """
+    # These four are indexed by version.
+    is_version: BoolArray  # false for reads, and for updates that are not known to have taken effect
+    block: Int64Array  # Block 0 starts with the initial value.
+    index_in_block: Int64Array
+    end: Int64Array  # the position by which the version had certainly taken effect
+    # This is indexed by state, and is meaningful for the states that some operation observed.
+    by_state: Int64Array
+    # These two are indexed by block.
+    spans: _BlockSpans
+    rank: Int64Array  # the rank in the order L; see the module's docstring
+    # True if the updates, regardless of any guarantee, have an order that respects real time.
+    respects_real_time: bool
 
-    made: BoolArray
-    block: Int64Array
-    link: Int64Array
-    end: Int64Array
-    of_state: Int64Array  # the version of each state that was asked for
-    spans: _Spans
-    place: Int64Array
-    in_time: bool
 
-
-class _Recorded(NamedTuple):
-    """What was recorded of each operation; UNKNOWN where it was not."""
+class _OpMetadata(NamedTuple):
+    """The recorded attributes of each operation that `ProblemArrays` lacks. Missing entries are UNKNOWN."""
 
     process: Int64Array
     invoke_index: Int64Array
@@ -75,249 +78,360 @@ class _Recorded(NamedTuple):
     return_time: Int64Array
 
 
-class _Register(NamedTuple):
-    """The operations as arrays, and as operations for sentences."""
+class _RegisterHistory(NamedTuple):
+    """The operations of a register as arrays. `operations_at` turns entries of `ops.rows` back into `Op` objects."""
 
     model: Model
-    form: ProblemArrays
-    recorded: _Recorded
-    pick: Callable[[Int64Array], Sequence[Op]]
+    ops: ProblemArrays
+    metadata: _OpMetadata
+    operations_at: Callable[[Int64Array], Sequence[Op]]
 
-    def told(self, number: int, *, wrote: bool) -> tuple[Op, str]:
-        """An operation, and the value that it brought, or met."""
-        op = self.pick(self.form.rows[[number]])[0]
+    def describe_access(self, index: int, *, is_write: bool) -> tuple[Op, str]:
+        """Returns an operation, and a description of the value that it wrote or that it observed."""
+        op = self.operations_at(self.ops.rows[[index]])[0]
         effect = self.model.effect(op)
         assert effect is not None
-        return op, self.model.describe(effect.produces if wrote else effect.requires)
-
-
-def _register(model: Model, operations: Sequence[Op]) -> _Register | None:
-    """None if some operation does more than to ask for one value and to bring one."""
-    if isinstance(operations, SelectedOperations):
-        columns = operations.columns
-        form = arrays.from_columns(model, columns)
-        if form is not None:
-            recorded = (getattr(columns, name)[form.rows] for name in _Recorded._fields)
-            return _Register(model, form, _Recorded(*recorded), operations.operations_at)
-    problem = Problem(model, operations)
-    if None in problem.effects:
-        return None
-    numbers: dict[int | str, int] = {}
-    processes = [numbers.setdefault(op.process, len(numbers)) for op in problem.operations]
-    others = ([getattr(op, name) for op in problem.operations] for name in _Recorded._fields[1:])
-    known = ([UNKNOWN if each is None or not abs(each) < NEVER else int(each) for each in column] for column in others)
-    recorded = (np.array(column, np.int64) for column in (processes, *known))
-    return _Register(
-        model, arrays.from_problem(problem), _Recorded(*recorded), lambda rows: problem.operations_at(rows.tolist())
-    )
+        if is_write:
+            return op, self.model.describe(effect.produces)
+        return op, self.model.describe(effect.requires)
 
 
 def analyze_register(
     model: Model, operations: Sequence[Op], until: int = NEVER
 ) -> tuple[dict[str, GuaranteeResult], StaleReads | None]:
-    """The guarantees, and the stale reads of those that began before the place `until`; None where it can't be known which are."""
-    register = _register(model, operations)
+    """Returns the result for each guarantee, and the stale reads among those invoked before the position `until`.
+
+    The stale reads are None if they cannot be determined.
+    """
+    register = _encode_register(model, operations)
     if register is None:
-        return undecided("an operation does more than to ask for one value and to bring one"), None
-    form = register.form
-    # Without their beginnings no operation can contradict another one: an old value is what is asked about.
-    settled = resolve_info_ops.resolve(
-        form._replace(rows=np.arange(len(form.rows)), invoked=np.zeros_like(form.invoked))
-    )
-    assert not isinstance(settled, Refuted)
-    why = _repeated(register, settled)
-    blocks = None if why else zones.build_blocks(settled)
+        return all_undecided("an operation does more than to ask for one value and to bring one"), None
+    ops = register.ops
+    # Moving every invocation to position 0 removes all real-time contradictions, since old values are allowed here.
+    resolved = resolve_info_ops.resolve(ops._replace(rows=np.arange(len(ops.rows)), invoked=np.zeros_like(ops.invoked)))
+    assert not isinstance(resolved, Refuted)
+    ambiguity = _find_ambiguity(register, resolved)
+    if ambiguity is not None:
+        return all_undecided(ambiguity), None
+    blocks = zones.build_blocks(resolved)
     if not isinstance(blocks, zones.Blocks):
-        return undecided(why or "the updates have no order: cas in a ring"), None
-    found = _versions(form, settled, blocks)
-    stale = _stale(register, found, until) if found.in_time else None
-    return _Sessions(register, found).guarantees(), stale
+        return all_undecided("the updates have no order: cas in a ring"), None
+    versions = _build_versions(ops, resolved, blocks)
+    stale_reads = None
+    if versions.respects_real_time:
+        stale_reads = _find_stale_reads(register, versions, until)
+    return _SessionAccesses(register, versions).check_guarantees(), stale_reads
 
 
-def _repeated(register: _Register, settled: ProblemArrays) -> str:
-    """Why some value that was met is no version, or has no single successor; empty if each is one."""
-    makers = np.bincount(settled.produces[settled.produces != NONE], minlength=settled.state_count)
-    makers[settled.initial_state] += 1
-    asks = np.flatnonzero(settled.requires != NONE)
-    odd = asks[makers[settled.requires[asks]] != 1]
-    if len(odd):
-        first = odd[
-            np.argmin(register.form.returned[settled.rows[odd]] == NEVER)
-        ]  # of those that were answered, if there are any
-        _, value = register.told(int(settled.rows[first]), wrote=False)
-        return f"{value} was read, and {'several operations' if makers[settled.requires[first]] else 'no operation'} brought it"
-    takers = asks[settled.produces[asks] != NONE]
-    again = np.delete(takers, np.unique(settled.requires[takers], return_index=True)[1])
-    return f"{register.told(int(settled.rows[again[0]]), wrote=False)[1]} was replaced by two cas" if len(again) else ""
+def _encode_register(model: Model, operations: Sequence[Op]) -> _RegisterHistory | None:
+    """Converts the operations to arrays. Returns None if any does more than observe one value and write one value."""
+    if isinstance(operations, SelectedOperations):
+        columns = operations.columns
+        ops = arrays.from_columns(model, columns)
+        if ops is not None:
+            metadata = _OpMetadata(*(getattr(columns, name)[ops.rows] for name in _OpMetadata._fields))
+            return _RegisterHistory(model, ops, metadata, operations.operations_at)
+    problem = Problem(model, operations)
+    if None in problem.effects:
+        return None
+    process_numbers: dict[int | str, int] = {}
+    processes = [process_numbers.setdefault(op.process, len(process_numbers)) for op in problem.operations]
+    metadata = _OpMetadata(
+        process=np.array(processes, np.int64),
+        invoke_index=_to_column([op.invoke_index for op in problem.operations]),
+        invoke_time=_to_column([op.invoke_time for op in problem.operations]),
+        return_time=_to_column([op.return_time for op in problem.operations]),
+    )
+    ops = arrays.from_problem(problem)
+    return _RegisterHistory(model, ops, metadata, lambda rows: problem.operations_at(rows.tolist()))
 
 
-def _versions(form: ProblemArrays, settled: ProblemArrays, blocks: zones.Blocks) -> _Versions:
-    count = len(form.rows)
-    made = np.zeros(count + 1, np.bool_)
-    kept = settled.rows[settled.produces != NONE]
-    made[kept] = made[count] = True
-    block, link = np.zeros(count + 1, np.int64), np.zeros(count + 1, np.int64)
-    roots = settled.rows[blocks.roots]
+def _to_column(numbers: Sequence[int | None]) -> Int64Array:
+    """Converts recorded numbers to an array, with UNKNOWN for those that are missing or out of range."""
+    return np.array(
+        [int(number) if number is not None and abs(number) < NEVER else UNKNOWN for number in numbers], np.int64
+    )
+
+
+def _find_ambiguity(register: _RegisterHistory, resolved: ProblemArrays) -> str | None:
+    """Describes an observed value that lacks a unique writer or was replaced by two cas operations, if there is one."""
+    writer_counts = np.bincount(resolved.produces[resolved.produces != NONE], minlength=resolved.state_count)
+    writer_counts[resolved.initial_state] += 1
+    observers = np.flatnonzero(resolved.requires != NONE)
+    ambiguous = observers[writer_counts[resolved.requires[observers]] != 1]
+    if len(ambiguous):
+        is_indeterminate = register.ops.returned[resolved.rows[ambiguous]] == NEVER
+        example = ambiguous[np.argmin(is_indeterminate)]  # A completed operation is the better example.
+        _, value = register.describe_access(int(resolved.rows[example]), is_write=False)
+        if writer_counts[resolved.requires[example]]:
+            return f"{value} was read, and several operations brought it"
+        return f"{value} was read, and no operation brought it"
+    cas_ops = observers[resolved.produces[observers] != NONE]
+    _, first_occurrences = np.unique(resolved.requires[cas_ops], return_index=True)
+    duplicates = np.delete(cas_ops, first_occurrences)
+    if len(duplicates):
+        _, value = register.describe_access(int(resolved.rows[duplicates[0]]), is_write=False)
+        return f"{value} was replaced by two cas"
+    return None
+
+
+def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: zones.Blocks) -> _Versions:
+    initial = len(ops.rows)  # the version of the initial value
+    updates = resolved.rows[resolved.produces != NONE]
+    is_version = np.zeros(initial + 1, np.bool_)
+    is_version[updates] = is_version[initial] = True
+
+    block = np.zeros(initial + 1, np.int64)
+    index_in_block = np.zeros(initial + 1, np.int64)
+    roots = resolved.rows[blocks.roots]  # the writes that start a block
     block[roots] = np.arange(1, len(roots) + 1)
-    takers = kept[form.requires[kept] != NONE]
-    block[takers], link[takers] = blocks.block[form.requires[takers]], blocks.link[form.requires[takers]] + 1
-    of_state = np.full(form.state_count, count, np.int64)
-    of_state[form.produces[kept]] = kept
-    of_state[form.initial_state] = count
-    asks = np.flatnonzero((form.requires != NONE) & (form.returned != NEVER))
-    first = np.full(form.state_count, NEVER, np.int64)
-    np.minimum.at(first, form.requires[asks], form.returned[asks])
-    end = np.full(count + 1, BEFORE_ALL, np.int64)
-    end[kept] = np.minimum(form.returned[kept], first[form.produces[kept]])
-    chain = kept[np.lexsort((link[kept], block[kept]))]
-    limit = 2 + int(max(form.invoked.max(initial=0), form.returned[form.returned != NEVER].max(initial=0)))
-    base = block[chain] * limit
-    early = end[chain] < np.maximum.accumulate(form.invoked[chain] + base) - base
-    # What came later in a block had taken effect, so the earlier had, too. Blocks fall on the way back, so the least never comes
-    # from another one.
-    short = np.minimum(end[chain], limit - 1)[::-1] + base[::-1]
-    short = np.minimum.accumulate(short)[::-1] - base
-    end[chain] = np.where(short == limit - 1, NEVER, short)
-    ends, starts = np.full((2, len(roots) + 1), BEFORE_ALL, np.int64)
-    ends[block[roots]] = end[roots]
-    np.maximum.at(starts, block[kept], form.invoked[kept])
-    all_starts = starts.copy()
-    np.maximum.at(all_starts, block[of_state[form.requires[asks]]], form.invoked[asks])
-    place = np.empty(len(ends), np.int64)
-    place[np.argsort(2 * np.minimum(ends, all_starts) + (ends < all_starts), kind="stable")] = np.arange(len(ends))
-    spans = _Spans(ends, starts)
-    in_time = not early.any() and _has_order(spans, place, np.zeros((0, 2), np.int64))
-    return _Versions(made, block, link, end, of_state, spans, place, in_time)
+    cas_ops = updates[ops.requires[updates] != NONE]
+    block[cas_ops] = blocks.block[ops.requires[cas_ops]]
+    index_in_block[cas_ops] = blocks.link[ops.requires[cas_ops]] + 1
+
+    by_state = np.full(ops.state_count, initial, np.int64)
+    by_state[ops.produces[updates]] = updates
+    by_state[ops.initial_state] = initial
+
+    # A version had taken effect by the time its update returned, or the first operation that observed it returned.
+    observers = np.flatnonzero((ops.requires != NONE) & (ops.returned != NEVER))
+    first_observed = np.full(ops.state_count, NEVER, np.int64)
+    np.minimum.at(first_observed, ops.requires[observers], ops.returned[observers])
+    end = np.full(initial + 1, BEFORE_ALL, np.int64)
+    end[updates] = np.minimum(ops.returned[updates], first_observed[ops.produces[updates]])
+    in_block_order = updates[np.lexsort((index_in_block[updates], block[updates]))]
+    end[in_block_order], are_blocks_consistent = _tighten_ends(ops, in_block_order, block, end)
+
+    spans = _BlockSpans(*np.full((2, len(roots) + 1), BEFORE_ALL, np.int64))
+    spans.ends[block[roots]] = end[roots]
+    np.maximum.at(spans.starts, block[updates], ops.invoked[updates])
+    starts_with_reads = spans.starts.copy()
+    np.maximum.at(starts_with_reads, block[by_state[ops.requires[observers]]], ops.invoked[observers])
+    sort_keys = 2 * np.minimum(spans.ends, starts_with_reads) + (spans.ends < starts_with_reads)
+    rank = np.empty(len(spans.ends), np.int64)
+    rank[np.argsort(sort_keys, kind="stable")] = np.arange(len(spans.ends))
+
+    respects_real_time = are_blocks_consistent and _can_order_blocks(spans, rank, np.zeros((0, 2), np.int64))
+    return _Versions(is_version, block, index_in_block, end, by_state, spans, rank, respects_real_time)
 
 
-def _has_order(spans: _Spans, place: Int64Array, edges: Int64Array) -> bool:
-    """`has_order` of all blocks with these edges between blocks, shape (n, 2)."""
-    back = edges[place[edges[:, 0]] > place[edges[:, 1]]]
-    order = np.argsort(spans.ends, kind="stable")
-    furthest = np.concatenate([[-1], np.maximum.accumulate(place[order])])
-    reached = furthest[np.searchsorted(spans.ends[order], spans.starts)]
-    against = reached > place
-    if not len(back) and not against.any():
+def _tighten_ends(
+    ops: ProblemArrays, updates: Int64Array, block: Int64Array, end: Int64Array
+) -> tuple[Int64Array, bool]:
+    """Lowers the `end` of each update to the smallest among itself and the later updates of its block.
+
+    A version must have taken effect before its successors did. `updates` must be sorted by block, and by position in
+    the block. Returns their new ends, and whether each block respects real time internally, which it does unless an
+    update had taken effect before it or one of its predecessors was invoked.
+    """
+    # Adding a large offset for each block keeps running minima and maxima from crossing between blocks.
+    limit = 2 + int(max(ops.invoked.max(initial=0), ops.returned[ops.returned != NEVER].max(initial=0)))
+    offset = block[updates] * limit
+    latest_invocation = np.maximum.accumulate(ops.invoked[updates] + offset) - offset
+    is_consistent = not (end[updates] < latest_invocation).any()
+    stand_in_for_never = limit - 1  # NEVER itself would reach into the ranges of other blocks.
+    shifted_ends = np.minimum(end[updates], stand_in_for_never) + offset
+    tightened = np.minimum.accumulate(shifted_ends[::-1])[::-1] - offset
+    return np.where(tightened == stand_in_for_never, NEVER, tightened), is_consistent
+
+
+def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -> bool:
+    """Computes `has_order` for all blocks, but passes it only those in ranges that backward edges cover.
+
+    `edges` has the shape (n, 2). The module's docstring explains why the other blocks cannot be on a cycle.
+    """
+    backward_edges = edges[rank[edges[:, 0]] > rank[edges[:, 1]]]
+    # Real time has edges too. For each block, find the highest rank among the blocks that ended before it started.
+    by_end = np.argsort(spans.ends, kind="stable")
+    running_max_rank = np.concatenate([[-1], np.maximum.accumulate(rank[by_end])])
+    max_predecessor_rank = running_max_rank[np.searchsorted(spans.ends[by_end], spans.starts)]
+    has_backward_time_edge = max_predecessor_rank > rank
+    if not len(backward_edges) and not has_backward_time_edge.any():
         return True
-    covered = np.zeros(len(place) + 1, np.int64)
-    np.add.at(covered, np.concatenate([place[back[:, 1]], place[against]]), 1)
-    np.subtract.at(covered, np.concatenate([place[back[:, 0]], reached[against]]) + 1, 1)
-    inside = np.cumsum(covered)[place] > 0
-    numbers = np.cumsum(inside) - 1
-    kept = numbers[edges[inside[edges].all(axis=1)]]
-    return has_order(spans.ends[inside].tolist(), spans.starts[inside].tolist(), list(map(tuple, kept.tolist())))
+
+    range_starts = np.concatenate([rank[backward_edges[:, 1]], rank[has_backward_time_edge]])
+    range_ends = np.concatenate([rank[backward_edges[:, 0]], max_predecessor_rank[has_backward_time_edge]])
+    coverage_changes = np.zeros(len(rank) + 1, np.int64)
+    np.add.at(coverage_changes, range_starts, 1)
+    np.subtract.at(coverage_changes, range_ends + 1, 1)
+    is_covered = np.cumsum(coverage_changes)[rank] > 0
+    new_indices = np.cumsum(is_covered) - 1
+    covered_edges = new_indices[edges[is_covered[edges].all(axis=1)]]
+    return has_order(
+        spans.ends[is_covered].tolist(), spans.starts[is_covered].tolist(), list(map(tuple, covered_edges.tolist()))
+    )
 
 
-class _Sessions:
-    """The steps of all sessions, one session after the other: which operation met or made which version."""
+class _SessionAccesses:
+    """Lists the reads and writes of versions, session by session. A cas is a read followed by a write."""
 
-    def __init__(self, register: _Register, found: _Versions) -> None:
-        self._register, self._found = register, found
-        form, count = register.form, len(register.form.rows)
-        session = _sessions(register.recorded.process, form.returned == NEVER)
-        _, first, session = np.unique(session, return_index=True, return_inverse=True)
-        reads = np.flatnonzero((form.requires != NONE) & (form.returned != NEVER))
-        writes = np.flatnonzero(found.made[:count])
-        op = np.concatenate([reads, writes])
-        wrote = np.repeat([False, True], [len(reads), len(writes)])
-        version = np.concatenate([found.of_state[form.requires[reads]], writes])
-        order = np.lexsort((wrote, op, first[session[op]]))  # a cas meets a version and makes the next one
-        self._op, self._wrote, self._version = op[order], wrote[order], version[order]
-        self._session = session[self._op]
+    def __init__(self, register: _RegisterHistory, versions: _Versions) -> None:
+        self._register = register
+        self._versions = versions
+        ops = register.ops
+        session_ids = _assign_sessions(register.metadata.process, ops.returned == NEVER)
+        _, first_op_of_session, session = np.unique(session_ids, return_index=True, return_inverse=True)
+        reads = np.flatnonzero((ops.requires != NONE) & (ops.returned != NEVER))
+        writes = np.flatnonzero(versions.is_version[: len(ops.rows)])
+        op_index = np.concatenate([reads, writes])
+        is_write = np.repeat([False, True], [len(reads), len(writes)])
+        version = np.concatenate([versions.by_state[ops.requires[reads]], writes])
+        order = np.lexsort((is_write, op_index, first_op_of_session[session[op_index]]))
+        # These four have one entry per access.
+        self._op_index = op_index[order]
+        self._is_write = is_write[order]
+        self._version = version[order]
+        self._session = session[self._op_index]
 
-    def guarantees(self) -> dict[str, GuaranteeResult]:
-        """Whether each of the guarantees holds. Neighbours are enough: by time, earlier versions stand before them."""
-        reads, writes = np.flatnonzero(~self._wrote), np.flatnonzero(self._wrote)
-        last = np.maximum.accumulate(np.where(self._wrote, np.arange(len(self._op)), -1))[reads]
+    def check_guarantees(self) -> dict[str, GuaranteeResult]:
+        """Returns the result for each guarantee.
+
+        Comparing each access with its nearest relevant neighbor is enough, since the order of versions is transitive.
+        """
+        reads = np.flatnonzero(~self._is_write)
+        writes = np.flatnonzero(self._is_write)
+        previous_write = np.maximum.accumulate(np.where(self._is_write, np.arange(len(self._op_index)), -1))[reads]
         next_write = np.append(writes, -1)[np.searchsorted(writes, reads)]
-        spans = self._found.spans
-        initial = np.arange(len(spans.ends)) == 0  # which alone has a place in time where that is left out
-        timeless = _Spans(np.where(initial, BEFORE_ALL - 1, NEVER), np.where(initial, BEFORE_ALL - 1, BEFORE_ALL))
-        answers = {MONOTONIC_WRITES: self._judged(writes[:-1], writes[1:], timeless)}
-        if not self._found.in_time:
-            why = "the updates alone, whatever was read, have no order that respects real time"
-            return undecided(why) | answers
-        return answers | {
-            READ_YOUR_WRITES: self._judged(last, reads, spans),
-            MONOTONIC_READS: self._judged(reads[:-1], reads[1:], spans),
-            WRITES_FOLLOW_READS: self._judged(reads, next_write, spans),
+        spans = self._versions.spans
+        # Monotonic writes is checked without real time, except that the initial block still precedes all others.
+        is_initial = np.arange(len(spans.ends)) == 0
+        timeless_spans = _BlockSpans(
+            ends=np.where(is_initial, BEFORE_ALL - 1, NEVER), starts=np.where(is_initial, BEFORE_ALL - 1, BEFORE_ALL)
+        )
+        results = {MONOTONIC_WRITES: self._check_pairs(writes[:-1], writes[1:], timeless_spans)}
+        if not self._versions.respects_real_time:
+            reason = "the updates alone, whatever was read, have no order that respects real time"
+            return all_undecided(reason) | results
+        return results | {
+            READ_YOUR_WRITES: self._check_pairs(previous_write, reads, spans),
+            MONOTONIC_READS: self._check_pairs(reads[:-1], reads[1:], spans),
+            WRITES_FOLLOW_READS: self._check_pairs(reads, next_write, spans),
         }
 
-    def _judged(self, one: Int64Array, other: Int64Array, spans: _Spans) -> GuaranteeResult:
-        """Pairs of steps, those of which one is missing (-1) or that are of two sessions left out."""
-        kept = (one >= 0) & (other >= 0)
-        kept &= self._session[one] == self._session[other]
-        one, other = one[kept], other[kept]
-        if not len(one):
-            return HOLDS
-        found = self._found
-        before, after = self._version[one], self._version[other]
-        blocks = found.block[before], found.block[after]
-        too_late = spans.ends[blocks[1]] < spans.starts[blocks[0]]
-        wrong = np.where(blocks[0] == blocks[1], found.link[after] < found.link[before], too_late)
-        if wrong.any():
-            place = int(np.argmax(wrong))
-            (first, value, did), (second, _, then) = self._told(int(one[place])), self._told(int(other[place]))
-            return broken(f"process {first.process} {did} and then {then}, which came before {value}", first, second)
-        if _has_order(spans, found.place, np.stack(blocks, axis=1)):
-            return HOLDS
-        return broken("no order of the updates gives it to all clients at once")
+    def _check_pairs(self, earlier: Int64Array, later: Int64Array, spans: _BlockSpans) -> GuaranteeResult:
+        """Checks that the version of each access `earlier[i]` can precede or equal the version of `later[i]`.
 
-    def _told(self, step: int) -> tuple[Op, str, str]:
-        """The operation of a step, the value that it met or made, and what it did."""
-        wrote = bool(self._wrote[step])
-        op, value = self._register.told(int(self._op[step]), wrote=wrote)
-        if wrote:
+        A pair is skipped if one of its accesses is missing (-1), or if they belong to different sessions.
+        """
+        is_relevant = (earlier >= 0) & (later >= 0)
+        is_relevant &= self._session[earlier] == self._session[later]
+        earlier, later = earlier[is_relevant], later[is_relevant]
+        if not len(earlier):
+            return HOLDS
+        versions = self._versions
+        earlier_version, later_version = self._version[earlier], self._version[later]
+        earlier_block, later_block = versions.block[earlier_version], versions.block[later_version]
+        is_reversed = np.where(
+            earlier_block == later_block,
+            versions.index_in_block[later_version] < versions.index_in_block[earlier_version],
+            spans.ends[later_block] < spans.starts[earlier_block],
+        )
+        if is_reversed.any():
+            pair = int(np.argmax(is_reversed))
+            first_op, first_value, first_action = self._describe_access(int(earlier[pair]))
+            second_op, _, second_action = self._describe_access(int(later[pair]))
+            return make_violation(
+                f"process {first_op.process} {first_action} and then {second_action}, which came before {first_value}",
+                first_op,
+                second_op,
+            )
+        if _can_order_blocks(spans, versions.rank, np.stack((earlier_block, later_block), axis=1)):
+            return HOLDS
+        return make_violation("no order of the updates gives it to all clients at once")
+
+    def _describe_access(self, access: int) -> tuple[Op, str, str]:
+        """Returns the operation of an access, the value that it read or wrote, and a phrase that describes it."""
+        is_write = bool(self._is_write[access])
+        op, value = self._register.describe_access(int(self._op_index[access]), is_write=is_write)
+        if is_write:
             return op, value, f"wrote {value} (invoked {phrases.at_start(op)})"
-        return op, value, f"{'read' if op.f == 'read' else 'met'} {value} ({phrases.at_end(op)})"
+        if op.f == "read":
+            return op, value, f"read {value} ({phrases.at_end(op)})"
+        return op, value, f"met {value} ({phrases.at_end(op)})"
 
 
-def _sessions(process: Int64Array, unanswered: BoolArray) -> Int64Array:
-    """A number for the session of each operation, as `by_process` in `answers.py` has them: one ends with an operation that was not answered."""
-    order = np.argsort(process, kind="stable")
-    before = np.zeros(len(process), np.int64)  # operations of whomever, by process, that were not answered
-    before[order] = np.cumsum(unanswered[order]) - unanswered[order]
-    return np.unique(process, return_inverse=True)[1] * (len(process) + 1) + before
+def _assign_sessions(process: Int64Array, is_indeterminate: BoolArray) -> Int64Array:
+    """Returns a session id for each operation. This is `split_into_sessions` on arrays."""
+    by_process = np.argsort(process, kind="stable")
+    # This count is constant within a session, and grows after each indeterminate operation.
+    earlier_indeterminate = np.zeros(len(process), np.int64)
+    earlier_indeterminate[by_process] = np.cumsum(is_indeterminate[by_process]) - is_indeterminate[by_process]
+    return np.unique(process, return_inverse=True)[1] * (len(process) + 1) + earlier_indeterminate
 
 
-def _stale(register: _Register, found: _Versions, until: int) -> StaleReads:
-    """The stale reads that began before the place `until`, and the stalest of them."""
-    form, recorded, count = register.form, register.recorded, len(register.form.rows)
-    updates = np.flatnonzero(found.made[:count])
-    places, ends = form.invoked[updates], found.end[updates]
-    best = len(ends) - 1 - _last_least(ends[::-1])[::-1]
-    looks = np.flatnonzero((form.requires != NONE) & (form.produces == NONE) & (form.returned != NEVER))
-    looks = looks[form.invoked[looks] < until]
-    own = found.of_state[form.requires[looks]]
-    later = np.searchsorted(places, found.end[own], "right")
-    there = later < len(places)
-    looks, own, replaced = looks[there], own[there], updates[best[later[there]]]
-    stale = found.end[replaced] < form.invoked[looks]
-    looks, own, replaced = looks[stale], own[stale], replaced[stale]
-    answered = np.flatnonzero(form.returned != NEVER)
-    answered = answered[np.argsort(form.returned[answered])]
-    shows = answered[np.searchsorted(form.returned[answered], found.end[replaced])]
-    start, end = recorded.return_time[shows], recorded.invoke_time[looks]
-    known = (start != UNKNOWN) & (end != UNKNOWN)
-    age = np.where(known, end - start, form.invoked[looks] - found.end[replaced])
-    worst = np.argsort(-age, kind="stable")[:WORST]
-    every = np.flatnonzero(form.produces != NONE)
-    every_end = np.where(found.made[every], found.end[every], NEVER)
-    counted: list[StaleRead] = []
-    for number, op in zip(worst.tolist(), register.pick(form.rows[looks[worst]]), strict=True):
-        begin = int(own[number])
-        since = BEFORE_ALL if begin == count else int(form.invoked[begin])
-        sure = int(((places > found.end[begin]) & (ends < op.invoked)).sum())
-        possible = (form.invoked[every] < (op.returned or 0)) & (every_end >= since) & (form.invoked[every] != since)
-        earliest = max(int(every[possible][0]), begin if begin != count else -1)
-        times = int(start[number]), int(recorded.invoke_time[earliest])
-        when, what = (None if time == UNKNOWN else time for time in times)
-        counted.append(stale_read(op, when, what, sure, int(possible.sum())))
-    events = recorded.invoke_index[looks[:MOST_EVENTS]]
-    return StaleReads(len(looks), sorted(counted, key=oldest), events[events != UNKNOWN].tolist())
+def _find_stale_reads(register: _RegisterHistory, versions: _Versions, until: int) -> StaleReads:
+    """Finds the stale reads that were invoked before the position `until`, and measures the stalest of them."""
+    ops, metadata = register.ops, register.metadata
+    updates = np.flatnonzero(versions.is_version[: len(ops.rows)])
+    # For each i, the index of the update that was the first to have certainly taken effect among `updates[i:]`.
+    earliest_from = len(updates) - 1 - _running_argmin(versions.end[updates][::-1])[::-1]
+
+    # A version is certainly replaced by the updates that were invoked after it had taken effect. A read is stale if
+    # one of these had itself taken effect before the read was invoked.
+    reads = np.flatnonzero((ops.requires != NONE) & (ops.produces == NONE) & (ops.returned != NEVER))
+    reads = reads[ops.invoked[reads] < until]
+    read_versions = versions.by_state[ops.requires[reads]]
+    first_later_update = np.searchsorted(ops.invoked[updates], versions.end[read_versions], "right")
+    has_later_update = first_later_update < len(updates)
+    reads = reads[has_later_update]
+    replaced_at = versions.end[updates[earliest_from[first_later_update[has_later_update]]]]
+    is_stale = replaced_at < ops.invoked[reads]
+    reads, replaced_at = reads[is_stale], replaced_at[is_stale]
+
+    # `replaced_at` is the position of some operation's return, whose timestamp gives the age of the read.
+    completed = np.flatnonzero(ops.returned != NEVER)
+    completed = completed[np.argsort(ops.returned[completed])]
+    replaced_ns = metadata.return_time[completed[np.searchsorted(ops.returned[completed], replaced_at)]]
+    invoked_ns = metadata.invoke_time[reads]
+    has_times = (replaced_ns != UNKNOWN) & (invoked_ns != UNKNOWN)
+    age = np.where(has_times, invoked_ns - replaced_ns, ops.invoked[reads] - replaced_at)
+
+    worst = np.argsort(-age, kind="stable")[:MAX_WORST_READS]
+    measured = _measure_stale_reads(register, versions, reads[worst], replaced_ns[worst])
+    events = metadata.invoke_index[reads[:MAX_LISTED_EVENTS]]
+    return StaleReads(len(reads), sorted(measured, key=stalest_first), events[events != UNKNOWN].tolist())
 
 
-def _last_least(column: Int64Array) -> Int64Array:
-    """For each place where the least number up to there last stood."""
-    least = np.minimum.accumulate(column)
-    return np.maximum.accumulate(np.where(column == least, np.arange(len(column)), -1))
+def _measure_stale_reads(
+    register: _RegisterHistory, versions: _Versions, reads: Int64Array, replaced_ns: Int64Array
+) -> list[StaleRead]:
+    """Computes bounds for the staleness of each read, whose value had certainly been replaced by `replaced_ns`."""
+    ops = register.ops
+    initial = len(ops.rows)
+    updates = np.flatnonzero(versions.is_version[:initial])
+    update_starts, update_ends = ops.invoked[updates], versions.end[updates]
+    # The upper bounds also count indeterminate updates that no operation observed.
+    candidates = np.flatnonzero(ops.produces != NONE)
+    candidate_starts = ops.invoked[candidates]
+    candidate_ends = np.where(versions.is_version[candidates], versions.end[candidates], NEVER)
+
+    measured = []
+    for read, op, replaced_by in zip(reads, register.operations_at(ops.rows[reads]), replaced_ns, strict=True):
+        version = int(versions.by_state[ops.requires[read]])
+        written_at = BEFORE_ALL
+        if version != initial:
+            written_at = int(ops.invoked[version])
+        is_certainly_missed = (update_starts > versions.end[version]) & (update_ends < op.invoked)
+        is_possibly_missed = (
+            (candidate_starts < (op.returned or 0)) & (candidate_ends >= written_at) & (candidate_starts != written_at)
+        )
+        # The value cannot have been replaced before the first possible successor began, nor before its own write did.
+        earliest = int(candidates[is_possibly_missed][0])
+        if version != initial:
+            earliest = max(earliest, version)
+        measured.append(
+            make_stale_read(
+                op,
+                replaced_by_ns=none_if_unknown(int(replaced_by)),
+                replaced_after_ns=none_if_unknown(int(register.metadata.invoke_time[earliest])),
+                min_versions=int(is_certainly_missed.sum()),
+                max_versions=int(is_possibly_missed.sum()),
+            )
+        )
+    return measured
+
+
+def _running_argmin(values: Int64Array) -> Int64Array:
+    """Returns, for each index i, the last index at which the minimum of `values[: i + 1]` occurs."""
+    running_min = np.minimum.accumulate(values)
+    return np.maximum.accumulate(np.where(values == running_min, np.arange(len(values)), -1))

@@ -1,31 +1,35 @@
-"""How old what reads returned was: by how much time and by how many updates, at least and at most.
+"""Measures how stale reads were, as lower and upper bounds in time and in the number of missed updates.
 
-A read is stale if its value had certainly been replaced before it began: by an update that was invoked after the value had
-taken effect, and that had taken effect itself. Bounds are honest about what nobody can know: at least since the last moment at
-which that update can have taken effect to the invocation of the read, at most since the first moment at which any update can
+A read is stale if its value had certainly been replaced before the read began. That is the case if some update was
+invoked after the value had taken effect, and had itself taken effect before the read was invoked.
+
+The exact age cannot be known, so there are two bounds. The lower bound runs from the last moment at which that update
+can have taken effect to the invocation of the read. The upper bound runs from the first moment at which any update can
 have replaced the value to the return of the read.
+
+This module finds the stale reads of lists. `registers.py` finds those of registers.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Mapping, Sequence
-from itertools import pairwise
+from collections.abc import Collection, Hashable, Sequence
+from itertools import chain, pairwise
 from typing import Any, NamedTuple
 
 import msgspec
 
 from ..explain.value_lifetimes import NEVER
 from ..history import OK, Op, freeze
-from .lists import PAIRS, read_of, telling
+from .lists import MAX_COMPARISONS, Elements, ElementsByRead, read_elements, representative_reads
 
-WORST = 20
-"""So many stale reads are listed, the oldest first."""
-MOST_EVENTS = 10_000
-"""Of so many the events are told."""
+MAX_WORST_READS = 20
+"""The number of stale reads that are described in detail, the stalest first."""
+MAX_LISTED_EVENTS = 10_000
+"""The number of stale reads whose event indices are listed."""
 
 
 class StaleRead(msgspec.Struct, frozen=True):
-    """One read of an old value; milliseconds are None where the history has no times, versions count updates after it."""
+    """One stale read. Milliseconds are None if the history has no timestamps. Versions count the missed updates."""
 
     process: int | str
     key: Any
@@ -37,15 +41,15 @@ class StaleRead(msgspec.Struct, frozen=True):
 
 
 class StaleReads(NamedTuple):
-    """How many reads were stale, the stalest, and the numbers of the events at which they were invoked, as far as these have one."""
+    """The stale reads of one object. `events` holds the indices of their invocations, where these were recorded."""
 
     read_count: int
     worst: list[StaleRead]
     events: list[int]
 
 
-class Update(NamedTuple):
-    """An update in time; `end` is the place at which it had certainly taken effect, with the time of that."""
+class _Append(NamedTuple):
+    """An append that took effect. `end` is the position by which it certainly had, and `end_time` is its timestamp."""
 
     invoked: int
     invoke_time: int | None
@@ -54,123 +58,163 @@ class Update(NamedTuple):
     element: Hashable = None
 
 
-class _Look(NamedTuple):
-    """A stale read, and what is certain to have replaced its value first."""
+_NO_APPEND = _Append(NEVER, None, NEVER, None)
+
+
+class _StaleListRead(NamedTuple):
+    """A stale read, and the first append that it lacks although that append had certainly taken effect."""
 
     op: Op
-    replaced: Update
+    first_missed: _Append
 
 
-def of_list(operations: Sequence[Op], until: int = NEVER) -> StaleReads | None:
-    """The stale reads of a list: those without an element whose append had been answered, or been read, before they began.
+def find_stale_list_reads(operations: Sequence[Op], until: int = NEVER) -> StaleReads | None:
+    """Finds the reads, invoked before `until`, that lack an element which had already been acknowledged or read.
 
-    None where an element was read before it was appended, or where reads do not agree and there are too many to compare. If they do not agree, only
-    a list that another read continues is an old one.
+    If the reads disagree on the order of the elements, a read counts as stale only if its list is a prefix of another.
+    Returns None if they disagree and are too many to compare, or if an element was read before it was appended.
     """
     reads = [op for op in operations if op.f == "read" and op.type == OK]
-    lists = {op.invoked: read_of(op) for op in reads}
-    updates = _appends(operations, reads, lists)
-    longest = telling(reads, lists)
-    if any(update.end < update.invoked for update in updates.values()):
-        return None  # a read from the future
-    if len(longest) > 1 and len(reads) * len(updates) > PAIRS:
+    lists = {op.invoked: read_elements(op) for op in reads}
+    appends_by_element = _find_effective_appends(operations, reads, lists)
+    representatives = representative_reads(reads, lists)
+    if any(append.end < append.invoked for append in appends_by_element.values()):
         return None
-    nobody = Update(NEVER, None, NEVER, None)
-    agree = len(longest) == 1
-    ordered = [updates.pop(item, nobody) for item in lists[longest[0].invoked]] if agree else []
-    ordered += updates.values()
-    first_end = _first_ends(ordered)
-    old = set(lists.values()) if agree else _continued(set(lists.values()))
-    looks = []
-    for op in (each for each in reads if each.invoked < until and lists[each.invoked] in old):
-        size = len(lists[op.invoked]) if agree else 0
-        if size < len(ordered) and first_end[size].end < op.invoked:
-            have = set() if agree else set(lists[op.invoked])
-            missing = (
-                [update for update in ordered if update.element not in have] if have else first_end[size : size + 1]
-            )
-            replaced = min(missing, key=lambda each: each.end, default=nobody)
-            if replaced.end < op.invoked:
-                looks.append(_Look(op, replaced))
-    worst = sorted(looks, key=_by_time)[:WORST]
-    counted = [_list_read(look.op, look.replaced, ordered, set(lists[look.op.invoked])) for look in worst]
-    events = [look.op.invoke_index for look in looks[:MOST_EVENTS] if look.op.invoke_index is not None]
-    return StaleReads(len(looks), sorted(counted, key=oldest), events)
+    if len(representatives) > 1 and len(reads) * len(appends_by_element) > MAX_COMPARISONS:
+        return None
+
+    reads = [op for op in reads if op.invoked < until]
+    if len(representatives) == 1:
+        longest_list = lists[representatives[0].invoked]
+        appends = [appends_by_element.pop(element, _NO_APPEND) for element in longest_list]
+        appends += appends_by_element.values()  # those that no read shows
+        stale = _find_stale_prefixes(reads, lists, appends)
+    else:
+        appends = list(appends_by_element.values())
+        stale = _find_stale_divergent_reads(reads, lists, appends)
+
+    worst = sorted(stale, key=_certain_age, reverse=True)[:MAX_WORST_READS]
+    measured = [_measure_staleness(read, appends, set(lists[read.op.invoked])) for read in worst]
+    events = [read.op.invoke_index for read in stale[:MAX_LISTED_EVENTS] if read.op.invoke_index is not None]
+    return StaleReads(len(stale), sorted(measured, key=stalest_first), events)
 
 
-def _continued(lists: Collection[tuple[Hashable, ...]]) -> set[tuple[Hashable, ...]]:
-    """The lists that another one begins with."""
-    numbers = {item: number for number, item in enumerate({item for each in lists for item in each})}
-    ordered = sorted(lists, key=lambda each: [numbers[item] for item in each])
-    return {one for one, other in pairwise(ordered) if other[: len(one)] == one}
+def _find_stale_prefixes(
+    reads: Sequence[Op], lists: ElementsByRead, appends: Sequence[_Append]
+) -> list[_StaleListRead]:
+    """Finds the stale reads if all reads agree: a read of length n then lacks exactly `appends[n:]`."""
+    earliest_from = _earliest_by_suffix(appends)
+    stale = []
+    for op in reads:
+        length = len(lists[op.invoked])
+        if length < len(appends) and earliest_from[length].end < op.invoked:
+            stale.append(_StaleListRead(op, earliest_from[length]))
+    return stale
 
 
-def _appends(
-    operations: Sequence[Op], reads: Sequence[Op], lists: Mapping[int, Sequence[Hashable]]
-) -> dict[Hashable, Update]:
-    """The appends that took effect, by element: answered, or seen by a read; the first such moment counts."""
-    seen: dict[Hashable, Op] = {}
-    for op in sorted(reads, key=lambda each: -(each.returned or 0)):
-        seen.update(dict.fromkeys(lists[op.invoked], op))
-    updates = {}
+def _find_stale_divergent_reads(
+    reads: Sequence[Op], lists: ElementsByRead, appends: Sequence[_Append]
+) -> list[_StaleListRead]:
+    """Finds the stale reads if the reads disagree on the order, by comparing each read with all appends."""
+    prefixes = _find_proper_prefixes(set(lists.values()))
+    earliest_end = min((append.end for append in appends), default=NEVER)
+    stale = []
+    for op in reads:
+        if op.invoked <= earliest_end or lists[op.invoked] not in prefixes:
+            continue
+        present = set(lists[op.invoked])
+        missing = [append for append in appends if append.element not in present]
+        first_missed = min(missing, key=lambda append: append.end, default=_NO_APPEND)
+        if first_missed.end < op.invoked:
+            stale.append(_StaleListRead(op, first_missed))
+    return stale
+
+
+def _find_proper_prefixes(lists: Collection[Elements]) -> set[Elements]:
+    """Returns the lists that are a prefix of another one. Once sorted, such a list directly precedes an extension."""
+    # Elements need not be comparable with each other, so they are sorted by an arbitrary rank.
+    ranks = {element: rank for rank, element in enumerate(set(chain.from_iterable(lists)))}
+    ordered = sorted(lists, key=lambda elements: [ranks[element] for element in elements])
+    return {first for first, second in pairwise(ordered) if second[: len(first)] == first}
+
+
+def _find_effective_appends(
+    operations: Sequence[Op], reads: Sequence[Op], lists: ElementsByRead
+) -> dict[Hashable, _Append]:
+    """Returns, by element, the appends that were acknowledged or observed by a read. The earlier of the two counts."""
+    first_read: dict[Hashable, Op] = {}
+    for op in sorted(reads, key=lambda read: -(read.returned or 0)):
+        first_read.update(dict.fromkeys(lists[op.invoked], op))
+    appends = {}
     for op in operations:
-        element = freeze(op.value) if op.f == "append" else None
-        if op.f == "append" and (op.type == OK or element in seen):
-            shows = min(
-                (each for each in (op, seen.get(element)) if each is not None and each.returned is not None),
-                key=_returned,
-            )
-            updates[element] = Update(op.invoked, op.invoke_time, _returned(shows), shows.return_time, element)
-    return updates
+        if op.f != "append":
+            continue
+        element = freeze(op.value)
+        if op.type == OK or element in first_read:
+            proof = min(op, first_read.get(element, op), key=_return_position)
+            appends[element] = _Append(op.invoked, op.invoke_time, _return_position(proof), proof.return_time, element)
+    return appends
 
 
-def _returned(op: Op) -> int:
-    return NEVER if op.returned is None else op.returned
+def _return_position(op: Op) -> int:
+    if op.returned is None:
+        return NEVER
+    return op.returned
 
 
-def _list_read(op: Op, replaced: Update, ordered: Sequence[Update], have: set[Hashable]) -> StaleRead:
-    missing = [update for update in ordered if update.element not in have]
-    sure = sum(1 for update in missing if update.end < op.invoked)
-    possible = [update for update in missing if update.invoked < _returned(op)]
-    # What came to the list after the missing element was certainly there says nothing: the element is lost, not late.
-    inside = (update for update in ordered if update.element in have and update.invoked < replaced.end)
-    earliest = min(possible, key=lambda each: each.invoked)
-    newest = max(inside, key=lambda each: each.invoked, default=None)
-    first = earliest if newest is None or newest.invoked < earliest.invoked else newest
-    return stale_read(op, replaced.end_time, first.invoke_time, sure, len(possible))
+def _measure_staleness(read: _StaleListRead, appends: Sequence[_Append], present: set[Hashable]) -> StaleRead:
+    op, first_missed = read
+    missing = [append for append in appends if append.element not in present]
+    certain_count = sum(1 for append in missing if append.end < op.invoked)
+    possibly_missed = [append for append in missing if append.invoked < _return_position(op)]
+    # The list became outdated no earlier than the first missing append began, and no earlier than its own newest
+    # element did. But an element that was appended after a missing one had certainly taken effect does not count: it
+    # shows that the missing element is lost rather than late.
+    included = (append for append in appends if append.element in present and append.invoked < first_missed.end)
+    earliest = min(possibly_missed, key=lambda append: append.invoked)
+    newest_included = max(included, key=lambda append: append.invoked, default=None)
+    if newest_included is not None and newest_included.invoked >= earliest.invoked:
+        earliest = newest_included
+    return make_stale_read(op, first_missed.end_time, earliest.invoke_time, certain_count, len(possibly_missed))
 
 
-def _first_ends(updates: Sequence[Update]) -> list[Update]:
-    """For each place in the order of invocations the update that had taken effect first among those from there on."""
-    best: list[Update] = list(updates)
-    for place in range(len(updates) - 2, -1, -1):
-        if best[place + 1].end < best[place].end:
-            best[place] = best[place + 1]
-    return best
+def _earliest_by_suffix(appends: Sequence[_Append]) -> list[_Append]:
+    """Returns, for each index i, the append with the smallest `end` in `appends[i:]`."""
+    earliest = list(appends)
+    for index in range(len(appends) - 2, -1, -1):
+        if earliest[index + 1].end < earliest[index].end:
+            earliest[index] = earliest[index + 1]
+    return earliest
 
 
-def _by_time(look: _Look) -> int:
-    """By how long a read certainly was stale, the stalest first."""
-    start, end = look.replaced.end_time, look.op.invoke_time
-    return -(look.op.invoked - look.replaced.end if start is None or end is None else end - start)
+def _certain_age(read: _StaleListRead) -> int:
+    """Returns the lower bound of a read's staleness: in nanoseconds, or in events if there are no timestamps."""
+    if read.first_missed.end_time is None or read.op.invoke_time is None:
+        return read.op.invoked - read.first_missed.end
+    return read.op.invoke_time - read.first_missed.end_time
 
 
-def stale_read(op: Op, replaced: int | None, earliest: int | None, sure: int, possible: int) -> StaleRead:
-    """A stale read: when its value had certainly been replaced, when it can have been at the earliest, and by how many updates."""
+def make_stale_read(
+    op: Op, replaced_by_ns: int | None, replaced_after_ns: int | None, min_versions: int, max_versions: int
+) -> StaleRead:
+    """Describes a read whose value was replaced no earlier than `replaced_after_ns`, and by `replaced_by_ns`."""
     return StaleRead(
         process=op.process,
         key=op.key,
         invoke_index=op.invoke_index,
-        milliseconds_at_least=_milliseconds(replaced, op.invoke_time),
-        milliseconds_at_most=_milliseconds(earliest, op.return_time),
-        versions_at_least=sure,
-        versions_at_most=possible,
+        milliseconds_at_least=_milliseconds_between(replaced_by_ns, op.invoke_time),
+        milliseconds_at_most=_milliseconds_between(replaced_after_ns, op.return_time),
+        versions_at_least=min_versions,
+        versions_at_most=max_versions,
     )
 
 
-def _milliseconds(start: int | None, end: int | None) -> float | None:
-    return None if start is None or end is None else round((end - start) / 1e6, 3)
+def _milliseconds_between(start_ns: int | None, end_ns: int | None) -> float | None:
+    if start_ns is None or end_ns is None:
+        return None
+    return round((end_ns - start_ns) / 1e6, 3)
 
 
-def oldest(read: StaleRead) -> tuple[float, int]:
+def stalest_first(read: StaleRead) -> tuple[float, int]:
+    """Returns a sort key that puts the stalest read first."""
     return (-(read.milliseconds_at_least or 0.0), -read.versions_at_least)
