@@ -1,4 +1,4 @@
-"""`--model FILE.py:Name`: a model of one's own from the shell; what is wrong with the file is a sentence."""
+"""Tests `--model FILE.py:Name`, which loads a user-defined model, and its error messages."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from splitbrain.checker.__main__ import main
 HISTORY = """{"process":0,"type":"invoke","f":"turn","value":3}
 {"process":0,"type":"ok","f":"turn","value":3}
 {"process":0,"type":"invoke","f":"look"}
-{"process":0,"type":"ok","f":"look","value":SEEN}
+{"process":0,"type":"ok","f":"look","value":RESULT}
 """
 MODEL = """from splitbrain.checker import Model
-from beside import FUNCTIONS
+from helpers_of_dial import FUNCTIONS
 
 class Dial(Model):
     functions, init = FUNCTIONS, 0
@@ -27,24 +27,26 @@ class Dial(Model):
 
 
 @pytest.fixture(autouse=True)
-def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _working_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    Path("beside.py").write_text('FUNCTIONS = frozenset({"turn", "look"})\n')
+    Path("helpers_of_dial.py").write_text('FUNCTIONS = frozenset({"turn", "look"})\n')
     Path("dial.py").write_text(MODEL)
-    Path("h").write_text(HISTORY.replace("SEEN", "3"))
+    Path("h").write_text(HISTORY.replace("RESULT", "3"))
 
 
 @pytest.mark.parametrize("name", ["dial.py:Dial", "dial.py"])
-@pytest.mark.parametrize("more", [[], ["--follow", "--idle", "0.1"]])
-def test_a_model_in_a_file_judges(name: str, more: list[str], capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["h", "--model", name, *more]) == 0
-    Path("h").write_text(HISTORY.replace("SEEN", "4"))
-    assert main(["h", "--model", name, "--json", *more]) == 1
+@pytest.mark.parametrize("follow_flags", [[], ["--follow", "--idle", "0.1"]])
+def test_model_from_a_file_checks_the_history(
+    name: str, follow_flags: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["h", "--model", name, *follow_flags]) == 0
+    Path("h").write_text(HISTORY.replace("RESULT", "4"))
+    assert main(["h", "--model", name, "--json", *follow_flags]) == 1
     assert '"model":"Dial"' in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
-    "text,name,sentence",
+    "text,name,message",
     [
         (MODEL, "none.py:Dial", "there is no file none.py: expected --model FILE.py:Name"),
         (MODEL, "dial.py:Dail", "dial.py has no class Dail: its models are Dial; expected --model dial.py:Name"),
@@ -65,16 +67,16 @@ def test_a_model_in_a_file_judges(name: str, more: list[str], capsys: pytest.Cap
         ),
     ],
 )
-def test_what_is_wrong_with_a_file_is_a_sentence(
-    text: str, name: str, sentence: str, capsys: pytest.CaptureFixture[str]
+def test_faulty_model_file_gives_a_clear_error(
+    text: str, name: str, message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     Path("dial.py").write_text(text)
     assert main(["h", "--model", name]) == 2
-    answered = capsys.readouterr()
-    assert sentence in answered.err
-    assert answered.out == ""
+    output = capsys.readouterr()
+    assert message in output.err
+    assert output.out == ""
 
 
-def test_the_initial_value_of_a_model_stands_in_its_class(capsys: pytest.CaptureFixture[str]) -> None:
+def test_init_option_is_rejected_for_a_user_defined_model(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["h", "--model", "dial.py", "--init", "3"]) == 2
     assert "--init works only with built-in models: set the value in the class of dial.py" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""A history that is checked while it grows: the same verdict as of the whole, at the first impossible event, in little memory."""
+"""Tests that `Checker` agrees with `check`, reports a violation as early as possible, and bounds its memory."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from random import Random
 from typing import Any
 
 import families
+import msgspec
 import pytest
 import simulate
 from share import seeds, some
@@ -20,37 +21,46 @@ from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.strings import KeyValueStrings
 
+Event = dict[str, Any]
 
-def _spans(draw: Random, count: int) -> list[tuple[int, int | None]]:
-    """Random places for so many operations of clients that overlap."""
-    places = list(range(2 * count))
-    opened: list[int] = []
-    found: dict[int, tuple[int, int | None]] = {}
-    for place in places:
-        if opened and (len(found) == count or draw.random() < 0.5):
-            number = opened.pop(draw.randrange(len(opened)))
-            found[number] = (found[number][0], None if draw.random() < 0.15 else place)
+
+def random_spans(rng: Random, count: int) -> list[tuple[int, int | None]]:
+    """Returns the invocation and return positions of `count` overlapping operations. Some never return."""
+    open_indices: list[int] = []
+    spans: list[tuple[int, int | None]] = []
+    for position in range(2 * count):
+        if open_indices and (len(spans) == count or rng.random() < 0.5):
+            index = open_indices.pop(rng.randrange(len(open_indices)))
+            if rng.random() >= 0.15:
+                spans[index] = (spans[index][0], position)
         else:
-            opened.append(len(found))
-            found[len(found)] = (place, None)
-    return [found[number] for number in range(count)]
+            open_indices.append(len(spans))
+            spans.append((position, None))
+    return spans
 
 
-def events_of(ops: Sequence[Op], draw: Random) -> list[dict[str, Any]]:
-    """The events of operations; of those that never returned some say so at some time, the others never."""
-    found: list[tuple[float, dict[str, Any]]] = []
+def to_events(ops: Sequence[Op], rng: Random) -> list[Event]:
+    """Returns the events of operations. About half of the indeterminate operations get an `info` completion."""
+    positioned: list[tuple[float, Event]] = []
     for op in ops:
-        asked = {"process": op.process, "f": op.f, "key": op.key, "value": op.value}
-        found.append((op.invoked, {**asked, "type": "invoke"}))
+        request = {"process": op.process, "f": op.f, "key": op.key, "value": op.value}
+        positioned.append((op.invoked, {**request, "type": "invoke"}))
         if op.returned is not None:
-            found.append((op.returned, {**asked, "type": op.type, "value": op.result, "error": op.error}))
-        elif draw.random() < 0.5:
-            found.append((op.invoked + draw.randint(0, 20) + 0.5, {**asked, "type": "info"}))
-    return [event for _, event in sorted(found, key=lambda each: each[0])]
+            positioned.append((op.returned, {**request, "type": op.type, "value": op.result, "error": op.error}))
+        elif rng.random() < 0.5:
+            positioned.append((op.invoked + rng.randint(0, 20) + 0.5, {**request, "type": "info"}))
+    return [event for _, event in sorted(positioned, key=lambda pair: pair[0])]
 
 
-def streamed(model: Model, events: list[dict[str, Any]]) -> tuple[Verdict, Verdict | None]:
-    """The verdict in the end, and the one that was proved before."""
+def call_events(process: int, f: str, argument: Any, result: Any) -> list[Event]:
+    return [
+        {"process": process, "type": "invoke", "f": f, "value": argument},
+        {"process": process, "type": "ok", "f": f, "value": result},
+    ]
+
+
+def check_as_stream(model: Model, events: list[Event]) -> tuple[Verdict, Verdict | None]:
+    """Returns the verdict of `finish`, and the violation that `feed` had reported before, if any."""
     checker = Checker(model, Budget(seconds=None))
     early = None
     for event in events:
@@ -58,19 +68,20 @@ def streamed(model: Model, events: list[dict[str, Any]]) -> tuple[Verdict, Verdi
     return checker.finish(), early
 
 
-def known_by(model: Model, events: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The events by which a violation was proved, or all: what comes later may be worse."""
+def events_until_violation(model: Model, events: list[Event]) -> list[Event]:
+    """Returns the events that `Checker` consumes. Given more, `check` might report a later, more severe violation."""
     checker = Checker(model, Budget(seconds=None))
-    proved = (place for place, event in enumerate(events, 1) if checker.feed(event) is not None)
-    return events[: next(proved, None)]
+    for count, event in enumerate(events, 1):
+        if checker.feed(event) is not None:
+            return events[:count]
+    return events
 
 
-def impossible(verdict: Verdict) -> Any:
-    return verdict.first_impossible and (
-        verdict.key,
-        verdict.first_impossible["process"],
-        verdict.first_impossible["f"],
-    )
+def impossible_op(verdict: Verdict) -> tuple[Any, ...] | None:
+    """Returns the key, process and function of the verdict's first impossible operation."""
+    if not verdict.first_impossible:
+        return None
+    return verdict.key, verdict.first_impossible["process"], verdict.first_impossible["f"]
 
 
 @pytest.mark.parametrize(
@@ -78,107 +89,103 @@ def impossible(verdict: Verdict) -> Any:
     [Register(), Mutex(), AppendList(), KeyValueStrings()],
     ids=lambda model: model.name or type(model).__name__,
 )
-def test_a_stream_ends_with_the_verdict_of_the_whole_at_the_same_first_impossible_event(model: Model) -> None:
-    """Task: "same verdict on thousands of seeded random histories, also invalid at the same first impossible event"."""
-    seen = {"valid": 0, "invalid": 0, "early": 0}
+def test_stream_agrees_with_check_on_the_verdict_and_the_first_impossible_operation(model: Model) -> None:
+    counts = {"valid": 0, "invalid": 0, "early": 0}
     for seed in seeds(250):
-        draw = Random(seed)
-        events = [
-            {**event, "i": place} for place, event in enumerate(events_of(simulate.small_history(draw, model), draw))
-        ]
-        whole = check(History.from_events(known_by(model, events)), model, Budget(seconds=None), workers=1)
-        told, early = streamed(model, events)
-        assert told.verdict == whole.verdict, seed
-        assert impossible(told) == impossible(whole), seed
-        assert told.operations == whole.operations or whole.verdict == "invalid"
+        rng = Random(seed)
+        events = to_events(simulate.small_history(rng, model), rng)
+        events = [{**event, "i": index} for index, event in enumerate(events)]
+        expected = check(
+            History.from_events(events_until_violation(model, events)), model, Budget(seconds=None), workers=1
+        )
+        final, early = check_as_stream(model, events)
+        assert final.verdict == expected.verdict, seed
+        assert impossible_op(final) == impossible_op(expected), seed
+        assert final.operations == expected.operations or expected.verdict == "invalid"
         if early is not None:
             assert early.first_impossible is not None
-            by_then = events[: early.first_impossible["return_index"] + 1]
-            assert impossible(early) == impossible(check(History.from_events(by_then), model)), seed
-            seen["early"] += 1
-        seen[whole.verdict] += 1
-    assert min(seen.values()) >= some(20)
+            prefix = events[: early.first_impossible["return_index"] + 1]
+            assert impossible_op(early) == impossible_op(check(History.from_events(prefix), model)), seed
+            counts["early"] += 1
+        counts[expected.verdict] += 1
+    assert min(counts.values()) >= some(20)
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_long_histories_of_many_clients_and_keys(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Past the places where what is no longer needed is forgotten."""
-    monkeypatch.setattr("splitbrain.checker.search.online._FORGET_AFTER", 16)
-    monkeypatch.setattr(
-        "splitbrain.checker.search.online._PATIENCE", 50
-    )  # of operations that never say that they are unanswered
+def test_long_history_with_many_clients_is_checked_online(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The limits are lowered so that the online sweep repeatedly forgets the operations that it no longer needs."""
+    monkeypatch.setattr("splitbrain.checker.search.online._RENUMBER_AFTER_OPS", 16)
+    # This limits how long the sweep waits for an operation that never gets a completion.
+    monkeypatch.setattr("splitbrain.checker.search.online._MAX_WAITING_EVENTS", 50)
     history = simulate.register_history(
         Random(seed), operations=800, clients=6, unanswered=0.02, values=seed % 3 * 3, keys=2
     )
-    stale = simulate.plant_stale_read(Random(seed), history) if seed % 3 == 0 else None
-    events = events_of((stale or history).operations, Random(seed))
-    told, early = streamed(make_model("cas-register"), events)
-    assert told.verdict == ("invalid" if stale else "valid")
-    assert (early is not None) == (stale is not None)
-    if stale:
-        assert impossible(told) == impossible(check(stale, make_model("cas-register")))
-        assert told.core
+    stale_history = None
+    if seed % 3 == 0:
+        stale_history = simulate.plant_stale_read(Random(seed), history)
+    events = to_events((stale_history or history).operations, Random(seed))
+    final, early = check_as_stream(make_model("cas-register"), events)
+    assert (early is not None) == (stale_history is not None)
+    if stale_history:
+        assert final.verdict == "invalid"
+        assert impossible_op(final) == impossible_op(check(stale_history, make_model("cas-register")))
+        assert final.core
     else:
-        assert told.way == "online sweep"
+        assert final.verdict == "valid"
+        assert final.way == "online sweep"
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_lists_of_many_clients_stream_by_the_chain_of_their_reads(seed: int) -> None:
-    """There are k! states of k concurrent appends; the chain has one."""
+def test_list_with_many_clients_is_checked_by_the_chain_of_its_reads(seed: int) -> None:
+    """A sweep would need k! states for k concurrent appends, whereas the chain of reads is a single state."""
     history = simulate.list_history(Random(seed), operations=400, clients=20, unanswered=0.05)
     model = make_model("append")
-    told, early = streamed(model, events_of(history.operations, Random(seed)))
-    assert (told.verdict, told.way, early) == ("valid", "growing prefixes", None)
-    reads = [number for number, op in enumerate(history.operations) if op.f == "read" and op.result and op.type == "ok"]
+    final, early = check_as_stream(model, to_events(history.operations, Random(seed)))
+    assert (final.verdict, final.way, early) == ("valid", "growing prefixes", None)
     ops = list(history.operations)
-    number = reads[len(reads) // 2]
-    ops[number] = Op(
-        **{name: getattr(ops[number], name) for name in ops[number].__struct_fields__}
-        | {"result": ops[number].result[:-1]}
-    )
-    events = events_of(ops, Random(seed))
-    whole = check(History.from_events(events), model)
-    told, early = streamed(model, events)
-    assert told.verdict == whole.verdict
-    assert impossible(told) == impossible(whole)
+    read_indices = [index for index, op in enumerate(ops) if op.f == "read" and op.result and op.type == "ok"]
+    middle = read_indices[len(read_indices) // 2]
+    ops[middle] = msgspec.structs.replace(ops[middle], result=ops[middle].result[:-1])
+    events = to_events(ops, Random(seed))
+    expected = check(History.from_events(events), model)
+    final, early = check_as_stream(model, events)
+    assert final.verdict == expected.verdict
+    assert impossible_op(final) == impossible_op(expected)
 
 
 @pytest.mark.parametrize("name", [name for name in families.SHAPES if not needs_whole_history(MODELS[name])])
-def test_every_model_of_single_objects_is_followed(name: str) -> None:
+def test_every_per_object_model_can_be_streamed(name: str) -> None:
     model = make_model(name)
-    proved = 0
+    early_count = 0
     for seed in range(60):
-        draw = Random(seed)
+        rng = Random(seed)
         shapes: list[families.Shape] = []
-        for number in range(draw.randint(1, 7)):
-            shapes.append(families.random_shape(draw, name, number + 1, shapes))
-        spans = _spans(draw, len(shapes))
-        events = events_of(simulate.build_operations(shapes, spans), draw)
-        whole = check(History.from_events(known_by(model, events)), model, Budget(seconds=None), workers=1)
-        told, early = streamed(model, events)
-        assert told.verdict == whole.verdict, seed
-        assert impossible(told) == impossible(whole), seed
-        proved += early is not None
-    assert proved >= some(1)
+        for number in range(rng.randint(1, 7)):
+            shapes.append(families.random_shape(rng, name, number + 1, shapes))
+        spans = random_spans(rng, len(shapes))
+        events = to_events(simulate.build_operations(shapes, spans), rng)
+        expected = check(
+            History.from_events(events_until_violation(model, events)), model, Budget(seconds=None), workers=1
+        )
+        final, early = check_as_stream(model, events)
+        assert final.verdict == expected.verdict, seed
+        assert impossible_op(final) == impossible_op(expected), seed
+        early_count += early is not None
+    assert early_count >= some(1)
 
 
-def test_other_names_of_functions_are_understood() -> None:
-    events = [
-        {"process": 0, "type": kind, "f": f, "value": value}
-        for f, asked, answer in (("enqueue", 1, None), ("dequeue", None, 2))
-        for kind, value in (("invoke", asked), ("ok", answer))
-    ]
-    alias = next((other for other, own in make_model("queue").aliases.items() if own == "dequeue"), None)
+def test_function_aliases_are_resolved() -> None:
+    alias = next((name for name, f in make_model("queue").aliases.items() if f == "dequeue"), None)
     assert alias is not None
-    renamed = [{**event, "f": "enqueue" if "enq" in str(event["f"]) else alias} for event in events]
-    told, early = streamed(make_model("queue"), renamed)
+    events = call_events(0, "enqueue", 1, None) + call_events(0, alias, None, 2)
+    final, early = check_as_stream(make_model("queue"), events)
     assert early is not None
-    assert told.verdict == "invalid"
+    assert final.verdict == "invalid"
 
 
-def endless(operations: int) -> Iterator[dict[str, Any]]:
-    """Three clients that write and read one register, one value after the other."""
-    for number in range(operations):
+def register_rounds(rounds: int) -> Iterator[Event]:
+    """Yields a valid register history. Each round has three concurrent writes of new values, and then a read."""
+    for number in range(rounds):
         for process in range(3):
             yield {"process": process, "type": "invoke", "f": "write", "value": 3 * number + process}
         for process in range(3):
@@ -189,15 +196,16 @@ def endless(operations: int) -> Iterator[dict[str, Any]]:
 
 @pytest.mark.thorough("checker")
 def test_memory_is_bounded_by_what_is_open(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Memory is bounded by the open operations and the window that is not resolved yet."""
-    monkeypatch.setattr("splitbrain.checker.budget.resident", lambda: 0)  # It would include tracemalloc's own tables.
-    first = Checker(make_model("register"), Budget(seconds=None, bytes=1_000_000))
-    assert not any(map(first.feed, endless(400)))  # what is loaded once, such as compiled loops, is no part of this
+    """Memory depends on the open operations and the unresolved window, not on the length of the history."""
+    # The resident size would include tracemalloc's own tables.
+    monkeypatch.setattr("splitbrain.checker.budget.resident_bytes", lambda: 0)
+    warm_up = Checker(make_model("register"), Budget(seconds=None, bytes=1_000_000))
+    assert not any(map(warm_up.feed, register_rounds(400)))  # This loads compiled code, which must not count.
     checker = Checker(make_model("register"), Budget(seconds=None, bytes=1_000_000))
     peaks = []
     tracemalloc.start()
     try:
-        for number, event in enumerate(endless(3_000)):
+        for number, event in enumerate(register_rounds(3_000)):
             assert checker.feed(event) is None
             if number % 8_000 == 7_999:
                 peaks.append(tracemalloc.get_traced_memory()[1])
@@ -209,47 +217,48 @@ def test_memory_is_bounded_by_what_is_open(monkeypatch: pytest.MonkeyPatch) -> N
     assert (checker.finish().verdict, checker.lag) == ("valid", 0)
 
 
-def test_what_was_not_kept_is_still_judged_and_told_in_fewer_words(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("splitbrain.checker.search.online._FORGET_AFTER", 16)
+def test_violation_after_eviction_is_found_and_briefly_explained(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("splitbrain.checker.search.online._RENUMBER_AFTER_OPS", 16)
     checker = Checker(make_model("register"), Budget(seconds=None, bytes=400_000))
-    for event in endless(600):
+    for event in register_rounds(600):
         assert checker.feed(event) is None
     checker.feed({"process": 9, "type": "invoke", "f": "read"})
     early = checker.feed({"process": 9, "type": "ok", "f": "read", "value": -1})
     assert early is not None
-    told = checker.finish()
-    assert told.verdict == "invalid"
-    assert told.explanation == "read by process 9 fits no order of the operations before it; possible was 1799"
-    assert told.first_impossible is not None
-    assert told.first_impossible["result"] == -1
+    final = checker.finish()
+    assert final.verdict == "invalid"
+    assert final.explanation == "read by process 9 fits no order of the operations before it; possible was 1799"
+    assert final.first_impossible is not None
+    assert final.first_impossible["result"] == -1
 
 
-def test_an_event_costs_the_same_however_many_keys_there_are(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Counted are looks at objects, while histories are dropped and somebody watches how far the checker is."""
-    looks = 0
+def test_cost_per_event_does_not_grow_with_the_number_of_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The cost is the number of attribute accesses on objects, including those for eviction and for `lag`."""
+    access_count = 0
 
-    class Counted(streaming._Followed):
+    class CountingObject(streaming._StreamedObject):
         def __getattribute__(self, name: str) -> Any:
-            nonlocal looks
-            looks += 1
+            nonlocal access_count
+            access_count += 1
             return super().__getattribute__(name)
 
-    monkeypatch.setattr(streaming, "_Followed", Counted)
+    monkeypatch.setattr(streaming, "_StreamedObject", CountingObject)
     costs = []
     for keys in (200, 800):
-        checker, looks = Checker(make_model("register"), Budget(seconds=None, bytes=200_000)), 0
+        checker = Checker(make_model("register"), Budget(seconds=None, bytes=200_000))
+        access_count = 0
         for key in range(keys):
-            for kind in ("invoke", "ok"):
-                assert checker.feed({"process": 0, "type": kind, "f": "write", "key": key, "value": 1}) is None
-                assert (checker.lag, checker.operations) == (int(kind == "invoke"), key + 1)
-        costs.append(looks / keys)
+            for event_type in ("invoke", "ok"):
+                assert checker.feed({"process": 0, "type": event_type, "f": "write", "key": key, "value": 1}) is None
+                assert (checker.lag, checker.operations) == (int(event_type == "invoke"), key + 1)
+        costs.append(access_count / keys)
     assert costs[1] < 1.5 * costs[0]
 
 
-def test_invalid_is_final_and_comes_with_the_event_that_proves_it() -> None:
-    """The verdict comes as soon as it is decided; "valid so far" is not a verdict."""
+def test_violation_is_reported_at_the_event_that_proves_it_and_is_final() -> None:
+    """`feed` returns None until then, because "valid so far" is not a verdict."""
     checker = Checker(make_model("register"))
-    proved = []
+    feed_results = []
     for event in [
         {"process": 0, "type": "invoke", "f": "write", "key": "k", "value": 1},
         {"process": 0, "type": "ok", "f": "write", "key": "k"},
@@ -258,118 +267,115 @@ def test_invalid_is_final_and_comes_with_the_event_that_proves_it() -> None:
         {"process": 1, "type": "ok", "f": "read", "key": "k", "value": None},
         {"process": 2, "type": "invoke", "f": "read", "key": "other"},
     ]:
-        verdict = checker.feed(event)
-        proved.append(verdict.verdict if verdict else None)
-    assert proved == [None, None, None, None, "invalid", "invalid"]
-    told = checker.finish()
-    assert "1" in told.explanation
-    assert [op["f"] for op in told.core] == ["write", "read"]
+        early = checker.feed(event)
+        feed_results.append(early and early.verdict)
+    assert feed_results == [None, None, None, None, "invalid", "invalid"]
+    final = checker.finish()
+    assert "1" in final.explanation
+    assert [op["f"] for op in final.core] == ["write", "read"]
 
 
-def test_a_list_that_is_appended_to_twice_and_a_frontier_that_outgrows_its_limit_are_checked_in_the_end(
+def test_object_that_cannot_be_checked_online_is_checked_by_finish(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Task: "the key is unresolved and finish() falls back to the batch check of that key's kept history, else unknown"."""
-    monkeypatch.setattr(streaming, "_WIDEST", 1)
+    """A duplicate append or an oversized frontier stops the online check. Without stored operations, it is unknown."""
+    monkeypatch.setattr(streaming, "_MAX_FRONTIER_SIZE", 1)
     for seed in seeds(200):
-        draw = Random(seed)
-        model = Register() if seed % 2 else AppendList()
-        events = events_of(simulate.small_history(draw, model), draw)
-        if not seed % 2:
-            again = [
-                {"process": 90 + n, "type": kind, "f": "append", "value": 1}
-                for n in (0, 1)
-                for kind in ("invoke", "ok")
-            ]
-            events += again
-        whole = check(History.from_events(events), model, workers=1)
-        told, _ = streamed(model, events)
-        assert told.verdict == whole.verdict, seed
+        rng = Random(seed)
+        model = (AppendList(), Register())[seed % 2]
+        events = to_events(simulate.small_history(rng, model), rng)
+        if isinstance(model, AppendList):
+            events += call_events(90, "append", 1, 1) + call_events(91, "append", 1, 1)
+        expected = check(History.from_events(events), model, workers=1)
+        final, _ = check_as_stream(model, events)
+        assert final.verdict == expected.verdict, seed
     checker = Checker(Register(), Budget(bytes=1000))
-    for event in events_of(simulate.register_history(Random(1), operations=60, clients=5).operations, Random(1)):
+    for event in to_events(simulate.register_history(Random(1), operations=60, clients=5).operations, Random(1)):
         checker.feed(event)
-    told = checker.finish()
-    assert told.verdict == "unknown"
-    assert "its history was not kept" in told.reason
+    final = checker.finish()
+    assert final.verdict == "unknown"
+    assert "its history was not kept" in final.reason
 
 
-class Whole(Model):
-    """Judges whole histories: no two writes may write the same."""
+class UniqueWrites(Model):
+    """A model that checks whole histories: no value may be written twice."""
 
     name, functions = "whole", frozenset({"write"})
 
     def judge(self, history: History, meter: Any) -> Verdict | None:
         values = [op.value for op in history]
-        return Verdict(verdict="valid" if len(set(values)) == len(values) else "invalid", operations=len(values))
+        if len(set(values)) < len(values):
+            return Verdict(verdict="invalid", operations=len(values))
+        return Verdict(verdict="valid", operations=len(values))
 
 
-def test_a_model_that_judges_whole_histories_is_asked_now_and_then() -> None:
-    checker = Checker(Whole())
-    proved = None
+def test_whole_history_model_is_checked_periodically() -> None:
+    checker = Checker(UniqueWrites())
+    early = None
     for number in range(600):
-        for kind in ("invoke", "ok"):
-            proved = checker.feed({"process": 0, "type": kind, "f": "write", "key": number % 3, "value": number % 250})
-    assert proved is not None
-    assert (proved.verdict, checker.finish().verdict) == ("invalid", "invalid")
+        for event_type in ("invoke", "ok"):
+            early = checker.feed(
+                {"process": 0, "type": event_type, "f": "write", "key": number % 3, "value": number % 250}
+            )
+    assert early is not None
+    assert (early.verdict, checker.finish().verdict) == ("invalid", "invalid")
 
 
-ENDS: dict[str, tuple[list[Any], list[Any]]] = {
-    "list-append": ([["append", 1, 1], ["r", 1, [1]]], [["append", 1, 1], ["r", 1, [2, 1]]]),
-    "rw-register": ([["w", 1, 1], ["r", 1, 1]], [["w", 1, 1], ["r", 1, 2]]),
-    "txn": ([["w", 1, 1], ["r", 1, 1]], [["w", 1, 1], ["r", 1, 2]]),
-    "long-fork": ([["w", 1, 1]], []),
-    "bank": ([], []),
+def transaction_request(micro_ops: list[Any]) -> list[Any]:
+    """Returns a transaction as it is invoked, which is without the results of its reads."""
+    return [[f, key, None if f == "r" else value] for f, key, value in micro_ops]
+
+
+def concurrent_transactions(*transactions: list[Any]) -> list[Event]:
+    invocations, completions = [], []
+    for process, micro_ops in enumerate(transactions):
+        invocation, completion = call_events(process, "txn", transaction_request(micro_ops), micro_ops)
+        invocations.append(invocation)
+        completions.append(completion)
+    return invocations + completions
+
+
+def bank_reads(final_balances: dict[int, int]) -> list[Event]:
+    return call_events(0, "read", None, {0: 10, 1: 0}) + call_events(0, "read", None, final_balances)
+
+
+REGISTER_TRANSACTIONS = (
+    concurrent_transactions([["w", 1, 1], ["r", 1, 1]]),
+    concurrent_transactions([["w", 1, 1], ["r", 1, 2]]),
+)
+LONG_FORK_WRITES = ([["w", 0, 1]], [["w", 1, 1]])
+VALID_AND_INVALID_HISTORIES = {
+    "list-append": (
+        concurrent_transactions([["append", 1, 1], ["r", 1, [1]]]),
+        concurrent_transactions([["append", 1, 1], ["r", 1, [2, 1]]]),
+    ),
+    "rw-register": REGISTER_TRANSACTIONS,
+    "txn": REGISTER_TRANSACTIONS,
+    "long-fork": (
+        concurrent_transactions(*LONG_FORK_WRITES, [["r", 0, 1], ["r", 1, 1]], [["r", 0, 1], ["r", 1, 1]]),
+        concurrent_transactions(*LONG_FORK_WRITES, [["r", 0, 1], ["r", 1, None]], [["r", 0, None], ["r", 1, 1]]),
+    ),
+    "bank": (bank_reads({0: 10, 1: 0}), bank_reads({0: 10, 1: 5})),
 }
 
 
-def _whole_histories(name: str) -> Iterator[list[dict[str, Any]]]:
-    """A history that is valid, and one that is not."""
-    if name == "long-fork":
-        writes = [[["w", 0, 1]], [["w", 1, 1]]]
-        for reads in (
-            [[["r", 0, 1], ["r", 1, 1]]] * 2,
-            [[["r", 0, 1], ["r", 1, None]], [["r", 0, None], ["r", 1, 1]]],
-        ):
-            steps = [*writes, *reads]
-            asked = [[[kind, key, value if kind == "w" else None] for kind, key, value in step] for step in steps]
-            yield [
-                {"process": process, "type": kind, "f": "txn", "value": value}
-                for kind, values in (("invoke", asked), ("ok", steps))
-                for process, value in enumerate(values)
-            ]
-    elif name == "bank":
-        for balances in ({0: 10, 1: 0}, {0: 10, 1: 5}):
-            yield [
-                {"process": 0, "type": kind, "f": "read", "value": value}
-                for kind, value in (("invoke", None), ("ok", {0: 10, 1: 0}), ("invoke", None), ("ok", balances))
-            ]
-    else:
-        for steps in ENDS[name]:
-            asked = [[kind, key, None if kind == "r" else value] for kind, key, value in steps]
-            yield [
-                {"process": 0, "type": kind, "f": "txn", "value": value}
-                for kind, value in (("invoke", asked), ("ok", steps))
-            ]
-
-
-@pytest.mark.parametrize("name", ENDS)
-def test_a_model_of_whole_histories_ends_with_the_verdict_of_the_whole(name: str) -> None:
-    """The verdict is that of the check of the whole history: nothing else can give it."""
-    words = []
-    for events in _whole_histories(name):
-        told, _ = streamed(make_model(name), events)
-        whole = check(History.from_events(events), make_model(name))
-        for verdict in (told, whole):
+@pytest.mark.parametrize("name", VALID_AND_INVALID_HISTORIES)
+def test_whole_history_model_gives_the_same_verdict_as_check(name: str) -> None:
+    verdicts = []
+    for events in VALID_AND_INVALID_HISTORIES[name]:
+        final, _ = check_as_stream(make_model(name), events)
+        expected = check(History.from_events(events), make_model(name))
+        for verdict in (final, expected):
             verdict.seconds = verdict.explanation_seconds = 0.0
-        assert told.verdict == whole.verdict
-        assert told.operations == whole.operations
-        assert told.anomalies == whole.anomalies
-        assert told.consistency == whole.consistency
-        words.append(told.verdict)
-    assert words == ["valid", "invalid"]
+        assert final.verdict == expected.verdict
+        assert final.operations == expected.operations
+        assert final.anomalies == expected.anomalies
+        assert final.consistency == expected.consistency
+        verdicts.append(final.verdict)
+    assert verdicts == ["valid", "invalid"]
 
 
-def test_a_stream_refuses_what_a_history_refuses() -> None:
+def test_feed_rejects_malformed_events_and_unknown_functions() -> None:
     checker = Checker(make_model("register"))
     with pytest.raises(HistoryError, match="line 3: ok of process 0 completes nothing"):
         checker.feed({"process": 0, "type": "ok", "f": "write"}, 3)
