@@ -1,1 +1,1 @@
-"""Transactions over several keys: dependency graphs, anomalies and consistency models, following Elle."""
+"""Checks histories of multi-key transactions for isolation anomalies, using dependency graphs as Elle does."""

@@ -1,9 +1,15 @@
-"""The verdict on a history of transactions: the anomalies, the cycles, and the consistency models that they leave.
+"""Checks a history of transactions against a consistency model, and builds the verdict with its explanation.
 
-A cycle of edges that are certain rules a model out. Without one it holds if the order of versions is known, as it mostly is for lists.
-Where it is not, some order has to be found that closes no cycle (`orders.py`): only then the verdict is valid.
-Whether a kind of cycle exists is decided in linear time; only the search for its shortest one is capped. If that leaves open whether the
-requested consistency model holds, the verdict is unknown.
+The analysis flattens the history into a table (`table.py`), infers the dependencies between transactions
+(`list_append.py` or `rw_register.py`), searches the dependency graph for cycles (`cycles.py`), and maps the anomalies
+to consistency models (`consistency.py`).
+
+A forbidden cycle of edges that are certain rules the model out. Without such a cycle, the model holds if the version
+order is known, as it mostly is for lists. Otherwise the verdict is valid only if `order_search.py` finds a version
+order that produces no forbidden cycle.
+
+Whether a kind of cycle exists is decided in linear time, and only the search for its shortest instance has a limit. If
+reaching that limit leaves open whether the model holds, the verdict is unknown.
 """
 
 from __future__ import annotations
@@ -15,44 +21,51 @@ from ..budget import BudgetMeter, OutOfBudgetError
 from ..explain import rules
 from ..history import History
 from ..verdict import INVALID, UNKNOWN, VALID, Verdict
-from . import consistency, cycles, explain, list_append, lost_writes, order_search, rw_register, visibility
-from .constraints import ANY_CYCLE, OrderFacts
-from .cycles import Cycle, CycleReport
-from .explain import Refutation
+from . import consistency, explain, list_append, order_search, rw_register
+from .constraints import G2_ITEM, OrderFacts
+from .cycles import Cycle, CycleReport, find_cycles
 from .findings import Anomaly, AnomalyExample, Findings
 from .graph import DependencyGraph
 from .kernels import RW
+from .lost_writes import find_lost_writes
+from .refutation import Refutation
 from .table import TransactionTable, build_table
+from .visibility import find_visibility_anomaly
 
 ALGORITHM_NAME = "dependency graph"
-_CALLED = {
+_COMMON_NAMES = {
     rules.LOST_WRITE: ", an acknowledged write that is gone",
     "G-single-realtime": ", a stale read",
     "G-single-process": ", a stale read",
 }
-"""What engineers call these anomalies: a read is the impossible operation."""
+"""Everyday descriptions of some anomalies. For these, the verdict also names a read as the impossible operation."""
 
 
 class Analysis:
-    """What is known about a history of transactions: findings, cycles, and the reason why more is not known, if so.
+    """The anomalies and cycles of a history.
 
-    `refutation` shows that a model does not hold, although no cycle of certain edges does.
+    `incomplete_reason` is set if the analysis could not be finished. `refutation` is set if a model was ruled out by
+    trying version orders, rather than by a cycle of edges that are certain.
     """
 
     def __init__(
-        self, findings: Findings, found: CycleReport, unknown: str, refutation: Refutation | None = None
+        self,
+        findings: Findings,
+        cycles: CycleReport,
+        incomplete_reason: str | None = None,
+        refutation: Refutation | None = None,
     ) -> None:
         self.findings = findings
-        self.cycles = found
-        self.unknown = unknown
+        self.cycles = cycles
+        self.incomplete_reason = incomplete_reason
         self.refutation = refutation
         self.anomalies = dict(findings.anomalies)
         if refutation:
-            example = AnomalyExample(tuple(refutation.rows), refutation.sentence)
+            example = AnomalyExample(tuple(refutation.txns), refutation.summarize())
             self.anomalies[refutation.kind] = Anomaly(refutation.kind, 1, [example])
 
     def anomaly_counts(self) -> dict[str, int]:
-        """Anomalies by kind with their counts, the worst first: cycles by the components that show them, others one by one."""
+        """Returns the count of each kind of anomaly, most severe first. Cycles are counted once per component."""
         counts = {kind: anomaly.count for kind, anomaly in self.anomalies.items()}
         for kind, count in self.cycles.counts.items():
             counts[kind] = counts.get(kind, 0) + count
@@ -62,168 +75,208 @@ class Analysis:
 def analyze_history(
     history: History, meter: BudgetMeter, *, of_lists: bool, linearizable_keys: bool = False
 ) -> Analysis:
-    """Infers and searches a history of appends and reads of lists, or of writes and reads of registers.
+    """Infers the dependencies of a history and searches them for cycles.
 
-    Raises `HistoryError` on what is none.
+    The history is list-append if `of_lists` is true, and rw-register otherwise. Raises `HistoryError` if an operation
+    is not such a transaction.
     """
-    found = CycleReport()
+    cycles = CycleReport()
     findings = Findings(TransactionTable(history.operations))
     try:
         table = build_table(history, meter, of_lists=of_lists)
-        # A dozen columns of micro-operations, and as many of edges, are held at once.
+        # Inference holds about a dozen micro-operation columns at once, and as many edge columns.
         meter.spend(1, 8 * (len(table.elements) + 16 * len(table.kind)))
         findings = Findings(table)
-        (list_append if of_lists else rw_register).infer(findings, meter, linearizable_keys=linearizable_keys)
+        if of_lists:
+            list_append.infer_dependencies(findings, meter, linearizable_keys=linearizable_keys)
+        else:
+            rw_register.infer_dependencies(findings, meter, linearizable_keys=linearizable_keys)
     except OutOfBudgetError as error:
-        return Analysis(findings, found, f"{error} before all was inferred")
-    if findings.unclear:
-        return Analysis(findings, found, findings.unclear)
+        return Analysis(findings, cycles, f"{error} before all was inferred")
+    if findings.malformed_reason is not None:
+        return Analysis(findings, cycles, findings.malformed_reason)
     try:
         meter.spend(1 + len(table.kind) // 64)
-        cycles.find_cycles(DependencyGraph(table, findings.edges), findings.committed, found, meter)
+        find_cycles(DependencyGraph(table, findings.edges), findings.committed, cycles, meter)
     except OutOfBudgetError as error:
-        return Analysis(findings, found, f"{error} while cycles were searched")
-    return Analysis(findings, found, "")
+        return Analysis(findings, cycles, f"{error} while cycles were searched")
+    return Analysis(findings, cycles)
 
 
 class Decision(NamedTuple):
-    """Whether a consistency model holds; why that is not known; and what shows that it does not, beside anomalies: see `orders.py`."""
+    """States whether a consistency model holds.
+
+    `reason` explains an unknown verdict. `unorderable` is set if the verdict is invalid because these transactions have
+    no valid version order.
+    """
 
     verdict: str
     reason: str = ""
-    without_order: OrderFacts | None = None
+    unorderable: OrderFacts | None = None
 
 
-def decide_consistency(analysis: Analysis, asked: str, meter: BudgetMeter) -> Decision:
-    """Whether the consistency model holds, without an explanation."""
-    kinds, findings, question = analysis.anomaly_counts(), analysis.findings, consistency.order_query(asked)
-    if any(consistency.forbids(asked, kind) for kind in kinds):
+def decide_consistency(analysis: Analysis, consistency_model: str, meter: BudgetMeter) -> Decision:
+    """Decides whether the consistency model holds, without building an explanation."""
+    counts = analysis.anomaly_counts()
+    if _forbids_any(consistency_model, counts):
         return Decision(INVALID)
-    # A search that was cut short may have missed the kind that this model forbids: what it did not find is not known.
-    unknown = analysis.unknown or "; ".join(analysis.cycles.capped)
-    if unknown:
-        return Decision(UNKNOWN, unknown)
-    if question.instead and any(consistency.forbids(question.instead, kind) for kind in kinds):
-        return Decision(UNKNOWN, _undecided(asked, question.instead, f"there are {_listed(kinds)}"))
-    # Appends that nobody read can stand in the order of any serial execution, and without a cycle there is one.
-    # Cycles that need an edge which this model does not ask about, as that of a stale read may, leave such an execution.
-    stronger = consistency.SERIAL[question.suffix]
-    has_serial = question.kind == ANY_CYCLE or not any(consistency.forbids(stronger, kind) for kind in kinds)
-    serial = findings.position is not None and has_serial
-    if not question.kind or findings.facts is None or serial:
+    # A search that stopped early may have missed a kind of cycle that this model forbids.
+    incomplete_reason = analysis.incomplete_reason or "; ".join(analysis.cycles.limit_messages)
+    if incomplete_reason:
+        return Decision(UNKNOWN, incomplete_reason)
+    query = consistency.order_query(consistency_model)
+    if query.stronger_model and _forbids_any(query.stronger_model, counts):
+        return _stronger_model_fails(consistency_model, query.stronger_model, f"there are {_format_counts(counts)}")
+    findings = analysis.findings
+    if query.cycle_kind is None or findings.build_order_facts is None:
+        return Decision(VALID)
+    # Without a cycle there is a serial execution, and unread appends can take whatever order it gives them. Cycles that
+    # need a kind of edge that this model ignores, such as the real-time edge of a stale read, do not prevent that.
+    serializable_model = consistency.SERIALIZABLE_BY_SUFFIX[query.suffix]
+    if findings.is_list_append and (query.cycle_kind == G2_ITEM or not _forbids_any(serializable_model, counts)):
         return Decision(VALID)
     try:
-        left = order_search.find_unorderable_subset(findings.facts(), question.kind, question.suffix, meter)
+        facts = findings.build_order_facts()
+        unorderable = order_search.find_unorderable_subset(facts, query.cycle_kind, query.suffix, meter)
     except (OutOfBudgetError, order_search.UndecidedError) as error:
         reason = (
-            f"the reads do not show the order of all writes, and the search for an order that is {asked} found none: {error}. "
+            "the reads do not show the order of all writes, "
+            f"and the search for an order that is {consistency_model} found none: {error}. "
             "Anomalies that do not depend on this order are excluded"
         )
         return Decision(UNKNOWN, reason)
-    if left is None:
+    if unorderable is None:
         return Decision(VALID)
-    if question.instead:
-        return Decision(UNKNOWN, _undecided(asked, question.instead, "no order of the versions allows it"))
-    return Decision(INVALID, "", left)
+    if query.stronger_model:
+        return _stronger_model_fails(consistency_model, query.stronger_model, "no order of the versions allows it")
+    return Decision(INVALID, unorderable=unorderable)
 
 
-def build_verdict(analysis: Analysis, model: str, asked: str, meter: BudgetMeter) -> Verdict:
-    """The verdict for the consistency model that was asked for, with its explanation."""
-    decision = decide_consistency(analysis, asked, meter)
-    if decision.verdict == UNKNOWN and consistency.order_query(asked).instead and not analysis.unknown:
+def _forbids_any(consistency_model: str, counts: dict[str, int]) -> bool:
+    return any(consistency.forbids(consistency_model, kind) for kind in counts)
+
+
+def _stronger_model_fails(consistency_model: str, stronger_model: str, cause: str) -> Decision:
+    """Returns the unknown verdict for a model that can only be confirmed through a stronger one, which failed."""
+    reason = (
+        f"the checker can't find all that {consistency_model} forbids, "
+        f"and the stronger {stronger_model} does not hold: {cause}"
+    )
+    return Decision(UNKNOWN, reason)
+
+
+def build_verdict(analysis: Analysis, model_name: str, consistency_model: str, meter: BudgetMeter) -> Verdict:
+    """Returns the verdict for the requested consistency model, with its explanation."""
+    decision = decide_consistency(analysis, consistency_model, meter)
+    stronger_model = consistency.order_query(consistency_model).stronger_model
+    if decision.verdict == UNKNOWN and stronger_model and analysis.incomplete_reason is None:
         with contextlib.suppress(OutOfBudgetError):
-            if anomaly := visibility.find(analysis.findings, analysis.cycles, asked, meter):
+            anomaly = find_visibility_anomaly(analysis.findings, analysis.cycles, consistency_model, meter)
+            if anomaly:
                 analysis.anomalies[anomaly.kind] = anomaly
                 decision = Decision(INVALID)
-    if decision.without_order is not None:  # no anomaly refutes the model
-        refutation = Refutation(analysis.findings, decision.without_order, asked, meter)
-        analysis = Analysis(analysis.findings, analysis.cycles, "", refutation)
-    if decision.verdict == INVALID and consistency.forbids(asked, rules.LOST_WRITE):
-        lost = lost_writes.find(analysis.findings, meter)
-        analysis.anomalies |= {lost.kind: lost} if lost else {}
-    kinds = analysis.anomaly_counts()
-    broken = [kind for kind in kinds if consistency.forbids(asked, kind)]
-    table = analysis.findings.table
+    if decision.unorderable is not None:
+        refutation = Refutation(analysis.findings, decision.unorderable, consistency_model, meter)
+        analysis = Analysis(analysis.findings, analysis.cycles, refutation=refutation)
+    if decision.verdict == INVALID and consistency.forbids(consistency_model, rules.LOST_WRITE):
+        lost_writes = find_lost_writes(analysis.findings, meter)
+        if lost_writes:
+            analysis.anomalies[lost_writes.kind] = lost_writes
+
+    counts = analysis.anomaly_counts()
+    violations = [kind for kind in counts if consistency.forbids(consistency_model, kind)]
     holds = {VALID: True, INVALID: False}.get(decision.verdict)
-    result = Verdict(
+    verdict = Verdict(
         verdict=decision.verdict,
         reason=decision.reason,
-        model=model,
+        model=model_name,
         way=ALGORITHM_NAME,
-        operations=len(table.operations),
-        anomalies=_rows(analysis, broken),
-        consistency={"asked": asked, "holds": holds, **consistency.summarize_models(kinds)},
+        operations=len(analysis.findings.table.operations),
+        anomalies=_anomalies_to_json(analysis, violations),
+        consistency={"asked": consistency_model, "holds": holds, **consistency.summarize_models(counts)},
     )
-    if broken:
-        cycle = _shown(analysis, broken)
-        anomalies = [analysis.anomalies[kind] for kind in broken if kind in analysis.anomalies]
-        rows = [] if cycle is None else [step.source for step in explain.closing_last(cycle)]
-        if cycle is None or broken[0] in analysis.anomalies:
-            rows = list(anomalies[0].examples[0].transactions)
-        result.core = [table.operations[row].as_dict() for row in rows]
-        if broken[0] in _CALLED:
-            result.first_impossible = table.operations[_old_read(analysis, cycle, rows)].as_dict()
-        result.explanation = _explanation(analysis, broken, cycle, asked)
-    elif kinds and holds:
-        result.explanation = f"{asked} holds; there are anomalies that it allows: {_listed(kinds)}"
-    elif kinds:
-        result.explanation = f"{asked} may hold; these anomalies are not known to rule it out: {_listed(kinds)}"
-    return result
+    if violations:
+        _add_counterexample(verdict, analysis, violations, consistency_model)
+    elif counts and holds:
+        verdict.explanation = f"{consistency_model} holds; there are anomalies that it allows: {_format_counts(counts)}"
+    elif counts:
+        verdict.explanation = (
+            f"{consistency_model} may hold; these anomalies are not known to rule it out: {_format_counts(counts)}"
+        )
+    return verdict
 
 
-def _undecided(asked: str, stronger: str, why: str) -> str:
-    return f"the checker can't find all that {asked} forbids, and the stronger {stronger} does not hold: {why}"
+def _add_counterexample(verdict: Verdict, analysis: Analysis, violations: list[str], consistency_model: str) -> None:
+    """Fills in the explanation and the transactions of the most severe violation, which is `violations[0]`."""
+    operations = analysis.findings.table.operations
+    cycle = _select_cycle(analysis, violations)
+    if cycle is None or violations[0] in analysis.anomalies:
+        anomaly = next(analysis.anomalies[kind] for kind in violations if kind in analysis.anomalies)
+        txns = list(anomaly.examples[0].txns)
+    else:
+        txns = [step.source for step in explain.steps_in_display_order(cycle)]
+    verdict.core = [operations[txn].as_dict() for txn in txns]
+    if violations[0] in _COMMON_NAMES:
+        verdict.first_impossible = operations[_find_stale_reader(analysis, cycle, txns)].as_dict()
+    verdict.explanation = _explain_violations(analysis, violations, cycle, consistency_model)
 
 
-def _shown(analysis: Analysis, broken: list[str]) -> Cycle | None:
-    """The cycle to tell of: of the worst that the model forbids the shortest one, the first kind among equals."""
-    shown = [analysis.cycles.shortest[kind] for kind in broken if kind in analysis.cycles.shortest]
-    return min(shown, key=lambda cycle: (rules.severity(cycle.kind), len(cycle.steps)), default=None)
+def _select_cycle(analysis: Analysis, violations: list[str]) -> Cycle | None:
+    """Returns the forbidden cycle to explain: the most severe one, and among those the shortest."""
+    cycles = [analysis.cycles.shortest[kind] for kind in violations if kind in analysis.cycles.shortest]
+    return min(cycles, key=lambda cycle: (rules.severity(cycle.kind), len(cycle.steps)), default=None)
 
 
-def _old_read(analysis: Analysis, cycle: Cycle | None, rows: list[int]) -> int:
-    """The transaction that did not see what another one wrote: the source of the rw, or the last one of an anomaly without a cycle."""
+def _find_stale_reader(analysis: Analysis, cycle: Cycle | None, txns: list[int]) -> int:
+    """Returns the transaction among `txns` that missed a write: the source of an rw edge, or else the last one."""
     if analysis.refutation and analysis.refutation.proof:
         cycle = analysis.refutation.proof[0].cycle
-    old = (step.source for step in cycle.steps if step.kind == RW) if cycle else iter(())
-    return next((row for row in old if row in rows), rows[-1])
+    if cycle:
+        for step in cycle.steps:
+            if step.kind == RW and step.source in txns:
+                return step.source
+    return txns[-1]
 
 
-def _listed(kinds: dict[str, int]) -> str:
-    return ", ".join(f"{kind} ({count:,}{_CALLED.get(kind, '')})" for kind, count in kinds.items())
+def _format_counts(counts: dict[str, int]) -> str:
+    return ", ".join(f"{kind} ({count:,}{_COMMON_NAMES.get(kind, '')})" for kind, count in counts.items())
 
 
-def _explanation(analysis: Analysis, broken: list[str], cycle: Cycle | None, asked: str) -> str:
-    """What was found, the first example of each kind without a cycle, the shortest cycle, and what may still hold."""
-    kinds = analysis.anomaly_counts()
-    placed = consistency.summarize_models(kinds)
-    left = f"; it may still be {', '.join(placed['may_hold'])}" if placed["may_hold"] else ""
-    lines = [f"Not {asked}: {_listed({kind: kinds[kind] for kind in broken})}{left}."]
-    for kind in broken:
+def _explain_violations(analysis: Analysis, violations: list[str], cycle: Cycle | None, consistency_model: str) -> str:
+    """Returns a summary line, the first example of each non-cycle anomaly, and the cycle or the refutation."""
+    counts = analysis.anomaly_counts()
+    summary = f"Not {consistency_model}: {_format_counts({kind: counts[kind] for kind in violations})}"
+    remaining_models = consistency.summarize_models(counts)["may_hold"]
+    if remaining_models:
+        summary += f"; it may still be {', '.join(remaining_models)}"
+    lines = [f"{summary}."]
+    for kind in violations:
         anomaly = analysis.anomalies.get(kind)
         if anomaly:
-            lines.append(f"{kind}: {anomaly.examples[0].sentence}.")
+            lines.append(f"{kind}: {anomaly.examples[0].message}.")
     if analysis.refutation:
-        lines.append(analysis.refutation.told())
+        lines.append(analysis.refutation.describe_proof())
     elif cycle:
         lines.append(f"{cycle.kind}:")
         lines.append(explain.describe_cycle(cycle, analysis.findings))
-    lines += [f"({each})" for each in analysis.cycles.capped]
+    lines += [f"({message})" for message in analysis.cycles.limit_messages]
     return "\n".join(lines)
 
 
-def _rows(analysis: Analysis, broken: list[str]) -> dict[str, Any]:
-    """Each kind of anomaly as JSON: how many, whether the model forbids it, sentences, and the shortest cycle."""
-    rows: dict[str, Any] = {}
+def _anomalies_to_json(analysis: Analysis, violations: list[str]) -> dict[str, Any]:
+    """Returns, for each kind of anomaly, its count, whether the model forbids it, examples, and the shortest cycle."""
+    operations = analysis.findings.table.operations
+    entries: dict[str, Any] = {}
     for kind, count in analysis.anomaly_counts().items():
-        row: dict[str, Any] = {"count": count, "forbidden": kind in broken}
+        entry: dict[str, Any] = {"count": count, "forbidden": kind in violations}
         anomaly = analysis.anomalies.get(kind)
         if anomaly:
-            row["examples"] = [example.sentence for example in anomaly.examples]
+            entry["examples"] = [example.message for example in anomaly.examples]
         cycle = analysis.cycles.shortest.get(kind)
         if cycle:
-            steps = explain.closing_last(cycle)
-            row["cycle"] = explain.as_rows(cycle, analysis.findings)
-            row["transactions"] = [analysis.findings.table.operations[step.source].as_dict() for step in steps]
-        rows[kind] = row
-    return rows
+            entry["cycle"] = explain.cycle_to_json(cycle, analysis.findings)
+            entry["transactions"] = [
+                operations[step.source].as_dict() for step in explain.steps_in_display_order(cycle)
+            ]
+        entries[kind] = entry
+    return entries

@@ -1,9 +1,11 @@
-"""Which anomalies rule out which consistency models, and which models imply which others.
+"""Defines which anomalies rule out which consistency models, and which models imply which others.
 
-The models are those of Adya, "Weak Consistency" (1999: PL-1 to PL-3, cursor stability, the consistent views, snapshot isolation), Bailis et al.,
-"Highly Available Transactions" (VLDB 2013), Cerone et al., "A Framework for Transactional Consistency Models with Atomic Visibility"
-(CONCUR 2015), and Daudjee & Salem, "Lazy Database Replication with Snapshot Isolation" (VLDB 2006: what sessions and real time add). Their names,
-and what each takes from whom, are Elle's.
+The names of the models and the implications between them are Elle's. The models come from:
+
+- Adya, "Weak Consistency" (1999): PL-1 to PL-3, cursor stability, the consistent views, and snapshot isolation.
+- Bailis et al., "Highly Available Transactions" (VLDB 2013).
+- Cerone et al., "A Framework for Transactional Consistency Models with Atomic Visibility" (CONCUR 2015).
+- Daudjee & Salem, "Lazy Database Replication with Snapshot Isolation" (VLDB 2006): the session and real-time variants.
 """
 
 from __future__ import annotations
@@ -15,18 +17,23 @@ from typing import NamedTuple
 
 from ..explain.rules import LOST_WRITE
 from ..models.base import ModelError
-from .constraints import ANY_CYCLE, NONADJACENT, PROCESS, REALTIME, SINGLE
+from .constraints import G2_ITEM, G_NONADJACENT, G_SINGLE, PROCESS_SUFFIX, REALTIME_SUFFIX
 
 STRICT = "strict-serializable"
-SUFFIXES = ("", PROCESS, REALTIME)
-SERIAL = {"": "serializable", PROCESS: "strong-session-serializable", REALTIME: STRICT}
-"""The models that forbid every cycle, by the edges that they add to the dependencies."""
-CYCLES = ("G0", "G1c", "G-single", "G-nonadjacent", "G2-item")
-VANISHING, FRACTURED_READ = "observed-transaction-vanishes", "fractured-read"
-G_MONOTONIC, CAUSALITY, LONG_FORK, G_UPDATE = "G-monotonic", "causality-violation", "long-fork", "G-update"
-"""The anomalies of `visibility.py`, which are looked for only if no cycle decides the model."""
+SUFFIXES = ("", PROCESS_SUFFIX, REALTIME_SUFFIX)
+SERIALIZABLE_BY_SUFFIX = {"": "serializable", PROCESS_SUFFIX: "strong-session-serializable", REALTIME_SUFFIX: STRICT}
+"""The models that forbid every cycle, by the kind of edges that they add to the dependencies."""
+CYCLE_KINDS = ("G0", "G1c", "G-single", "G-nonadjacent", "G2-item")
 
-WEAKER: dict[str, tuple[str, ...]] = {
+# The anomalies of `visibility.py`, which are searched for only if the cycles do not decide the model.
+OBSERVED_TXN_VANISHES = "observed-transaction-vanishes"
+FRACTURED_READ = "fractured-read"
+G_MONOTONIC = "G-monotonic"
+CAUSALITY_VIOLATION = "causality-violation"
+LONG_FORK = "long-fork"
+G_UPDATE = "G-update"
+
+WEAKER_MODELS: dict[str, tuple[str, ...]] = {
     STRICT: ("strong-session-serializable", "strong-snapshot-isolation"),
     "strong-session-serializable": ("serializable", "strong-session-snapshot-isolation"),
     "strong-snapshot-isolation": ("strong-session-snapshot-isolation", "strong-read-committed"),
@@ -58,7 +65,7 @@ WEAKER: dict[str, tuple[str, ...]] = {
     "read-committed": ("read-uncommitted",),
     "read-uncommitted": (),
 }
-"""Models, and the next weaker ones: a history that has the first has the others as well."""
+"""Maps each model to the next weaker ones. A history that satisfies a model also satisfies the weaker ones."""
 
 ALIASES = {
     "PL-1": "read-uncommitted",
@@ -76,19 +83,19 @@ ALIASES = {
     "conflict-serializable": "serializable",
     "strong-serializable": STRICT,
 }
-"""Other names of the same models."""
+"""Maps alternative names of models to their canonical names."""
 
-_FORBIDDEN: dict[str, tuple[str, ...]] = {
-    # No history in Adya's sense holds an element twice, one that nobody wrote, or versions in a circle.
+_DIRECTLY_FORBIDDEN: dict[str, tuple[str, ...]] = {
+    # Adya's histories cannot contain duplicate elements, values that were never written, or a cyclic version order.
     "read-uncommitted": ("G0", "duplicate-elements", "cyclic-versions", "garbage-read"),
     "read-committed": ("G1a", "G1b", "G1c"),
     "cursor-stability": ("lost-update",),
     "update-atomic": ("lost-update",),
-    "monotonic-atomic-view": (VANISHING,),
+    "monotonic-atomic-view": (OBSERVED_TXN_VANISHES,),
     "read-atomic": ("internal", "future-read", FRACTURED_READ),
     "monotonic-view": (G_MONOTONIC,),
     "monotonic-snapshot-read": (G_MONOTONIC,),
-    "causal-cerone": (CAUSALITY,),
+    "causal-cerone": (CAUSALITY_VIOLATION,),
     "prefix": (LONG_FORK,),
     "update-serializable": (G_UPDATE,),
     "consistent-view": ("G-single",),
@@ -105,23 +112,24 @@ _FORBIDDEN: dict[str, tuple[str, ...]] = {
     "strong-snapshot-isolation": ("G-nonadjacent-realtime",),
     STRICT: ("G2-item-realtime",),
 }
-"""What a model forbids beyond what the weaker ones do."""
+"""The anomalies that each model forbids in addition to those that the weaker models forbid."""
 
-_IMPLIED: dict[str, tuple[str, ...]] = {
+_IMPLIED_ANOMALIES: dict[str, tuple[str, ...]] = {
     "G0": ("G1c",),
     "G-single": ("G-nonadjacent",),
     "G-nonadjacent": ("G2-item",),
-    "incompatible-order": ("G1a",),  # one of the two lists was never committed
+    "incompatible-order": ("G1a",),  # One of the two lists was never committed.
     "dirty-update": ("G1a",),
-    "future-read": ("G1c",),  # a transaction that depends on itself
+    "future-read": ("G1c",),  # The transaction depends on itself.
     "lost-update": ("G2-item",),
-    LOST_WRITE: ("G-single-realtime",),  # whoever may read an old version may do so for ever
+    LOST_WRITE: ("G-single-realtime",),  # A model that allows stale reads allows them indefinitely.
 }
-"""What comes with an anomaly: whoever forbids the latter forbids the former. A cycle without edges of processes or real time counts as one
-with them."""
+"""Maps an anomaly to those that it implies. A model that forbids an implied anomaly also forbids the original one.
 
+In addition, a cycle implies its -process variant, which implies its -realtime variant.
+"""
 
-_JUDGED_BY = {
+_CONFIRMED_THROUGH = {
     "update-serializable": "serializable",
     "prefix": "snapshot-isolation",
     "monotonic-snapshot-read": "snapshot-isolation",
@@ -131,81 +139,94 @@ _JUDGED_BY = {
     "monotonic-atomic-view": "parallel-snapshot-isolation",
     "monotonic-view": "consistent-view",
 }
-"""Models that forbid more than the anomalies above say, and the next stronger one of which all is said: what has that one has them."""
+"""Maps each model that `_DIRECTLY_FORBIDDEN` does not fully define to the next stronger model that it does define.
+
+The checker confirms such a model only by confirming the stronger one.
+"""
 
 
 class OrderQuery(NamedTuple):
-    """What has to be shown for a model to hold: that an order of versions closes no cycle up to `kind`, with edges of `suffix`.
+    """States what a version order must satisfy for a model to hold.
 
-    `kind` is empty if the order of versions does not matter. `instead` is the stronger model that is shown to hold, if it is not
-    the one that was asked for.
+    The order must produce no cycle of `cycle_kind` or of a more severe kind, including the edges that `suffix` names.
+    `cycle_kind` is None if the version order does not matter. If `stronger_model` is set, the query is about that model
+    instead of the requested one.
     """
 
-    kind: str
+    cycle_kind: str | None
     suffix: str
-    instead: str = ""
+    stronger_model: str | None = None
 
 
 def order_query(model: str) -> OrderQuery:
-    instead = _JUDGED_BY.get(model, "")
-    forbidden = _forbidden_by(instead or model)
-    kind = next((kind for kind in (ANY_CYCLE, NONADJACENT, SINGLE) if kind in forbidden), "")
-    suffix = next((suffix for suffix in (REALTIME, PROCESS) if kind + suffix in forbidden), "")
-    return OrderQuery(kind, suffix, instead)
+    stronger_model = _CONFIRMED_THROUGH.get(model)
+    forbidden = _forbidden_anomalies(stronger_model or model)
+    for kind in (G2_ITEM, G_NONADJACENT, G_SINGLE):
+        if kind in forbidden:
+            suffix = next((suffix for suffix in (REALTIME_SUFFIX, PROCESS_SUFFIX) if kind + suffix in forbidden), "")
+            return OrderQuery(kind, suffix, stronger_model)
+    return OrderQuery(None, "", stronger_model)
 
 
 def canonical_name(name: str) -> str:
-    """The usual name of a model. Raises `ModelError` where there is none, naming the nearest known."""
+    """Resolves an alias of a model. Raises `ModelError`, with a suggestion, if the name is unknown."""
     model = ALIASES.get(name, name)
-    if model not in WEAKER:
-        near = difflib.get_close_matches(name, [*WEAKER, *ALIASES], n=1)
-        hint = f"did you mean {near[0]}? " if near else ""
-        raise ModelError(f"unknown consistency model {name!r}: {hint}known are {', '.join(WEAKER)}")
-    return model
+    if model in WEAKER_MODELS:
+        return model
+    hint = ""
+    close_matches = difflib.get_close_matches(name, [*WEAKER_MODELS, *ALIASES], n=1)
+    if close_matches:
+        hint = f"did you mean {close_matches[0]}? "
+    raise ModelError(f"unknown consistency model {name!r}: {hint}known are {', '.join(WEAKER_MODELS)}")
 
 
 @cache
 def forbids(model: str, anomaly: str) -> bool:
-    """Whether a history with this anomaly can't have this model."""
-    return not _with_implied(anomaly).isdisjoint(_forbidden_by(model))
+    """Checks whether the anomaly rules out the model."""
+    return not _with_implied_anomalies(anomaly).isdisjoint(_forbidden_anomalies(model))
 
 
 def summarize_models(anomalies: Iterable[str]) -> Mapping[str, list[str]]:
-    """What these anomalies leave of the models: `not`, the weakest that are ruled out; `all_not`, all of them; `may_hold`, the strongest left."""
-    ruled_out, weakest, strongest = _placed(frozenset(anomalies))
-    return {"not": list(weakest), "all_not": list(ruled_out), "may_hold": list(strongest)}
+    """Classifies the models for a history with these anomalies.
+
+    `all_not` lists the models that are ruled out, `not` the weakest of those, and `may_hold` the strongest of the rest.
+    """
+    ruled_out, weakest_ruled_out, strongest_remaining = _classify_models(frozenset(anomalies))
+    return {"not": list(weakest_ruled_out), "all_not": list(ruled_out), "may_hold": list(strongest_remaining)}
 
 
 @cache
-def _placed(kinds: frozenset[str]) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:
-    ruled_out = tuple(model for model in WEAKER if any(forbids(model, kind) for kind in kinds))
-    left = [model for model in WEAKER if model not in ruled_out]
-    return (
-        ruled_out,
-        tuple(model for model in ruled_out if not any(weaker in ruled_out for weaker in WEAKER[model])),
-        tuple(model for model in left if not any(model in WEAKER[other] for other in left)),
-    )
+def _classify_models(anomalies: frozenset[str]) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:
+    ruled_out = tuple(model for model in WEAKER_MODELS if any(forbids(model, anomaly) for anomaly in anomalies))
+    weakest_ruled_out = tuple(model for model in ruled_out if set(WEAKER_MODELS[model]).isdisjoint(ruled_out))
+    remaining = [model for model in WEAKER_MODELS if model not in ruled_out]
+    implied = {weaker for model in remaining for weaker in WEAKER_MODELS[model]}
+    strongest_remaining = tuple(model for model in remaining if model not in implied)
+    return ruled_out, weakest_ruled_out, strongest_remaining
 
 
 @cache
-def _forbidden_by(model: str) -> frozenset[str]:
-    forbidden = set(_FORBIDDEN.get(model, ()))
-    for weaker in WEAKER[model]:
-        forbidden |= _forbidden_by(weaker)
+def _forbidden_anomalies(model: str) -> frozenset[str]:
+    forbidden = set(_DIRECTLY_FORBIDDEN.get(model, ()))
+    for weaker in WEAKER_MODELS[model]:
+        forbidden |= _forbidden_anomalies(weaker)
     return frozenset(forbidden)
 
 
-def _with_implied(anomaly: str) -> set[str]:
+def _with_implied_anomalies(anomaly: str) -> set[str]:
     kind, suffix = split_suffix(anomaly)
-    found = {anomaly}
-    for implied in _IMPLIED.get(kind, ()):
-        found |= _with_implied(implied + suffix)
-    if kind in CYCLES and suffix != REALTIME:
-        found |= _with_implied(kind + (REALTIME if suffix else PROCESS))
-    return found
+    anomalies = {anomaly}
+    for implied in _IMPLIED_ANOMALIES.get(kind, ()):
+        anomalies |= _with_implied_anomalies(implied + suffix)
+    if kind in CYCLE_KINDS and suffix != REALTIME_SUFFIX:
+        next_suffix = SUFFIXES[SUFFIXES.index(suffix) + 1]
+        anomalies |= _with_implied_anomalies(kind + next_suffix)
+    return anomalies
 
 
 def split_suffix(anomaly: str) -> tuple[str, str]:
-    """The kind of an anomaly, and what its cycle needs besides."""
-    suffix = next((each for each in (PROCESS, REALTIME) if anomaly.endswith(each)), "")
-    return anomaly.removesuffix(suffix), suffix
+    """Splits an anomaly's name into its kind and its suffix, which is "-process", "-realtime" or empty."""
+    for suffix in (PROCESS_SUFFIX, REALTIME_SUFFIX):
+        if anomaly.endswith(suffix):
+            return anomaly.removesuffix(suffix), suffix
+    return anomaly, ""

@@ -1,15 +1,24 @@
-"""Cycles of a dependency graph: which kinds there are, and a shortest one of each.
+"""Determines which kinds of cycles a dependency graph contains, and finds a shortest cycle of each kind.
 
-Adya, "Weak Consistency" (1999), sections 3 and 4: G0 is a cycle of ww edges alone; G1c of ww and wr, with a wr; G-single has exactly one
-rw; G-nonadjacent several, none right after another one (what snapshot isolation forbids: Cerone & Gotsman, PODC 2016); G2-item
-has adjacent ones. Each may need an edge of a process (-process) or of real time (-realtime) to close; those are only
-looked for where the plain edges close none.
+The kinds follow Adya, "Weak Consistency" (1999), sections 3 and 4:
 
-*Real time needs no edges.* Let a cycle have two edges of real time, T1 -> T2 and T3 -> T4: T1 returned before T2 began, and T3 before T4.
-Then T1 returned before T4 began or T3 before T2 (else T1 returned after T4 began, thus after T3 returned, while T3 returned after T2 began, thus
-after T1 returned). So T1 -> T4 closes the part T4 ... T1 by itself, or T3 -> T2 the part T2 ... T3. Hence whoever lies on a cycle of real time
-at all lies beside one with exactly one such edge, whose other edges are a stretch of the first: there is a transaction B that leads, by
-dependencies alone, to one that had returned before B began. That is a minimum over what can be reached: linear time, no edge added.
+- G0 consists only of ww edges.
+- G1c consists of ww and wr edges, with at least one wr.
+- G-single has exactly one rw edge.
+- G-nonadjacent has several rw edges, no two of them in a row. Snapshot isolation forbids these cycles (Cerone &
+  Gotsman, PODC 2016).
+- G2-item has two rw edges in a row.
+
+A cycle that needs a process edge or a real-time edge gets the suffix -process or -realtime. Such cycles are searched
+only if the dependencies alone form no cycle of that kind.
+
+*Real-time edges are never added to the graph.* Suppose that a cycle has two real-time edges, T1 -> T2 and T3 -> T4,
+meaning that T1 returned before T2 began, and T3 returned before T4 began. Then T1 returned before T4 began, or T3
+returned before T2 began. (Otherwise T1 returned after T4 began and hence after T3 returned, while T3 returned after T2
+began and hence after T1 returned.) So either T1 -> T4 closes the segment T4 ... T1, or T3 -> T2 closes the segment
+T2 ... T3. By induction, every cycle with real-time edges has a segment that a single real-time edge closes. In other
+words, some transaction B reaches, through dependencies alone, a transaction that had returned before B began. Finding
+B only requires the minimum completion index over the nodes that each node reaches, which takes linear time.
 """
 
 from __future__ import annotations
@@ -20,362 +29,457 @@ import numpy as np
 from ..budget import BudgetMeter
 from . import kernels
 from .graph import CsrGraph, DependencyGraph
-from .jit import parts_of, run_kernel
-from .kernels import ANY, FREE, NONADJACENT, ONE, PAIR, PROCESS, REALTIME, RW, WR, WW
+from .jit import compile_parts_if_large, run_kernel
+from .kernels import (
+    AUXILIARY,
+    BASE_ONLY,
+    LEADING_RW,
+    NONADJACENT_RW,
+    PROCESS,
+    REALTIME,
+    RW,
+    SINGLE_RW,
+    WR,
+    WW,
+    PathRule,
+)
 from .table import NEVER, Ints
 
-_COMPONENTS = 1_000
-"""So many components are searched for cycles; the others are counted."""
-_STARTS = 64
-"""So many ends of cycles of real time are searched for the shortest one."""
-_WORK = 20_000_000
-"""Edges looked at in one search: a component that is the whole history shows a short cycle early, the shortest one perhaps never."""
-_PLAIN_WORK = 400_000
-_LARGE = 4_096
-_FEW_STARTS = 64
-"""From so many edges cycles are searched in one go; more of them are taken in rounds (`_Component.cycle`)."""
+_MAX_COMPONENTS = 1_000
+"""At most this many strongly connected components are searched for cycles. The rest are only counted."""
+_MAX_REALTIME_STARTS = 64
+"""The search for a shortest real-time cycle starts from at most this many transactions."""
+_MAX_EDGE_VISITS = 20_000_000
+"""Limits one search. In a component that spans the history, a short cycle turns up early, but the shortest may not."""
+_MAX_EDGE_VISITS_IN_SMALL_COMPONENT = 400_000
+_MAX_EDGES_OF_SMALL_COMPONENT = 4_096
+_MAX_STARTS_IN_ONE_ROUND = 64
+"""A search with more start edges than this proceeds in rounds; see `_ComponentSearch.find_shortest_cycle`."""
+_EDGES_PER_BUDGET_STEP = 64
 
 
 class CycleStep(msgspec.Struct, frozen=True):
-    """One edge of a cycle between transactions (rows of the table); `note` and `end` are the micro-operations at its two ends.
+    """One edge of a cycle, from one transaction to another.
 
-    They are one and the same but where the edge leads through auxiliary nodes.
+    `first_mop` and `last_mop` are the evidence for the edge. They differ only if it passes through auxiliary nodes.
     """
 
     source: int
     target: int
     kind: int
-    note: int = -1
-    end: int = -1
+    first_mop: int = -1
+    last_mop: int = -1
 
 
 class Cycle(msgspec.Struct, frozen=True):
-    """A cycle: its kind, and its steps; each begins where the one before it ends, the first where the last one ends."""
+    """A cycle of transactions. Each step starts where the previous one ends, and the last ends at the first."""
 
     kind: str
     steps: tuple[CycleStep, ...]
 
 
 class CycleReport(msgspec.Struct):
-    """What was found: for each kind how many components show it, and the shortest cycle seen; `capped` are searches that were cut short."""
+    """The result of a cycle search.
+
+    For each kind of cycle, `counts` has the number of components that contain one, and `shortest` has the shortest one
+    found. `limit_messages` has one message for each search that was stopped by a limit.
+    """
 
     counts: dict[str, int] = {}
     shortest: dict[str, Cycle] = {}
-    capped: list[str] = []
+    limit_messages: list[str] = []
 
     def add(self, cycle: Cycle, count: int = 1) -> None:
         """Counts a cycle, and keeps it if it is the shortest one of its kind."""
         self.counts[cycle.kind] = self.counts.get(cycle.kind, 0) + count
-        known = self.shortest.get(cycle.kind)
-        if known is None or len(cycle.steps) < len(known.steps):
+        best = self.shortest.get(cycle.kind)
+        if best is None or len(cycle.steps) < len(best.steps):
             self.shortest[cycle.kind] = cycle
 
 
-class Sought(msgspec.Struct, frozen=True):
-    """One search for cycles: it begins with an edge of `start`, and goes on as `mode` and `base` say (see `kernels.shortest`)."""
+class _CyclePattern(msgspec.Struct, frozen=True):
+    """Describes a kind of cycle as one edge of kind `first_edge`, followed by a path that obeys `rule`.
 
-    level: int
-    start: int
-    mode: int
-    base: int
-    entered: int
-    accepted: int
-
-
-_FLOW = WW | WR
-_ALL = WW | WR | RW
-_SOUGHT = {
-    "G0": Sought(WW, WW, ANY, WW, 0, 0b01),
-    "G1c": Sought(_FLOW, WR, ANY, _FLOW, 0, 0b01),
-    "G-single": Sought(_ALL, RW, ANY, _FLOW, 0, 0b01),
-    "G-nonadjacent": Sought(_ALL, RW, NONADJACENT, _FLOW, 1, 0b01),
-    "G2-item": Sought(_ALL, RW, PAIR, _FLOW, 0, 0b10),
-}
-_LATE = {
-    "G0": Sought(WW, 0, ANY, WW, 0, 0b01),
-    "G1c": Sought(_FLOW, 0, ANY, _FLOW, 0, 0b01),
-    "G-single": Sought(_ALL, 0, ONE, _FLOW, 0, 0b10),
-    "G-nonadjacent": Sought(_ALL, 0, NONADJACENT, _FLOW, 0, 0b11),
-    "G2-item": Sought(_ALL, 0, ANY, _ALL, 0, 0b01),
-}
-"""The searches for the part of a cycle that an edge of real time closes."""
-_INSTEAD = {"G1c": ("G0",), "G-nonadjacent": ("G-single",), "G2-item": ("G-single", "G-nonadjacent")}
-"""What makes the search for a kind needless in a component: there the kind is implied by a worse one."""
-
-
-def find_cycles(graph: DependencyGraph, committed: Ints, found: CycleReport, meter: BudgetMeter) -> None:
-    """Finds the kinds of cycles of the graph. Raises `OutOfBudgetError` where the budget ends; what was `found` stays."""
-    _spend(meter, graph)
-    if graph.components(_ALL)[1] < graph.nodes:
-        with parts_of(len(graph.target)):
-            _in_components(graph, list(_SOUGHT), 0, found, meter)
-    closable = _closable(graph, 0)
-    late = _late(graph, closable)
-    if not late:
-        return
-    # Processes run one transaction at a time, so that their order is part of real time's: without cycles of that one there are none of theirs.
-    _spend(meter, graph)
-    chained = graph.with_processes(committed)
-    with_processes = _closable(chained, PROCESS)
-    closed = [kind for kind in late if kind not in with_processes]
-    if closed:
-        with parts_of(len(chained.target)):
-            _in_components(chained, closed, PROCESS, found, meter)
-    for kind in late:
-        if kind in with_processes:
-            _in_real_time(graph, kind, found, meter)
-
-
-def _spend(meter: BudgetMeter, graph: CsrGraph) -> None:
-    """A pass over the graph: 64 edges count as a step, and its columns as held."""
-    meter.spend(1 + len(graph.target) // 64, 8 * (8 * graph.nodes + 5 * len(graph.target)))
-
-
-def _closable(graph: DependencyGraph, extra: int) -> list[str]:
-    """The kinds that have no cycle along edges of the graph, so that more edges may still close one.
-
-    Each is decided in linear time by strongly connected components of the edges that the kind may walk: for G-nonadjacent those of the
-    graph of states, in which no rw follows another one. G-single has part in that graph: one rw is not adjacent to itself.
+    `all_edges` is the mask of all kinds of edges that can occur in the cycle.
     """
-    if graph.components(_ALL | extra)[1] == graph.nodes:
-        return list(_SOUGHT)
-    kinds = ["G0"] if graph.components(WW | extra)[1] == graph.nodes else []
-    if graph.components(_FLOW | extra)[1] == graph.nodes:
+
+    all_edges: int
+    first_edge: int
+    rule: PathRule
+
+
+_WW_WR = WW | WR
+_DEPENDENCIES = WW | WR | RW
+
+_PATTERNS = {
+    "G0": _CyclePattern(WW, WW, PathRule(BASE_ONLY, WW, initial_state=0, accepting_states=0b01)),
+    "G1c": _CyclePattern(_WW_WR, WR, PathRule(BASE_ONLY, _WW_WR, initial_state=0, accepting_states=0b01)),
+    "G-single": _CyclePattern(_DEPENDENCIES, RW, PathRule(BASE_ONLY, _WW_WR, initial_state=0, accepting_states=0b01)),
+    "G-nonadjacent": _CyclePattern(
+        _DEPENDENCIES, RW, PathRule(NONADJACENT_RW, _WW_WR, initial_state=1, accepting_states=0b01)
+    ),
+    "G2-item": _CyclePattern(_DEPENDENCIES, RW, PathRule(LEADING_RW, _WW_WR, initial_state=0, accepting_states=0b10)),
+}
+
+_REALTIME_PATH_RULES = {
+    "G0": PathRule(BASE_ONLY, WW, initial_state=0, accepting_states=0b01),
+    "G1c": PathRule(BASE_ONLY, _WW_WR, initial_state=0, accepting_states=0b01),
+    "G-single": PathRule(SINGLE_RW, _WW_WR, initial_state=0, accepting_states=0b10),
+    "G-nonadjacent": PathRule(NONADJACENT_RW, _WW_WR, initial_state=0, accepting_states=0b11),
+    "G2-item": PathRule(BASE_ONLY, _DEPENDENCIES, initial_state=0, accepting_states=0b01),
+}
+"""For each kind of cycle, the paths that one real-time edge turns into such a cycle."""
+
+_IMPLIED_BY = {"G1c": ("G0",), "G-nonadjacent": ("G-single",), "G2-item": ("G-single", "G-nonadjacent")}
+"""A component is not searched for a kind of cycle if it has one of these more severe kinds, which imply it."""
+
+
+def find_cycles(graph: DependencyGraph, committed: Ints, report: CycleReport, meter: BudgetMeter) -> None:
+    """Adds the cycles of the graph to `report`. After an `OutOfBudgetError`, `report` has the cycles found so far."""
+    _charge_graph_pass(meter, graph)
+    if not graph.is_acyclic(_DEPENDENCIES):
+        with compile_parts_if_large(len(graph.target)):
+            _search_components(graph, list(_PATTERNS), 0, report, meter)
+    realtime_kinds = _kinds_closed_by_real_time(graph, _kinds_without_cycle(graph, 0))
+    # A process runs one transaction at a time, so process order is a subset of real-time order. If real time closes no
+    # cycle, neither do process edges.
+    if not realtime_kinds:
+        return
+    _charge_graph_pass(meter, graph)
+    process_graph = graph.with_process_edges(committed)
+    kinds_needing_real_time = _kinds_without_cycle(process_graph, PROCESS)
+    process_kinds = [kind for kind in realtime_kinds if kind not in kinds_needing_real_time]
+    if process_kinds:
+        with compile_parts_if_large(len(process_graph.target)):
+            _search_components(process_graph, process_kinds, PROCESS, report, meter)
+    for kind in realtime_kinds:
+        if kind in kinds_needing_real_time:
+            _find_realtime_cycle(graph, kind, report, meter)
+
+
+def _charge_graph_pass(meter: BudgetMeter, graph: CsrGraph) -> None:
+    """Charges the budget for the time and memory of one pass over the graph."""
+    edge_count = len(graph.target)
+    meter.spend(1 + edge_count // _EDGES_PER_BUDGET_STEP, 8 * (8 * graph.node_count + 5 * edge_count))
+
+
+def _kinds_without_cycle(graph: DependencyGraph, extra_edges: int) -> list[str]:
+    """Returns the kinds of cycles that the dependencies and `extra_edges` do not form, so that more edges still could.
+
+    Each kind is decided in linear time, from the strongly connected components of the edges that it may use. For
+    G-nonadjacent, these are the components of `_build_nonadjacent_rw_graph`. That graph also covers G-single, because a
+    single rw edge is not adjacent to itself.
+    """
+    if graph.is_acyclic(_DEPENDENCIES | extra_edges):
+        return list(_PATTERNS)
+    kinds = []
+    if graph.is_acyclic(WW | extra_edges):
+        kinds.append("G0")
+    if graph.is_acyclic(_WW_WR | extra_edges):
         kinds.append("G1c")
-        states = _states(graph, extra)
-        if states.components(_ALL | extra)[1] == states.nodes:
+        if _build_nonadjacent_rw_graph(graph, extra_edges).is_acyclic(_DEPENDENCIES | extra_edges):
             kinds += ["G-single", "G-nonadjacent"]
     return kinds
 
 
-def _states(graph: CsrGraph, extra: int) -> CsrGraph:
-    """The graph of the states of a walk with no two adjacent rw: v for "at v, any edge may follow", `nodes` + v for "no rw may"."""
-    count = graph.nodes
-    rw, free = graph.kind == RW, graph.kind == FREE
-    base = (graph.kind & (_FLOW | extra)) != 0
-    every, some = (
-        rw | base | free,
-        base | free,
-    )  # both parts are sorted by source, and the second stands behind the first
-    ahead = np.where(rw, graph.target + count, graph.target)
-    source = np.concatenate([graph.source[every], graph.source[some] + count])
-    target = np.concatenate([ahead[every], np.where(free, graph.target + count, graph.target)[some]])
-    return CsrGraph(
-        source, target, np.concatenate([graph.kind[every], graph.kind[some]]), nodes=2 * count, real=graph.real
-    )
+def _build_nonadjacent_rw_graph(graph: CsrGraph, extra_edges: int) -> CsrGraph:
+    """Builds a graph whose paths are the paths of `graph` that never take two rw edges in a row.
+
+    Each node v appears twice: as v, which any edge may leave, and as `node_count + v`, which no rw edge may leave.
+    """
+    count = graph.node_count
+    is_rw = graph.kind == RW
+    is_auxiliary = graph.kind == AUXILIARY
+    leaves_second_copy = ((graph.kind & (_WW_WR | extra_edges)) != 0) | is_auxiliary
+    leaves_first_copy = leaves_second_copy | is_rw
+    first_copy_target = np.where(is_rw, graph.target + count, graph.target)
+    second_copy_target = np.where(is_auxiliary, graph.target + count, graph.target)
+    # Both halves are sorted by source and the second has the higher numbers, so the concatenation is sorted too.
+    source = np.concatenate([graph.source[leaves_first_copy], graph.source[leaves_second_copy] + count])
+    target = np.concatenate([first_copy_target[leaves_first_copy], second_copy_target[leaves_second_copy]])
+    kind = np.concatenate([graph.kind[leaves_first_copy], graph.kind[leaves_second_copy]])
+    return CsrGraph(source, target, kind, node_count=2 * count, txn_count=graph.txn_count)
 
 
-def _late(graph: DependencyGraph, closable: list[str]) -> list[str]:
-    """Those of these kinds that one edge of real time closes: there is a walk of the kind to what had returned before."""
-    if not closable or not len(_too_early(graph, closable[-1])[0]):
-        return []  # walks of the last kind may be walks of the others as well
-    late = {kind for kind in closable if kind != "G-nonadjacent" and len(_too_early(graph, kind)[0])}
-    if "G-nonadjacent" in closable and (late & {"G0", "G1c", "G-single"} or len(_too_early(graph, "G-nonadjacent")[0])):
-        late.add("G-nonadjacent")  # whose walks may have one rw, or none
-    return [kind for kind in closable if kind in late]
+def _kinds_closed_by_real_time(graph: DependencyGraph, candidates: list[str]) -> list[str]:
+    """Returns the kinds of cycles among `candidates` that arise when one real-time edge is added."""
+
+    def has_path_to_the_past(kind: str) -> bool:
+        starts, _ = _find_realtime_starts(graph, kind)
+        return len(starts) > 0
+
+    # The paths of the last candidate include those of all others, so one test settles the common case.
+    if not candidates or not has_path_to_the_past(candidates[-1]):
+        return []
+    kinds = {kind for kind in candidates if kind != "G-nonadjacent" and has_path_to_the_past(kind)}
+    # A path with at most one rw edge has no adjacent rw edges either, which often saves the more expensive test.
+    if "G-nonadjacent" in candidates and (kinds & {"G0", "G1c", "G-single"} or has_path_to_the_past("G-nonadjacent")):
+        kinds.add("G-nonadjacent")
+    return [kind for kind in candidates if kind in kinds]
 
 
-def _too_early(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints]:
-    """The transactions that lead, by walks of this kind, to one that had returned before they began; and when that was."""
-    rows: CsrGraph = graph
-    returned = graph.returns()
-    base = {"G0": WW, "G1c": _FLOW, "G-single": _FLOW}.get(kind, _ALL)
+def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints]:
+    """Finds the transactions that reach, by a path of this kind, a transaction that returned before they began.
+
+    Returns those transactions, and for each of them the earliest completion index that it reaches.
+    """
+    search_graph: CsrGraph = graph
+    returned = graph.completion_indices()
+    base_edges = {"G0": WW, "G1c": _WW_WR, "G-single": _WW_WR}.get(kind, _DEPENDENCIES)
     if kind == "G-nonadjacent":
-        rows = _states(graph, 0)
+        search_graph = _build_nonadjacent_rw_graph(graph, 0)
         returned = np.concatenate([returned, returned])
-    order = np.argsort(rows.components(base)[0], kind="stable")
-    plain, once = (np.full(rows.nodes, NEVER, np.int64) for _ in range(2))
-    net = kernels.Net(rows.first, rows.target, rows.kind, np.zeros(0, np.int32), returned)
-    for _ in range(2 if kind == "G-single" else 1):
-        run_kernel(kernels.earliest_returns, net, order, base, plain, once)
-    earliest = (once if kind == "G-single" else plain)[: graph.real]
-    late = np.flatnonzero(earliest < graph.table.invoked)
-    return late, earliest[late]
+    component, _ = search_graph.find_components(base_edges)
+    order = np.argsort(component, kind="stable")
+    earliest = np.full(search_graph.node_count, NEVER, np.int64)
+    earliest_via_rw = np.full(search_graph.node_count, NEVER, np.int64)
+    columns = kernels.GraphColumns(
+        search_graph.first_edge, search_graph.target, search_graph.kind, np.zeros(0, np.int32), returned
+    )
+    run_kernel(kernels.find_earliest_returns, columns, order, base_edges, earliest, earliest_via_rw)
+    if kind == "G-single":
+        # `earliest_via_rw` is correct only after a second pass.
+        run_kernel(kernels.find_earliest_returns, columns, order, base_edges, earliest, earliest_via_rw)
+        earliest = earliest_via_rw
+    starts = np.flatnonzero(earliest[: graph.txn_count] < graph.table.invoked)
+    return starts, earliest[starts]
 
 
-def _in_components(
-    graph: DependencyGraph, kinds: list[str], extra: int, found: CycleReport, meter: BudgetMeter
+def _search_components(
+    graph: DependencyGraph, kinds: list[str], extra_edges: int, report: CycleReport, meter: BudgetMeter
 ) -> None:
-    """Cycles of these kinds in each strongly connected component; `extra` are edges that they may walk as well."""
-    level = max(_SOUGHT[kind].level for kind in kinds) | extra
-    component, count = graph.components(level)
-    sizes = np.bincount(component, minlength=count)
-    members = np.flatnonzero(sizes[component] > 1)
-    grouped = members[np.argsort(component[members], kind="stable")]
-    cuts = np.flatnonzero(np.diff(component[grouped])) + 1
-    groups = sorted(np.split(grouped, cuts), key=lambda nodes: int(nodes[0]))
-    if len(groups) > _COMPONENTS:
-        found.capped.append(
-            f"{len(groups) - _COMPONENTS:,} of {len(groups):,} components with cycles were not searched for more kinds"
+    """Searches each strongly connected component for these kinds of cycles, which may also use `extra_edges`."""
+    mask = max(_PATTERNS[kind].all_edges for kind in kinds) | extra_edges
+    components = _group_cyclic_components(graph, mask)
+    if len(components) > _MAX_COMPONENTS:
+        report.limit_messages.append(
+            f"{len(components) - _MAX_COMPONENTS:,} of {len(components):,} components with cycles "
+            "were not searched for more kinds"
         )
-    for nodes in groups[:_COMPONENTS]:
-        searched = _Component(graph, nodes, extra, found, meter)
-        here: list[str] = []
+    for nodes in components[:_MAX_COMPONENTS]:
+        search = _ComponentSearch(graph, nodes, extra_edges, report, meter)
+        kinds_present: list[str] = []
         for kind in kinds:
-            if not any(worse in here for worse in _INSTEAD.get(kind, ())):
-                cycle = searched.cycle(kind)
-                if cycle is not None:
-                    here.append(kind)
-                    found.add(cycle)
-        if not here and not extra:
-            found.add(searched.any_cycle(level))
+            if any(more_severe in kinds_present for more_severe in _IMPLIED_BY.get(kind, ())):
+                continue
+            cycle = search.find_shortest_cycle(kind)
+            if cycle is not None:
+                kinds_present.append(kind)
+                report.add(cycle)
+        if not kinds_present and not extra_edges:
+            report.add(search.find_any_cycle(mask))
 
 
-class _Component:
-    """One strongly connected component of a graph, and the columns that searches in it use."""
+def _group_cyclic_components(graph: CsrGraph, mask: int) -> list[Ints]:
+    """Returns the nodes of each strongly connected component with more than one node, ordered by their first node."""
+    component, count = graph.find_components(mask)
+    sizes = np.bincount(component, minlength=count)
+    nodes = np.flatnonzero(sizes[component] > 1)
+    nodes = nodes[np.argsort(component[nodes], kind="stable")]
+    boundaries = np.flatnonzero(np.diff(component[nodes])) + 1
+    return sorted(np.split(nodes, boundaries), key=lambda members: int(members[0]))
 
-    def __init__(self, graph: DependencyGraph, nodes: Ints, extra: int, found: CycleReport, meter: BudgetMeter) -> None:
+
+class _ComponentSearch:
+    """Searches one strongly connected component for cycles."""
+
+    def __init__(
+        self, graph: DependencyGraph, nodes: Ints, extra_edges: int, report: CycleReport, meter: BudgetMeter
+    ) -> None:
         self.graph = graph
-        self.part, self.places = graph.part(nodes)
-        self.extra = extra
-        self.found = found
+        self.subgraph, self.original_edges = graph.extract_subgraph(nodes)
+        self.extra_edges = extra_edges
+        self.report = report
         self.meter = meter
-        self.walk = _Walk(self.part)
+        self.path_finder = _PathFinder(self.subgraph)
+        txn_count = self.subgraph.txn_count
         self.invoked = np.full(len(nodes), -1, np.int64)
-        self.invoked[: self.part.real] = graph.table.invoked[nodes[: self.part.real]]
+        self.invoked[:txn_count] = graph.table.invoked[nodes[:txn_count]]
 
-    def cycle(self, kind: str) -> Cycle | None:
-        """A shortest cycle of this kind, if one was found.
+    def find_shortest_cycle(self, kind: str) -> Cycle | None:
+        """Returns a shortest cycle of this kind, or None if the search finds none.
 
-        One stale read ties all transactions since the write that it missed into a component, and a search from each of their edges
-        takes quadratic time. So the edges that lead furthest back in time go first. When all cycles through an edge have been seen, it is
-        taken out, and only edges that still lie on a cycle are left to search from.
+        One stale read ties all transactions since the write that it missed into a single component, and searching from
+        every edge of that component would take quadratic time. So the search proceeds in growing rounds, beginning with
+        the edges that point furthest back in time. Once all cycles through an edge have been considered, the edge is
+        removed, and the next round starts only from edges that still lie on a cycle.
         """
-        part, sought = self.part, _SOUGHT[kind]
-        level, base = sought.level | self.extra, sought.base | self.extra
-        component, starts = self._on_cycles(part, level, np.flatnonzero(part.kind == sought.start))
-        size = len(starts)
-        # A search for adjacent rw sees only the cycles in which its edge is the first of the two: no edge can be taken out.
-        if size > _FEW_STARTS and sought.mode != PAIR:
-            ahead = self.invoked[part.target[starts]] - self.invoked[part.source[starts]]
-            size, starts = 1, starts[np.argsort(ahead, kind="stable")]
-        left = limit = _WORK if len(part.target) > _LARGE else _PLAIN_WORK
-        kinds = part.kind.copy()
-        best: list[int] = []
-        length = NEVER
-        while len(starts) and left > 0:
-            some, starts = starts[:size], starts[size:]
-            ends = part.target[some], part.source[some], np.full(len(some), -1)
-            edges, start = self.walk.shortest(*ends, component, sought, base, left)
-            left -= self.walk.looked_at
-            self.meter.spend(1 + self.walk.looked_at // 64)
-            if edges and (steps := np.count_nonzero(part.kind[edges] != FREE)) < length:
-                best, length = [int(some[start]), *edges], int(steps)
-            if length <= 1:
-                break  # no cycle is shorter than one of two transactions
+        subgraph = self.subgraph
+        pattern = _PATTERNS[kind]
+        mask = pattern.all_edges | self.extra_edges
+        rule = pattern.rule._replace(base_edges=pattern.rule.base_edges | self.extra_edges)
+        starts = np.flatnonzero(subgraph.kind == pattern.first_edge)
+        component, starts = _keep_edges_on_cycles(subgraph, mask, starts)
+        round_size = len(starts)
+        # A search for adjacent rw edges covers only the cycles in which the start edge is the first of the pair, so it
+        # cannot remove any edge and gains nothing from rounds.
+        if round_size > _MAX_STARTS_IN_ONE_ROUND and rule.mode != LEADING_RW:
+            time_advance = self.invoked[subgraph.target[starts]] - self.invoked[subgraph.source[starts]]
+            starts = starts[np.argsort(time_advance, kind="stable")]
+            round_size = 1
+        max_visits = _MAX_EDGE_VISITS_IN_SMALL_COMPONENT
+        if len(subgraph.target) > _MAX_EDGES_OF_SMALL_COMPONENT:
+            max_visits = _MAX_EDGE_VISITS
+        visits_left = max_visits
+        edge_kinds = subgraph.kind.copy()  # A removed edge gets the kind 0.
+        best_cycle: list[int] = []
+        best_length = NEVER
+        while len(starts) and visits_left > 0:
+            batch, starts = starts[:round_size], starts[round_size:]
+            path, start_index = self._find_return_path(batch, component, rule, visits_left)
+            visits_left -= self.path_finder.edges_visited
+            self.meter.spend(1 + self.path_finder.edges_visited // _EDGES_PER_BUDGET_STEP)
+            if path:
+                length = int(np.count_nonzero(subgraph.kind[path] != AUXILIARY))
+                if length < best_length:
+                    best_cycle = [int(batch[start_index]), *path]
+                    best_length = length
+            if best_length <= 1:
+                break  # A cycle of two transactions is the shortest possible.
             if len(starts):
-                kinds[some] = 0
-                rest = CsrGraph(part.source, part.target, kinds, part.nodes, part.real)
-                _spend(self.meter, rest)
-                component, starts = self._on_cycles(rest, level, starts)
-                size *= 4
-        if left <= 0:
-            self.found.capped.append(
-                f"the search for {kind} in a component of {part.real:,} transactions ended after {limit:,} edges"
+                edge_kinds[batch] = 0
+                rest = CsrGraph(subgraph.source, subgraph.target, edge_kinds, subgraph.node_count, subgraph.txn_count)
+                _charge_graph_pass(self.meter, rest)
+                component, starts = _keep_edges_on_cycles(rest, mask, starts)
+                round_size *= 4
+        if visits_left <= 0:
+            self.report.limit_messages.append(
+                f"the search for {kind} in a component of {subgraph.txn_count:,} transactions "
+                f"ended after {max_visits:,} edges"
             )
-        return self._closed(best) if best else None
+        if not best_cycle:
+            return None
+        return self._build_cycle(best_cycle)
 
-    @staticmethod
-    def _on_cycles(rows: CsrGraph, mask: int, edges: Ints) -> tuple[Ints, Ints]:
-        """The components over edges of these kinds, and those of the given edges that lie inside one."""
-        component, _ = rows.components(mask)
-        return component, edges[component[rows.source[edges]] == component[rows.target[edges]]]
-
-    def any_cycle(self, mask: int) -> Cycle:
-        """Some cycle, named by its edges."""
-        part = self.part
-        start = int(np.flatnonzero(part.kind & mask)[0])
-        sought = Sought(mask, mask, ANY, mask, 0, 0b01)
-        ends = part.target[start : start + 1], part.source[start : start + 1], np.full(1, -1, np.int64)
-        edges, _ = self.walk.shortest(*ends, np.zeros(part.nodes, np.int32), sought, mask, _WORK)
-        cycle = self._closed([start, *edges])
-        assert cycle is not None  # a shortest path passes no node twice
+    def find_any_cycle(self, mask: int) -> Cycle:
+        """Returns some cycle over the kinds of edges in `mask`."""
+        start = np.flatnonzero(self.subgraph.kind & mask)[:1]
+        rule = PathRule(BASE_ONLY, mask, initial_state=0, accepting_states=0b01)
+        path, _ = self._find_return_path(start, np.zeros(self.subgraph.node_count, np.int32), rule, _MAX_EDGE_VISITS)
+        cycle = self._build_cycle([int(start[0]), *path])
+        assert cycle is not None  # A shortest path without states visits no node twice.
         return cycle
 
-    def _closed(self, edges: list[int]) -> Cycle | None:
-        """The cycle of these edges; None if it passes a transaction twice.
+    def _find_return_path(self, edges: Ints, component: Ints, rule: PathRule, max_visits: int) -> tuple[list[int], int]:
+        """Finds the shortest path that leads from the target of one of these edges back to the source of that edge."""
+        no_limits = np.full(len(edges), -1, np.int64)
+        return self.path_finder.find_shortest_path(
+            self.subgraph.target[edges], self.subgraph.source[edges], no_limits, component, rule, max_visits
+        )
 
-        A walk with states can. Then it is made of two cycles, one of which is a shorter walk of its kind, and is found from another start unless
-        it has fewer rw, which makes it a cycle of a worse kind.
+    def _build_cycle(self, edges: list[int]) -> Cycle | None:
+        """Converts edges of the subgraph to a cycle. Returns None if they visit a transaction twice.
+
+        A search with states can visit a transaction once in each state. The result then consists of two cycles. One of
+        them is either a shorter cycle of the same kind, which the search finds from another start, or it has fewer rw
+        edges and is therefore of a more severe kind.
         """
-        steps = _steps(self.graph, [int(self.places[edge]) for edge in edges])
+        steps = _edges_to_steps(self.graph, [int(self.original_edges[edge]) for edge in edges])
         if len({step.source for step in steps}) < len(steps):
             return None
         return Cycle(classify_cycle(steps), steps)
 
 
-class _Walk:
-    """Searches for shortest paths in one graph, with the columns that they need."""
+def _keep_edges_on_cycles(graph: CsrGraph, mask: int, edges: Ints) -> tuple[Ints, Ints]:
+    """Returns the component of each node, and those of `edges` whose ends are in the same component."""
+    component, _ = graph.find_components(mask)
+    return component, edges[component[graph.source[edges]] == component[graph.target[edges]]]
 
-    def __init__(self, rows: CsrGraph, returned: Ints | None = None) -> None:
-        self.rows = rows
-        self.returned = np.full(rows.real, NEVER, np.int64) if returned is None else returned
-        self.looked_at = 0
-        self._columns = [np.zeros(2 * rows.nodes, np.int64) for _ in range(6)]
-        self._stamp = 0
 
-    def shortest(
-        self, starts: Ints, goals: Ints, limits: Ints, component: Ints, sought: Sought, base: int, most: int
+class _PathFinder:
+    """Runs `kernels.find_shortest_path` on one graph, and reuses its buffers from one search to the next."""
+
+    def __init__(self, graph: CsrGraph, returned: Ints | None = None) -> None:
+        if returned is None:
+            returned = np.full(graph.txn_count, NEVER, np.int64)
+        self.graph = graph
+        self.returned = returned
+        self.edges_visited = 0  # By the most recent search.
+        columns = [np.zeros(2 * graph.node_count, np.int64) for _ in range(6)]
+        self._buffers = kernels.SearchBuffers._make([*columns, np.zeros(4, np.int64)])
+
+    def find_shortest_path(
+        self, starts: Ints, goals: Ints, limits: Ints, component: Ints, rule: PathRule, max_visits: int
     ) -> tuple[list[int], int]:
-        """The edges of a shortest path, in order, and the number of its start; no edges if there is none."""
-        rows, work = self.rows, np.array([most, self._stamp, 0, 0], np.int64)
-        net = kernels.Net(rows.first, rows.target, rows.kind, component, self.returned)
-        ends = [each.astype(np.int64) for each in (starts, goals, limits)]
-        how = kernels.Walk(sought.mode, base, sought.entered, sought.accepted)
-        size = run_kernel(kernels.shortest, *ends, net, how, kernels.Search(*[*self._columns, work]))
-        path = self._columns[-1]
-        self.looked_at = most - int(work[0])
-        self._stamp = int(work[1])
-        return path[:size][::-1].tolist(), int(work[2])
+        """Returns the edges of a shortest path (empty if there is none), and the index of its start in `starts`."""
+        graph = self.graph
+        counters = self._buffers.counters
+        counters[kernels.EDGES_LEFT] = max_visits
+        columns = kernels.GraphColumns(graph.first_edge, graph.target, graph.kind, component, self.returned)
+        endpoints = [column.astype(np.int64) for column in (starts, goals, limits)]
+        edge_count = run_kernel(kernels.find_shortest_path, *endpoints, columns, rule, self._buffers)
+        self.edges_visited = max_visits - int(counters[kernels.EDGES_LEFT])
+        return self._buffers.path[:edge_count][::-1].tolist(), int(counters[kernels.BEST_START])
 
 
-def _steps(graph: DependencyGraph, edges: list[int]) -> tuple[CycleStep, ...]:
-    """Edges as steps between transactions: auxiliary nodes are passed over, and a step is of the kind that led into the first."""
+def _edges_to_steps(graph: DependencyGraph, edges: list[int]) -> tuple[CycleStep, ...]:
+    """Converts a path to steps between transactions.
+
+    A detour through auxiliary nodes becomes one step, whose kind is that of the edge that began the detour.
+    """
     steps: list[CycleStep] = []
-    begun = edges[0]
+    first_edge = edges[0]
     for edge in edges:
-        if graph.source[edge] < graph.real:
-            begun = edge
-        if graph.target[edge] < graph.real:
-            ends = int(graph.source[begun]), int(graph.target[edge])
-            steps.append(CycleStep(*ends, int(graph.kind[begun]), int(graph.note[begun]), int(graph.note[edge])))
+        if graph.source[edge] < graph.txn_count:
+            first_edge = edge
+        if graph.target[edge] < graph.txn_count:
+            step = CycleStep(
+                source=int(graph.source[first_edge]),
+                target=int(graph.target[edge]),
+                kind=int(graph.kind[first_edge]),
+                first_mop=int(graph.mop[first_edge]),
+                last_mop=int(graph.mop[edge]),
+            )
+            steps.append(step)
     return tuple(steps)
 
 
 def classify_cycle(steps: tuple[CycleStep, ...]) -> str:
-    """The kind of a cycle by its edges."""
+    """Returns the name of the anomaly that a cycle represents, such as "G-single-realtime"."""
     kinds = [step.kind for step in steps]
-    suffix = "-realtime" if REALTIME in kinds else "-process" if PROCESS in kinds else ""
-    if kinds.count(RW) == 0:
-        return ("G1c" if WR in kinds else "G0") + suffix
-    if kinds.count(RW) == 1:
+    suffix = ""
+    if REALTIME in kinds:
+        suffix = "-realtime"
+    elif PROCESS in kinds:
+        suffix = "-process"
+    rw_count = kinds.count(RW)
+    if rw_count == 0 and WR not in kinds:
+        return "G0" + suffix
+    if rw_count == 0:
+        return "G1c" + suffix
+    if rw_count == 1:
         return "G-single" + suffix
-    adjacent = any(one == other == RW for one, other in zip(kinds, [*kinds[1:], kinds[0]], strict=True))
-    return ("G2-item" if adjacent else "G-nonadjacent") + suffix
+    if any(kind == next_kind == RW for kind, next_kind in zip(kinds, [*kinds[1:], kinds[0]], strict=True)):
+        return "G2-item" + suffix
+    return "G-nonadjacent" + suffix
 
 
-def _in_real_time(graph: DependencyGraph, kind: str, found: CycleReport, meter: BudgetMeter) -> None:
-    """A short cycle of this kind that one edge of real time closes, unless a worse kind says as much."""
-    if any(f"{worse}-realtime" in found.counts for worse in _INSTEAD.get(kind, ())):
+def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport, meter: BudgetMeter) -> None:
+    """Reports a short cycle of this kind with one real-time edge, unless a more severe kind already implies it."""
+    if any(f"{more_severe}-realtime" in report.counts for more_severe in _IMPLIED_BY.get(kind, ())):
         return
-    if kind in {"G-nonadjacent", "G2-item"} and {"G0-realtime", "G1c-realtime"} & found.counts.keys():
-        return  # their walks need no rw, so that what was found already may be all there is
-    _spend(meter, graph)
-    late, returned = _too_early(graph, kind)
-    invoked = graph.table.invoked[late]
-    some = late[np.argsort(invoked, kind="stable")[:_STARTS]]
-    goals = np.full(len(some), -1, np.int64)
-    component = np.zeros(graph.nodes, np.int32)
-    sought = _LATE[kind]
-    walk = _Walk(graph, graph.table.returned)
-    edges, _ = walk.shortest(some, goals, graph.table.invoked[some], component, sought, sought.base, _WORK)
-    steps = _steps(graph, edges)
-    closed = (*steps, CycleStep(steps[-1].target, steps[0].source, REALTIME))
-    found.add(Cycle(classify_cycle(closed), closed), _windows(returned, invoked))
+    if kind in {"G-nonadjacent", "G2-item"} and {"G0-realtime", "G1c-realtime"} & report.counts.keys():
+        return  # The paths for these kinds need not contain an rw edge, so they may only repeat the known cycles.
+    _charge_graph_pass(meter, graph)
+    all_starts, returned = _find_realtime_starts(graph, kind)
+    invoked = graph.table.invoked[all_starts]
+    starts = all_starts[np.argsort(invoked, kind="stable")[:_MAX_REALTIME_STARTS]]
+    path, _ = _PathFinder(graph, graph.table.returned).find_shortest_path(
+        starts,
+        goals=np.full(len(starts), -1, np.int64),
+        limits=graph.table.invoked[starts],
+        component=np.zeros(graph.node_count, np.int32),
+        rule=_REALTIME_PATH_RULES[kind],
+        max_visits=_MAX_EDGE_VISITS,
+    )
+    path_steps = _edges_to_steps(graph, path)
+    steps = (*path_steps, CycleStep(path_steps[-1].target, path_steps[0].source, REALTIME))
+    # Real-time cycles that overlap in time lie in the same component, so they are counted once.
+    report.add(Cycle(classify_cycle(steps), steps), _count_merged_intervals(returned, invoked))
 
 
-def _windows(begin: Ints, end: Ints) -> int:
-    """How many stretches of time these intervals cover: cycles of real time that overlap lie in one component."""
+def _count_merged_intervals(begin: Ints, end: Ints) -> int:
+    """Returns the number of intervals that remain after overlapping ones are merged."""
     order = np.argsort(begin, kind="stable")
-    covered = np.maximum.accumulate(end[order])
-    return 1 + int((begin[order][1:] > covered[:-1]).sum())
+    covered_until = np.maximum.accumulate(end[order])
+    return 1 + int((begin[order][1:] > covered_until[:-1]).sum())

@@ -1,4 +1,4 @@
-"""What inference finds: the dependency graph, and the anomalies that need no cycle to be seen."""
+"""Holds the results of dependency inference: the edges of the graph, and the anomalies that involve no cycle."""
 
 from __future__ import annotations
 
@@ -8,75 +8,90 @@ import msgspec
 
 from .constraints import OrderFacts
 from .graph import EdgeList
-from .table import Ints, TransactionTable
+from .table import COMMITTED, Ints, TransactionTable
 
 MAX_EXAMPLES = 8
-"""How many anomalies of one kind are told in words; all are counted."""
+"""All anomalies are counted, but only this many of each kind are described."""
 
 
 class AnomalyExample(msgspec.Struct, frozen=True):
-    """One anomaly: the transactions (rows of the table) that show it, and a sentence."""
+    """One occurrence of an anomaly: the transactions involved, and a description."""
 
-    transactions: tuple[int, ...]
-    sentence: str
-
-
-def of_read(table: TransactionTable, mop: int, what: str, *others: int) -> AnomalyExample:
-    """A read with what is wrong with it; `others` are more transactions that show it."""
-    row = int(table.owner[mop])
-    key, process = table.show_key(int(table.key[mop])), table.operations[row].process
-    return AnomalyExample(
-        (row, *others), f"a transaction of process {process} read key {key} as {table.show_read(mop)}, {what}"
-    )
-
-
-def of_updates(table: TransactionTable, writes: Sequence[int], read: str, done: str) -> AnomalyExample:
-    """Two writes of the same version that both transactions had read."""
-    rows = tuple(int(table.owner[write]) for write in writes)
-    processes = " and ".join(str(table.operations[row].process) for row in rows)
-    key = table.show_key(int(table.key[writes[0]]))
-    return AnomalyExample(rows, f"transactions of processes {processes} both read key {key} as {read}, and both {done}")
+    txns: tuple[int, ...]
+    message: str
 
 
 class Anomaly(msgspec.Struct):
-    """A kind of anomaly: how often it was found, and the first examples."""
+    """A kind of anomaly, with the number of occurrences and the first few examples."""
 
     kind: str
     count: int = 0
     examples: list[AnomalyExample] = []
 
 
-class Findings:
-    """What was inferred of a history; `unclear` is why its dependencies can't be told, where they can't.
+def bad_read_example(table: TransactionTable, read: int, problem: str, *other_txns: int) -> AnomalyExample:
+    """Describes an anomalous read. `problem` completes the sentence, and `other_txns` are also involved."""
+    txn = int(table.txn[read])
+    message = (
+        f"a transaction of process {table.operations[txn].process} read key {table.format_key_of(read)} "
+        f"as {table.format_read_result(read)}, {problem}"
+    )
+    return AnomalyExample((txn, *other_txns), message)
 
-    `facts` gives what every order of versions has to respect, if the edges leave one open that matters.
-    """
+
+def lost_update_example(
+    table: TransactionTable, writes: Sequence[int], read_result: str, action: str
+) -> AnomalyExample:
+    """Describes two writes whose transactions had both read the same version of the key."""
+    txns = tuple(int(table.txn[write]) for write in writes)
+    processes = " and ".join(str(table.operations[txn].process) for txn in txns)
+    key = table.format_key_of(writes[0])
+    message = f"transactions of processes {processes} both read key {key} as {read_result}, and both {action}"
+    return AnomalyExample(txns, message)
+
+
+class Findings:
+    """Everything that was inferred from a history."""
 
     def __init__(self, table: TransactionTable) -> None:
         self.table = table
         self.edges = EdgeList(len(table.operations))
         self.anomalies: dict[str, Anomaly] = {}
-        self.committed: Ints = table.status == 0
-        self.position: Ints | None = None  # of lists: the place of each append among what was read, or -1
-        self.unclear = ""
-        self.facts: Callable[[], OrderFacts] | None = None
+        # Inference also marks each indeterminate transaction as committed if one of its writes was read.
+        self.committed: Ints = table.status == COMMITTED
+        # For list-append histories only: the index of each append in the version order, or -1 if it was never read.
+        self.append_position: Ints | None = None
+        # Set if the history is unsuitable for inferring dependencies.
+        self.malformed_reason: str | None = None
+        # Set if the history leaves part of the version order open, and the choice may affect the verdict.
+        self.build_order_facts: Callable[[], OrderFacts] | None = None
 
-    def written_twice(self, one: int, other: int, written: str, write: str) -> None:
-        """Gives up, as these two writes brought the same value."""
+    @property
+    def is_list_append(self) -> bool:
+        return self.append_position is not None
+
+    def report_duplicate_write(self, first_write: int, second_write: int, participle: str, noun: str) -> None:
+        """Marks the history as malformed because two writes stored the same value in the same key."""
         table = self.table
-        first, second = (table.operations[int(table.owner[mop])].process for mop in (one, other))
-        value, key = table.show_value(int(table.value[one])), table.show_key(int(table.key[one]))
-        self.unclear = (
-            f"malformed workload: {value} was {written} to key {key} twice, by process {first} and by process {second}, "
-            f"so reads do not show which {write} they saw"
+        first_process = table.operations[int(table.txn[first_write])].process
+        second_process = table.operations[int(table.txn[second_write])].process
+        self.malformed_reason = (
+            f"malformed workload: {table.format_written_value(first_write)} was {participle} "
+            f"to key {table.format_key_of(first_write)} twice, "
+            f"by process {first_process} and by process {second_process}, so reads do not show which {noun} they saw"
         )
 
-    def found(self, kind: str, count: int, examples: Iterable[AnomalyExample]) -> None:
-        """Notes anomalies of a kind; examples are only made where there are any."""
-        if count:
-            anomaly = self.anomalies.setdefault(kind, Anomaly(kind))
-            anomaly.count += count
-            for example in examples:
-                if len(anomaly.examples) >= MAX_EXAMPLES:
-                    break
-                anomaly.examples.append(example)
+    def add_anomalies(self, kind: str, count: int, examples: Iterable[AnomalyExample]) -> None:
+        """Records `count` anomalies of one kind. `examples` may be lazy, and is consumed only as far as needed."""
+        if not count:
+            return
+        anomaly = self.anomalies.setdefault(kind, Anomaly(kind))
+        anomaly.count += count
+        for example in examples:
+            if len(anomaly.examples) >= MAX_EXAMPLES:
+                break
+            anomaly.examples.append(example)
+
+    def add_bad_read(self, kind: str, read: int, problem: str, *other_txns: int) -> None:
+        """Records one anomalous read; see `bad_read_example`."""
+        self.add_anomalies(kind, 1, [bad_read_example(self.table, read, problem, *other_txns)])

@@ -1,4 +1,11 @@
-"""Dependency graphs: edges between transactions with their kinds and the micro-operations behind them, in compressed rows."""
+"""Builds the dependency graph of a history and stores it in compressed sparse row (CSR) form.
+
+The three kinds of dependencies are Adya's. For an edge from transaction T1 to transaction T2:
+
+- ww (write dependency): T2 overwrote a version that T1 wrote.
+- wr (read dependency): T2 read a version that T1 wrote.
+- rw (anti-dependency): T2 overwrote a version that T1 read.
+"""
 
 from __future__ import annotations
 
@@ -11,132 +18,161 @@ from .jit import run_kernel
 from .table import NEVER, Ints, TransactionTable
 
 MIN_PAIRS_FOR_AUXILIARY_NODES = 256
-"""From so many pairs on, transactions that all precede each other are joined through auxiliary nodes."""
+"""`EdgeList.add_all_pairs` adds one edge per pair below this number of pairs, and uses auxiliary nodes otherwise."""
 
 
 class EdgeList:
-    """Edges as they are found. `note` is the micro-operation that shows one: the later write (ww), or the read (wr, rw)."""
+    """Collects edges during inference.
 
-    def __init__(self, transactions: int) -> None:
-        self.nodes = transactions
-        self._parts: list[tuple[Ints, ...]] = []
-        self._single: list[tuple[int, int, int, int]] = []
+    Each edge carries the micro-operation that is evidence for it: the later write for ww, and the read for wr and rw.
+    """
 
-    def extend(self, source: Ints, target: Ints, kind: Ints | int, note: Ints) -> None:
-        """Adds edges; those from a transaction to itself are no edges."""
-        real = source != target
-        kinds = np.broadcast_to(np.asarray(kind, np.int8), real.shape)
-        self._parts.append((*(each[real].astype(np.int32) for each in (source, target, note)), kinds[real]))
+    def __init__(self, node_count: int) -> None:
+        self.node_count = node_count
+        self._batches: list[tuple[Ints, ...]] = []  # Columns (source, target, mop, kind).
+        self._edges: list[tuple[int, int, int, int]] = []  # Rows (source, target, kind, mop).
 
-    def add(self, source: int, target: int, kind: int, note: int) -> None:
+    def extend(self, source: Ints, target: Ints, kind: Ints | int, mop: Ints) -> None:
+        """Adds a batch of edges, except for self-loops."""
+        keep = source != target
+        kinds = np.broadcast_to(np.asarray(kind, np.int8), keep.shape)
+        columns = [column[keep].astype(np.int32) for column in (source, target, mop)]
+        self._batches.append((*columns, kinds[keep]))
+
+    def add(self, source: int, target: int, kind: int, mop: int) -> None:
+        """Adds one edge, unless it is a self-loop."""
         if source != target:
-            self._single.append((source, target, kind, note))
+            self._edges.append((source, target, kind, mop))
 
-    def join(self, before: Sequence[tuple[int, int]], after: Sequence[tuple[int, int]], kind: int) -> None:
-        """Adds an edge of each of `before` to each of `after`, pairs of a transaction and a micro-operation, in linear space.
-
-        Many to many goes through two chains of auxiliary nodes, so that each of `before` reaches all of `after` but itself:
-        one node P(i) for "the first i of `after`" and one S(i) for "those from i on"; whoever is number i of `after`
-        points to P(i) and S(i + 1), everybody else to S(0). A walk through a chain is one step: free edges cost nothing.
-        """
-        targets = list(dict(reversed(after)).items())[::-1]
-        size = len(targets)
-        if len(before) * size < MIN_PAIRS_FOR_AUXILIARY_NODES:
-            for source, note in before:
-                for target, later in targets:
-                    self.add(source, target, kind, later if kind == kernels.WW else note)
+    def add_all_pairs(self, sources: Sequence[tuple[int, int]], targets: Sequence[tuple[int, int]], kind: int) -> None:
+        """Connects every source to every target, in linear space. Sources and targets are given as (txn, mop)."""
+        distinct_targets = list(dict(reversed(targets)).items())[::-1]  # Keeps the first mop of each transaction.
+        if len(sources) * len(distinct_targets) >= MIN_PAIRS_FOR_AUXILIARY_NODES:
+            self._connect_through_auxiliary_nodes(sources, distinct_targets, kind)
             return
-        place = {target: number for number, (target, _) in enumerate(targets)}
-        prefix = self.nodes - 1  # P(i) is prefix + i, for 1 <= i <= size
-        suffix = self.nodes + size  # S(i) is suffix + i, for 0 <= i < size
-        self.nodes += 2 * size
-        for number, (target, note) in enumerate(targets):
-            self._single.append((prefix + number + 1, target, kernels.FREE, note))
-            self._single.append((suffix + number, target, kernels.FREE, note))
-            if number:
-                self._single.append((prefix + number + 1, prefix + number, kernels.FREE, note))
-                self._single.append((suffix + number - 1, suffix + number, kernels.FREE, note))
-        for source, note in before:
-            number = place.get(source, -1)
-            if number > 0:
-                self._single.append((source, prefix + number, kind, note))
-            if number + 1 < size:
-                self._single.append((source, suffix + number + 1, kind, note))
+        for source, source_mop in sources:
+            for target, target_mop in distinct_targets:
+                if kind == kernels.WW:
+                    self.add(source, target, kind, target_mop)
+                else:
+                    self.add(source, target, kind, source_mop)
 
-    def columns(self) -> tuple[Ints, Ints, Ints, Ints]:
-        """Sources, targets, kinds and notes of all edges, sorted by source. They are handed over: afterwards no edge is left here."""
-        single = np.array(self._single, np.int32).reshape(-1, 4)
-        self._single.clear()
-        self._parts.append((single[:, 0], single[:, 1], single[:, 3], single[:, 2].astype(np.int8)))
-        source, target, note, kind = map(np.concatenate, zip(*self._parts, strict=True))
-        self._parts.clear()
+    def _connect_through_auxiliary_nodes(
+        self, sources: Sequence[tuple[int, int]], targets: Sequence[tuple[int, int]], kind: int
+    ) -> None:
+        """Makes every source reach every target other than itself.
+
+        A single hub node would give a false cycle to a transaction that is both a source and a target. So there are two
+        chains of auxiliary nodes: P(i) reaches the first i targets, and S(i) reaches the targets from index i on. A
+        source that is also target i points to P(i) and S(i + 1), and any other source points to S(0). Auxiliary edges
+        have length zero, so a path through a chain counts as one step.
+        """
+        size = len(targets)
+        index_of_target = {target: index for index, (target, _) in enumerate(targets)}
+        prefix = self.node_count - 1  # P(i) is node prefix + i, for 1 <= i <= size.
+        suffix = self.node_count + size  # S(i) is node suffix + i, for 0 <= i < size.
+        self.node_count += 2 * size
+        for index, (target, mop) in enumerate(targets):
+            self._edges.append((prefix + index + 1, target, kernels.AUXILIARY, mop))
+            self._edges.append((suffix + index, target, kernels.AUXILIARY, mop))
+            if index:
+                self._edges.append((prefix + index + 1, prefix + index, kernels.AUXILIARY, mop))
+                self._edges.append((suffix + index - 1, suffix + index, kernels.AUXILIARY, mop))
+        for source, mop in sources:
+            index = index_of_target.get(source, -1)
+            if index > 0:
+                self._edges.append((source, prefix + index, kind, mop))
+            if index + 1 < size:
+                self._edges.append((source, suffix + index + 1, kind, mop))
+
+    def take_columns(self) -> tuple[Ints, Ints, Ints, Ints]:
+        """Returns all edges as the columns (source, target, kind, mop), sorted by source, and empties the list."""
+        rows = np.array(self._edges, np.int32).reshape(-1, 4)
+        self._edges.clear()
+        self._batches.append((rows[:, 0], rows[:, 1], rows[:, 3], rows[:, 2].astype(np.int8)))
+        source, target, mop, kind = map(np.concatenate, zip(*self._batches, strict=True))
+        self._batches.clear()
         order = np.argsort(source, kind="stable")
-        return source[order], target[order], kind[order], note[order]
+        return source[order], target[order], kind[order], mop[order]
 
 
 class CsrGraph:
-    """A graph in compressed rows: the edges of node v are `first[v]` to `first[v + 1]` of `target` and `kind`.
+    """A directed graph whose edges are sorted by source.
 
-    The first `real` nodes are transactions, the others are auxiliary.
+    The edges that leave node v are `range(first_edge[v], first_edge[v + 1])`. The first `txn_count` nodes are
+    transactions, and the rest are auxiliary nodes.
     """
 
-    def __init__(self, source: Ints, target: Ints, kind: Ints, nodes: int, real: int) -> None:
-        self.real = real
-        self.nodes = nodes
+    def __init__(self, source: Ints, target: Ints, kind: Ints, node_count: int, txn_count: int) -> None:
+        self.txn_count = txn_count
+        self.node_count = node_count
         self.source = source
         self.target = target
         self.kind = kind
-        self.first = np.searchsorted(source, np.arange(nodes + 1))
-        self._components: dict[int, tuple[Ints, int]] = {}
+        self.first_edge = np.searchsorted(source, np.arange(node_count + 1))
+        self._components_by_mask: dict[int, tuple[Ints, int]] = {}
 
-    def components(self, mask: int) -> tuple[Ints, int]:
-        """For each node its strongly connected component over edges of these kinds, sinks first; and how many there are."""
-        if mask not in self._components:
-            component, *visits = (np.full(self.nodes, -1, np.int32) for _ in range(6))
-            net = kernels.Net(self.first, self.target, self.kind, component, np.zeros(0, np.int64))
-            found = run_kernel(kernels.components, net, mask | kernels.FREE, *visits)
-            self._components[mask] = component, found
-        return self._components[mask]
+    def find_components(self, mask: int) -> tuple[Ints, int]:
+        """Returns each node's strongly connected component over the kinds of edges in `mask`, and the component count.
 
-    def part(self, nodes: Ints) -> tuple[CsrGraph, Ints]:
-        """The graph of these nodes (ascending) alone, renumbered in their order, and the places of its edges in this one."""
-        number = np.full(self.nodes, -1, np.int32)
-        number[nodes] = np.arange(len(nodes))
-        sizes = self.first[nodes + 1] - self.first[nodes]
-        ends = np.cumsum(sizes)
-        places = np.repeat(self.first[nodes] - ends + sizes, sizes) + np.arange(int(sizes.sum()))
-        places = places[number[self.target[places]] >= 0]
-        real = int(np.searchsorted(nodes, self.real))
-        return CsrGraph(
-            number[self.source[places]], number[self.target[places]], self.kind[places], len(nodes), real
-        ), places
+        Components are numbered in reverse topological order.
+        """
+        if mask not in self._components_by_mask:
+            component, *buffers = (np.full(self.node_count, -1, np.int32) for _ in range(6))
+            columns = kernels.GraphColumns(self.first_edge, self.target, self.kind, component, np.zeros(0, np.int64))
+            count = run_kernel(kernels.find_components, columns, mask | kernels.AUXILIARY, *buffers)
+            self._components_by_mask[mask] = component, count
+        return self._components_by_mask[mask]
+
+    def is_acyclic(self, mask: int) -> bool:
+        """Checks whether the kinds of edges in `mask` form no cycle."""
+        _, component_count = self.find_components(mask)
+        return component_count == self.node_count
+
+    def extract_subgraph(self, nodes: Ints) -> tuple[CsrGraph, Ints]:
+        """Returns the subgraph induced by `nodes`, and the index in this graph of each of the subgraph's edges.
+
+        `nodes` must be sorted. Node `nodes[i]` becomes node i of the subgraph.
+        """
+        new_number = np.full(self.node_count, -1, np.int32)
+        new_number[nodes] = np.arange(len(nodes))
+        degrees = self.first_edge[nodes + 1] - self.first_edge[nodes]
+        edges = np.repeat(self.first_edge[nodes] - np.cumsum(degrees) + degrees, degrees)
+        edges = edges + np.arange(int(degrees.sum()))
+        edges = edges[new_number[self.target[edges]] >= 0]
+        txn_count = int(np.searchsorted(nodes, self.txn_count))
+        subgraph = CsrGraph(
+            new_number[self.source[edges]], new_number[self.target[edges]], self.kind[edges], len(nodes), txn_count
+        )
+        return subgraph, edges
 
 
 class DependencyGraph(CsrGraph):
-    """The dependency graph of a table; `note` is the micro-operation that shows an edge."""
+    """The dependencies between the transactions of a table. `mop` holds the evidence for each edge; see `EdgeList`."""
 
     def __init__(self, table: TransactionTable, edges: EdgeList) -> None:
-        source, target, kind, note = edges.columns()
-        super().__init__(source, target, kind, edges.nodes, len(table.operations))
+        source, target, kind, mop = edges.take_columns()
+        super().__init__(source, target, kind, edges.node_count, len(table.operations))
         self.table = table
-        self.note = note
+        self.mop = mop
 
-    def with_processes(self, committed: Ints) -> DependencyGraph:
-        """This graph with an edge from each committed transaction to the next one of its process.
+    def with_process_edges(self, committed: Ints) -> DependencyGraph:
+        """Returns a copy of the graph with an edge from each committed transaction to the next one of its process.
 
-        One chain a process has the same paths as edges between all pairs.
+        One chain per process gives the same reachability as edges between all pairs of its transactions.
         """
         table = self.table
-        rows = np.flatnonzero(committed)
-        process = table.process[rows]
-        order = np.lexsort((table.invoked[rows], process))
-        same = process[order][1:] == process[order][:-1]
-        edges = EdgeList(self.nodes)
-        edges.extend(self.source, self.target, self.kind, self.note)
-        before, after = rows[order][:-1][same], rows[order][1:][same]
-        edges.extend(before, after, kernels.PROCESS, np.full(len(before), -1, np.int64))
+        txns = np.flatnonzero(committed)
+        txns = txns[np.lexsort((table.invoked[txns], table.process[txns]))]
+        process = table.process[txns]
+        is_same_process = process[1:] == process[:-1]
+        earlier = txns[:-1][is_same_process]
+        later = txns[1:][is_same_process]
+        edges = EdgeList(self.node_count)
+        edges.extend(self.source, self.target, self.kind, self.mop)
+        edges.extend(earlier, later, kernels.PROCESS, np.full(len(earlier), -1, np.int64))
         return DependencyGraph(table, edges)
 
-    def returns(self) -> Ints:
-        """When each node returned; auxiliary ones never do."""
-        return np.concatenate([self.table.returned, np.full(self.nodes - self.real, NEVER, np.int64)])
+    def completion_indices(self) -> Ints:
+        """Returns the completion index of each node, which is `NEVER` for auxiliary nodes."""
+        return np.concatenate([self.table.returned, np.full(self.node_count - self.txn_count, NEVER, np.int64)])

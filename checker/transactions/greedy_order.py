@@ -1,9 +1,13 @@
-"""Runs transactions one after the other until all are done, or until it is stuck: an order that fits is found in about linear time.
+"""Searches for a serial order of transactions greedily, without backtracking, in roughly linear time.
 
-A version stays until all its readers are done. So a node waits for those that must precede it, the writers of what it reads among
-them, and, before it writes a key, for the readers of the present version. What harms nobody runs at once: readers, and writers whose
-versions are read at once. Of the others the earliest runs, unless a reader of its versions still waits for another
-writer of the key, which then has to come first. That is a guess now and then, so being stuck proves nothing.
+The scheduler runs the nodes of an `OrderConstraints` one at a time. A version must stay current until all its readers
+have run. So a node waits for its predecessors, including the writers of the versions that it reads. Before it writes a
+key, it also waits for the readers of the current version.
+
+A node is safe if running it cannot block others: it only reads, or the readers of its versions can run right after it.
+Safe nodes run immediately. When none is left, the earliest risky node runs, unless a reader of its versions still
+waits for another writer of the same key, in which case that writer must go first. This choice is sometimes a guess, so
+getting stuck does not prove that no order exists.
 """
 
 from __future__ import annotations
@@ -13,133 +17,147 @@ from heapq import heappop, heappush
 from ..budget import BudgetMeter
 from .constraints import OrderConstraints
 
-_STRIDE = 64
-"""So many nodes count as a step of the budget."""
-_FAR = 32
-"""So many nodes are looked at to see whether another writer has to come first; a wrong guess may leave the search stuck."""
+_NODES_PER_BUDGET_STEP = 64
+_MAX_LOOKAHEAD_NODES = 32
+"""Limits the search for writers that must go first. Missing such a writer may leave the scheduler stuck."""
 
 
 class GreedyScheduler:
-    """Which nodes are done, and what the others wait for."""
+    """Tracks which nodes have run and what the others are waiting for."""
 
     def __init__(self, constraints: OrderConstraints, meter: BudgetMeter) -> None:
-        count = len(constraints.ranks)
+        node_count = len(constraints.time_hints)
         self._meter = meter
-        self._ranks = constraints.ranks
+        self._time_hints = constraints.time_hints
         self._readers = constraints.readers
-        self._before: list[list[int]] = [[] for _ in range(count)]
-        self._after: list[list[int]] = [[] for _ in range(count)]
-        self._writes: list[list[int]] = [[] for _ in range(count)]
-        self._reads: list[list[int]] = [[] for _ in range(count)]
-        for one, other in constraints.edges:
-            self._join(one, other)
-        for key, (writers, readers) in enumerate(zip(constraints.writers, constraints.readers, strict=True)):
+        self._predecessors: list[list[int]] = [[] for _ in range(node_count)]
+        self._successors: list[list[int]] = [[] for _ in range(node_count)]
+        self._keys_written: list[list[int]] = [[] for _ in range(node_count)]
+        self._keys_read: list[list[int]] = [[] for _ in range(node_count)]
+        for source, target in constraints.edges:
+            self._add_edge(source, target)
+        for key, (writers, readers_by_writer) in enumerate(zip(constraints.writers, constraints.readers, strict=True)):
             for writer in writers:
-                self._writes[writer].append(key)
-            for writer, nodes in readers.items():
-                for reader in nodes:
-                    self._reads[reader].append(key)
-                    self._join(writer, reader)
-        self._waits = [len(nodes) for nodes in self._before]
-        self._done = [False] * count
-        self._present = [-1] * len(constraints.writers)
-        self._unread = [0] * len(constraints.writers)
-        self._blocked: list[list[int]] = [[] for _ in constraints.writers]
-        self._ready: list[tuple[int, int]] = []
-        self._doubtful: list[tuple[int, int]] = []
-        self._doubted = [False] * count
+                self._keys_written[writer].append(key)
+            for writer, readers in readers_by_writer.items():
+                for reader in readers:
+                    self._keys_read[reader].append(key)
+                    self._add_edge(writer, reader)
 
-    def _join(self, one: int, other: int) -> None:
-        self._before[other].append(one)
-        self._after[one].append(other)
+        # State per node.
+        self._pending_predecessors = [len(nodes) for nodes in self._predecessors]
+        self._has_run = [False] * node_count
+        self._is_risky = [False] * node_count
+        # State per key.
+        self._current_writer = [-1] * len(constraints.writers)
+        self._pending_readers = [0] * len(constraints.writers)
+        self._blocked_writers: list[list[int]] = [[] for _ in constraints.writers]
+        # Heaps of (time hint, node). They may contain outdated entries.
+        self._ready_heap: list[tuple[int, int]] = []
+        self._risky_heap: list[tuple[int, int]] = []
 
-    def left_over(self) -> list[int]:
-        """Runs what it can, and returns the other nodes, the earliest first: none if an order was found. Raises `OutOfBudgetError`."""
-        left = len(self._ranks)
-        for node, waits in enumerate(self._waits):
-            if not waits:
-                heappush(self._ready, (self._ranks[node], node))
-        while self._ready or self._doubtful:
-            sure = bool(self._ready)
-            _, node = heappop(self._ready if sure else self._doubtful)
-            if self._done[node] or self._waits[node] or (not sure and not self._doubted[node]):
+    def _add_edge(self, source: int, target: int) -> None:
+        self._predecessors[target].append(source)
+        self._successors[source].append(target)
+
+    def run_until_stuck(self) -> list[int]:
+        """Runs as many nodes as possible and returns the rest, earliest first. An empty list means success.
+
+        Raises `OutOfBudgetError` if the budget runs out.
+        """
+        remaining = len(self._time_hints)
+        self._mark_ready([node for node, count in enumerate(self._pending_predecessors) if not count])
+        while self._ready_heap or self._risky_heap:
+            must_guess = not self._ready_heap
+            _, node = heappop(self._ready_heap or self._risky_heap)
+            if self._has_run[node] or self._pending_predecessors[node] or (must_guess and not self._is_risky[node]):
                 continue
-            self._doubted[node] = False
-            if self._is_blocked(node):
+            self._is_risky[node] = False
+            if self._block_on_pending_readers(node):
                 continue
-            if sure and self._late_readers(node):
-                self._doubted[node] = True
-                heappush(self._doubtful, (self._ranks[node], node))
+            if must_guess:
+                if self._defer_to_other_writers(node):
+                    continue
+            elif self._find_delayed_readers(node):
+                self._is_risky[node] = True
+                heappush(self._risky_heap, (self._time_hints[node], node))
                 continue
-            if not sure and self._is_put_back(node):
-                continue
-            self._finish(node)
-            left -= 1
-            if left % _STRIDE == 0:
+            self._run_node(node)
+            remaining -= 1
+            if remaining % _NODES_PER_BUDGET_STEP == 0:
                 self._meter.spend(1)
-        return sorted((node for node, done in enumerate(self._done) if not done), key=self._ranks.__getitem__)
+        stuck_nodes = [node for node, has_run in enumerate(self._has_run) if not has_run]
+        return sorted(stuck_nodes, key=self._time_hints.__getitem__)
 
-    def _is_blocked(self, node: int) -> bool:
-        """Whether the node would write over a version that others still have to read; then it waits for them."""
-        for key in self._writes[node]:
-            if self._unread[key] > self._reads[node].count(key):
-                self._blocked[key].append(node)
+    def _block_on_pending_readers(self, node: int) -> bool:
+        """Blocks the node if it would overwrite a version that others have yet to read. Returns True if it did."""
+        for key in self._keys_written[node]:
+            if self._pending_readers[key] > self._keys_read[node].count(key):
+                self._blocked_writers[key].append(node)
                 return True
         return False
 
-    def _late_readers(self, node: int) -> list[tuple[int, int]]:
-        """The readers of the node's versions, each with its key, that can't run at once after it: they wait for others, or write."""
+    def _find_delayed_readers(self, node: int) -> list[tuple[int, int]]:
+        """Returns (key, reader) for each reader of the node's versions that may be unable to run right after it.
+
+        Such a reader either waits for another node too, or writes.
+        """
         return [
             (key, reader)
-            for key in self._writes[node]
+            for key in self._keys_written[node]
             for reader in self._readers[key].get(node, ())
-            if self._waits[reader] > 1 or self._writes[reader]
+            if self._pending_predecessors[reader] > 1 or self._keys_written[reader]
         ]
 
-    def _is_put_back(self, node: int) -> bool:
-        """Has the node wait for other writers of its keys that must precede its readers, and so itself; whether there are any."""
-        found = set()
-        for key, reader in self._late_readers(node):
-            seen = {node, reader}
-            ahead = [reader]
-            while ahead and len(seen) < _FAR:
-                for other in self._needed(ahead.pop()):
-                    if other not in seen:
-                        seen.add(other)
-                        ahead.append(other)
-                        if key in self._writes[other]:
-                            found.add(other)
-            self._meter.spend(1 + len(seen) // _STRIDE)
-        for other in found:
-            self._join(other, node)
-        self._waits[node] += len(found)
-        return bool(found)
+    def _defer_to_other_writers(self, node: int) -> bool:
+        """Makes the node wait for other writers of its keys that must precede its readers. Returns True if any exist.
 
-    def _needed(self, node: int) -> list[int]:
-        """What has to run before a node does: those that it waits for, and the readers of what it writes over."""
-        needed = [other for other in self._before[node] if not self._done[other]]
-        for key in self._writes[node]:
-            if self._unread[key]:
-                needed += [each for each in self._readers[key][self._present[key]] if not self._done[each]]
-        return needed
+        Such a writer cannot run between the node and the reader, so it has to run before the node.
+        """
+        writers = set()
+        for key, reader in self._find_delayed_readers(node):
+            visited = {node, reader}
+            stack = [reader]
+            while stack and len(visited) < _MAX_LOOKAHEAD_NODES:
+                for blocker in self._find_blockers(stack.pop()):
+                    if blocker not in visited:
+                        visited.add(blocker)
+                        stack.append(blocker)
+                        if key in self._keys_written[blocker]:
+                            writers.add(blocker)
+            self._meter.spend(1 + len(visited) // _NODES_PER_BUDGET_STEP)
+        for writer in writers:
+            self._add_edge(writer, node)
+        self._pending_predecessors[node] += len(writers)
+        return bool(writers)
 
-    def _finish(self, node: int) -> None:
-        self._done[node] = True
-        for key in self._reads[node]:
-            self._unread[key] -= 1
-            if self._unread[key] <= 1:  # the last reader may be a writer that waits for the others
-                self._wake(self._blocked[key])
-                self._blocked[key] = []
-        for key in self._writes[node]:
-            self._present[key] = node
-            self._unread[key] = len(self._readers[key].get(node, ()))
-        for other in self._after[node]:
-            self._waits[other] -= 1
-            if not self._waits[other]:
-                heappush(self._ready, (self._ranks[other], other))
-            elif self._waits[other] == 1:
-                self._wake([each for each in self._before[other] if self._doubted[each]])
+    def _find_blockers(self, node: int) -> list[int]:
+        """Returns the node's pending predecessors, and the pending readers of the versions that it would overwrite."""
+        blockers = [predecessor for predecessor in self._predecessors[node] if not self._has_run[predecessor]]
+        for key in self._keys_written[node]:
+            if self._pending_readers[key]:
+                readers = self._readers[key][self._current_writer[key]]
+                blockers += [reader for reader in readers if not self._has_run[reader]]
+        return blockers
 
-    def _wake(self, nodes: list[int]) -> None:
+    def _run_node(self, node: int) -> None:
+        self._has_run[node] = True
+        for key in self._keys_read[node]:
+            self._pending_readers[key] -= 1
+            if self._pending_readers[key] <= 1:  # The last reader may itself be one of the blocked writers.
+                self._mark_ready(self._blocked_writers[key])
+                self._blocked_writers[key] = []
+        for key in self._keys_written[node]:
+            self._current_writer[key] = node
+            self._pending_readers[key] = len(self._readers[key].get(node, ()))
+        for successor in self._successors[node]:
+            self._pending_predecessors[successor] -= 1
+            if not self._pending_predecessors[successor]:
+                heappush(self._ready_heap, (self._time_hints[successor], successor))
+            elif self._pending_predecessors[successor] == 1:
+                # If the last pending predecessor is a risky writer, it may have become safe.
+                self._mark_ready([other for other in self._predecessors[successor] if self._is_risky[other]])
+
+    def _mark_ready(self, nodes: list[int]) -> None:
         for node in nodes:
-            heappush(self._ready, (self._ranks[node], node))
+            heappush(self._ready_heap, (self._time_hints[node], node))

@@ -1,54 +1,74 @@
-"""Runs a loop of `kernels.py` on columns: as plain Python where they are short, compiled where they are long."""
+"""Runs the loops in `kernels.py`: as plain Python on small inputs, and compiled with numba on large ones."""
 
 from __future__ import annotations
 
 import contextlib
-import importlib
 from collections.abc import Callable, Iterator
-from typing import Any
+from types import FunctionType
+from typing import Any, cast
 
 import numpy as np
 
-_WORTH_COMPILING = [20_000]
-"""Entries in all columns together (the last one counts): so many take plain Python some 20 milliseconds, importing numba half a second."""
+_THRESHOLD_STACK = [20_000]
+"""The last entry is the total number of array elements from which a kernel is compiled.
+
+At the default, plain Python takes about 20 milliseconds, while importing numba takes half a second.
+"""
 
 
 @contextlib.contextmanager
-def compile_threshold(entries: int) -> Iterator[None]:
-    """Inside, columns with so many entries together are worth compiled code."""
-    _WORTH_COMPILING.append(entries)
+def compile_threshold(element_count: int) -> Iterator[None]:
+    """Within this context, compiles each kernel whose arrays have at least `element_count` elements in total."""
+    _THRESHOLD_STACK.append(element_count)
     try:
         yield
     finally:
-        _WORTH_COMPILING.pop()
+        _THRESHOLD_STACK.pop()
 
 
-def parts_of(entries: int) -> contextlib.AbstractContextManager[None]:
-    """Inside, loops run on parts of columns with so many entries. If the whole was worth compiled code, that is loaded, and they use it."""
-    return compile_threshold(0 if entries >= _WORTH_COMPILING[-1] else _WORTH_COMPILING[-1])
+def compile_parts_if_large(total_element_count: int) -> contextlib.AbstractContextManager[None]:
+    """Returns a context for running kernels on small parts of a larger input.
+
+    If the whole input was large enough for compiled code, numba is already loaded, so the parts may as well use it.
+    """
+    if total_element_count >= _THRESHOLD_STACK[-1]:
+        return compile_threshold(0)
+    return contextlib.nullcontext()
 
 
-def run_kernel(loop: Callable[..., int], *arguments: Any) -> int:
-    """Calls the loop with columns (arrays, alone or in named tuples; filled in place) and numbers; returns what it returns."""
-    arrays = [each for argument in arguments for each in _parts(argument) if isinstance(each, np.ndarray)]
-    if sum(map(len, arrays)) >= _WORTH_COMPILING[-1]:
-        # Imported only here: most histories are short, and numba takes longer to import than they to be decided.
-        kernels = importlib.import_module("..search.kernels", __package__)
-        return int(kernels.compile_loop(loop)(*arguments))
-    plain = [_plain(argument) for argument in arguments]
-    result = loop(*plain)
-    for argument, columns in zip(arguments, plain, strict=True):
-        for array, column in zip(_parts(argument), _parts(columns), strict=True):
+def run_kernel(kernel: Callable[..., int], *arguments: Any) -> int:
+    """Calls a kernel and returns its result.
+
+    Each argument is a number, an array, or a named tuple of those. The kernel may modify the arrays in place.
+    """
+    if sum(map(len, _arrays_in(arguments))) >= _THRESHOLD_STACK[-1]:
+        # Imported here because most histories are short, and checking one takes less time than importing numba.
+        from ..search.kernels import compile_loop
+
+        return int(compile_loop(cast("FunctionType", kernel))(*arguments))
+    list_arguments = [_arrays_to_lists(argument) for argument in arguments]
+    result = kernel(*list_arguments)
+    for argument, list_argument in zip(arguments, list_arguments, strict=True):
+        for array, values in zip(_as_tuple(argument), _as_tuple(list_argument), strict=True):
             if isinstance(array, np.ndarray):
-                array[:] = column
+                array[:] = values
     return result
 
 
-def _parts(argument: Any) -> tuple[Any, ...]:
-    return argument if isinstance(argument, tuple) else (argument,)
+def _arrays_in(arguments: tuple[Any, ...]) -> list[Any]:
+    return [field for argument in arguments for field in _as_tuple(argument) if isinstance(field, np.ndarray)]
 
 
-def _plain(argument: Any) -> Any:
+def _as_tuple(argument: Any) -> tuple[Any, ...]:
     if isinstance(argument, tuple):
-        return type(argument)(*map(_plain, argument))
-    return argument.tolist() if isinstance(argument, np.ndarray) else argument
+        return argument
+    return (argument,)
+
+
+def _arrays_to_lists(argument: Any) -> Any:
+    """Replaces the arrays in an argument with lists, which plain Python indexes much faster."""
+    if isinstance(argument, tuple):
+        return type(argument)(*map(_arrays_to_lists, argument))
+    if isinstance(argument, np.ndarray):
+        return argument.tolist()
+    return argument

@@ -1,24 +1,47 @@
-"""The loops over columns: plain Python, compiled for histories that are large (`loops.py`).
+"""The inner loops of dependency inference and cycle search, written so that numba can compile them.
 
-Each function takes columns (lists of whole numbers, or arrays), alone or several under one name, fills those that are named as its
-results, and returns a number: one text is the readable form and the source of the compiled one.
+`jit.run_kernel` runs each kernel as plain Python on small histories and compiles it for large ones, so the same source
+serves both. A kernel takes columns (on their own or grouped in named tuples), fills its output columns in place, and
+returns an integer.
 """
 
 from __future__ import annotations
 
 from typing import Any, NamedTuple, TypeAlias
 
+from .table import ABORTED, NEVER, READ, WRITE
+
 Column: TypeAlias = Any
-"""A list of whole numbers, or an array of them: no type of Python's is both."""
+"""A list of integers in plain Python, and a numpy array in compiled code. No static type covers both."""
 
-WW, WR, RW, PROCESS, FREE, REALTIME = 1, 2, 4, 8, 16, 32
-"""Kinds of edges, one bit each. A free edge leads out of an auxiliary node: it goes on with what led into that node."""
-ANY, ONE, NONADJACENT, PAIR = 0, 1, 2, 3
-"""Which paths a search walks: any; with exactly one rw; with no rw right after another; beginning with rw, then any."""
+# Kinds of edges. Each is one bit, so that a set of kinds is a bit mask.
+WW = 1
+WR = 2
+RW = 4
+PROCESS = 8
+AUXILIARY = 16  # Leaves an auxiliary node, and continues the edge that entered that node. See `EdgeList.add_all_pairs`.
+REALTIME = 32
+
+# Modes of a path search. A search tracks one bit of state along each path, whose meaning depends on the mode.
+BASE_ONLY = 0  # Takes only the base edges. The state never changes.
+SINGLE_RW = 1  # Also takes at most one rw edge. State 1 means that the rw edge has been taken.
+NONADJACENT_RW = 2  # Also takes rw edges, but not two in a row. State 1 means that the last edge was rw.
+LEADING_RW = 3  # Takes an rw edge first, and any edges afterwards. State 1 means that the first edge has been taken.
+
+# Indices into `SearchBuffers.counters`.
+EDGES_LEFT = 0  # How many more edges the search may examine.
+VISIT_STAMP = 1  # Marks the entries of `visited` that belong to the current start, so that they never need clearing.
+BEST_START = 2  # Output: the index of the start with the shortest path.
+BEST_LENGTH = 3  # Output: the length of that path, not counting auxiliary edges.
+
+_VALUE_MULTIPLIER = 0x1E3779B97F4A7C15
+_KEY_MULTIPLIER = 0x2545F4914F6CDD1D
 
 
-class Steps(NamedTuple):
-    owner: Column
+class MopColumns(NamedTuple):
+    """The columns of a `TransactionTable` that describe its micro-operations."""
+
+    txn: Column
     kind: Column
     key: Column
     value: Column
@@ -27,290 +50,335 @@ class Steps(NamedTuple):
     elements: Column
 
 
-class Inside(NamedTuple):
-    """What is seen of each micro-operation by looking back inside its transaction.
+class InternalCheckColumns(NamedTuple):
+    """The output of `check_within_transactions`, with one entry per micro-operation.
 
-    `internal`: a read that disagrees with what its transaction read or appended before. `early`: a read that contains what its transaction
-    appends later, or an append that stands before an earlier one of its transaction. `final`: 0 for an append that another one of its
-    transaction and key follows. `based_on`: the last read of the key before the first append of a transaction, or -1.
+    - `is_inconsistent`: 1 for a read that disagrees with an earlier read or append of the same transaction.
+    - `is_premature`: 1 for a read that contains an element which its transaction appends later, and for an append that
+      comes before an earlier append of its transaction in the version order.
+    - `is_final`: 0 for an append that is followed by another append to the same key in the same transaction.
+    - `prior_read`: for a transaction's first append to a key, its last read of that key before the append; else -1.
     """
 
-    internal: Column
-    early: Column
-    final: Column
-    based_on: Column
+    is_inconsistent: Column
+    is_premature: Column
+    is_final: Column
+    prior_read: Column
 
 
-class Net(NamedTuple):
-    """A graph in compressed rows, the component of each node, and when each returned (in searches only transactions have an entry)."""
+class GraphColumns(NamedTuple):
+    """A graph in compressed sparse row form, with the component and the completion index of each node.
 
-    first: Column
+    For `find_shortest_path`, `returned` has entries only for the transactions, and none for the auxiliary nodes.
+    """
+
+    first_edge: Column
     target: Column
     kind: Column
     component: Column
     returned: Column
 
 
-class Walk(NamedTuple):
-    """How a search walks: its mode, the kinds of edges it may always take, the state it begins in, those (bits) it may end in."""
+class PathRule(NamedTuple):
+    """Defines which paths a search accepts.
+
+    `base_edges` is a mask of the kinds of edges that may always be taken. Bit s of `accepting_states` is set if a path
+    may end in state s.
+    """
 
     mode: int
-    base: int
-    entered: int
-    accepted: int
+    base_edges: int
+    initial_state: int
+    accepting_states: int
 
 
-class Search(NamedTuple):
-    """What a search notes of nodes in states (twice their number), and `work` (see `shortest`)."""
+class SearchBuffers(NamedTuple):
+    """The working memory of `find_shortest_path`. All columns but `counters` have one entry per (node, state)."""
 
-    seen: Column
+    visited: Column
     parent: Column
-    via: Column
+    parent_edge: Column
     queue: Column
-    later: Column
+    next_queue: Column
     path: Column
-    work: Column
+    counters: Column
 
 
-def longest_reads(kind: Column, key: Column, length: Column, longest: Column) -> int:
-    """Fills `longest`: for each key the first of its longest reads, or -1."""
-    for each in range(len(kind)):
-        if kind[each] == 0:
-            best = longest[key[each]]
-            if best < 0 or length[each] > length[best]:
-                longest[key[each]] = each
+def find_longest_reads(kind: Column, key: Column, length: Column, longest: Column) -> int:
+    """Fills `longest` with the first of the longest reads of each key. It must be initialized to -1."""
+    for mop in range(len(kind)):
+        if kind[mop] == READ:
+            best = longest[key[mop]]
+            if best < 0 or length[mop] > length[best]:
+                longest[key[mop]] = mop
     return 0
 
 
-def compare_reads(
+def find_prefix_mismatches(
     kind: Column, key: Column, start: Column, length: Column, elements: Column, longest: Column, mismatch: Column
 ) -> int:
-    """Fills `mismatch`: where a read stops being a prefix of the longest read of its key, or -1."""
-    for each in range(len(kind)):
-        mismatch[each] = -1
-        if kind[each] != 0:
+    """Fills `mismatch` with the first offset at which each read differs from the longest read of its key, or -1."""
+    for mop in range(len(kind)):
+        mismatch[mop] = -1
+        if kind[mop] != READ:
             continue
-        here = start[each]
-        there = start[longest[key[each]]]
-        for place in range(length[each]):
-            if elements[here + place] != elements[there + place]:
-                mismatch[each] = place
+        read_start = start[mop]
+        longest_start = start[longest[key[mop]]]
+        for offset in range(length[mop]):
+            if elements[read_start + offset] != elements[longest_start + offset]:
+                mismatch[mop] = offset
                 break
     return 0
 
 
 def index_writes(
-    kind: Column, key: Column, value: Column, owner: Column, status: Column, slots: Column, twice: Column
+    kind: Column, key: Column, value: Column, txn: Column, status: Column, slots: Column, duplicates: Column
 ) -> int:
-    """Fills `slots`, a hash table of writes by key and value; `twice` gets a pair of writes of one value, where there is one.
+    """Fills `slots`, an open-addressing hash table from (key, value) to the write of that value.
 
-    Aborted transactions come last and give way: a value that was tried again is of the attempt that may have happened.
+    If two writes that did not abort have the same key and value, `duplicates` receives the first such pair.
+
+    Aborted writes are inserted in a second pass and never replace an entry. If a client retried a value after an abort,
+    the value therefore belongs to the attempt that may have committed.
     """
-    last = len(slots) - 1
-    for turn in range(2):
-        for each in range(len(kind)):
-            if kind[each] != 1 or (status[owner[each]] == 2) != (turn == 1):
+    slot_mask = len(slots) - 1
+    for pass_number in range(2):
+        for mop in range(len(kind)):
+            if kind[mop] != WRITE or (status[txn[mop]] == ABORTED) != (pass_number == 1):
                 continue
-            mixed = value[each] * 0x1E3779B97F4A7C15 + key[each] * 0x2545F4914F6CDD1D
-            slot = (mixed ^ (mixed >> 31)) & last
-            while slots[slot] >= 0 and (value[slots[slot]] != value[each] or key[slots[slot]] != key[each]):
-                slot = (slot + 1) & last
+            hashed = value[mop] * _VALUE_MULTIPLIER + key[mop] * _KEY_MULTIPLIER
+            slot = (hashed ^ (hashed >> 31)) & slot_mask
+            while slots[slot] >= 0 and (value[slots[slot]] != value[mop] or key[slots[slot]] != key[mop]):
+                slot = (slot + 1) & slot_mask
             if slots[slot] < 0:
-                slots[slot] = each
-            elif turn == 0 and twice[0] < 0:
-                twice[0] = slots[slot]
-                twice[1] = each
+                slots[slot] = mop
+            elif pass_number == 0 and duplicates[0] < 0:
+                duplicates[0] = slots[slot]
+                duplicates[1] = mop
     return 0
 
 
-def find_writes(
-    key: Column, value: Column, slots: Column, wanted_key: Column, wanted_value: Column, found: Column
+def look_up_writes(
+    key: Column, value: Column, slots: Column, query_key: Column, query_value: Column, writes: Column
 ) -> int:
-    """Fills `found`: the write of each wanted key and value, or -1 where nobody wrote it."""
-    last = len(slots) - 1
-    for each in range(len(wanted_key)):
-        mixed = wanted_value[each] * 0x1E3779B97F4A7C15 + wanted_key[each] * 0x2545F4914F6CDD1D
-        slot = (mixed ^ (mixed >> 31)) & last
-        while slots[slot] >= 0 and (value[slots[slot]] != wanted_value[each] or key[slots[slot]] != wanted_key[each]):
-            slot = (slot + 1) & last
-        found[each] = slots[slot]
+    """Fills `writes` with the write of each queried key and value, or -1 if there is none. See `index_writes`."""
+    slot_mask = len(slots) - 1
+    for query in range(len(query_key)):
+        hashed = query_value[query] * _VALUE_MULTIPLIER + query_key[query] * _KEY_MULTIPLIER
+        slot = (hashed ^ (hashed >> 31)) & slot_mask
+        while slots[slot] >= 0 and (value[slots[slot]] != query_value[query] or key[slots[slot]] != query_key[query]):
+            slot = (slot + 1) & slot_mask
+        writes[query] = slots[slot]
     return 0
 
 
-def look_inside(steps: Steps, position: Column, seen: Inside) -> int:
-    """Looks back inside each transaction of lists, and fills `seen`; `position` is the place of an append among versions, or -1."""
-    for each in range(len(steps.owner)):
-        seen.internal[each] = 0
-        seen.early[each] = 0
-        seen.final[each] = 1
-        kind, begin = steps.kind[each], steps.start[each]
-        appended = 0  # how many appends of this key the transaction did before
-        earlier = -1
-        fits = True
-        back = each - 1
-        while back >= 0 and steps.owner[back] == steps.owner[each]:
-            if steps.key[back] == steps.key[each]:
-                if steps.kind[back] == 1:
-                    appended += 1
-                    if kind == 1:
-                        seen.final[back] = 0
-                        if position[each] >= 0 and (position[back] < 0 or position[each] < position[back]):
-                            seen.early[each] = 1  # what nobody read stands behind it as well
-                    elif fits and earlier < 0:
-                        place = steps.length[each] - appended
-                        fits = place >= 0 and steps.elements[begin + place] == steps.value[back]
-                else:
-                    if earlier < 0 and kind == 0 and fits:
-                        fits = steps.length[each] == steps.length[back] + appended
-                        place = 0
-                        while fits and place < steps.length[back]:
-                            fits = steps.elements[begin + place] == steps.elements[steps.start[back] + place]
-                            place += 1
-                    if kind == 1 and 0 <= position[each] < steps.length[back]:
-                        seen.early[back] = 1
-                    earlier = back if earlier < 0 else earlier
-            back -= 1
-        if kind == 0 and not fits:
-            seen.internal[each] = 1
-        seen.based_on[each] = earlier if kind == 1 and appended == 0 else -1
-    return 0
+def check_within_transactions(mops: MopColumns, position: Column, output: InternalCheckColumns) -> int:
+    """Compares each micro-operation on a list with the earlier ones on the same key in its transaction.
 
-
-def components(net: Net, mask: int, number: Column, low: Column, stack: Column, path: Column, at: Column) -> int:
-    """Fills `net.component` with strongly connected components over the edges of `mask`, sinks first; returns how many there are.
-
-    Tarjan (1972), with the stack of calls as a column of its own, so that no depth of a history ends in a recursion error. `component` and
-    `number` come filled with -1; `at` holds the next edge of each node on the path.
+    `position` is the offset of each append in the version order of its key, or -1 if that is unknown.
     """
-    clock = 0
-    found = 0
-    kept = 0
-    for root in range(len(net.first) - 1):
-        if number[root] >= 0:
+    for mop in range(len(mops.txn)):
+        output.is_inconsistent[mop] = 0
+        output.is_premature[mop] = 0
+        output.is_final[mop] = 1
+        kind = mops.kind[mop]
+        start = mops.start[mop]
+        append_count = 0
+        last_read = -1
+        is_consistent = True
+        earlier = mop - 1
+        while earlier >= 0 and mops.txn[earlier] == mops.txn[mop]:
+            if mops.key[earlier] == mops.key[mop]:
+                if mops.kind[earlier] == WRITE:
+                    append_count += 1
+                    if kind == WRITE:
+                        output.is_final[earlier] = 0
+                        # An append that was never read comes after all appends that were read.
+                        if position[mop] >= 0 and (position[earlier] < 0 or position[mop] < position[earlier]):
+                            output.is_premature[mop] = 1
+                    elif is_consistent and last_read < 0:
+                        # A read must end with the elements that its transaction appended since the previous read.
+                        offset = mops.length[mop] - append_count
+                        is_consistent = offset >= 0 and mops.elements[start + offset] == mops.value[earlier]
+                else:
+                    if last_read < 0 and kind == READ and is_consistent:
+                        # The rest of the read must equal the previous read.
+                        is_consistent = mops.length[mop] == mops.length[earlier] + append_count
+                        offset = 0
+                        while is_consistent and offset < mops.length[earlier]:
+                            is_consistent = mops.elements[start + offset] == mops.elements[mops.start[earlier] + offset]
+                            offset += 1
+                    if kind == WRITE and 0 <= position[mop] < mops.length[earlier]:
+                        output.is_premature[earlier] = 1
+                    if last_read < 0:
+                        last_read = earlier
+            earlier -= 1
+        if kind == READ and not is_consistent:
+            output.is_inconsistent[mop] = 1
+        if kind == WRITE and append_count == 0:
+            output.prior_read[mop] = last_read
+        else:
+            output.prior_read[mop] = -1
+    return 0
+
+
+def find_components(
+    graph: GraphColumns, mask: int, index: Column, lowlink: Column, stack: Column, path: Column, next_edge: Column
+) -> int:
+    """Fills `graph.component` with the strongly connected components over the edges in `mask`, and returns their count.
+
+    Components are numbered in reverse topological order, sinks first. This is Tarjan's algorithm (1972). `path` and
+    `next_edge` replace the call stack, so that a long chain of dependencies cannot cause a recursion error.
+    `graph.component` and `index` must be initialized to -1.
+    """
+    next_index = 0
+    component_count = 0
+    stack_size = 0
+    for root in range(len(graph.first_edge) - 1):
+        if index[root] >= 0:
             continue
         depth = 0
         path[0] = root
         while depth >= 0:
             node = path[depth]
-            if number[node] < 0:
-                number[node] = clock
-                low[node] = clock
-                at[node] = net.first[node]
-                clock += 1
-                stack[kept] = node
-                kept += 1
-            if at[node] < net.first[node + 1]:
-                edge = at[node]
-                other = net.target[edge]
-                at[node] = edge + 1
-                if net.kind[edge] & mask == 0:
+            if index[node] < 0:
+                index[node] = next_index
+                lowlink[node] = next_index
+                next_edge[node] = graph.first_edge[node]
+                next_index += 1
+                stack[stack_size] = node
+                stack_size += 1
+            if next_edge[node] < graph.first_edge[node + 1]:
+                edge = next_edge[node]
+                successor = graph.target[edge]
+                next_edge[node] = edge + 1
+                if graph.kind[edge] & mask == 0:
                     continue
-                if number[other] < 0:
+                if index[successor] < 0:
                     depth += 1
-                    path[depth] = other
-                elif net.component[other] < 0 and number[other] < low[node]:
-                    low[node] = number[other]
+                    path[depth] = successor
+                elif graph.component[successor] < 0 and index[successor] < lowlink[node]:
+                    lowlink[node] = index[successor]
                 continue
-            if low[node] == number[node]:
-                kept -= 1
-                while stack[kept] != node:
-                    net.component[stack[kept]] = found
-                    kept -= 1
-                net.component[node] = found
-                found += 1
+            if lowlink[node] == index[node]:
+                stack_size -= 1
+                while stack[stack_size] != node:
+                    graph.component[stack[stack_size]] = component_count
+                    stack_size -= 1
+                graph.component[node] = component_count
+                component_count += 1
             depth -= 1
-            if depth >= 0 and low[node] < low[path[depth]]:
-                low[path[depth]] = low[node]
-    return found
+            if depth >= 0 and lowlink[node] < lowlink[path[depth]]:
+                lowlink[path[depth]] = lowlink[node]
+    return component_count
 
 
-def earliest_returns(net: Net, order: Column, base: int, plain: Column, once: Column) -> int:
-    """Fills `plain` with the earliest return of whatever can be reached from each node along edges of `base`, which make no cycle.
+def find_earliest_returns(
+    graph: GraphColumns, order: Column, base_edges: int, earliest: Column, earliest_via_rw: Column
+) -> int:
+    """Fills `earliest` with the earliest completion among the nodes that each node reaches along `base_edges`.
 
-    `order` are the nodes, sinks first. `once` gets the same for paths with exactly one rw and else edges of `base`; since the node
-    behind an rw may come later in the order, it is right if `plain` was filled already: that takes a second call.
+    Those edges must form no cycle, and `order` must list the nodes in reverse topological order.
+
+    `earliest_via_rw` receives the same minimum for paths that also contain exactly one rw edge. The target of an rw
+    edge may come later in `order`, so this column is correct only if `earliest` was already filled. Callers that need
+    it run this kernel twice.
     """
     for node in order:
-        best = 1 << 62
-        best_once = 1 << 62
-        for edge in range(net.first[node], net.first[node + 1]):
-            other = net.target[edge]
-            through = min(net.returned[other], plain[other])
-            if net.kind[edge] == 16 or net.kind[edge] & base != 0:
-                best = min(best, through)
-                best_once = min(best_once, once[other])
-            elif net.kind[edge] == 4:
-                best_once = min(best_once, through)
-        plain[node] = best
-        once[node] = best_once
+        best = NEVER
+        best_via_rw = NEVER
+        for edge in range(graph.first_edge[node], graph.first_edge[node + 1]):
+            successor = graph.target[edge]
+            candidate = min(graph.returned[successor], earliest[successor])
+            if graph.kind[edge] == AUXILIARY or graph.kind[edge] & base_edges != 0:
+                best = min(best, candidate)
+                best_via_rw = min(best_via_rw, earliest_via_rw[successor])
+            elif graph.kind[edge] == RW:
+                best_via_rw = min(best_via_rw, candidate)
+        earliest[node] = best
+        earliest_via_rw[node] = best_via_rw
     return 0
 
 
-def state_after(kind: int, state: int, mode: int, base: int) -> int:
-    """The state of a walk behind an edge of this kind; -1 if it must not take it."""
-    if kind == 16:
+def state_after(kind: int, state: int, mode: int, base_edges: int) -> int:
+    """Returns the state of a path after an edge of this kind, or -1 if the path may not take the edge."""
+    if kind == AUXILIARY:
         return state
-    if kind == 4 and mode != 0:
-        return 1 if mode == 3 or state == 0 else -1
-    if kind & base == 0 or (mode == 3 and state == 0):
+    if kind == RW and mode != BASE_ONLY:
+        if mode == LEADING_RW or state == 0:
+            return 1
         return -1
-    return 0 if mode == 2 else state
+    if kind & base_edges == 0 or (mode == LEADING_RW and state == 0):
+        return -1
+    if mode == NONADJACENT_RW:
+        return 0
+    return state
 
 
-def shortest(starts: Column, goals: Column, limits: Column, net: Net, walk: Walk, memory: Search) -> int:
-    """Fills `memory.path` with the edges of a shortest walk, the last one first; returns how many they are, 0 if there is none.
+def find_shortest_path(
+    starts: Column, goals: Column, limits: Column, graph: GraphColumns, rule: PathRule, buffers: SearchBuffers
+) -> int:
+    """Fills `buffers.path` with the edges of a shortest path, last edge first. Returns their count, or 0 if none.
 
-    Breadth first from each of `starts` to its goal, or to whatever returned before its limit, inside a component; what can't be
-    shorter than the best one so far is not walked. `memory.work` holds how many edges may still be looked at, a stamp, and as results
-    the number of the start and the length in steps.
+    Searches breadth first from each `starts[i]`, within its component, for `goals[i]` or for any transaction that
+    returned before `limits[i]`. A search stops when it can no longer beat the best path so far. The queues hold
+    entries of the form `2 * node + state`.
     """
-    _, parent, via, queue, later, path, work = memory
-    real = len(net.returned)
-    best = 1 << 62
-    edges = 0
-    for each in range(len(starts)):
-        if work[0] <= 0:
+    visited, parent, parent_edge, queue, next_queue, path, counters = buffers
+    txn_count = len(graph.returned)
+    best_length = NEVER
+    edge_count = 0
+    for start in range(len(starts)):
+        if counters[EDGES_LEFT] <= 0:
             break
-        work[1] += 1
-        queue[0] = starts[each] * 2 + walk.entered
-        memory.seen[queue[0]] = work[1]
+        counters[VISIT_STAMP] += 1
+        stamp = counters[VISIT_STAMP]
+        queue[0] = starts[start] * 2 + rule.initial_state
+        visited[queue[0]] = stamp
         parent[queue[0]] = -1
-        count, depth, found, place = 1, 0, -1, 0
-        while count > 0 and found < 0 and depth + 1 < best:
-            waiting, place = 0, 0
-            while place < count and found < 0:
-                entry = queue[place]
+        queue_size = 1
+        depth = 0
+        end = -1
+        while queue_size > 0 and end < 0 and depth + 1 < best_length:
+            next_queue_size = 0
+            head = 0
+            while head < queue_size and end < 0:
+                entry = queue[head]
                 node = entry >> 1
-                place += 1
-                work[0] -= net.first[node + 1] - net.first[node]
-                for edge in range(net.first[node], net.first[node + 1]):
-                    other = net.target[edge]
-                    after = state_after(net.kind[edge], entry & 1, walk.mode, walk.base)
-                    into = other * 2 + after
-                    if after < 0 or net.component[other] != net.component[node] or memory.seen[into] == work[1]:
+                head += 1
+                counters[EDGES_LEFT] -= graph.first_edge[node + 1] - graph.first_edge[node]
+                for edge in range(graph.first_edge[node], graph.first_edge[node + 1]):
+                    target = graph.target[edge]
+                    state = state_after(graph.kind[edge], entry & 1, rule.mode, rule.base_edges)
+                    successor = target * 2 + state
+                    if state < 0 or graph.component[target] != graph.component[node] or visited[successor] == stamp:
                         continue
-                    memory.seen[into] = work[1]
-                    parent[into] = entry
-                    via[into] = edge
-                    ends = other < real and (other == goals[each] or net.returned[other] < limits[each])
-                    if ends and walk.accepted >> after & 1:
-                        found = into
+                    visited[successor] = stamp
+                    parent[successor] = entry
+                    parent_edge[successor] = edge
+                    is_end = target < txn_count and (target == goals[start] or graph.returned[target] < limits[start])
+                    if is_end and rule.accepting_states >> state & 1:
+                        end = successor
                         break
-                    if node >= real:
-                        queue[count] = into  # leaving an auxiliary node is no step
-                        count += 1
+                    if node >= txn_count:  # Leaving an auxiliary node does not lengthen the path.
+                        queue[queue_size] = successor
+                        queue_size += 1
                     else:
-                        later[waiting] = into
-                        waiting += 1
-            if found >= 0:
-                best = depth + (0 if queue[place - 1] >> 1 >= real else 1)
-                work[2], work[3], edges = each, best, 0
-                while parent[found] >= 0:
-                    path[edges] = via[found]
-                    edges += 1
-                    found = parent[found]
+                        next_queue[next_queue_size] = successor
+                        next_queue_size += 1
+            if end >= 0:
+                best_length = depth
+                if queue[head - 1] >> 1 < txn_count:
+                    best_length += 1
+                counters[BEST_START] = start
+                counters[BEST_LENGTH] = best_length
+                edge_count = 0
+                while parent[end] >= 0:
+                    path[edge_count] = parent_edge[end]
+                    edge_count += 1
+                    end = parent[end]
                 break
-            queue, later = later, queue
-            count = waiting
+            queue, next_queue = next_queue, queue
+            queue_size = next_queue_size
             depth += 1
-    return edges
+    return edge_count

@@ -1,8 +1,9 @@
-"""What histories of appends and reads of whole lists say: orders of versions, dependencies, anomalies without a cycle.
+"""Infers version orders, dependencies and non-cycle anomalies from a history of list appends and whole-list reads.
 
-Kingsbury & Alvaro, "Elle: Inferring Isolation Anomalies from Experimental Observations" (VLDB 2020), sections 4 and 5: values are unique in their
-key, so that a list names the appends that made it, and a read of a list tells the order of all of them. The longest read of a key
-is the order of its versions as far as anybody saw it; all other reads must be prefixes of it. What nobody read stands behind it.
+See Kingsbury & Alvaro, "Elle: Inferring Isolation Anomalies from Experimental Observations" (VLDB 2020), sections 4 and
+5. Each value is appended to a key at most once, so a list identifies the appends that produced it, and a read reveals
+their order. The longest read of a key gives the observed part of its version order, and every other read must be a
+prefix of it. Appends that were never read come after that part.
 """
 
 from __future__ import annotations
@@ -14,373 +15,504 @@ import numpy as np
 import numpy.typing as npt
 
 from ..budget import BudgetMeter
-from . import kernels, version_order
+from . import kernels
 from .constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
-from .findings import AnomalyExample, Findings, of_read, of_updates
+from .findings import AnomalyExample, Findings, bad_read_example, lost_update_example
 from .jit import run_kernel
-from .table import ABORTED, NEVER, READ, UNKNOWN, WRITE, Ints, TransactionTable
+from .table import ABORTED, COMMITTED, INDETERMINATE, NEVER, READ, WRITE, Ints, TransactionTable
+from .version_order import VersionOrder, assumed_version_order, report_cyclic_versions
+
+_MOPS_PER_BUDGET_STEP = 64
 
 
-class Versions:
-    """The order of the versions of each key: `value[first[k]:first[k + 1]]` are the elements of the longest read of key k.
+class ListVersions:
+    """The observed version order of every key: the longest read of each key, concatenated into shared columns.
 
-    `writer` is the append of each (a micro-operation, -1 where nobody appended it), `position` the other way round: the place of each
-    append in these columns, or -1. A key is `sound` if all its reads are prefixes of the longest one and no element is there twice.
+    An index into these columns is called a position. Key k has the positions `range(first[k], first[k + 1])`.
+
+    - By position: `key`, `value`, and `writer`, which is the append of that element or -1 if there is none.
+    - By micro-operation: `position` is the inverse of `writer`, or -1. `mismatch` is the offset at which a read differs
+      from the longest read of its key, or -1.
+    - By key: `longest_read`, and `is_consistent`, which means that all reads are prefixes of the longest one, and that
+      the longest one contains no duplicate and no element that was never appended.
     """
 
     def __init__(self, table: TransactionTable) -> None:
         self.table = table
-        keys = len(table.keys)
-        self.longest = np.full(keys, -1, np.int64)
-        run_kernel(kernels.longest_reads, table.kind, table.key, table.length, self.longest)
-        read = self.longest >= 0
-        sizes = np.zeros(keys, np.int64)
-        sizes[read] = table.length[self.longest[read]]
+        key_count = len(table.keys)
+        self.longest_read = np.full(key_count, -1, np.int64)
+        run_kernel(kernels.find_longest_reads, table.kind, table.key, table.length, self.longest_read)
+        was_read = self.longest_read >= 0
+        sizes = np.zeros(key_count, np.int64)
+        sizes[was_read] = table.length[self.longest_read[was_read]]
+        starts = np.zeros(key_count, np.int64)
+        starts[was_read] = table.start[self.longest_read[was_read]]
         self.first = np.concatenate([np.zeros(1, np.int64), np.cumsum(sizes)])
-        self.key = np.repeat(np.arange(keys, dtype=np.int64), sizes)
-        starts = np.zeros(keys, np.int64)
-        starts[read] = table.start[self.longest[read]]
+        self.key = np.repeat(np.arange(key_count, dtype=np.int64), sizes)
         self.value = table.elements[np.repeat(starts - self.first[:-1], sizes) + np.arange(len(self.key))]
-        self.mismatch = np.full(len(table.kind), -1, np.int32)
-        self._slots = np.full(1 << max(4, int(2 * (table.kind == WRITE).sum()).bit_length()), -1, np.int64)
-        self.twice = np.full(2, -1, np.int64)
-        columns = table.kind, table.key, table.value, table.owner, table.status
-        run_kernel(kernels.index_writes, *columns, self._slots, self.twice)
-        self.writer = self.writes_of(self.key, self.value)
-        self.position = np.full(len(table.kind), -1, np.int32)
-        known = self.writer >= 0
-        self.position[self.writer[known]] = np.flatnonzero(known)
-        self.sound = np.ones(keys, bool)
-        self._compare()
 
-    def _compare(self) -> None:
-        """Which reads are no prefix of the longest one, and which longest reads hold an element twice."""
+        # The hash table's size is a power of two, and it is at most half full.
+        write_count = int((table.kind == WRITE).sum())
+        self._slots = np.full(1 << max(4, (2 * write_count).bit_length()), -1, np.int64)
+        self.duplicate_appends = np.full(2, -1, np.int64)
+        columns = table.kind, table.key, table.value, table.txn, table.status
+        run_kernel(kernels.index_writes, *columns, self._slots, self.duplicate_appends)
+        self.writer = self.look_up_appends(self.key, self.value)
+        self.position = np.full(len(table.kind), -1, np.int32)
+        has_writer = self.writer >= 0
+        self.position[self.writer[has_writer]] = np.flatnonzero(has_writer)
+
+        self.mismatch = np.full(len(table.kind), -1, np.int32)
+        self.is_consistent = np.ones(key_count, bool)
+        self._mark_inconsistent_keys()
+
+    def _mark_inconsistent_keys(self) -> None:
         table = self.table
         columns = table.kind, table.key, table.start, table.length, table.elements
-        run_kernel(kernels.compare_reads, *columns, self.longest, self.mismatch)
-        self.sound[table.key[self.mismatch >= 0]] = False
-        known = np.flatnonzero(self.writer >= 0)
-        self.sound[self.key[known[self.position[self.writer[known]] != known]]] = False
-        # Of what nobody appended it can't be seen here whether it is there twice: its key is judged element by element.
-        self.sound[self.key[self.writer < 0]] = False
+        run_kernel(kernels.find_prefix_mismatches, *columns, self.longest_read, self.mismatch)
+        self.is_consistent[table.key[self.mismatch >= 0]] = False
+        # If an element occurs twice, the position of its append refers to only one of the occurrences.
+        positions = np.flatnonzero(self.writer >= 0)
+        duplicates = positions[self.position[self.writer[positions]] != positions]
+        self.is_consistent[self.key[duplicates]] = False
+        # That test misses duplicates of an element that was never appended, so such a key is checked read by read too.
+        self.is_consistent[self.key[self.writer < 0]] = False
 
-    def writes_of(self, keys: Ints, values: Ints) -> Ints:
-        """The appends of these values to these keys, -1 where there is none."""
+    def look_up_appends(self, keys: Ints, values: Ints) -> Ints:
+        """Returns the append of each value to the corresponding key, or -1 if there is none."""
         table = self.table
-        found = np.full(len(keys), -1, np.int64)
-        run_kernel(kernels.find_writes, table.key, table.value, self._slots, keys.astype(np.int32), values, found)
-        return found
+        appends = np.full(len(keys), -1, np.int64)
+        run_kernel(kernels.look_up_writes, table.key, table.value, self._slots, keys.astype(np.int32), values, appends)
+        return appends
+
+    def consistent_reads(self) -> Ints:
+        """Returns the reads of the consistent keys."""
+        return np.flatnonzero((self.table.kind == READ) & self.is_consistent[self.table.key])
+
+    def end_positions(self, reads: Ints) -> Ints:
+        """Returns the position just after the last element of each read. The keys must be consistent."""
+        return self.first[self.table.key[reads]] + self.table.length[reads]
 
 
-def infer(findings: Findings, meter: BudgetMeter, *, linearizable_keys: bool = False) -> None:
-    """Fills in the dependencies and the anomalies without a cycle of a history of appends. Raises `OutOfBudgetError`."""
+def infer_dependencies(findings: Findings, meter: BudgetMeter, *, linearizable_keys: bool = False) -> None:
+    """Adds the edges and the non-cycle anomalies of a list-append history. May raise `OutOfBudgetError`."""
     table = findings.table
-    versions = Versions(table)
-    findings.position = versions.position
-    if versions.twice[0] >= 0:
-        one, other = versions.twice.tolist()
-        findings.written_twice(one, other, "appended", "append")
-    suspects = np.flatnonzero((table.kind == READ) & ~versions.sound[table.key])
-    meter.spend(1 + len(table.kind) // 64)
-    final = _look_inside(findings, versions)
-    if not findings.unclear:
-        _commit_what_was_read(findings, versions, suspects)
-        _elements(findings, versions, suspects, final, meter)
-        _aborted(findings, versions)
-        _intermediate(findings, versions, final)
-        meter.spend(1 + len(table.kind) // 64)
-        _observed_edges(findings, versions)
-        _edges_of_suspects(findings, versions, suspects)
-        _unobserved_edges(findings, versions)
-        given = version_order.order(findings, linearizable_keys=linearizable_keys)
-        pairs = _given_edges(findings, versions, given) if given else []
-        if _is_open(findings, versions):
-            findings.facts = lambda: _facts(findings, versions, final, pairs)
+    versions = ListVersions(table)
+    findings.append_position = versions.position
+    if versions.duplicate_appends[0] >= 0:
+        first_append, second_append = versions.duplicate_appends.tolist()
+        findings.report_duplicate_write(first_append, second_append, "appended", "append")
+    suspect_reads = np.flatnonzero((table.kind == READ) & ~versions.is_consistent[table.key])
+    meter.spend(1 + len(table.kind) // _MOPS_PER_BUDGET_STEP)
+    checks = _check_within_transactions(versions)
+    _report_internal_anomalies(findings, checks.is_inconsistent)
+    if findings.malformed_reason is not None:
+        return
+
+    _report_premature_mops(findings, checks.is_premature)
+    _report_lost_updates(findings, versions, checks.prior_read)
+    is_final = checks.is_final
+    del checks  # Frees the other three columns before the edges are built.
+    _mark_observed_as_committed(findings, versions, suspect_reads)
+    _check_suspect_reads(findings, versions, suspect_reads, is_final, meter)
+    _report_aborted_appends(findings, versions)
+    _report_intermediate_reads(findings, versions, is_final)
+
+    meter.spend(1 + len(table.kind) // _MOPS_PER_BUDGET_STEP)
+    _add_observed_edges(findings, versions)
+    _add_suspect_read_edges(findings, versions, suspect_reads)
+    _add_unread_append_edges(findings, versions)
+    assumed_order = assumed_version_order(findings, linearizable_keys=linearizable_keys)
+    write_orders = []
+    if assumed_order:
+        write_orders = _add_assumed_edges(findings, versions, assumed_order)
+    if _has_unordered_appends(findings, versions):
+        findings.build_order_facts = partial(_build_order_facts, findings, versions, is_final, write_orders)
 
 
-def _given_edges(findings: Findings, versions: Versions, given: version_order.Order) -> list[WriteOrder]:
-    """Edges between appends that nobody read, from what the user vouches for; all that was read has its order, which must fit."""
+# Anomalies that involve no cycle
+
+
+def _check_within_transactions(versions: ListVersions) -> kernels.InternalCheckColumns:
+    table = versions.table
+    mop_count = len(table.kind)
+    output = kernels.InternalCheckColumns(
+        is_inconsistent=np.zeros(mop_count, np.int8),
+        is_premature=np.zeros(mop_count, np.int8),
+        is_final=np.zeros(mop_count, np.int8),
+        prior_read=np.zeros(mop_count, np.int32),
+    )
+    offsets = np.where(versions.is_consistent[table.key], versions.position - versions.first[table.key], np.int64(-1))
+    offsets[versions.position < 0] = -1
+    mops = kernels.MopColumns(table.txn, table.kind, table.key, table.value, table.start, table.length, table.elements)
+    run_kernel(kernels.check_within_transactions, mops, offsets, output)
+    return output
+
+
+def _report_internal_anomalies(findings: Findings, is_inconsistent: Ints) -> None:
+    reads = np.flatnonzero(is_inconsistent).tolist()
+    problem = "which its own earlier reads and appends contradict"
+    findings.add_anomalies("internal", len(reads), (bad_read_example(findings.table, read, problem) for read in reads))
+
+
+def _report_premature_mops(findings: Findings, is_premature: Ints) -> None:
+    """Reports appends that took effect out of program order (G0), and reads of the transaction's own later appends."""
     table = findings.table
-    unread: dict[tuple[int, int], int] = {}
-    for mop in np.flatnonzero(_unread(findings, versions)).tolist():
-        unread[int(table.key[mop]), int(table.value[mop])] = mop
-    last: dict[int, int] = {}
-    whole: version_order.Order = {
-        key: {value: set(after) for value, after in following.items()} for key, following in given.items()
-    }
-    for key, value in zip(versions.key.tolist(), versions.value.tolist(), strict=True):
-        if key in given and versions.sound[key]:
-            if key in last:
-                whole[key].setdefault(last[key], set()).add(value)
-            last[key] = value
-    for key, value in unread:
-        if key in last:
-            whole.setdefault(key, {}).setdefault(last[key], set()).add(value)
-    wrong = version_order.contradictions(findings, whole)
-    pairs = []
-    for key, following in given.items():
-        for earlier, after in following.items():
-            for later in after:
-                if key not in wrong and (key, earlier) in unread and (key, later) in unread:
-                    mops = unread[key, earlier], unread[key, later]
-                    pairs.append(WriteOrder(key, int(table.owner[mops[0]]), int(table.owner[mops[1]])))
-                    findings.edges.add(pairs[-1].earlier, pairs[-1].later, kernels.WW, mops[1])
-    return [pair for pair in pairs if pair.earlier != pair.later]
+    appends = np.flatnonzero((is_premature == 1) & (table.kind == WRITE) & (table.status[table.txn] != ABORTED))
+    findings.add_anomalies("G0", len(appends), (_reordered_append_example(table, int(mop)) for mop in appends))
+    reads = np.flatnonzero((is_premature == 1) & (table.kind == READ)).tolist()
+    problem = "with what it appended only later itself"
+    findings.add_anomalies("future-read", len(reads), (bad_read_example(table, read, problem) for read in reads))
 
 
-def _unread(findings: Findings, versions: Versions) -> npt.NDArray[np.bool_]:
-    """For each micro-operation whether it is an append of a committed transaction that no read holds."""
+def _reordered_append_example(table: TransactionTable, append: int) -> AnomalyExample:
+    """Describes an append that precedes an earlier append of its transaction, which is a ww cycle of length one."""
+    txn = int(table.txn[append])
+    message = (
+        f"a transaction of process {table.operations[txn].process} appended {table.format_written_value(append)} "
+        f"to key {table.format_key_of(append)} after another element, and stands before that one in what was read"
+    )
+    return AnomalyExample((txn,), message)
+
+
+def _report_lost_updates(findings: Findings, versions: ListVersions, prior_read: Ints) -> None:
+    """Reports each version of a key that several committed transactions read and then appended to."""
     table = findings.table
-    unread: npt.NDArray[np.bool_] = (table.kind == WRITE) & (versions.position < 0) & findings.committed[table.owner]
-    return unread
+    is_update = (prior_read >= 0) & (table.status[table.txn] == COMMITTED) & versions.is_consistent[table.key]
+    updates = np.flatnonzero(is_update)
+    # A key with n positions has n + 1 versions, counting the empty list. Adding the key's index makes room for that, so
+    # each version of each key gets a distinct number.
+    version_read = versions.first[table.key] + table.key + table.length[prior_read]
+    updates = updates[np.argsort(version_read[updates], kind="stable")]
+    sorted_versions = version_read[updates]
+    conflicts = np.flatnonzero(sorted_versions[1:] == sorted_versions[:-1])
+    count = len(np.unique(sorted_versions[conflicts]))
+    findings.add_anomalies("lost-update", count, _lost_update_examples(table, updates, conflicts, prior_read))
 
 
-def _is_open(findings: Findings, versions: Versions) -> bool:
-    """Whether several transactions appended to a key what nobody read, so that any of them may have been the first."""
+def _lost_update_examples(
+    table: TransactionTable, updates: Ints, conflicts: Ints, prior_read: Ints
+) -> Iterator[AnomalyExample]:
+    """Yields one example per version. For each i in `conflicts`, updates i and i + 1 read the same version."""
+    previous = -2
+    for index in conflicts:
+        if index != previous + 1:
+            appends = updates[index : index + 2].tolist()
+            read_result = table.format_read_result(int(prior_read[appends[0]]))
+            yield lost_update_example(table, appends, read_result, "appended to it")
+        previous = int(index)
+
+
+def _mark_observed_as_committed(findings: Findings, versions: ListVersions, suspect_reads: Ints) -> None:
+    """Marks each indeterminate transaction as committed if any of its appends was read."""
     table = findings.table
-    unseen = _unread(findings, versions)
-    pairs = np.unique(table.key[unseen].astype(np.int64) << 32 | table.owner[unseen])
-    return len(np.unique(pairs >> 32)) < len(pairs)
-
-
-def _facts(findings: Findings, versions: Versions, final: Ints, given: list[WriteOrder]) -> OrderFacts:
-    """What any order of versions has to respect; in which order those were appended that nobody read is open."""
-    table, committed = findings.table, findings.committed
-    writes, ordered = set(), list(given)
-    last: dict[int, int] = {}
-    for key, write in zip(versions.key.tolist(), versions.writer.tolist(), strict=True):
-        if versions.sound[key] and committed[row := int(table.owner[write])]:
-            if last.get(key, row) != row:
-                ordered.append(WriteOrder(key, last[key], row))
-            last[key] = row
-            writes.add((key, row))
-    for mop in np.flatnonzero(_unread(findings, versions)).tolist():
-        key, row = int(table.key[mop]), int(table.owner[mop])
-        if versions.sound[key] and (key, row) not in writes:
-            writes.add((key, row))
-            ordered += [WriteOrder(key, last[key], row)] if key in last else []
-    reads = set()
-    for mop in np.flatnonzero((table.kind == READ) & versions.sound[table.key]).tolist():
-        key, row, size = int(table.key[mop]), int(table.owner[mop]), int(table.length[mop])
-        write = int(versions.writer[versions.first[key] + size - 1]) if size else INITIAL
-        writer = int(table.owner[write]) if size else INITIAL
-        if writer != row and (not size or (committed[writer] and final[write])):
-            reads.add(ExternalRead(row, key, writer))
-    return OrderFacts(table, sorted(reads), sorted(writes), ordered)
-
-
-def _commit_what_was_read(findings: Findings, versions: Versions, suspects: Ints) -> None:
-    """A transaction of which nobody knows whether it happened did, if anything that it appended was read."""
-    table = findings.table
-    seen = [versions.writer]
-    for read in suspects.tolist():
+    observed = [versions.writer]
+    for read in suspect_reads.tolist():
         elements = table.elements_of(read)
-        seen.append(versions.writes_of(np.full(len(elements), table.key[read]), elements))
-    mops = np.concatenate(seen)
-    owners = table.owner[mops[mops >= 0]]
-    findings.committed[owners[table.status[owners] == UNKNOWN]] = True
+        observed.append(versions.look_up_appends(np.full(len(elements), table.key[read]), elements))
+    appends = np.concatenate(observed)
+    txns = table.txn[appends[appends >= 0]]
+    findings.committed[txns[table.status[txns] == INDETERMINATE]] = True
 
 
-def _look_inside(findings: Findings, versions: Versions) -> Ints:
-    """Anomalies inside a transaction, lost updates; returns for each append whether it is the last of its key there."""
+def _check_suspect_reads(
+    findings: Findings, versions: ListVersions, suspect_reads: Ints, is_final: Ints, meter: BudgetMeter
+) -> None:
+    """Checks the reads of inconsistent keys element by element, since their version order cannot be trusted."""
     table = findings.table
-    internal, early, final = (np.zeros(len(table.kind), np.int8) for _ in range(3))
-    based_on = np.zeros(len(table.kind), np.int32)
-    place = np.where(versions.sound[table.key], versions.position - versions.first[table.key], np.int64(-1))
-    place[versions.position < 0] = -1
-    seen = kernels.Inside(internal, early, final, based_on)
-    columns = (table.owner, table.kind, table.key, table.value, table.start, table.length, table.elements)
-    run_kernel(kernels.look_inside, kernels.Steps(*columns), place, seen)
-    told = np.flatnonzero(internal)
-    what = "which its own earlier reads and appends contradict"
-    findings.found("internal", len(told), (of_read(table, mop, what) for mop in told.tolist()))
-    if findings.unclear:
-        return final
-    told = np.flatnonzero((early == 1) & (table.kind == WRITE) & (table.status[table.owner] != ABORTED))
-    findings.found("G0", len(told), (_turned(table, int(mop)) for mop in told))
-    told = np.flatnonzero((early == 1) & (table.kind == READ))
-    what = "with what it appended only later itself"
-    findings.found("future-read", len(told), (of_read(table, mop, what) for mop in told.tolist()))
-    updates = np.flatnonzero((based_on >= 0) & (table.status[table.owner] == 0) & versions.sound[table.key])
-    # One number for each state of each key: the state after n elements is the n-th, from 0, of its key.
-    state = versions.first[table.key] + table.key + table.length[based_on]
-    ordered = updates[np.argsort(state[updates], kind="stable")]
-    again = np.flatnonzero(state[ordered][1:] == state[ordered][:-1])
-    groups = len(np.unique(state[ordered][again]))
-    findings.found("lost-update", groups, _lost(table, ordered, again, based_on))
-    return final
-
-
-def _turned(table: TransactionTable, mop: int) -> AnomalyExample:
-    """An append that stands before an earlier one of its own transaction: a cycle of ww from the transaction to itself."""
-    row = int(table.owner[mop])
-    value, key = table.show_value(int(table.value[mop])), table.show_key(int(table.key[mop]))
-    what = f"appended {value} to key {key} after another element, and stands before that one in what was read"
-    return AnomalyExample((row,), f"a transaction of process {table.operations[row].process} {what}")
-
-
-def _lost(table: TransactionTable, ordered: Ints, again: Ints, based_on: Ints) -> Iterator[AnomalyExample]:
-    last = -2
-    for place in again:
-        if place != last + 1:
-            writes = ordered[place : place + 2].tolist()
-            yield of_updates(table, writes, table.show_read(int(based_on[writes[0]])), "appended to it")
-        last = int(place)
-
-
-def _elements(findings: Findings, versions: Versions, suspects: Ints, final: Ints, meter: BudgetMeter) -> None:
-    """What reads of unsound keys contain, element by element: incompatible orders, duplicates, garbage, aborted appends."""
-    table = findings.table
-    torn = np.flatnonzero(versions.mismatch >= 0)
-    findings.found("incompatible-order", len(torn), (_torn(versions, int(mop)) for mop in torn))
-    for mop in suspects.tolist():
-        elements = table.elements_of(mop)
+    mismatches = np.flatnonzero(versions.mismatch >= 0)
+    examples = (_incompatible_order_example(versions, int(read)) for read in mismatches)
+    findings.add_anomalies("incompatible-order", len(mismatches), examples)
+    for read in suspect_reads.tolist():
+        elements = table.elements_of(read)
         size = len(elements)
         meter.spend(1 + size)
-        writers = versions.writes_of(np.full(size, table.key[mop]), elements)
+        if not size:
+            continue
+        appends = versions.look_up_appends(np.full(size, table.key[read]), elements)
         if len(np.unique(elements)) < size:
-            findings.found("duplicate-elements", 1, [of_read(table, mop, "with an element twice")])
-        if (writers < 0).any():
-            value = table.show_value(int(elements[np.flatnonzero(writers < 0)[0]]))
-            findings.found("garbage-read", 1, [of_read(table, mop, f"but nobody appended {value}")])
-        aborted = writers[(writers >= 0) & (table.status[table.owner[writers]] == ABORTED)]
+            findings.add_bad_read("duplicate-elements", read, "with an element twice")
+        garbage = elements[appends < 0]
+        if len(garbage):
+            findings.add_bad_read("garbage-read", read, f"but nobody appended {table.format_value(int(garbage[0]))}")
+        aborted = appends[(appends >= 0) & (table.status[table.txn[appends]] == ABORTED)]
         if len(aborted):
-            findings.found("G1a", 1, [_aborted_read(table, mop, int(aborted[0]))])
-        last = int(writers[-1]) if size else -1
-        if last >= 0 and not final[last] and table.owner[last] != table.owner[mop]:
-            findings.found("G1b", 1, [_intermediate_read(table, mop, last)])
+            findings.add_anomalies("G1a", 1, [_aborted_read_example(table, read, int(aborted[0]))])
+        last_append = int(appends[-1])
+        if last_append >= 0 and not is_final[last_append] and table.txn[last_append] != table.txn[read]:
+            findings.add_anomalies("G1b", 1, [_intermediate_read_example(table, read, last_append)])
 
 
-def _torn(versions: Versions, mop: int) -> AnomalyExample:
+def _incompatible_order_example(versions: ListVersions, read: int) -> AnomalyExample:
     table = versions.table
-    reads = mop, int(versions.longest[table.key[mop]])
-    rows = int(table.owner[reads[0]]), int(table.owner[reads[1]])
-    one, other = (
-        f"as {table.show_read(read)} (process {table.operations[row].process})"
-        for read, row in zip(reads, rows, strict=True)
+    longest_read = int(versions.longest_read[table.key[read]])
+
+    def describe_read(mop: int) -> str:
+        return f"as {table.format_read_result(mop)} (process {table.operations[int(table.txn[mop])].process})"
+
+    message = (
+        f"key {table.format_key_of(read)} was read {describe_read(read)} and {describe_read(longest_read)}: "
+        "no order of appends leaves both"
     )
-    key = table.show_key(int(table.key[mop]))
-    return AnomalyExample(rows, f"key {key} was read {one} and {other}: no order of appends leaves both")
+    return AnomalyExample((int(table.txn[read]), int(table.txn[longest_read])), message)
 
 
-def _aborted(findings: Findings, versions: Versions) -> None:
-    """Reads of sound keys that contain what a failed transaction appended (G1a), and what was built on such (dirty update)."""
+def _report_aborted_appends(findings: Findings, versions: ListVersions) -> None:
+    """For consistent keys, reports reads of aborted appends (G1a) and committed appends after them (dirty update)."""
     table = findings.table
-    failed = np.flatnonzero((versions.writer >= 0) & (table.status[table.owner[versions.writer]] == ABORTED))
-    failed = failed[versions.sound[versions.key[failed]]]
-    if not len(failed):
+    aborted = np.flatnonzero((versions.writer >= 0) & (table.status[table.txn[versions.writer]] == ABORTED))
+    aborted = aborted[versions.is_consistent[versions.key[aborted]]]
+    if not len(aborted):
         return
-    earliest = np.full(len(table.keys), NEVER, np.int64)
-    np.minimum.at(earliest, versions.key[failed], failed)
-    reads = np.flatnonzero((table.kind == READ) & versions.sound[table.key])
-    reads = reads[versions.first[table.key[reads]] + table.length[reads] > earliest[table.key[reads]]]
-    appends = versions.writer[earliest[table.key[reads]]].tolist()
-    findings.found("G1a", len(reads), map(partial(_aborted_read, table), reads.tolist(), appends))
-    following = np.minimum(failed + 1, len(versions.key) - 1)
-    after = _next_committed(findings, versions)[following]
-    built = (failed + 1 < len(versions.key)) & (after < versions.first[versions.key[failed] + 1])
-    findings.found("dirty-update", int(built.sum()), _dirty(versions, failed[built], after[built]))
+    first_aborted = np.full(len(table.keys), NEVER, np.int64)
+    np.minimum.at(first_aborted, versions.key[aborted], aborted)
+    reads = versions.consistent_reads()
+    reads = reads[versions.end_positions(reads) > first_aborted[table.key[reads]]]
+    appends = versions.writer[first_aborted[table.key[reads]]].tolist()
+    findings.add_anomalies("G1a", len(reads), map(partial(_aborted_read_example, table), reads.tolist(), appends))
+
+    position_count = len(versions.key)
+    next_committed = _next_committed_positions(findings, versions)[np.minimum(aborted + 1, position_count - 1)]
+    is_dirty = (aborted + 1 < position_count) & (next_committed < versions.first[versions.key[aborted] + 1])
+    examples = map(partial(_dirty_update_example, versions), aborted[is_dirty], next_committed[is_dirty])
+    findings.add_anomalies("dirty-update", int(is_dirty.sum()), examples)
 
 
-def _aborted_read(table: TransactionTable, mop: int, append: int) -> AnomalyExample:
-    value, writer = table.show_value(int(table.value[append])), int(table.owner[append])
-    what = f"but the transaction of process {table.operations[writer].process} that appended {value} had failed"
-    return of_read(table, mop, what, writer)
+def _aborted_read_example(table: TransactionTable, read: int, append: int) -> AnomalyExample:
+    writer = int(table.txn[append])
+    problem = (
+        f"but the transaction of process {table.operations[writer].process} "
+        f"that appended {table.format_written_value(append)} had failed"
+    )
+    return bad_read_example(table, read, problem, writer)
 
 
-def _dirty(versions: Versions, failed: Ints, after: Ints) -> Iterator[AnomalyExample]:
+def _dirty_update_example(versions: ListVersions, aborted_position: int, committed_position: int) -> AnomalyExample:
     table = versions.table
-    for one, other in zip(failed, after, strict=True):
-        appends = int(versions.writer[one]), int(versions.writer[other])
-        rows = int(table.owner[appends[0]]), int(table.owner[appends[1]])
-        earlier, later = (table.show_value(int(table.value[append])) for append in appends)
-        what = f"appended {later} to key {table.show_key(int(versions.key[one]))} behind {earlier}, whose transaction had failed"
-        yield AnomalyExample(rows, f"a transaction of process {table.operations[rows[1]].process} {what}")
+    aborted_append = int(versions.writer[aborted_position])
+    committed_append = int(versions.writer[committed_position])
+    committed_txn = int(table.txn[committed_append])
+    message = (
+        f"a transaction of process {table.operations[committed_txn].process} "
+        f"appended {table.format_written_value(committed_append)} to key {table.format_key_of(aborted_append)} "
+        f"behind {table.format_written_value(aborted_append)}, whose transaction had failed"
+    )
+    return AnomalyExample((int(table.txn[aborted_append]), committed_txn), message)
 
 
-def _intermediate(findings: Findings, versions: Versions, final: Ints) -> None:
-    """Reads that end with an append which its own transaction followed with another one (G1b)."""
+def _report_intermediate_reads(findings: Findings, versions: ListVersions, is_final: Ints) -> None:
+    """Reports reads that end with an element after which the appending transaction appended another one (G1b)."""
     table = findings.table
-    reads = np.flatnonzero((table.kind == READ) & versions.sound[table.key] & (table.length > 0))
-    last = versions.writer[versions.first[table.key[reads]] + table.length[reads] - 1]
-    seen = (final[last] == 0) & (table.owner[last] != table.owner[reads])
-    told = map(partial(_intermediate_read, table), reads[seen].tolist(), last[seen].tolist())
-    findings.found("G1b", int(seen.sum()), told)
+    reads = versions.consistent_reads()
+    reads = reads[table.length[reads] > 0]
+    last_appends = versions.writer[versions.end_positions(reads) - 1]
+    is_intermediate = (is_final[last_appends] == 0) & (table.txn[last_appends] != table.txn[reads])
+    describe = partial(_intermediate_read_example, table)
+    examples = map(describe, reads[is_intermediate].tolist(), last_appends[is_intermediate].tolist())
+    findings.add_anomalies("G1b", int(is_intermediate.sum()), examples)
 
 
-def _intermediate_read(table: TransactionTable, mop: int, append: int) -> AnomalyExample:
-    value, writer = table.show_value(int(table.value[append])), int(table.owner[append])
-    what = f"but the transaction of process {table.operations[writer].process} that appended {value} appended more to that key"
-    return of_read(table, mop, what, writer)
+def _intermediate_read_example(table: TransactionTable, read: int, append: int) -> AnomalyExample:
+    writer = int(table.txn[append])
+    problem = (
+        f"but the transaction of process {table.operations[writer].process} "
+        f"that appended {table.format_written_value(append)} appended more to that key"
+    )
+    return bad_read_example(table, read, problem, writer)
 
 
-def _next_committed(findings: Findings, versions: Versions) -> Ints:
-    """For each version the first one from it on whose transaction is committed: `NEVER` where there is none in the columns."""
-    owners = findings.table.owner[versions.writer]
-    committed = (versions.writer >= 0) & findings.committed[owners]
-    places = np.where(committed, np.arange(len(committed)), NEVER)
-    return np.minimum.accumulate(places[::-1])[::-1]
+# Edges
 
 
-def _observed_edges(findings: Findings, versions: Versions) -> None:
-    """Edges between what was read, of sound keys: later version (ww), reader of a version (wr), and who overwrote it (rw)."""
-    table, edges = findings.table, findings.edges
-    following = np.append(_next_committed(findings, versions), NEVER)
-    places = np.flatnonzero(following[:-1] == np.arange(len(versions.key)))
-    places = places[versions.sound[versions.key[places]]]
-    same = versions.key[places][1:] == versions.key[places][:-1]
-    before, after = versions.writer[places[:-1][same]], versions.writer[places[1:][same]]
-    edges.extend(table.owner[before], table.owner[after], kernels.WW, after)
+def _next_committed_positions(findings: Findings, versions: ListVersions) -> Ints:
+    """Returns, for each position, the first position at or after it whose append committed, or `NEVER`.
 
-    reads = np.flatnonzero((table.kind == READ) & versions.sound[table.key])
-    upto = versions.first[table.key[reads]] + table.length[reads]
-    seen = table.length[reads] > 0
-    last = np.where(seen, versions.writer[np.maximum(upto - 1, 0)] if len(versions.key) else -1, -1)
-    wrote = (last >= 0) & findings.committed[table.owner[last]]
-    edges.extend(table.owner[last[wrote]], table.owner[reads[wrote]], kernels.WR, reads[wrote])
-
-    overwritten = following[upto]
-    own = (last >= 0) & (table.owner[last] == table.owner[reads])  # ww says as much, and more
-    known = (overwritten < versions.first[table.key[reads] + 1]) & ~own
-    edges.extend(table.owner[reads[known]], table.owner[versions.writer[overwritten[known]]], kernels.RW, reads[known])
-
-
-def _edges_of_suspects(findings: Findings, versions: Versions, suspects: Ints) -> None:
-    """Of keys whose order is in doubt only this is certain: who reads a list comes after who appended its last element."""
-    table = findings.table
-    reads = suspects[table.length[suspects] > 0]
-    last = versions.writes_of(table.key[reads], table.elements[table.start[reads] + table.length[reads] - 1])
-    wrote = (last >= 0) & findings.committed[table.owner[last]]
-    findings.edges.extend(table.owner[last[wrote]], table.owner[reads[wrote]], kernels.WR, reads[wrote])
-
-
-def _unobserved_edges(findings: Findings, versions: Versions) -> None:
-    """What nobody read was appended behind all that was: after its last writer (ww) and all who read it whole (rw).
-
-    Exact for rw with one append behind; with several the reader precedes all of them all the same, by rw and then ww.
+    The result may belong to a later key, so callers must compare it with the end of their key.
     """
-    table, edges = findings.table, findings.edges
-    unseen = _unread(findings, versions)
-    appends = np.flatnonzero(unseen & versions.sound[table.key])
+    is_committed = (versions.writer >= 0) & findings.committed[findings.table.txn[versions.writer]]
+    positions = np.where(is_committed, np.arange(len(is_committed)), NEVER)
+    return np.minimum.accumulate(positions[::-1])[::-1]
+
+
+def _is_unread_append(findings: Findings, versions: ListVersions) -> npt.NDArray[np.bool_]:
+    """Returns a mask of the micro-operations that are committed appends and that appear in no read."""
+    table = findings.table
+    mask: npt.NDArray[np.bool_] = (table.kind == WRITE) & (versions.position < 0) & findings.committed[table.txn]
+    return mask
+
+
+def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
+    """Adds the ww, wr and rw edges that follow from the observed version order of the consistent keys."""
+    table = findings.table
+    edges = findings.edges
+    next_committed = np.append(_next_committed_positions(findings, versions), NEVER)
+
+    # ww: from each committed append to the next one.
+    positions = np.flatnonzero(next_committed[:-1] == np.arange(len(versions.key)))
+    positions = positions[versions.is_consistent[versions.key[positions]]]
+    is_same_key = versions.key[positions][1:] == versions.key[positions][:-1]
+    earlier = versions.writer[positions[:-1][is_same_key]]
+    later = versions.writer[positions[1:][is_same_key]]
+    edges.extend(table.txn[earlier], table.txn[later], kernels.WW, later)
+
+    # wr: from the append of a read's last element to the read.
+    reads = versions.consistent_reads()
+    read_ends = versions.end_positions(reads)
+    last_appends: Ints = np.full(len(reads), -1, np.int64)
+    if len(versions.key):
+        last_appends = np.where(table.length[reads] > 0, versions.writer[np.maximum(read_ends - 1, 0)], -1)
+    _add_read_dependencies(findings, reads, last_appends)
+
+    # rw: from a read to the first committed append that it lacks. A read that ends with its transaction's own append
+    # needs no rw edge, because the stronger ww edge connects the same transactions.
+    overwrites = next_committed[read_ends]
+    reads_own_append = (last_appends >= 0) & (table.txn[last_appends] == table.txn[reads])
+    has_rw_edge = (overwrites < versions.first[table.key[reads] + 1]) & ~reads_own_append
+    reads = reads[has_rw_edge]
+    edges.extend(table.txn[reads], table.txn[versions.writer[overwrites[has_rw_edge]]], kernels.RW, reads)
+
+
+def _add_read_dependencies(findings: Findings, reads: Ints, last_appends: Ints) -> None:
+    """Adds a wr edge to each read from the append of its last element (-1 for none), if that append committed."""
+    txn = findings.table.txn
+    has_edge = (last_appends >= 0) & findings.committed[txn[last_appends]]
+    findings.edges.extend(txn[last_appends[has_edge]], txn[reads[has_edge]], kernels.WR, reads[has_edge])
+
+
+def _add_suspect_read_edges(findings: Findings, versions: ListVersions, suspect_reads: Ints) -> None:
+    """Adds the wr edges of inconsistent keys. These are the only edges that do not depend on the version order."""
+    table = findings.table
+    reads = suspect_reads[table.length[suspect_reads] > 0]
+    last_elements = table.elements[table.start[reads] + table.length[reads] - 1]
+    _add_read_dependencies(findings, reads, versions.look_up_appends(table.key[reads], last_elements))
+
+
+def _add_unread_append_edges(findings: Findings, versions: ListVersions) -> None:
+    """Orders each unread append after the last observed append to its key (ww) and after the longest reads (rw).
+
+    Strictly, a read has an rw edge only to the first of several unread appends. But it precedes the others too, through
+    that edge and ww edges, so adding an rw edge to all of them creates no false cycle.
+    """
+    table = findings.table
+    appends = np.flatnonzero(_is_unread_append(findings, versions) & versions.is_consistent[table.key])
     if not len(appends):
         return
-    wanted = np.zeros(len(table.keys), bool)
-    wanted[table.key[appends]] = True
-    whole = (table.kind == READ) & wanted[table.key]
-    whole &= table.length == np.diff(versions.first)[table.key]
-    readers: dict[int, list[int]] = {}
-    for mop in np.flatnonzero(whole):
-        readers.setdefault(int(table.key[mop]), []).append(int(mop))
-    behind: dict[int, list[tuple[int, int]]] = {}
-    for mop in appends:
-        behind.setdefault(int(table.key[mop]), []).append((int(table.owner[mop]), int(mop)))
-    committed = _next_committed(findings, versions)
-    for key, after in behind.items():
-        last = -1
-        for place in range(int(versions.first[key + 1]) - 1, int(versions.first[key]) - 1, -1):
-            if committed[place] == place:
-                last = int(table.owner[versions.writer[place]])
-                edges.join([(last, after[0][1])], after, kernels.WW)
+    has_unread_append = np.zeros(len(table.keys), bool)
+    has_unread_append[table.key[appends]] = True
+    is_longest_read = (table.kind == READ) & has_unread_append[table.key]
+    is_longest_read &= table.length == np.diff(versions.first)[table.key]
+    readers_by_key = _group_by_key(table, np.flatnonzero(is_longest_read))
+    next_committed = _next_committed_positions(findings, versions)
+    for key, appenders in _group_by_key(table, appends).items():
+        last_writer = -1
+        for position in reversed(range(int(versions.first[key]), int(versions.first[key + 1]))):
+            if next_committed[position] == position:
+                last_writer = int(table.txn[versions.writer[position]])
+                findings.edges.add_all_pairs([(last_writer, appenders[0][1])], appenders, kernels.WW)
                 break
-        before = [(int(table.owner[mop]), mop) for mop in readers.get(key, ()) if table.owner[mop] != last]
-        edges.join(before, after, kernels.RW)
+        readers = [(txn, read) for txn, read in readers_by_key.get(key, ()) if txn != last_writer]
+        findings.edges.add_all_pairs(readers, appenders, kernels.RW)
+
+
+def _group_by_key(table: TransactionTable, mops: Ints) -> dict[int, list[tuple[int, int]]]:
+    """Groups micro-operations by key, each as (txn, mop)."""
+    groups: dict[int, list[tuple[int, int]]] = {}
+    for key, txn, mop in zip(table.key[mops].tolist(), table.txn[mops].tolist(), mops.tolist(), strict=True):
+        groups.setdefault(key, []).append((txn, mop))
+    return groups
+
+
+def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order: VersionOrder) -> list[WriteOrder]:
+    """Adds the ww edges between unread appends that follow from the assumed version order, and returns those orders.
+
+    A key whose assumed order contradicts its observed order is reported as cyclic and gets no such edges.
+    """
+    table = findings.table
+    unread_appends: dict[tuple[int, int], int] = {}
+    for mop in np.flatnonzero(_is_unread_append(findings, versions)).tolist():
+        unread_appends[int(table.key[mop]), int(table.value[mop])] = mop
+    cyclic_keys = report_cyclic_versions(findings, _merge_with_observed_order(versions, assumed_order, unread_appends))
+    write_orders = []
+    for key, successors in assumed_order.items():
+        if key in cyclic_keys:
+            continue
+        for earlier_value, later_values in successors.items():
+            for later_value in later_values:
+                if (key, earlier_value) not in unread_appends or (key, later_value) not in unread_appends:
+                    continue
+                later_append = unread_appends[key, later_value]
+                earlier_txn = int(table.txn[unread_appends[key, earlier_value]])
+                later_txn = int(table.txn[later_append])
+                if earlier_txn != later_txn:
+                    write_orders.append(WriteOrder(key, earlier_txn, later_txn))
+                    findings.edges.add(earlier_txn, later_txn, kernels.WW, later_append)
+    return write_orders
+
+
+def _merge_with_observed_order(
+    versions: ListVersions, assumed_order: VersionOrder, unread_appends: dict[tuple[int, int], int]
+) -> VersionOrder:
+    """Returns a copy of the assumed order that also contains the observed order of the same keys."""
+    merged: VersionOrder = {}
+    for key, successors in assumed_order.items():
+        merged[key] = {value: set(later_values) for value, later_values in successors.items()}
+    last_value: dict[int, int] = {}
+    for key, value in zip(versions.key.tolist(), versions.value.tolist(), strict=True):
+        if key in assumed_order and versions.is_consistent[key]:
+            if key in last_value:
+                merged[key].setdefault(last_value[key], set()).add(value)
+            last_value[key] = value
+    for key, value in unread_appends:
+        if key in last_value:
+            merged[key].setdefault(last_value[key], set()).add(value)
+    return merged
+
+
+# Input for the version order search
+
+
+def _has_unordered_appends(findings: Findings, versions: ListVersions) -> bool:
+    """Checks whether some key has unread appends from several transactions, any of which may have been first."""
+    table = findings.table
+    is_unread = _is_unread_append(findings, versions)
+    key_txn_pairs = np.unique(table.key[is_unread].astype(np.int64) << 32 | table.txn[is_unread])
+    return len(np.unique(key_txn_pairs >> 32)) < len(key_txn_pairs)
+
+
+def _build_order_facts(
+    findings: Findings, versions: ListVersions, is_final: Ints, assumed_orders: list[WriteOrder]
+) -> OrderFacts:
+    """Collects the facts that every version order must respect. Only the order among unread appends is left open."""
+    table = findings.table
+    writes = set()
+    write_orders = list(assumed_orders)
+    last_writer: dict[int, int] = {}
+    for key, append in zip(versions.key.tolist(), versions.writer.tolist(), strict=True):
+        if not versions.is_consistent[key]:
+            continue
+        txn = int(table.txn[append])
+        if findings.committed[txn]:
+            if last_writer.get(key, txn) != txn:
+                write_orders.append(WriteOrder(key, last_writer[key], txn))
+            last_writer[key] = txn
+            writes.add((key, txn))
+    for append in np.flatnonzero(_is_unread_append(findings, versions)).tolist():
+        key = int(table.key[append])
+        txn = int(table.txn[append])
+        if versions.is_consistent[key] and (key, txn) not in writes:
+            writes.add((key, txn))
+            if key in last_writer:
+                write_orders.append(WriteOrder(key, last_writer[key], txn))
+    reads = set()
+    for read in versions.consistent_reads().tolist():
+        key = int(table.key[read])
+        reader = int(table.txn[read])
+        size = int(table.length[read])
+        if not size:
+            reads.add(ExternalRead(reader, key, INITIAL))
+            continue
+        last_append = int(versions.writer[versions.first[key] + size - 1])
+        writer = int(table.txn[last_append])
+        if writer != reader and findings.committed[writer] and is_final[last_append]:
+            reads.add(ExternalRead(reader, key, writer))
+    return OrderFacts(table, sorted(reads), sorted(writes), write_orders)

@@ -1,10 +1,13 @@
-"""Finds writes of acknowledged transactions that are gone: key by key, as if its reads and writes were operations of their own.
+"""Finds acknowledged writes that were lost, by checking each key as a separate register or list.
 
-A cycle with an edge of real time says only that a read was older than it may be. That no later read has the write either is worse, and no matter
-of isolation. Few keys can have lost a write, and the columns show which: only their operations are made.
+A real-time cycle only shows that one read was stale. If no later read contains the write either, the write was lost,
+which is worse and is a failure of durability rather than of isolation. Creating single-key operations is slow, so a
+vectorized filter first selects the few keys that may have lost a write.
 """
 
 from __future__ import annotations
+
+from typing import Any
 
 import numpy as np
 
@@ -13,119 +16,175 @@ from ..explain import phrases, rules
 from ..explain.first_failure import find_first_failure
 from ..explain.severity import find_worst_violation
 from ..history import OK, Op
+from ..models.base import Model
 from ..models.lists import AppendList
 from ..models.registers import Register
 from .findings import MAX_EXAMPLES, Anomaly, AnomalyExample, Findings
 from .table import COMMITTED, NEVER, NIL, WRITE, Ints, TransactionTable
 
-_MOST = 100_000
-"""In a history of more transactions, to make the operations of a key may take too long."""
+_MAX_TRANSACTIONS = 100_000
+"""Larger histories are not searched, because creating the operations of even one key may take too long."""
 
 
-def find(findings: Findings, meter: BudgetMeter) -> Anomaly | None:
-    """For each key a write that is lost; None if no key has one."""
+def find_lost_writes(findings: Findings, meter: BudgetMeter) -> Anomaly | None:
+    """Returns an anomaly that counts one lost write per affected key, or None if no write was lost."""
     table = findings.table
-    if len(table.operations) > _MOST:
+    if len(table.operations) > _MAX_TRANSACTIONS:
         return None
-    examples = []
-    of_lists = findings.position is not None
-    model = AppendList() if of_lists else Register()
-    reads, writes = _seen_from_outside(table, of_lists=of_lists)
-    acknowledged = writes[table.status[table.owner[writes]] == COMMITTED]
-    suspects = (_lacking if of_lists else _read_after_all)(table, reads, acknowledged)
+    of_lists = findings.is_list_append
+    reads, writes = _find_external_mops(table, of_lists=of_lists)
+    acknowledged_writes = writes[table.status[table.txn[writes]] == COMMITTED]
+    model: Model
+    if of_lists:
+        model = AppendList()
+        suspect_keys = _find_suspect_lists(table, reads, acknowledged_writes)
+    else:
+        model = Register()
+        suspect_keys = _find_suspect_registers(table, reads, acknowledged_writes)
     mops = np.sort(np.concatenate([reads, writes]))
-    for key, operations in _by_key(table, mops[np.isin(table.key[mops], suspects)], of_lists=of_lists).items():
-        found = find_worst_violation(model, operations, (), meter)
-        if found.rule != rules.LOST:
+    mops = mops[np.isin(table.key[mops], suspect_keys)]
+    examples = []
+    for key, operations in _split_by_key(table, mops, of_lists=of_lists).items():
+        violation = find_worst_violation(model, operations, (), meter)
+        if violation.rule != rules.LOST:
             continue
-        read = find_first_failure(model, None, found.operations, (), meter).impossible
-        before = [op for op in operations if op.f != "read" and op.type == OK and (op.returned or 0) < read.invoked]
-        later = [op.result for op in operations if op.f == "read" and op.invoked >= read.invoked]
-        gone = [op for op in before if not any(op.value in (got if of_lists else [got]) for got in later)]
-        if gone:
-            examples.append(_example(table, key, gone[0] if of_lists else gone[-1], read))
-    return Anomaly(rules.LOST_WRITE, len(examples), examples[:MAX_EXAMPLES]) if examples else None
+        read = find_first_failure(model, None, violation.operations, (), meter).impossible
+        write = _find_missing_write(operations, read, of_lists=of_lists)
+        if write is not None:
+            examples.append(_lost_write_example(table, key, write, read))
+    if not examples:
+        return None
+    return Anomaly(rules.LOST_WRITE, len(examples), examples[:MAX_EXAMPLES])
 
 
-def _seen_from_outside(table: TransactionTable, *, of_lists: bool) -> tuple[Ints, Ints]:
-    """The reads of what other transactions wrote, and the writes that transactions left, as places of micro-operations."""
-    pairs = table.owner.astype(np.int64) << 32 | table.key
+def _find_missing_write(operations: list[Op], read: Op, *, of_lists: bool) -> Op | None:
+    """Returns a write that was acknowledged before `read` began, and that neither `read` nor any later read saw.
+
+    For a list this is the first such append. For a register it is the last such write, which overwrote the others.
+    """
+    writes = [op for op in operations if op.f != "read" and op.type == OK and (op.returned or 0) < read.invoked]
+    results = [op.result for op in operations if op.f == "read" and op.invoked >= read.invoked]
+    if of_lists:
+        return next((write for write in writes if not any(write.value in elements for elements in results)), None)
+    return next((write for write in reversed(writes) if write.value not in results), None)
+
+
+def _find_external_mops(table: TransactionTable, *, of_lists: bool) -> tuple[Ints, Ints]:
+    """Returns the external reads and writes.
+
+    A read is external if it committed and precedes its transaction's external writes of the key. Every append is
+    external, but only a transaction's last write of a register is.
+    """
+    txn_key_pairs = table.txn.astype(np.int64) << 32 | table.key
     writes = np.flatnonzero(table.kind == WRITE)
     if not of_lists:
-        writes = _last_of_each(pairs, writes)
-    reads = np.flatnonzero((table.kind != WRITE) & (table.status[table.owner] == COMMITTED))
-    own = _first_among(pairs[writes], pairs[reads])
-    return reads[np.append(writes, NEVER)[own] > reads], writes
+        writes = _last_per_group(txn_key_pairs, writes)
+    reads = np.flatnonzero((table.kind != WRITE) & (table.status[table.txn] == COMMITTED))
+    # The index -1 selects the appended NEVER.
+    first_write_in_txn = np.append(writes, NEVER)[_index_of_first(txn_key_pairs[writes], txn_key_pairs[reads])]
+    return reads[first_write_in_txn > reads], writes
 
 
-def _first_among(numbers: Ints, wanted: Ints) -> Ints:
-    """For each wanted number the first place that has it, or -1."""
-    order = np.argsort(numbers, kind="stable")
-    places = np.append(order, -1)[np.searchsorted(numbers[order], wanted)]
-    return np.where(np.append(numbers, -1)[places] == wanted, places, -1)
+def _index_of_first(values: Ints, queries: Ints) -> Ints:
+    """Returns the index of the first occurrence of each query in `values`, or -1 if it does not occur."""
+    order = np.argsort(values, kind="stable")
+    indices = np.append(order, -1)[np.searchsorted(values[order], queries)]
+    return np.where(np.append(values, -1)[indices] == queries, indices, -1)
 
 
-def _last_of_each(groups: Ints, mops: Ints) -> Ints:
-    """The last of these micro-operations in each group."""
-    backwards = mops[::-1]
-    last: Ints = backwards[np.unique(groups[backwards], return_index=True)[1]]
-    return last
+def _last_per_group(group: Ints, mops: Ints) -> Ints:
+    """Returns the last of `mops` for each distinct value of `group[mop]`."""
+    reversed_mops = mops[::-1]
+    _, first_indices = np.unique(group[reversed_mops], return_index=True)
+    last_mops: Ints = reversed_mops[first_indices]
+    return last_mops
 
 
-def _lacking(table: TransactionTable, reads: Ints, appends: Ints) -> Ints:
-    """The keys whose last two reads both lack one of these appends, which had returned before. `worst` asks at least that of a loss."""
+def _find_suspect_lists(table: TransactionTable, reads: Ints, appends: Ints) -> Ints:
+    """Returns the keys whose last two reads both lack an append that had returned before they began.
+
+    `find_worst_violation` requires at least that much before it reports a lost write.
+    """
     for _ in range(2):
-        last = _last_of_each(table.key, reads)
-        reads = np.delete(reads, np.searchsorted(reads, last))
-        began = np.full(len(table.keys), -1, np.int64)
-        began[table.key[last]] = table.invoked[table.owner[last]]
-        appends = appends[table.returned[table.owner[appends]] <= began[table.key[appends]]]
-        sizes = table.length[last]
-        held = table.elements[np.repeat(table.start[last] - np.cumsum(sizes) + sizes, sizes) + np.arange(sizes.sum())]
-        keys = np.concatenate([table.key[appends], np.repeat(table.key[last], sizes)]).astype(np.int64)
-        pairs = keys << 32 | np.unique(np.concatenate([table.value[appends], held]), return_inverse=True)[1]
-        appends = appends[_first_among(pairs[len(appends) :], pairs[: len(appends)]) < 0]
+        last_reads = _last_per_group(table.key, reads)
+        reads = np.delete(reads, np.searchsorted(reads, last_reads))
+        # Keep the appends that returned before the last read of their key began.
+        read_invoked = np.full(len(table.keys), -1, np.int64)
+        read_invoked[table.key[last_reads]] = table.invoked[table.txn[last_reads]]
+        appends = appends[table.returned[table.txn[appends]] <= read_invoked[table.key[appends]]]
+        # Of those, keep the ones that the read lacks. To compare them, pack each (key, value) into one integer.
+        sizes = table.length[last_reads]
+        element_indices = np.repeat(table.start[last_reads] - np.cumsum(sizes) + sizes, sizes) + np.arange(sizes.sum())
+        keys = np.concatenate([table.key[appends], np.repeat(table.key[last_reads], sizes)]).astype(np.int64)
+        values = np.concatenate([table.value[appends], table.elements[element_indices]])
+        pairs = keys << 32 | np.unique(values, return_inverse=True)[1]
+        appends = appends[_index_of_first(pairs[len(appends) :], pairs[: len(appends)]) < 0]
     return table.key[appends]
 
 
-def _read_after_all(table: TransactionTable, reads: Ints, writes: Ints) -> Ints:
-    """The keys that were read twice after all these writes had returned. `worst` asks at least that of a loss."""
-    over = np.full(len(table.keys), -1, np.int64)
-    np.maximum.at(over, table.key[writes], table.returned[table.owner[writes]])
-    late = reads[table.invoked[table.owner[reads]] >= over[table.key[reads]]]
-    return np.flatnonzero(np.bincount(table.key[late]) > 1)
+def _find_suspect_registers(table: TransactionTable, reads: Ints, writes: Ints) -> Ints:
+    """Returns the keys that were read at least twice after all of their `writes` had returned.
+
+    `find_worst_violation` requires at least that much before it reports a lost write.
+    """
+    last_return = np.full(len(table.keys), -1, np.int64)
+    np.maximum.at(last_return, table.key[writes], table.returned[table.txn[writes]])
+    final_reads = reads[table.invoked[table.txn[reads]] >= last_return[table.key[reads]]]
+    return np.flatnonzero(np.bincount(table.key[final_reads]) > 1)
 
 
-def _by_key(table: TransactionTable, mops: Ints, *, of_lists: bool) -> dict[int, list[Op]]:
-    """These micro-operations as operations of their own, by key."""
-    found: dict[int, list[Op]] = {}
-    width = int(np.diff(table.first).max(initial=0)) + 1  # so many places for each event
-    for mop, row in zip(mops.tolist(), table.owner[mops].tolist(), strict=True):
-        op, place, writes = table.operations[row], mop - int(table.first[row]), table.kind[mop] == WRITE
-        value = int(table.value[mop]) if writes or not of_lists else table.elements_of(mop).tolist()
-        value = None if value == NIL else value
-        found.setdefault(int(table.key[mop]), []).append(
-            Op(
-                process=op.process,
-                f=("append" if of_lists else "write") if writes else "read",
-                value=value if writes else None,
-                result=None if writes else value,
-                type=op.type,
-                invoked=op.invoked * width + place,
-                returned=None if op.returned is None else op.returned * width + place,
-                invoke_index=row,
-            )
+def _split_by_key(table: TransactionTable, mops: Ints, *, of_lists: bool) -> dict[int, list[Op]]:
+    """Converts micro-operations to single-key operations. The `invoke_index` of each is its transaction."""
+    operations_by_key: dict[int, list[Op]] = {}
+    write_function = "append" if of_lists else "write"
+    # Event indices are scaled, so that each micro-operation of a transaction gets distinct ones.
+    scale = int(np.diff(table.first_mop).max(initial=0)) + 1
+    for mop, txn in zip(mops.tolist(), table.txn[mops].tolist(), strict=True):
+        function = "read"
+        value = None
+        result: Any = None
+        if table.kind[mop] == WRITE:
+            function = write_function
+            value = _code_or_none(table, mop)
+        elif of_lists:
+            result = table.elements_of(mop).tolist()
+        else:
+            result = _code_or_none(table, mop)
+        transaction = table.operations[txn]
+        offset = mop - int(table.first_mop[txn])
+        returned = None
+        if transaction.returned is not None:
+            returned = transaction.returned * scale + offset
+        operation = Op(
+            process=transaction.process,
+            f=function,
+            value=value,
+            result=result,
+            type=transaction.type,
+            invoked=transaction.invoked * scale + offset,
+            returned=returned,
+            invoke_index=txn,
         )
-    return found
+        operations_by_key.setdefault(int(table.key[mop]), []).append(operation)
+    return operations_by_key
 
 
-def _example(table: TransactionTable, key: int, write: Op, read: Op) -> AnomalyExample:
-    rows = (write.invoke_index or 0, read.invoke_index or 0)
-    wrote, saw = (table.operations[row] for row in rows)
-    value, name = table.show_value(write.value), table.show_key(key)
-    did = "appended" if write.f == "append" else "wrote"
-    sentence = (
-        f"process {wrote.process} {did} {value} to key {name}, which was acknowledged {phrases.at_end(wrote)}; the read by process {saw.process} "
-        f"({phrases.at_end(saw)}) lacks it, and so does each later one"
+def _code_or_none(table: TransactionTable, mop: int) -> int | None:
+    code = int(table.value[mop])
+    if code == NIL:
+        return None
+    return code
+
+
+def _lost_write_example(table: TransactionTable, key: int, write: Op, read: Op) -> AnomalyExample:
+    write_txn = write.invoke_index or 0
+    read_txn = read.invoke_index or 0
+    writer = table.operations[write_txn]
+    reader = table.operations[read_txn]
+    verb = "appended" if write.f == "append" else "wrote"
+    message = (
+        f"process {writer.process} {verb} {table.format_value(write.value)} to key {table.format_key(key)}, "
+        f"which was acknowledged {phrases.at_end(writer)}; the read by process {reader.process} "
+        f"({phrases.at_end(reader)}) lacks it, and so does each later one"
     )
-    return AnomalyExample(rows, sentence)
+    return AnomalyExample((write_txn, read_txn), message)

@@ -1,204 +1,226 @@
-"""What histories of writes and reads of registers say: dependencies, partial orders of versions, anomalies without a cycle.
+"""Infers dependencies, partial version orders and non-cycle anomalies from a history of register reads and writes.
 
-Kingsbury & Alvaro (VLDB 2020), section 4.3: written values are unique in their key, so that a read names its writer. The order of versions
-is known only in part: the initial value stands first, what a transaction writes stands behind what it had read or written of the
-key before. What the user vouches for is added (`vouched.py`); the rest is open.
+See Kingsbury & Alvaro (VLDB 2020), section 4.3. Each value is written to a key at most once, so a read identifies its
+writer. The version order is only partly known: the initial value comes first, and a transaction's write comes after the
+version of that key that the transaction last read or wrote. `version_order.py` adds the order that follows from the
+user's assumptions. The rest stays open, for `order_search.py`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from functools import partial
 
 import numpy as np
 
 from ..budget import BudgetMeter
-from . import kernels, version_order
+from . import kernels
 from .constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
-from .findings import AnomalyExample, Findings, of_read, of_updates
-from .table import ABORTED, NIL, READ, UNKNOWN, WRITE, TransactionTable
-from .version_order import Order
+from .findings import AnomalyExample, Findings, bad_read_example, lost_update_example
+from .table import ABORTED, COMMITTED, INDETERMINATE, NIL, READ, WRITE, TransactionTable
+from .version_order import Version, VersionOrder, assumed_version_order, report_cyclic_versions
 
-Version = tuple[int, int]
-"""A key and a value."""
+_MOPS_PER_BUDGET_STEP = 8
 
 
-class _Reading:
-    """The micro-operations of a history as Python numbers, and who wrote what.
+class _RegisterMops:
+    """The micro-operation columns of a table as Python lists, with indexes of the writes.
 
-    `written` gives the write of each version (aborted writes only where no other one wrote the value); `external` are the reads of a
-    key before its transaction wrote it, `last` the last write of each transaction and key.
+    `write_by_version` maps each (key, value) to its write. It refers to an aborted write only if no other transaction
+    wrote that value. `final_write` maps (txn, key) to the transaction's last write of that key.
     """
 
     def __init__(self, table: TransactionTable) -> None:
-        self.table = table
-        self.owner, self.kind = table.owner.tolist(), table.kind.tolist()
-        self.key, self.value = table.key.tolist(), table.value.tolist()
+        self.txn = table.txn.tolist()
+        self.kind = table.kind.tolist()
+        self.key = table.key.tolist()
+        self.value = table.value.tolist()
+        self.reads = np.flatnonzero(table.kind == READ).tolist()
+        self.duplicate_writes: tuple[int, int] | None = None
+        self.final_write: dict[tuple[int, int], int] = {}
         status = table.status.tolist()
-        self.written: dict[Version, int] = {}
-        self.twice: tuple[int, int] | None = None
-        self.last: dict[tuple[int, int], int] = {}
-        aborted: dict[Version, int] = {}
+        writes: dict[Version, int] = {}
+        aborted_writes: dict[Version, int] = {}
         for mop in np.flatnonzero(table.kind == WRITE).tolist():
             version = self.key[mop], self.value[mop]
-            self.last[self.owner[mop], self.key[mop]] = mop
-            if status[self.owner[mop]] == ABORTED:
-                aborted.setdefault(version, mop)
-            elif self.written.setdefault(version, mop) != mop and self.twice is None:
-                self.twice = self.written[version], mop
-        self.written = aborted | self.written
-        self.reads = np.flatnonzero(table.kind == READ).tolist()
+            self.final_write[self.txn[mop], self.key[mop]] = mop
+            if status[self.txn[mop]] == ABORTED:
+                aborted_writes.setdefault(version, mop)
+            elif writes.setdefault(version, mop) != mop and self.duplicate_writes is None:
+                self.duplicate_writes = writes[version], mop
+        self.write_by_version = aborted_writes | writes
 
     def is_final(self, write: int) -> bool:
-        """Whether a write is the last one of its transaction and key."""
-        return self.last[self.owner[write], self.key[write]] == write
+        """Checks whether a write is its transaction's last write of that key."""
+        return self.final_write[self.txn[write], self.key[write]] == write
 
 
-def infer(findings: Findings, meter: BudgetMeter, *, linearizable_keys: bool = False) -> None:
-    """Fills in the dependencies and the anomalies without a cycle of a history of registers. Raises `OutOfBudgetError`."""
+def infer_dependencies(findings: Findings, meter: BudgetMeter, *, linearizable_keys: bool = False) -> None:
+    """Adds the edges and the non-cycle anomalies of an rw-register history. May raise `OutOfBudgetError`."""
     table = findings.table
-    reading = _Reading(table)
-    if reading.twice:
-        findings.written_twice(*reading.twice, "written", "write")
-    for mop in reading.reads:
-        write = reading.written.get((reading.key[mop], reading.value[mop]))
-        if write is not None and table.status[reading.owner[write]] == UNKNOWN:
-            findings.committed[reading.owner[write]] = True
-    order, lost = _versions_of_transactions(findings, reading)
-    if not findings.unclear:
-        meter.spend(1 + len(table.kind) // 8)
-        _reads(findings, reading)
-        findings.found("lost-update", sum(len(each) > 1 for each in lost.values()), _lost(reading, lost))
-        meter.spend(1 + len(table.kind) // 8)
-        given = version_order.order(findings, linearizable_keys=linearizable_keys)
-        _edges(findings, reading, order, given)
-        findings.facts = lambda: _facts(findings, reading, given)
+    mops = _RegisterMops(table)
+    if mops.duplicate_writes:
+        findings.report_duplicate_write(*mops.duplicate_writes, "written", "write")
+    _mark_observed_as_committed(findings, mops)
+    internal_order, updates = _scan_transactions(findings, mops)
+    if findings.malformed_reason is not None:
+        return
+    meter.spend(1 + len(table.kind) // _MOPS_PER_BUDGET_STEP)
+    _report_bad_reads(findings, mops)
+    lost_update_count = sum(len(writes) > 1 for writes in updates.values())
+    findings.add_anomalies("lost-update", lost_update_count, _lost_update_examples(table, updates))
+    meter.spend(1 + len(table.kind) // _MOPS_PER_BUDGET_STEP)
+    assumed_order = assumed_version_order(findings, linearizable_keys=linearizable_keys)
+    _add_edges(findings, mops, internal_order, assumed_order)
+    findings.build_order_facts = partial(_build_order_facts, findings, mops, assumed_order)
 
 
-def _versions_of_transactions(findings: Findings, reading: _Reading) -> tuple[Order, dict[Version, list[int]]]:
-    """The order of versions inside transactions (key, earlier value, later values), and who wrote over each version that it had read.
+def _mark_observed_as_committed(findings: Findings, mops: _RegisterMops) -> None:
+    """Marks each indeterminate transaction as committed if any of its writes was read."""
+    status = findings.table.status
+    for read in mops.reads:
+        write = mops.write_by_version.get((mops.key[read], mops.value[read]))
+        if write is not None and status[mops.txn[write]] == INDETERMINATE:
+            findings.committed[mops.txn[write]] = True
 
-    Notes reads that disagree with what their own transaction read or wrote before (internal).
+
+def _scan_transactions(findings: Findings, mops: _RegisterMops) -> tuple[VersionOrder, dict[Version, list[int]]]:
+    """Replays each transaction on its own, and reports reads that contradict its earlier reads or writes (internal).
+
+    Returns the version order that follows from program order, and for each version the writes that replaced it in
+    transactions that had read it.
     """
-    order: Order = {}
-    based: dict[Version, list[int]] = {}
-    internal: list[tuple[int, int]] = []
-    state: dict[int, int] = {}
-    wrote: set[int] = set()
-    before = -1
+    table = findings.table
     committed = findings.committed.tolist()
-    for mop, (owner, kind, key, value) in enumerate(
-        zip(reading.owner, reading.kind, reading.key, reading.value, strict=True)
-    ):
-        if owner != before:
-            state, wrote, before = {}, set(), owner
-        known = state.get(key)
+    internal_order: VersionOrder = {}
+    updates: dict[Version, list[int]] = {}
+    inconsistent_reads: list[tuple[int, int]] = []
+    current_txn = -1
+    current_values: dict[int, int] = {}
+    written_keys: set[int] = set()
+    for mop, (txn, kind, key, value) in enumerate(zip(mops.txn, mops.kind, mops.key, mops.value, strict=True)):
+        if txn != current_txn:
+            current_txn = txn
+            current_values = {}
+            written_keys = set()
+        previous = current_values.get(key)
         if kind == READ:
-            if known is not None and known != value:
-                internal.append((mop, known))
-        elif committed[owner]:
-            if known is not None and known != value:
-                order.setdefault(key, {}).setdefault(known, set()).add(value)
-                if key not in wrote and reading.table.status[owner] == 0:
-                    based.setdefault((key, known), []).append(mop)
-            wrote.add(key)
-        state[key] = value
-    table = findings.table
-    left = "where its own operations before left"
-    told = (of_read(table, mop, f"{left} {table.show_value(known)}") for mop, known in internal)
-    findings.found("internal", len(internal), told)
-    return order, based
+            if previous is not None and previous != value:
+                inconsistent_reads.append((mop, previous))
+        elif committed[txn]:
+            if previous is not None and previous != value:
+                internal_order.setdefault(key, {}).setdefault(previous, set()).add(value)
+                if key not in written_keys and table.status[txn] == COMMITTED:
+                    updates.setdefault((key, previous), []).append(mop)
+            written_keys.add(key)
+        current_values[key] = value
+    examples = (
+        bad_read_example(table, read, f"where its own operations before left {table.format_value(expected)}")
+        for read, expected in inconsistent_reads
+    )
+    findings.add_anomalies("internal", len(inconsistent_reads), examples)
+    return internal_order, updates
 
 
-def _reads(findings: Findings, reading: _Reading) -> None:
-    """Reads of what nobody wrote, of failed writes (G1a), of writes that came later in the same transaction, or not last in theirs (G1b)."""
-    table = findings.table
-    for mop in reading.reads:
-        value = reading.value[mop]
+def _report_bad_reads(findings: Findings, mops: _RegisterMops) -> None:
+    """Reports garbage reads, aborted reads (G1a), future reads and intermediate reads (G1b)."""
+    status = findings.table.status
+    for read in mops.reads:
+        value = mops.value[read]
         if value == NIL:
             continue
-        write = reading.written.get((reading.key[mop], value))
+        write = mops.write_by_version.get((mops.key[read], value))
         if write is None:
-            findings.found("garbage-read", 1, [of_read(table, mop, "which nobody wrote")])
+            findings.add_bad_read("garbage-read", read, "which nobody wrote")
             continue
-        writer = reading.owner[write]
-        if table.status[writer] == ABORTED:
-            findings.found("G1a", 1, [of_read(table, mop, "which a failed transaction wrote", writer)])
-        elif writer == reading.owner[mop]:
-            if write > mop:
-                findings.found("future-read", 1, [of_read(table, mop, "which it wrote only later itself")])
-        elif not reading.is_final(write):
-            findings.found("G1b", 1, [of_read(table, mop, "which the transaction that wrote it wrote over", writer)])
+        writer = mops.txn[write]
+        if status[writer] == ABORTED:
+            findings.add_bad_read("G1a", read, "which a failed transaction wrote", writer)
+        elif writer == mops.txn[read]:
+            if write > read:
+                findings.add_bad_read("future-read", read, "which it wrote only later itself")
+        elif not mops.is_final(write):
+            findings.add_bad_read("G1b", read, "which the transaction that wrote it wrote over", writer)
 
 
-def _lost(reading: _Reading, based: dict[Version, list[int]]) -> Iterator[AnomalyExample]:
-    for (_, value), writes in based.items():
+def _lost_update_examples(table: TransactionTable, updates: dict[Version, list[int]]) -> Iterator[AnomalyExample]:
+    for (_, value), writes in updates.items():
         if len(writes) > 1:
-            yield of_updates(reading.table, writes[:2], reading.table.show_value(value), "wrote it")
+            yield lost_update_example(table, writes[:2], table.format_value(value), "wrote it")
 
 
-def _edges(findings: Findings, reading: _Reading, order: Order, given: Order) -> None:
-    """Edges: who read what whom wrote (wr), and from the order of versions later writes (ww) and who overwrote what was read (rw).
+def _add_edges(
+    findings: Findings, mops: _RegisterMops, internal_order: VersionOrder, assumed_order: VersionOrder
+) -> None:
+    """Adds a wr edge for each read, and the ww and rw edges that follow from the known version order.
 
-    The order of versions inside transactions gives no ww: who writes after reading a version has a wr edge from its writer, which says
-    more, and no model that allows cycles of those orders these versions.
+    The internal order yields no ww edges. A transaction that overwrites a version after reading it already has a wr
+    edge from that version's writer. A model that allows cycles through wr edges does not order those versions either.
     """
-    edges, owner, committed = findings.edges, reading.owner, findings.committed.tolist()
+    edges = findings.edges
+    txn = mops.txn
+    committed = findings.committed.tolist()
     readers: dict[Version, list[tuple[int, int]]] = {}
-    for mop in reading.reads:
-        version = reading.key[mop], reading.value[mop]
-        write = reading.written.get(version)
-        readers.setdefault(version, []).append((owner[mop], mop))
-        if write is not None and committed[owner[write]]:
-            edges.add(owner[write], owner[mop], kernels.WR, mop)
-    values: dict[int, list[tuple[int, int]]] = {}
-    for (key, value), write in reading.written.items():
-        if committed[owner[write]]:
-            values.setdefault(key, []).append((value, write))
-    cyclic = version_order.contradictions(findings, given)
+    for read in mops.reads:
+        version = mops.key[read], mops.value[read]
+        readers.setdefault(version, []).append((txn[read], read))
+        write = mops.write_by_version.get(version)
+        if write is not None and committed[txn[write]]:
+            edges.add(txn[write], txn[read], kernels.WR, read)
+    committed_writes: dict[int, dict[int, int]] = {}  # By key and value.
+    for (key, value), write in mops.write_by_version.items():
+        if committed[txn[write]]:
+            committed_writes.setdefault(key, {})[value] = write
+    cyclic_keys = report_cyclic_versions(findings, assumed_order)
 
-    def writes_of(key: int, wanted: set[int]) -> list[tuple[int, int]]:
-        mops = [reading.written[key, value] for value in wanted if (key, value) in reading.written]
-        return sorted((owner[mop], mop) for mop in mops if committed[owner[mop]])
+    def find_writers(key: int, values: Iterable[int]) -> list[tuple[int, int]]:
+        """Returns (txn, mop) for the committed writes of these values."""
+        writes = committed_writes[key]
+        return sorted((txn[writes[value]], writes[value]) for value in values if value in writes)
 
-    for key, writes in values.items():
-        if key in cyclic:
+    for key, write_by_value in committed_writes.items():
+        if key in cyclic_keys:
             continue
-        known = {value for value, _ in writes}
-        preceded: set[int] = set()
-        for following, is_given in ((order.get(key, {}), False), (given.get(key, {}), True)):
-            for earlier, after in following.items():
-                if earlier == NIL:
+        values_with_predecessor: set[int] = set()
+        for order in (internal_order, assumed_order):
+            for earlier_value, later_values in order.get(key, {}).items():
+                if earlier_value == NIL:
                     continue
-                preceded |= after if earlier in known else set()
-                later = writes_of(key, after)
-                if is_given:
-                    edges.join(writes_of(key, {earlier}), later, kernels.WW)
-                edges.join(readers.get((key, earlier), ()), later, kernels.RW)
-        # Whatever was written followed the initial value; what follows another write is reached through that one.
-        first = [(owner[write], write) for value, write in writes if value not in preceded]
-        edges.join(readers.get((key, NIL), ()), first, kernels.RW)
+                if earlier_value in write_by_value:
+                    values_with_predecessor |= later_values
+                later_writers = find_writers(key, later_values)
+                if order is assumed_order:
+                    edges.add_all_pairs(find_writers(key, [earlier_value]), later_writers, kernels.WW)
+                edges.add_all_pairs(readers.get((key, earlier_value), ()), later_writers, kernels.RW)
+        # Every write follows the initial value. A write that follows another write is already reached through that one.
+        first_writers = [
+            (txn[write], write) for value, write in write_by_value.items() if value not in values_with_predecessor
+        ]
+        edges.add_all_pairs(readers.get((key, NIL), ()), first_writers, kernels.RW)
 
 
-def _facts(findings: Findings, reading: _Reading, given: Order) -> OrderFacts:
-    owner, committed = reading.owner, findings.committed.tolist()
+def _build_order_facts(findings: Findings, mops: _RegisterMops, assumed_order: VersionOrder) -> OrderFacts:
+    """Collects the facts that every version order must respect."""
+    txn = mops.txn
+    committed = findings.committed.tolist()
     reads = []
-    for mop in reading.reads:
-        key, reader = reading.key[mop], owner[mop]
-        write = reading.written.get((key, reading.value[mop]))
-        if reading.value[mop] == NIL:
+    for read in mops.reads:
+        key = mops.key[read]
+        reader = txn[read]
+        write = mops.write_by_version.get((key, mops.value[read]))
+        if mops.value[read] == NIL:
             reads.append(ExternalRead(reader, key, INITIAL))
-        elif write is not None and owner[write] != reader and committed[owner[write]] and reading.is_final(write):
-            reads.append(ExternalRead(reader, key, owner[write]))
-    ordered = [
-        WriteOrder(key, owner[reading.written[key, earlier]], owner[reading.written[key, later]])
-        for key, following in given.items()
-        for earlier, after in following.items()
-        for later in after
-        if (key, earlier) in reading.written and (key, later) in reading.written
-    ]
-    return OrderFacts(
-        findings.table,
-        list(dict.fromkeys(reads)),
-        sorted((key, row) for row, key in reading.last if committed[row]),
-        [each for each in ordered if each.earlier != each.later and committed[each.earlier] and committed[each.later]],
-    )
+        elif write is not None and txn[write] != reader and committed[txn[write]] and mops.is_final(write):
+            reads.append(ExternalRead(reader, key, txn[write]))
+    write_orders = []
+    for key, successors in assumed_order.items():
+        for earlier_value, later_values in successors.items():
+            earlier_write = mops.write_by_version.get((key, earlier_value))
+            if earlier_write is None or not committed[txn[earlier_write]]:
+                continue
+            for later_value in later_values:
+                later_write = mops.write_by_version.get((key, later_value))
+                if later_write is not None and committed[txn[later_write]] and txn[later_write] != txn[earlier_write]:
+                    write_orders.append(WriteOrder(key, txn[earlier_write], txn[later_write]))
+    writes = sorted((key, writer) for writer, key in mops.final_write if committed[writer])
+    return OrderFacts(findings.table, list(dict.fromkeys(reads)), writes, write_orders)

@@ -1,7 +1,10 @@
-"""Transactions as columns of numbers: the micro-operations of a whole history, flattened in one pass.
+"""Flattens the transactions of a history into numpy columns, in a single pass.
 
-Nothing is judged here. A million transactions as Python lists can be walked once, not once for every question; what
-infers and searches works on these arrays.
+Walking a million transactions as Python lists is affordable once, but not once per question. Dependency inference and
+cycle search therefore work on these columns. This module validates the input but looks for no anomalies.
+
+The whole package uses two of Elle's abbreviations. A `txn` is a transaction, identified by its index in the history. A
+`mop` is a micro-operation (one read, write or append within a transaction), identified by its index in the table.
 """
 
 from __future__ import annotations
@@ -20,29 +23,50 @@ from ..models.micro_operations import APPENDS, READS, WRITES, response_mismatch_
 from ..values import short_repr
 
 Ints: TypeAlias = npt.NDArray[np.signedinteger[Any]]
-"""A column of whole numbers, as narrow as what it holds."""
-READ, WRITE = 0, 1
-"""Kinds of micro-operations: a write is an append of a list, or a write of a register."""
-COMMITTED, UNKNOWN, ABORTED = 0, 1, 2
-"""What is known of a transaction: it was acknowledged (ok), nobody knows (info), it was refused (fail)."""
+"""A column of integers. Each column uses the narrowest type that fits its contents."""
+
+# Kinds of micro-operations. An append to a list counts as a write.
+READ = 0
+WRITE = 1
+
+# Outcomes of transactions, for the completion types ok, info and fail.
+COMMITTED = 0
+INDETERMINATE = 1
+ABORTED = 2
+
 NEVER = 1 << 62
-"""The place of a completion that never came."""
+"""The completion index of a transaction that did not complete. It is greater than every real index."""
 NIL = -(1 << 63)
 """The code of the value nil."""
-ABSENT = -1
-_CHUNK = 1 << 20
-_STATUS = {OK: COMMITTED, INFO: UNKNOWN, FAIL: ABORTED}
-_STATUS_OF_CODE = [code for _, code in sorted({OK_CODE: COMMITTED, INFO_CODE: UNKNOWN, FAIL_CODE: ABORTED}.items())]
+
+_NO_LENGTH = -1
+_ELEMENTS_PER_CHUNK = 1 << 20
+_STATUS_BY_TYPE = {OK: COMMITTED, INFO: INDETERMINATE, FAIL: ABORTED}
+_STATUS_BY_TYPE_CODE = [
+    status for _, status in sorted({OK_CODE: COMMITTED, INFO_CODE: INDETERMINATE, FAIL_CODE: ABORTED}.items())
+]
 
 
 class TransactionTable:
-    """The transactions of a history (rows as in `operations`) and their micro-operations, each as one column.
+    """The transactions of a history and their micro-operations, stored column by column.
 
-    `status`, `invoked`, `returned` (`NEVER` for all but acknowledged ones) and `process` (numbered as they come) have one entry a
-    transaction; `owner`, `kind`, `key` and `value` have one entry a micro-operation, in the order of the history; those of transaction
-    t are `first[t]` to `first[t + 1]`. In lists a read of n elements has `start` and `length` n in `elements`, in registers its
-    answer is its `value`. Reads that were not answered are left out. Values are themselves where all are whole numbers
-    of 64 bits, and places in `decoded` otherwise. `revisions` are those that the store gave, by key and version (`versions`).
+    Columns with one entry per transaction, in the order of `operations`:
+
+    - `status`: `COMMITTED`, `INDETERMINATE` or `ABORTED`.
+    - `invoked` and `returned`: event indices. `returned` is `NEVER` unless the transaction is `COMMITTED`.
+    - `process`: a session number.
+    - `first_mop`: the micro-operations of transaction t are `range(first_mop[t], first_mop[t + 1])`.
+
+    Columns with one entry per micro-operation, in history order. Reads without a response are left out.
+
+    - `txn`: the transaction that contains the micro-operation.
+    - `kind`: `READ` or `WRITE`.
+    - `key`: an index into `keys`.
+    - `value`: the value that was written, or that a read of a register returned.
+    - `start` and `length` (for lists only): a read returned `elements[start : start + length]`.
+
+    If all values in the history are 64-bit integers, they are stored as they are. Otherwise each is stored as an index
+    into `decoded`. `revisions` maps (key, version) to the revision number that the store reported; see `versions`.
     """
 
     def __init__(self, operations: Sequence[Op]) -> None:
@@ -53,8 +77,8 @@ class TransactionTable:
         self.invoked: Ints = np.zeros(0, np.int64)
         self.returned: Ints = np.zeros(0, np.int64)
         self.process: Ints = np.zeros(0, np.int64)
-        self.first: Ints = np.zeros(1, np.int64)
-        self.owner: Ints = np.zeros(0, np.int64)
+        self.first_mop: Ints = np.zeros(1, np.int64)
+        self.txn: Ints = np.zeros(0, np.int64)
         self.kind: Ints = np.zeros(0, np.int64)
         self.key: Ints = np.zeros(0, np.int64)
         self.value: Ints = np.zeros(0, np.int64)
@@ -63,77 +87,92 @@ class TransactionTable:
         self.elements: Ints = np.zeros(0, np.int64)
         self.revisions: dict[tuple[int, int], int] = {}
 
-    def steps(self, transaction: int, kind: int, key: int) -> list[int]:
-        """The reads or the writes of a key by a transaction, as places of micro-operations."""
-        mops = range(int(self.first[transaction]), int(self.first[transaction + 1]))
+    def find_mops(self, txn: int, kind: int, key: int) -> list[int]:
+        """Returns a transaction's reads or writes (depending on `kind`) of one key."""
+        mops = range(int(self.first_mop[txn]), int(self.first_mop[txn + 1]))
         return [mop for mop in mops if self.kind[mop] == kind and self.key[mop] == key]
 
     def versions(self) -> Ints:
-        """The value that tells which version each micro-operation wrote or read: of a list the last element, `NIL` if it is empty."""
+        """Returns, for each micro-operation, the value that identifies the version that it wrote or read.
+
+        The version of a list is identified by its last element, or by `NIL` if the list is empty.
+        """
         if not len(self.length):
             return self.value
-        last = np.append(self.elements, NIL)[np.where(self.length > 0, self.start + self.length - 1, -1)]
-        return np.where(self.kind == WRITE, self.value, last)
-
-    def show_value(self, code: int) -> str:
-        if code == NIL:
-            return "nil"
-        return show(self.decoded[code]) if self.decoded is not None else str(code)
-
-    def show_key(self, key: int) -> str:
-        return show(self.keys[key])
-
-    def show_list(self, codes: Iterable[int]) -> str:
-        """A list in words; the middle of a long one is left out."""
-        shown = [self.show_value(int(code)) for code in codes]
-        if len(shown) > 12:
-            shown = [*shown[:4], "...", *shown[-6:]]
-        return "[" + " ".join(shown) + "]"
-
-    def show_read(self, mop: int) -> str:
-        if not len(self.length):
-            return self.show_value(int(self.value[mop]))
-        return self.show_list(self.elements_of(mop))
+        last_element = np.append(self.elements, NIL)[np.where(self.length > 0, self.start + self.length - 1, -1)]
+        return np.where(self.kind == WRITE, self.value, last_element)
 
     def elements_of(self, mop: int) -> Ints:
+        """Returns the elements that a read of a list returned."""
         start = int(self.start[mop])
         return self.elements[start : start + int(self.length[mop])]
 
+    def format_value(self, code: int) -> str:
+        if code == NIL:
+            return "nil"
+        if self.decoded is None:
+            return str(code)
+        return show(self.decoded[code])
 
-class _NotNumbersError(Exception):
-    """Some value is no whole number of 64 bits."""
+    def format_written_value(self, mop: int) -> str:
+        return self.format_value(int(self.value[mop]))
+
+    def format_key(self, key: int) -> str:
+        return show(self.keys[key])
+
+    def format_key_of(self, mop: int) -> str:
+        return self.format_key(int(self.key[mop]))
+
+    def format_list(self, codes: Iterable[int]) -> str:
+        """Formats a list of values, and omits the middle of a long one."""
+        items = [self.format_value(int(code)) for code in codes]
+        if len(items) > 12:
+            items = [*items[:4], "...", *items[-6:]]
+        return "[" + " ".join(items) + "]"
+
+    def format_read_result(self, mop: int) -> str:
+        if not len(self.length):
+            return self.format_value(int(self.value[mop]))
+        return self.format_list(self.elements_of(mop))
 
 
-class _Numbers:
-    """Values that are numbers stand for themselves. True is no number here, although Python takes it for 1."""
+class _NotAnIntegerError(Exception):
+    """The history contains a value that is not a 64-bit integer."""
+
+
+class _IntegerEncoder:
+    """Encodes each integer as itself. Booleans do not count as integers, although Python treats True as 1."""
 
     decoded = None
 
-    def codes(self, values: list[Any]) -> Ints:
+    def encode(self, values: list[Any]) -> Ints:
         types = set(map(type, values))
         if not types <= {int, type(None)}:
-            raise _NotNumbersError
-        missing = values.count(None) if type(None) in types else 0
+            raise _NotAnIntegerError
+        nil_count = 0
+        if type(None) in types:
+            nil_count = values.count(None)
+            values = [NIL if value is None else value for value in values]
         try:
-            codes = np.array([NIL if value is None else value for value in values] if missing else values, np.int64)
+            codes = np.array(values, np.int64)
         except OverflowError:
-            raise _NotNumbersError from None
-        if np.count_nonzero(codes == NIL) != missing:  # a number, but the code of nil
-            raise _NotNumbersError
+            raise _NotAnIntegerError from None
+        if np.count_nonzero(codes == NIL) != nil_count:  # An integer in the history collides with the code of nil.
+            raise _NotAnIntegerError
         return codes
 
 
-class _Interned:
-    """Values of any kind, numbered as they come."""
+class _InterningEncoder:
+    """Encodes values of any type by numbering them in order of first appearance."""
 
     def __init__(self) -> None:
         self.decoded: list[Hashable] = []
         self._codes: dict[Hashable, int] = {}
 
-    def codes(self, values: list[Any]) -> Ints:
-        return np.fromiter((self._code(value) for value in values), np.int64, len(values))
+    def encode(self, values: list[Any]) -> Ints:
+        return np.fromiter((self._intern_value(value) for value in values), np.int64, len(values))
 
-    def _code(self, value: Any) -> int:
+    def _intern_value(self, value: Any) -> int:
         if value is None:
             return NIL
         frozen = freeze(value)
@@ -143,153 +182,66 @@ class _Interned:
         return code
 
 
-def _fill_head(table: TransactionTable) -> None:
-    """Notes of each transaction as a whole what is known of it."""
-    operations = table.operations
-    if isinstance(operations, ColumnarOperations):
-        columns = operations.columns
-        table.status = np.array(_STATUS_OF_CODE, np.int64)[columns.type]
-        table.invoked, table.returned, table.process = columns.invoked, columns.returned, columns.process
-    else:
-        numbers: dict[int | str, int] = {}
-        table.status = np.array([_STATUS[op.type] for op in operations], np.int64)
-        table.invoked = np.array([op.invoked for op in operations], np.int64)
-        table.returned = np.array([NEVER if op.returned is None else op.returned for op in operations], np.int64)
-        table.process = np.array([numbers.setdefault(op.process, len(numbers)) for op in operations], np.int64)
-    table.process = _sessions(table.process, table.status)
-    # An info completion says nothing about when the transaction took effect, and a failed one never did.
-    table.returned = np.where(table.status == COMMITTED, table.returned, NEVER)
+_Encoder: TypeAlias = _IntegerEncoder | _InterningEncoder
+
+_ReportedRevision: TypeAlias = tuple[int, Any, Any, int]
+"""A micro-operation that came with a revision number, as (txn, key, value, revision)."""
 
 
-def _sessions(process: Ints, status: Ints) -> Ints:
-    """Gives a process a new number after each indeterminate transaction, which may commit later than the next one."""
-    order = np.argsort(process, kind="stable")
-    is_same_process = process[order][1:] == process[order][:-1]
-    follows_unknown = status[order][:-1] == UNKNOWN
-    if not (is_same_process & follows_unknown).any():
-        return process
-    sessions = np.zeros(len(process), np.int64)
-    sessions[order[1:]] = np.cumsum(~is_same_process | follows_unknown)
-    return sessions
+class _ColumnBuilder:
+    """Collects values and encodes them in chunks, so that no long list of Python objects stays in memory."""
 
-
-def _answers(operations: Sequence[Op]) -> Iterator[Any]:
-    """Each transaction as it was answered, or asked where it was not; of columns nothing else is made.
-
-    Raises `HistoryError` on an answer that contradicts what was asked.
-    """
-    if isinstance(operations, ColumnarOperations):
-        columns = operations.columns
-        answered = np.where(columns.type == OK_CODE, columns.result, columns.value).tolist()
-        for row, (code, asked) in enumerate(zip(answered, columns.value.tolist(), strict=True)):
-            answer = columns.values[code]
-            problem = "" if asked == code else response_mismatch_error(columns.values[asked], answer)
-            if problem:
-                raise _refused(operations[row], problem)
-            yield answer
-    else:
-        for op in operations:
-            problem = response_mismatch_error(op.value, op.result) if op.type == OK else ""
-            if problem:
-                raise _refused(op, problem)
-            yield op.result if op.type == OK else op.value
-
-
-class _Column:
-    """Values that come one after the other, coded in chunks, so that no long list of Python objects is held."""
-
-    def __init__(self, coder: _Numbers | _Interned) -> None:
-        self.values: list[Any] = []
-        self._coder = coder
-        self._done: list[Ints] = []
+    def __init__(self, encoder: _Encoder) -> None:
+        self.pending: list[Any] = []
+        self._encoder = encoder
+        self._chunks: list[Ints] = []
 
     def flush(self) -> None:
-        self._done.append(self._coder.codes(self.values))
-        self.values.clear()
+        self._chunks.append(self._encoder.encode(self.pending))
+        self.pending.clear()
 
-    def array(self) -> Ints:
+    def to_array(self) -> Ints:
         self.flush()
-        return np.concatenate(self._done)
+        return np.concatenate(self._chunks)
 
 
 def build_table(history: History, meter: BudgetMeter, *, of_lists: bool) -> TransactionTable:
-    """The table of a history of appends to lists and reads of whole lists, or of writes and reads of registers.
+    """Builds the table of a list-append history if `of_lists` is true, and of an rw-register history otherwise.
 
-    Raises `HistoryError` on what is none, `OutOfBudgetError`.
+    Raises `HistoryError` if an operation is not such a transaction, and `OutOfBudgetError` if the budget runs out.
     """
-    writes = APPENDS if of_lists else WRITES
     try:
-        return _walked(TransactionTable(history.operations), _Numbers(), writes, meter)
-    except _NotNumbersError:
-        return _walked(TransactionTable(history.operations), _Interned(), writes, meter)
+        return _flatten_history(history, _IntegerEncoder(), meter, of_lists=of_lists)
+    except _NotAnIntegerError:
+        return _flatten_history(history, _InterningEncoder(), meter, of_lists=of_lists)
 
 
-_Revision = tuple[int, Any, Any, int]
-"""A transaction, and what it read or wrote at which revision: key, value, revision."""
-
-
-def _steps(
-    table: TransactionTable, row: int, asked: Any, known: frozenset[str], revisions: list[_Revision]
-) -> Sequence[Any]:
-    """The micro-operations of a transaction, without the revisions that some have behind them. Raises `HistoryError` on what is none."""
-    if not isinstance(asked, list | tuple):
-        problem = f"a transaction must be a list of micro-operations, this is {short_repr(asked)}"
-        raise _refused(table.operations[row], problem)
-    longer = False
-    for each in asked:
-        if isinstance(each, list | tuple) and len(each) == 4 and type(each[3]) is int:
-            longer = True
-            revisions.append((row, *each[1:]))
-        elif not isinstance(each, list | tuple) or len(each) != 3:
-            problem = f"a micro-operation must be [function, key, value], perhaps with a revision (a whole number) behind it, this is {short_repr(each)}"
-            raise _refused(table.operations[row], problem)
-        if not isinstance(each[0], str) or each[0] not in known:
-            names = ", ".join(sorted(name for name in known if name[0] != ":"))
-            problem = f"unknown micro-operation {short_repr(each[0])}, expected one of {names}"
-            raise _refused(table.operations[row], problem)
-    return [each[:3] for each in asked] if longer else asked
-
-
-def _note_revisions(
-    table: TransactionTable, numbers: dict[Hashable, int], coder: _Numbers | _Interned, revisions: list[_Revision]
-) -> None:
-    """Raises `HistoryError` if a version has two of them."""
-    for row, key, value, revision in revisions:
-        if len(table.length) and isinstance(value, list | tuple):
-            value = value[-1] if value else None
-        version = numbers[freeze(key)], int(coder.codes([value])[0])
-        if version[1] != NIL and table.revisions.setdefault(version, revision) != revision:
-            problem = f"value {short_repr(value)} of key {short_repr(key)} has the revisions {table.revisions[version]} and {revision}"
-            raise _refused(table.operations[row], problem)
-
-
-def _refused(op: Op, problem: str) -> HistoryError:
-    return HistoryError(f"{op.f} of process {op.process}: {problem}", op.line)
-
-
-def _walked(
-    table: TransactionTable, coder: _Numbers | _Interned, writes: frozenset[str], meter: BudgetMeter
-) -> TransactionTable:
-    """The table, filled with what its operations say."""
-    values, elements = _Column(coder), _Column(coder)
-    counts, kinds, lengths = [], bytearray(), []
+def _flatten_history(history: History, encoder: _Encoder, meter: BudgetMeter, *, of_lists: bool) -> TransactionTable:
+    table = TransactionTable(history.operations)
+    _fill_transaction_columns(table)
+    write_functions = APPENDS if of_lists else WRITES
+    functions = write_functions | READS
+    values = _ColumnBuilder(encoder)
+    elements = _ColumnBuilder(encoder)
+    kinds = bytearray()
+    mop_counts: list[int] = []
+    lengths: list[int] = []
     keys: list[int] = []
-    add, note = values.values.append, keys.append
-    numbers: dict[Hashable, int] = {}
-    known, of_lists = writes | READS, writes is APPENDS
-    revisions: list[_Revision] = []
-    _fill_head(table)
-    certain = (table.status == COMMITTED).tolist()
-    for row, (answered, asked) in enumerate(zip(certain, _answers(table.operations), strict=True)):
-        before = len(kinds)
-        for function, key, value in _steps(table, row, asked, known, revisions):
-            if function in writes:
+    key_codes: dict[Hashable, int] = {}
+    revisions: list[_ReportedRevision] = []
+    append_value = values.pending.append
+    append_key = keys.append
+    has_response = (table.status == COMMITTED).tolist()
+    for txn, (reads_have_results, body) in enumerate(zip(has_response, _iter_bodies(table.operations), strict=True)):
+        first_mop = len(kinds)
+        for function, key, value in _parse_mops(table, txn, body, functions, revisions):
+            if function in write_functions:
                 if value is None and not of_lists:
                     problem = f"a write of nil to key {short_repr(key)}: it looks like the initial value"
-                    raise _refused(table.operations[row], problem)
+                    raise _history_error(table.operations[txn], problem)
                 kinds.append(WRITE)
-                lengths.append(ABSENT)
-            elif not answered:
+                lengths.append(_NO_LENGTH)
+            elif not reads_have_results:
                 continue
             else:
                 kinds.append(READ)
@@ -298,27 +250,142 @@ def _walked(
                         value = ()
                     elif not isinstance(value, list | tuple):
                         problem = f"a read of a list must give a list, this is {short_repr(value)}"
-                        raise _refused(table.operations[row], problem)
+                        raise _history_error(table.operations[txn], problem)
                     lengths.append(len(value))
-                    elements.values.extend(value)
+                    elements.pending.extend(value)
                     value = None
-            add(value)
-            note(numbers.setdefault(key if type(key) is int else freeze(key), len(numbers)))
-        counts.append(len(kinds) - before)
-        meter.spend(1 + counts[-1])
-        if len(elements.values) >= _CHUNK:
+            append_value(value)
+            if type(key) is not int:
+                key = freeze(key)
+            append_key(key_codes.setdefault(key, len(key_codes)))
+        mop_counts.append(len(kinds) - first_mop)
+        meter.spend(1 + mop_counts[-1])
+        if len(elements.pending) >= _ELEMENTS_PER_CHUNK:
             elements.flush()
     if of_lists:
         table.length = np.array(lengths, np.int32)
-        table.elements = elements.array()
+        table.elements = elements.to_array()
         sizes = np.maximum(table.length, 0)
         table.start = np.cumsum(sizes, dtype=np.int64) - sizes
-    table.first = np.concatenate([np.zeros(1, np.int64), np.cumsum(np.array(counts, np.int64))])
-    table.owner = np.repeat(np.arange(len(counts), dtype=np.int32), np.diff(table.first))
+    table.first_mop = np.concatenate([np.zeros(1, np.int64), np.cumsum(np.array(mop_counts, np.int64))])
+    table.txn = np.repeat(np.arange(len(mop_counts), dtype=np.int32), np.diff(table.first_mop))
     table.kind = np.frombuffer(kinds, np.int8)
     table.key = np.array(keys, np.int32)
-    table.value = values.array()
-    _note_revisions(table, numbers, coder, revisions)
-    table.keys = list(numbers)
-    table.decoded = coder.decoded
+    table.value = values.to_array()
+    _store_revisions(table, key_codes, encoder, revisions)
+    table.keys = list(key_codes)
+    table.decoded = encoder.decoded
     return table
+
+
+def _fill_transaction_columns(table: TransactionTable) -> None:
+    """Fills `status`, `invoked`, `returned` and `process`."""
+    operations = table.operations
+    if isinstance(operations, ColumnarOperations):
+        columns = operations.columns
+        table.status = np.array(_STATUS_BY_TYPE_CODE, np.int64)[columns.type]
+        table.invoked = columns.invoked
+        table.returned = columns.returned
+        table.process = columns.process
+    else:
+        numbers: dict[int | str, int] = {}
+        table.status = np.array([_STATUS_BY_TYPE[op.type] for op in operations], np.int64)
+        table.invoked = np.array([op.invoked for op in operations], np.int64)
+        table.returned = np.array([NEVER if op.returned is None else op.returned for op in operations], np.int64)
+        table.process = np.array([numbers.setdefault(op.process, len(numbers)) for op in operations], np.int64)
+    table.process = _split_into_sessions(table.process, table.status)
+    # An info completion does not bound when the transaction took effect, and a failed transaction never took effect.
+    table.returned = np.where(table.status == COMMITTED, table.returned, NEVER)
+
+
+def _split_into_sessions(process: Ints, status: Ints) -> Ints:
+    """Gives a process a new number after each indeterminate transaction, which may commit later than the next one."""
+    order = np.argsort(process, kind="stable")
+    is_same_process = process[order][1:] == process[order][:-1]
+    follows_indeterminate = status[order][:-1] == INDETERMINATE
+    if not (is_same_process & follows_indeterminate).any():
+        return process
+    sessions = np.zeros(len(process), np.int64)
+    sessions[order[1:]] = np.cumsum(~is_same_process | follows_indeterminate)
+    return sessions
+
+
+def _iter_bodies(operations: Sequence[Op]) -> Iterator[Any]:
+    """Yields each transaction's micro-operations: from the response if it committed, and otherwise from the request.
+
+    Raises `HistoryError` if a response does not match its request.
+    """
+    if isinstance(operations, ColumnarOperations):
+        # Reading the columns directly avoids creating an `Op` for each transaction.
+        columns = operations.columns
+        body_codes = np.where(columns.type == OK_CODE, columns.result, columns.value).tolist()
+        for txn, (body_code, request_code) in enumerate(zip(body_codes, columns.value.tolist(), strict=True)):
+            body = columns.values[body_code]
+            if request_code != body_code:
+                problem = response_mismatch_error(columns.values[request_code], body)
+                if problem:
+                    raise _history_error(operations[txn], problem)
+            yield body
+        return
+    for op in operations:
+        if op.type == OK:
+            problem = response_mismatch_error(op.value, op.result)
+            if problem:
+                raise _history_error(op, problem)
+            yield op.result
+        else:
+            yield op.value
+
+
+def _parse_mops(
+    table: TransactionTable, txn: int, body: Any, functions: frozenset[str], revisions: list[_ReportedRevision]
+) -> Sequence[Any]:
+    """Validates a transaction and returns its micro-operations as (function, key, value).
+
+    A micro-operation may have a revision number as a fourth item, which is moved to `revisions`. Raises `HistoryError`
+    if the transaction is malformed.
+    """
+    if not isinstance(body, list | tuple):
+        problem = f"a transaction must be a list of micro-operations, this is {short_repr(body)}"
+        raise _history_error(table.operations[txn], problem)
+    has_revisions = False
+    for mop in body:
+        if isinstance(mop, list | tuple) and len(mop) == 4 and type(mop[3]) is int:
+            has_revisions = True
+            revisions.append((txn, *mop[1:]))
+        elif not isinstance(mop, list | tuple) or len(mop) != 3:
+            problem = (
+                "a micro-operation must be [function, key, value], perhaps with a revision (a whole number) behind it, "
+                f"this is {short_repr(mop)}"
+            )
+            raise _history_error(table.operations[txn], problem)
+        if not isinstance(mop[0], str) or mop[0] not in functions:
+            names = ", ".join(sorted(name for name in functions if name[0] != ":"))
+            problem = f"unknown micro-operation {short_repr(mop[0])}, expected one of {names}"
+            raise _history_error(table.operations[txn], problem)
+    if has_revisions:
+        return [mop[:3] for mop in body]
+    return body
+
+
+def _store_revisions(
+    table: TransactionTable, key_codes: dict[Hashable, int], encoder: _Encoder, revisions: list[_ReportedRevision]
+) -> None:
+    """Fills `table.revisions`. Raises `HistoryError` if one version was reported with two different revisions."""
+    for txn, key, value, revision in revisions:
+        if len(table.length) and isinstance(value, list | tuple):
+            value = value[-1] if value else None
+        key_code = key_codes[freeze(key)]
+        value_code = int(encoder.encode([value])[0])
+        if value_code == NIL:
+            continue
+        first_revision = table.revisions.setdefault((key_code, value_code), revision)
+        if first_revision != revision:
+            problem = (
+                f"value {short_repr(value)} of key {short_repr(key)} has the revisions {first_revision} and {revision}"
+            )
+            raise _history_error(table.operations[txn], problem)
+
+
+def _history_error(op: Op, problem: str) -> HistoryError:
+    return HistoryError(f"{op.f} of process {op.process}: {problem}", op.line)

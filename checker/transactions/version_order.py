@@ -1,103 +1,125 @@
-"""Orders of versions that the answers alone do not show, but the user vouches for: linearizable keys, and revisions of the store.
+"""Derives version orders from assumptions about the store: that keys are linearizable, or that revisions are ordered.
 
-If each key is linearizable by itself, its versions follow each other in real time: what a transaction left of a key (its last write,
-else what it read) precedes what one that began after its return met first (what it read, else its first write). If the store says at
-which revision it wrote a version, versions stand in the order of their revisions.
+If each key is linearizable on its own, its versions follow real time. Suppose that T1 returned before T2 began. Then
+the last version of the key that T1 read or wrote precedes the first version that T2 read or wrote, unless they are the
+same. If the store reports the revision at which it wrote each version, the versions are ordered by revision.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import groupby, pairwise
+from operator import itemgetter
 from typing import TypeAlias
 
 from . import kernels
 from .findings import AnomalyExample, Findings
 from .graph import DependencyGraph, EdgeList
-from .table import NEVER, NIL, WRITE
+from .table import NEVER, NIL, WRITE, TransactionTable
 
-Order: TypeAlias = dict[int, dict[int, set[int]]]
-"""Of keys, for each value those that were written later, as far as this is known."""
+Version: TypeAlias = tuple[int, int]
+"""A key and a value."""
+VersionOrder: TypeAlias = dict[int, dict[int, set[int]]]
+"""A partial order of versions. `order[key][value]` is the set of values that are known to come after `value`."""
+
+_MAX_VERSIONS_IN_MESSAGE = 4
 
 
-def order(findings: Findings, *, linearizable_keys: bool) -> Order:
-    """The versions that are known to follow each other, and are different ones."""
-    found: Order = {}
-    pairs = _by_revisions(findings)
-    for key, earlier, later in [*pairs, *(_in_real_time(findings) if linearizable_keys else ())]:
+def assumed_version_order(findings: Findings, *, linearizable_keys: bool) -> VersionOrder:
+    """Returns the order that follows from the reported revisions and, if `linearizable_keys` is set, from real time."""
+    pairs = list(_order_by_revision(findings.table))
+    if linearizable_keys:
+        pairs += _order_by_real_time(findings)
+    order: VersionOrder = {}
+    for key, earlier, later in pairs:
         if earlier != later:
-            found.setdefault(key, {}).setdefault(earlier, set()).add(later)
-    return found
+            order.setdefault(key, {}).setdefault(earlier, set()).add(later)
+    return order
 
 
-def _by_revisions(findings: Findings) -> Iterator[tuple[int, int, int]]:
-    revisions: dict[int, list[tuple[int, int]]] = {}
-    for (key, version), revision in findings.table.revisions.items():
-        revisions.setdefault(key, []).append((revision, version))
-    for key, versions in revisions.items():
-        groups = [[version for _, version in group] for _, group in groupby(sorted(versions), lambda each: each[0])]
-        for before, after in pairwise(groups):
-            yield from ((key, earlier, later) for earlier in before for later in after)
+def _order_by_revision(table: TransactionTable) -> Iterator[tuple[int, int, int]]:
+    """Yields (key, earlier value, later value) for the versions of each key that have consecutive revisions."""
+    revisions_by_key: dict[int, list[tuple[int, int]]] = {}
+    for (key, value), revision in table.revisions.items():
+        revisions_by_key.setdefault(key, []).append((revision, value))
+    for key, revisions in revisions_by_key.items():
+        groups = []
+        for _, group in groupby(sorted(revisions), key=itemgetter(0)):
+            groups.append([value for _, value in group])
+        for earlier_values, later_values in pairwise(groups):
+            yield from ((key, earlier, later) for earlier in earlier_values for later in later_values)
 
 
-def _in_real_time(findings: Findings) -> Iterator[tuple[int, int, int]]:
-    """Of the transactions that returned, only those are kept which no later one is known to follow: as many as ever ran at once."""
-    table, committed = findings.table, findings.committed
-    met: dict[tuple[int, int], int] = {}
-    left: dict[tuple[int, int], int] = {}
-    versions = table.versions().tolist()
-    for owner, key, version in zip(table.owner.tolist(), table.key.tolist(), versions, strict=True):
-        if committed[owner]:
-            met.setdefault((key, owner), version)
-            left[key, owner] = version
-    moments = sorted(
-        (moment, ends, key, owner)
-        for key, owner in met
-        for moment, ends in ((int(table.invoked[owner]), False), (int(table.returned[owner]), True))
-        if moment < NEVER
-    )
-    newest: dict[int, set[int]] = {}
-    before: dict[tuple[int, int], set[int]] = {}
-    for _, ends, key, owner in moments:
-        latest = newest.setdefault(key, set())
-        if not ends:
-            before[key, owner] = set(latest)
-            yield from ((key, left[key, other], met[key, owner]) for other in latest)
+def _order_by_real_time(findings: Findings) -> Iterator[tuple[int, int, int]]:
+    """Yields (key, earlier value, later value) for transactions on the same key that do not overlap in time.
+
+    To avoid a quadratic number of pairs, each key keeps a frontier: the completed transactions that no other completed
+    transaction follows. The frontier is never larger than the number of concurrent transactions.
+    """
+    table = findings.table
+    committed = findings.committed
+    first_version: dict[tuple[int, int], int] = {}
+    last_version: dict[tuple[int, int], int] = {}
+    for txn, key, version in zip(table.txn.tolist(), table.key.tolist(), table.versions().tolist(), strict=True):
+        if committed[txn]:
+            first_version.setdefault((key, txn), version)
+            last_version[key, txn] = version
+    events = []
+    for key, txn in first_version:
+        events.append((int(table.invoked[txn]), False, key, txn))
+        returned = int(table.returned[txn])
+        if returned < NEVER:
+            events.append((returned, True, key, txn))
+    frontiers: dict[int, set[int]] = {}
+    frontier_at_invocation: dict[tuple[int, int], set[int]] = {}
+    for _, is_completion, key, txn in sorted(events):
+        frontier = frontiers.setdefault(key, set())
+        if is_completion:
+            frontier -= frontier_at_invocation.pop((key, txn))
+            frontier.add(txn)
         else:
-            latest -= before.pop((key, owner))
-            latest.add(owner)
+            frontier_at_invocation[key, txn] = set(frontier)
+            yield from ((key, last_version[key, earlier], first_version[key, txn]) for earlier in frontier)
 
 
-def contradictions(findings: Findings, order: Order) -> set[int]:
-    """Keys whose versions precede each other in a circle: an anomaly in itself, and no order to infer anything from."""
-    table = findings.table
-    numbers: dict[tuple[int, int], int] = {}
+def report_cyclic_versions(findings: Findings, order: VersionOrder) -> set[int]:
+    """Reports each cycle in a version order as an anomaly, and returns the affected keys.
+
+    No dependencies can be inferred from the order of those keys.
+    """
+    cycles = _find_version_cycles(findings.table, order)
+    # The initial version precedes all others, so a version that precedes it closes a cycle too.
+    before_initial = []
+    for key, successors in order.items():
+        before_initial += [(key, value) for value, later_values in successors.items() if NIL in later_values]
+    cycles += [[(key, value), (key, NIL)] for key, value in sorted(before_initial)]
+    examples = (_cyclic_versions_example(findings.table, versions) for versions in cycles)
+    findings.add_anomalies("cyclic-versions", len(cycles), examples)
+    return {versions[0][0] for versions in cycles}
+
+
+def _find_version_cycles(table: TransactionTable, order: VersionOrder) -> list[list[Version]]:
+    """Returns the strongly connected components of the order that contain more than one version."""
+    nodes: dict[Version, int] = {}
     edges = EdgeList(0)
-    for key, following in order.items():
-        for earlier, after in following.items():
-            one = numbers.setdefault((key, earlier), len(numbers))
-            for value in after:
-                edges.add(one, numbers.setdefault((key, value), len(numbers)), kernels.WW, 0)
-    edges.nodes = len(numbers)
-    component, _ = DependencyGraph(table, edges).components(kernels.WW)
-    members: dict[int, list[tuple[int, int]]] = {}
-    for version, number in numbers.items():
-        members.setdefault(int(component[number]), []).append(version)
-    circles = sorted(versions for versions in members.values() if len(versions) > 1)
-    initial = sorted((key, value) for key, following in order.items() for value in following if NIL in following[value])
-    found = [*circles, *([each, (each[0], NIL)] for each in initial)]
-    findings.found("cyclic-versions", len(found), _told(findings, found))
-    return {versions[0][0] for versions in found}
+    for key, successors in order.items():
+        for earlier, later_values in successors.items():
+            source = nodes.setdefault((key, earlier), len(nodes))
+            for later in later_values:
+                edges.add(source, nodes.setdefault((key, later), len(nodes)), kernels.WW, 0)
+    edges.node_count = len(nodes)
+    component, _ = DependencyGraph(table, edges).find_components(kernels.WW)
+    members: dict[int, list[Version]] = {}
+    for version, node in nodes.items():
+        members.setdefault(int(component[node]), []).append(version)
+    return sorted(versions for versions in members.values() if len(versions) > 1)
 
 
-def _told(findings: Findings, found: Iterable[list[tuple[int, int]]]) -> Iterator[AnomalyExample]:
-    table = findings.table
-    for versions in found:
-        shown = " and ".join(table.show_value(value) for _, value in versions[:4])
-        wanted = set(versions[:4])
-        places = zip(table.owner.tolist(), table.kind.tolist(), table.key.tolist(), table.value.tolist(), strict=True)
-        rows = {owner for owner, kind, key, value in places if kind == WRITE and (key, value) in wanted}
-        yield AnomalyExample(
-            tuple(sorted(rows)),
-            f"the versions {shown} of key {table.show_key(versions[0][0])} would each have to precede the others",
-        )
+def _cyclic_versions_example(table: TransactionTable, cycle: list[Version]) -> AnomalyExample:
+    versions = cycle[:_MAX_VERSIONS_IN_MESSAGE]
+    version_set = set(versions)
+    mops = zip(table.txn.tolist(), table.kind.tolist(), table.key.tolist(), table.value.tolist(), strict=True)
+    writers = {txn for txn, kind, key, value in mops if kind == WRITE and (key, value) in version_set}
+    values = " and ".join(table.format_value(value) for _, value in versions)
+    message = f"the versions {values} of key {table.format_key(versions[0][0])} would each have to precede the others"
+    return AnomalyExample(tuple(sorted(writers)), message)

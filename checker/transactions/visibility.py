@@ -26,28 +26,28 @@ from typing import Any, NamedTuple
 from ..budget import BudgetMeter
 from . import consistency
 from .cycles import CycleReport
-from .findings import Anomaly, AnomalyExample, Findings, of_read
+from .findings import Anomaly, AnomalyExample, Findings, bad_read_example
 from .table import COMMITTED, NIL, READ, WRITE, TransactionTable
 
 _MAX_TRANSACTIONS_FOR_CLOSURE = 20_000
 """The transitive closure takes one bit for each pair of transactions."""
 
 
-class _Rule(NamedTuple):
+class _VisibilityRule(NamedTuple):
     anomaly: str
     is_transitive: bool
     counts_later_reads: bool
 
 
 _RULES = (
-    _Rule(consistency.VANISHING, is_transitive=False, counts_later_reads=False),
-    _Rule(consistency.FRACTURED_READ, is_transitive=False, counts_later_reads=True),
-    _Rule(consistency.G_MONOTONIC, is_transitive=True, counts_later_reads=False),
-    _Rule(consistency.CAUSALITY, is_transitive=True, counts_later_reads=True),
+    _VisibilityRule(consistency.OBSERVED_TXN_VANISHES, is_transitive=False, counts_later_reads=False),
+    _VisibilityRule(consistency.FRACTURED_READ, is_transitive=False, counts_later_reads=True),
+    _VisibilityRule(consistency.G_MONOTONIC, is_transitive=True, counts_later_reads=False),
+    _VisibilityRule(consistency.CAUSALITY_VIOLATION, is_transitive=True, counts_later_reads=True),
 )
 
 
-class _Read(NamedTuple):
+class _ObservedRead(NamedTuple):
     """A read of another transaction's version. `source` wrote it, and is None for the initial version."""
 
     mop: int
@@ -55,158 +55,198 @@ class _Read(NamedTuple):
     source: int | None
 
 
-def find(findings: Findings, cycles: CycleReport, asked: str, meter: BudgetMeter) -> Anomaly | None:
-    """Returns one anomaly that the consistency model forbids, if it finds any. Raises `OutOfBudgetError`."""
-    if consistency.forbids(asked, consistency.G_UPDATE) and (example := _update_cycle(findings.table, cycles)):
-        return Anomaly(consistency.G_UPDATE, 1, [example])
-    dependencies = _Dependencies(findings, meter)
+def find_visibility_anomaly(
+    findings: Findings, cycles: CycleReport, consistency_model: str, meter: BudgetMeter
+) -> Anomaly | None:
+    """Returns one anomaly that the consistency model forbids, if it finds any. May raise `OutOfBudgetError`."""
+    if consistency.forbids(consistency_model, consistency.G_UPDATE):
+        example = _find_update_cycle(findings.table, cycles)
+        if example:
+            return Anomaly(consistency.G_UPDATE, 1, [example])
+    graph = _ReadsFromGraph(findings, meter)
     for rule in _RULES:
-        if consistency.forbids(asked, rule.anomaly) and (example := dependencies.missed_write(rule)):
-            return Anomaly(rule.anomaly, 1, [example])
-    if consistency.forbids(asked, consistency.LONG_FORK) and (example := dependencies.long_fork()):
-        return Anomaly(consistency.LONG_FORK, 1, [example])
+        if consistency.forbids(consistency_model, rule.anomaly):
+            example = graph.find_missed_write(rule)
+            if example:
+                return Anomaly(rule.anomaly, 1, [example])
+    if consistency.forbids(consistency_model, consistency.LONG_FORK):
+        example = graph.find_long_fork()
+        if example:
+            return Anomaly(consistency.LONG_FORK, 1, [example])
     return None
 
 
-def _update_cycle(table: TransactionTable, cycles: CycleReport) -> AnomalyExample | None:
+def _find_update_cycle(table: TransactionTable, cycles: CycleReport) -> AnomalyExample | None:
     for kind, cycle in cycles.shortest.items():
-        rows = [step.source for step in cycle.steps]
-        read_only = [row for row in rows if WRITE not in table.kind[table.first[row] : table.first[row + 1]]]
-        if kind in consistency.CYCLES and len(read_only) <= 1:
-            sentence = f"{_transactions(table, rows)} form a {kind} cycle, and at most one of them only reads"
-            return AnomalyExample(tuple(rows), sentence)
+        txns = [step.source for step in cycle.steps]
+        read_only = [txn for txn in txns if _is_read_only(table, txn)]
+        if kind in consistency.CYCLE_KINDS and len(read_only) <= 1:
+            message = f"{_describe_transactions(table, txns)} form a {kind} cycle, and at most one of them only reads"
+            return AnomalyExample(tuple(txns), message)
     return None
 
 
-def _transactions(table: TransactionTable, rows: Sequence[int]) -> str:
-    return f"transactions of processes {', '.join(str(table.operations[row].process) for row in rows)}"
+def _is_read_only(table: TransactionTable, txn: int) -> bool:
+    return WRITE not in table.kind[table.first_mop[txn] : table.first_mop[txn + 1]]
 
 
-class _Dependencies:
-    """The reads and writes of the committed transactions, which are numbered by their rows."""
+def _describe_transactions(table: TransactionTable, txns: Sequence[int]) -> str:
+    return f"transactions of processes {', '.join(str(table.operations[txn].process) for txn in txns)}"
+
+
+class _ReadsFromGraph:
+    """Records which committed transaction wrote each version, and which versions each transaction read."""
 
     def __init__(self, findings: Findings, meter: BudgetMeter) -> None:
         self._table = table = findings.table
         self._meter = meter
-        self._are_lists = findings.position is not None
-        self._writer: dict[tuple[int, int], int] = {}
-        self._writers: dict[int, set[int]] = {}
-        self._reads: dict[int, list[_Read]] = {}
-        columns = (table.owner, table.kind, table.key, table.value)
+        self._is_list_append = findings.is_list_append
+        self._writer_by_version: dict[tuple[int, int], int] = {}
+        self._writers_by_key: dict[int, set[int]] = {}
+        self._reads_by_txn: dict[int, list[_ObservedRead]] = {}
+        columns = (table.txn, table.kind, table.key, table.value)
         mops = list(zip(*(column.tolist() for column in columns), strict=True))
-        for row, kind, key, value in meter.iter_with_budget(mops):
-            if kind == WRITE and findings.committed[row]:
-                self._writer[key, value] = row
-                self._writers.setdefault(key, set()).add(row)
+        for txn, kind, key, value in meter.iter_with_budget(mops):
+            if kind == WRITE and findings.committed[txn]:
+                self._writer_by_version[key, value] = txn
+                self._writers_by_key.setdefault(key, set()).add(txn)
         versions = table.versions().tolist()
         written: set[tuple[int, int]] = set()
-        for mop, (row, kind, key, _) in meter.iter_with_budget(enumerate(mops)):
+        for mop, (txn, kind, key, _) in meter.iter_with_budget(enumerate(mops)):
             if kind == WRITE:
-                written.add((row, key))
-            elif kind == READ and table.status[row] == COMMITTED and (row, key) not in written:
-                source = self._writer.get((key, versions[mop]))
-                if versions[mop] == NIL or source not in {None, row}:
-                    self._reads.setdefault(row, []).append(_Read(mop, key, source))
+                written.add((txn, key))
+            elif kind == READ and table.status[txn] == COMMITTED and (txn, key) not in written:
+                source = self._writer_by_version.get((key, versions[mop]))
+                if versions[mop] == NIL or source not in {None, txn}:
+                    self._reads_by_txn.setdefault(txn, []).append(_ObservedRead(mop, key, source))
 
-    def _sources(self, row: int) -> set[int]:
-        return {read.source for read in self._reads.get(row, ()) if read.source is not None}
+    def _direct_sources(self, txn: int) -> set[int]:
+        return {read.source for read in self._reads_by_txn.get(txn, ()) if read.source is not None}
 
-    def _appenders(self, read: _Read) -> list[int]:
+    def _find_appenders(self, read: _ObservedRead) -> list[int]:
         """Returns the transactions whose elements a read of a list returned, in the order of the list."""
-        rows = (self._writer.get((read.key, element)) for element in self._table.elements_of(read.mop).tolist())
-        return [row for row in rows if row is not None]
+        txns = (
+            self._writer_by_version.get((read.key, element)) for element in self._table.elements_of(read.mop).tolist()
+        )
+        return [txn for txn in txns if txn is not None]
 
-    def missed_write(self, rule: _Rule) -> AnomalyExample | None:
-        """Looks for a read that returned an older version than a transaction wrote which the reader had to see."""
+    def find_missed_write(self, rule: _VisibilityRule) -> AnomalyExample | None:
+        """Looks for a read that misses a write of a transaction which the rule requires the reader to see."""
         if rule.is_transitive and len(self._table.operations) > _MAX_TRANSACTIONS_FOR_CLOSURE:
             return None
-        predecessors = {row: self._sources(row) for row in self._reads}
-        reasons: dict[tuple[int, int], _Read] = {}
-        for read, writer in self._obligations(rule):
-            if read.source is None or self._are_lists:
-                return self._example(read, writer, rule)
+        predecessors = {txn: self._direct_sources(txn) for txn in self._reads_by_txn}
+        reasons: dict[tuple[int, int], _ObservedRead] = {}
+        for read, writer in self._iter_required_writes(rule):
+            if read.source is None or self._is_list_append:
+                return self._missed_write_example(read, writer, rule)
             # The order of a register's versions is open, but the version that was read has to be the later one.
             predecessors.setdefault(read.source, set()).add(writer)
             reasons.setdefault((writer, read.source), read)
         for writer, source in pairwise(_find_cycle(predecessors)):
             if (writer, source) in reasons:
-                return self._example(reasons[writer, source], writer, rule)
+                return self._missed_write_example(reasons[writer, source], writer, rule)
         return None
 
-    def _obligations(self, rule: _Rule) -> Iterator[tuple[_Read, int]]:
-        """Yields each read with each writer of its key that it had to see and did not evidently see."""
-        ancestors = self._ancestors() if rule.is_transitive else {}
-        for row, reads in self._meter.iter_with_budget(self._reads.items()):
+    def _iter_required_writes(self, rule: _VisibilityRule) -> Iterator[tuple[_ObservedRead, int]]:
+        """Yields (read, writer) if the read must reflect that writer of its key, and there is no sign that it does."""
+        ancestors = self._compute_ancestors() if rule.is_transitive else {}
+        for txn, reads in self._meter.iter_with_budget(self._reads_by_txn.items()):
             for index, read in enumerate(reads):
-                counted = reads if rule.counts_later_reads else reads[:index]
-                seen = {other.source for other in counted if other.source is not None}
-                writers = self._writers.get(read.key, set())
-                obliged = seen & writers
+                counted = reads
+                if not rule.counts_later_reads:
+                    counted = reads[:index]
+                observed = {other.source for other in counted if other.source is not None}
+                writers = self._writers_by_key.get(read.key, set())
+                required = observed & writers
                 if rule.is_transitive:
                     self._meter.spend(1 + len(writers) // 64)
                     past = 0
-                    for source in seen:
+                    for source in observed:
                         past |= ancestors.get(source, 0)
-                    past &= ~ancestors.get(-1 if read.source is None else read.source, 0)
-                    obliged |= {writer for writer in writers if past >> writer & 1}
-                obliged -= {row, read.source}
-                if obliged and self._are_lists:
-                    obliged.difference_update(self._appenders(read))
-                for writer in sorted(obliged):
+                    if read.source is not None:
+                        past &= ~ancestors.get(read.source, 0)
+                    required |= {writer for writer in writers if past >> writer & 1}
+                required -= {txn, read.source}
+                if required and self._is_list_append:
+                    required.difference_update(self._find_appenders(read))
+                for writer in sorted(required):
                     yield read, writer
 
-    def _ancestors(self) -> dict[int, int]:
+    def _compute_ancestors(self) -> dict[int, int]:
         """Returns, as a bit set, the transactions that each one has read from, directly or not."""
         ancestors: dict[int, int] = {}
         # The reads form no cycle: that would be G1c, which all these models forbid, and the check would have ended.
-        for row in TopologicalSorter({row: self._sources(row) for row in self._reads}).static_order():
-            ancestors[row] = 0
-            for source in self._sources(row):
-                ancestors[row] |= ancestors[source] | 1 << source
+        for txn in TopologicalSorter({txn: self._direct_sources(txn) for txn in self._reads_by_txn}).static_order():
+            ancestors[txn] = 0
+            for source in self._direct_sources(txn):
+                ancestors[txn] |= ancestors[source] | 1 << source
         return ancestors
 
-    def _example(self, read: _Read, writer: int, rule: _Rule) -> AnomalyExample:
+    def _missed_write_example(self, read: _ObservedRead, writer: int, rule: _VisibilityRule) -> AnomalyExample:
         process = self._table.operations[writer].process
-        when = "" if rule.counts_later_reads else " already"
-        how = "seen its effects" if rule.is_transitive else "seen one of its writes"
-        what = f"which misses the write of a transaction of process {process}, although it had{when} {how}"
-        return of_read(self._table, read.mop, what, writer)
+        evidence = "seen one of its writes"
+        if rule.is_transitive:
+            evidence = "seen its effects"
+        if not rule.counts_later_reads:
+            evidence = f"already {evidence}"
+        problem = f"which misses the write of a transaction of process {process}, although it had {evidence}"
+        return bad_read_example(self._table, read.mop, problem, writer)
 
-    def long_fork(self) -> AnomalyExample | None:
-        """Looks for a cycle among commits and snapshots: a snapshot follows what it sees, and precedes what it misses."""
-        predecessors: dict[Hashable, list[Hashable]] = {}  # lists, so that the cycle does not depend on hashes
+    def find_long_fork(self) -> AnomalyExample | None:
+        """Looks for a cycle among commits and snapshots. A snapshot follows what it sees and precedes what it misses.
 
-        def precedes(earlier: Hashable, later: Hashable) -> None:
+        The graph has three kinds of nodes: a transaction's commit (its index), ("snapshot", txn), and
+        ("replaced", key, writer) for the moment at which that writer's version of the key is overwritten.
+        """
+        predecessors: dict[Hashable, list[Hashable]] = {}  # Lists, so that the cycle does not depend on hash order.
+
+        def add_edge(earlier: Hashable, later: Hashable) -> None:
             predecessors.setdefault(later, []).append(earlier)
 
-        longest: dict[int, _Read] = {}
-        for row, reads in self._meter.iter_with_budget(self._reads.items()):
-            precedes(("snapshot", row), row)
+        longest: dict[int, _ObservedRead] = {}
+        for txn, reads in self._meter.iter_with_budget(self._reads_by_txn.items()):
+            add_edge(("snapshot", txn), txn)
             for read in reads:
                 if read.source is not None:
-                    precedes(read.source, ("snapshot", row))
+                    add_edge(read.source, ("snapshot", txn))
                 replaced = ("replaced", read.key, read.source)
-                precedes(("snapshot", row), replaced)
-                if row in self._writers.get(read.key, ()):
-                    precedes(replaced, row)
-                if self._are_lists:
+                add_edge(("snapshot", txn), replaced)
+                if txn in self._writers_by_key.get(read.key, ()):
+                    add_edge(replaced, txn)
+                if self._is_list_append:
                     candidates = (longest.get(read.key, read), read)
                     longest[read.key] = max(candidates, key=lambda other: int(self._table.length[other.mop]))
-        for key, writers in self._writers.items():
-            order = list(dict.fromkeys(self._appenders(longest[key]))) if key in longest else []
+        for key, writers in self._writers_by_key.items():
+            order = []
+            if key in longest:
+                order = list(dict.fromkeys(self._find_appenders(longest[key])))
             for writer in writers:
-                precedes(("replaced", key, None), writer)
-            unread = [(order[-1], writer) for writer in writers.difference(order)] if order else []
-            for earlier, later in [*pairwise(order), *unread]:
-                precedes(earlier, ("replaced", key, earlier))
-                precedes(("replaced", key, earlier), later)
+                add_edge(("replaced", key, None), writer)
+            overwrites = list(pairwise(order))
+            if order:
+                overwrites += [(order[-1], unread_writer) for unread_writer in writers.difference(order)]
+            for earlier, later in overwrites:
+                add_edge(earlier, ("replaced", key, earlier))
+                add_edge(("replaced", key, earlier), later)
         nodes = _find_cycle(predecessors)
         if not nodes:
             return None
-        rows = [node if isinstance(node, int) else node[1] for node in nodes if isinstance(node, int) or len(node) == 2]
-        rows = list(dict.fromkeys(rows))
-        sentence = f"no order of the commits has the snapshots of {_transactions(self._table, rows)} as prefixes"
-        return AnomalyExample(tuple(rows), sentence)
+        txns = _transactions_of_nodes(nodes)
+        message = (
+            f"no order of the commits has the snapshots of {_describe_transactions(self._table, txns)} as prefixes"
+        )
+        return AnomalyExample(tuple(txns), message)
+
+
+def _transactions_of_nodes(nodes: list[Any]) -> list[int]:
+    """Returns the distinct transactions whose commit or snapshot is among these nodes of the long-fork graph."""
+    txns = []
+    for node in nodes:
+        if isinstance(node, int):
+            txns.append(node)
+        elif node[0] == "snapshot":
+            txns.append(node[1])
+    return list(dict.fromkeys(txns))
 
 
 def _find_cycle(predecessors: Mapping[Any, Iterable[Any]]) -> list[Any]:
