@@ -1,4 +1,4 @@
-"""Atomic objects of every model under random clients: histories of any size that are valid, since a machine made them."""
+"""Simulates random clients of an atomic object for every model, giving valid histories of any size."""
 
 from __future__ import annotations
 
@@ -18,347 +18,412 @@ from splitbrain.checker.models.locks import FencingLock
 from splitbrain.checker.models.transactions import Transactions
 
 Request = tuple[str, Any]
-"""What a client asks: function and argument."""
+"""A function and its argument."""
+RequestGenerator = Callable[[Random, int], Request]
+"""Draws a request. The integer is the value to use if the request needs one."""
+ArgumentGenerator = Callable[[Random, int], Any]
+Responder = Callable[[Any, str, Any], Any]
+"""Returns the result of a function with an argument in a state."""
 
 
 class Machine(NamedTuple):
-    """One machine of a model: what its clients ask, given a value, and what it answers in a state.
+    """An atomic implementation of a model, together with the requests that its clients send.
 
-    Whether the answer fits is the model's own `step` to say: where it does not, the machine refuses and changes nothing.
-    `judge` is the model that the checker is asked with, where that is another one. `rename` says that values may be renamed
-    one to one; `keys`, that each key is an object of its own. `swap` changes answers, where they can't just be exchanged.
+    `model.step` decides whether an operation is possible. If it is not, the operation fails and changes nothing.
     """
 
     model: Model
-    ask: Callable[[Random, int], Request]
-    answer: Callable[[Any, str, Any], Any]
-    judge: Model
-    rename: bool = True
-    keys: bool = True
-    swap: Callable[[Random, Op, Op], Op | None] | None = None
+    draw_request: RequestGenerator
+    respond: Responder
+    checked_model: Model  # The model to pass to the checker. It differs from `model` for Elle's workloads.
+    can_rename_values: bool = True
+    has_independent_keys: bool = True
+    # Corrupts the first operation's result using the second's, for models whose results cannot simply be copied.
+    mix_results: Callable[[Random, Op, Op], Op | None] | None = None
 
 
-def one_of(*weighted: tuple[float, str, Callable[[Random, int], Any] | None]) -> Callable[[Random, int], Request]:
-    """Asks one of these functions, with its argument made of the draw and a value."""
+def weighted_requests(*choices: tuple[float, str, ArgumentGenerator | None]) -> RequestGenerator:
+    """Returns a generator that picks one of these (probability, function, argument generator)."""
 
-    def ask(draw: Random, value: int) -> Request:
-        number = draw.random()
-        for weight, f, argument in weighted:
-            number -= weight
-            if number < 0:
-                return f, argument(draw, value) if argument else None
-        return weighted[-1][1], weighted[-1][2](draw, value) if weighted[-1][2] else None
+    def draw_request(rng: Random, value: int) -> Request:
+        remainder = rng.random()
+        chosen = choices[-1]
+        for choice in choices:
+            remainder -= choice[0]
+            if remainder < 0:
+                chosen = choice
+                break
+        _, f, draw_argument = chosen
+        if draw_argument is None:
+            return f, None
+        return f, draw_argument(rng, value)
 
-    return ask
-
-
-def _value(draw: Random, value: int) -> int:
-    return value
-
-
-def _cas(draw: Random, value: int) -> list[Any]:
-    return [draw.choice([None, *range(4)]), value]
+    return draw_request
 
 
 def thaw(frozen: Any) -> Any:
-    """A frozen list as it stands in JSON."""
-    return [thaw(item) for item in frozen] if isinstance(frozen, tuple) else frozen
+    """Converts nested tuples back to the lists that they are in JSON."""
+    if isinstance(frozen, tuple):
+        return [thaw(item) for item in frozen]
+    return frozen
 
 
-def _of_a_value(state: Any, f: str, value: Any) -> Any:
-    return thaw(state[0]) if f in {"read", "get"} else None
+# Arguments of requests
 
 
-def _of_elements(state: Any, f: str, value: Any) -> Any:
-    return list(state) if f == "read" else None
+def _use_value(rng: Random, value: int) -> int:
+    return value
 
 
-def _of_a_string(state: Any, f: str, value: Any) -> Any:
-    return state if f == "get" else None
+def _use_string(rng: Random, value: int) -> str:
+    return f"<{value}>"
 
 
-def _of_membership(state: Any, f: str, value: Any) -> bool:
+def _draw_cas(rng: Random, value: int) -> list[Any]:
+    return [rng.choice([None, *range(4)]), value]
+
+
+def _draw_transfer(rng: Random, value: int) -> dict[str, Any]:
+    source, target = rng.sample(["a", "b", "c"], 2)
+    return {"from": source, "to": target, "amount": rng.randint(1, 5)}
+
+
+def _transaction_requests(*functions: str, unique: bool) -> RequestGenerator:
+    """Generates transactions of one to three micro-operations on three keys. If `unique`, no value is written twice."""
+
+    def draw_mops(rng: Random, value: int) -> list[list[Any]]:
+        mops = []
+        for index in range(rng.randint(1, 3)):
+            f = rng.choice(functions)
+            key = rng.randrange(3)
+            argument: int | None = value + index
+            if unique:
+                argument = rng.randrange(1 << 40)
+            if f == "r":
+                argument = None
+            mops.append([f, key, argument])
+        return mops
+
+    return weighted_requests((1.0, "txn", draw_mops))
+
+
+def _draw_etcd_transaction(rng: Random, value: int) -> dict[str, Any]:
+    """Draws one or two operations on three keys, sometimes with a condition or a lease."""
+
+    def draw_operation() -> dict[str, Any]:
+        key = rng.choice("abc")
+        roll = rng.random()
+        if roll < 0.6:
+            put = {"Key": key, "Value": {"Value": str(value)}, "LeaseID": rng.choice([0, 0, 7])}
+            return {"Type": "put-operation", "Put": put}
+        if roll < 0.8:
+            return {"Type": "delete-operation", "Delete": {"Key": key}}
+        return {"Type": "range-operation", "Range": {"Start": key}}
+
+    condition = {"Key": rng.choice("abc"), "ExpectedRevision": rng.choice([0, 0, 2, 3])}
+    operations = [draw_operation() for _ in range(rng.choice([1, 1, 2]))]
+    conditions = None
+    if rng.random() < 0.3:
+        conditions = [condition]
+    return {"Conditions": conditions, "OperationsOnSuccess": operations}
+
+
+def _draw_etcd_range(rng: Random, value: int) -> dict[str, Any]:
+    return {
+        "Start": rng.choice("ab"),
+        "End": rng.choice(["", "c", "\0"]),
+        "Revision": rng.choice([0, 0, 0, 1, 2, 3]),
+    }
+
+
+# Responses
+
+
+def _respond_with_none(state: Any, f: str, value: Any) -> None:
+    return None
+
+
+def _responder_for(functions: set[str], result_in: Callable[[Any], Any]) -> Responder:
+    """Returns a responder that computes the result of these functions from the state. Other functions return None."""
+
+    def respond(state: Any, f: str, value: Any) -> Any:
+        if f in functions:
+            return result_in(state)
+        return None
+
+    return respond
+
+
+def _last_integer(state: Any) -> int | None:
+    """Returns some element of an unordered queue, whose state also contains markers that are not integers."""
+    return next((item for item in reversed(state) if isinstance(item, int)), None)
+
+
+_RETURN_VALUE = _responder_for({"read", "get"}, lambda state: thaw(state[0]))
+_RETURN_STATE = _responder_for({"read", "get"}, lambda state: state)
+_RETURN_ELEMENTS = _responder_for({"read"}, list)
+_RETURN_BALANCES = _responder_for({"read"}, dict)
+_RETURN_FIRST_ELEMENT = _responder_for({"dequeue", "pop"}, lambda state: next(iter(state), None))
+_RETURN_ANY_ELEMENT = _responder_for({"dequeue"}, _last_integer)
+_RETURN_NEXT_TOKEN = _responder_for({"acquire"}, lambda state: (state[1] or 0) + 1)
+
+
+def _respond_as_set(state: Any, f: str, value: Any) -> bool:
     return (value in state) != (f == "add")
 
 
-def _next(state: Any, f: str, value: Any) -> Any:
-    return state[0] if f in {"dequeue", "pop"} and state else None
+def _respond_as_etcd(state: Any, f: str, value: Any) -> Any:
+    return Etcd().respond(state, f, value)[1]
 
 
-def _any_inside(state: Any, f: str, value: Any) -> Any:
-    """An element that an unordered queue holds: the last one in the state that is no mark."""
-    return next((each for each in reversed(state) if isinstance(each, int)), None) if f == "dequeue" else None
-
-
-def _token(state: Any, f: str, value: Any) -> Any:
-    return (state[1] or 0) + 1 if f == "acquire" else None
-
-
-def _transfer(draw: Random, value: int) -> dict[str, Any]:
-    source, target = draw.sample(["a", "b", "c"], 2)
-    return {"from": source, "to": target, "amount": draw.randint(1, 5)}
-
-
-def _steps(*functions: str, unique: bool) -> Callable[[Random, int], list[list[Any]]]:
-    """One to three steps on three keys; unique: no value is written twice to one key."""
-
-    def steps(draw: Random, value: int) -> list[list[Any]]:
-        found = []
-        for place in range(draw.randint(1, 3)):
-            f, key = draw.choice(functions), draw.randrange(3)
-            fresh = draw.randrange(1 << 40) if unique else value + place
-            found.append([f, key, None if f == "r" else fresh])
-        return found
-
-    return steps
-
-
-def _of_steps(state: Any, f: str, value: list[list[Any]]) -> list[list[Any]]:
+def _respond_to_transaction(state: Any, f: str, mops: list[list[Any]]) -> list[list[Any]]:
     values = dict(state)
-    answered = []
-    for function, key, argument in value:
+    response = []
+    for function, key, argument in mops:
         if function == "append":
             values[key] = (*values.get(key, ()), argument)
         elif function == "w":
             values[key] = argument
-        answered.append([function, key, thaw(values.get(key)) if function == "r" else argument])
-    return answered
+        else:
+            argument = thaw(values.get(key))
+        response.append([function, key, argument])
+    return response
 
 
-def _another_read(draw: Random, op: Op, other: Op) -> Op | None:
-    """One read of a transaction with what another one read of the same key."""
-    pairs = [
-        (place, theirs[2])
-        for place, mine in enumerate(op.result)
-        for theirs in other.result
-        if mine[0] == theirs[0] == "r" and mine[1] == theirs[1]
-    ]
-    if not pairs:
+def _replace_one_read(rng: Random, op: Op, other: Op) -> Op | None:
+    """Gives one read of a transaction the result of the other transaction's read of the same key."""
+    candidates = []
+    for index, (function, key, _) in enumerate(op.result):
+        for other_function, other_key, other_value in other.result:
+            if function == other_function == "r" and key == other_key:
+                candidates.append((index, other_value))
+    if not candidates:
         return None
-    place, seen = draw.choice(pairs)
-    steps = [[*step[:2], seen] if at == place else step for at, step in enumerate(op.result)]
-    return msgspec.structs.replace(op, result=steps)
+    index, value = rng.choice(candidates)
+    mops = list(op.result)
+    mops[index] = [*mops[index][:2], value]
+    return msgspec.structs.replace(op, result=mops)
 
 
-def _request(draw: Random, value: int) -> dict[str, Any]:
-    """A transaction of etcd: one or two steps on three keys, under a condition now and then, and with a lease."""
-
-    def step() -> dict[str, Any]:
-        key = draw.choice("abc")
-        kind = draw.random()
-        if kind < 0.6:
-            put = {"Key": key, "Value": {"Value": str(value)}, "LeaseID": draw.choice([0, 0, 7])}
-            return {"Type": "put-operation", "Put": put}
-        if kind < 0.8:
-            return {"Type": "delete-operation", "Delete": {"Key": key}}
-        return {"Type": "range-operation", "Range": {"Start": key}}
-
-    condition = {"Key": draw.choice("abc"), "ExpectedRevision": draw.choice([0, 0, 2, 3])}
-    steps = [step() for _ in range(draw.choice([1, 1, 2]))]
-    return {"Conditions": [condition] if draw.random() < 0.3 else None, "OperationsOnSuccess": steps}
-
-
-def _range(draw: Random, value: int) -> dict[str, Any]:
-    return {
-        "Start": draw.choice("ab"),
-        "End": draw.choice(["", "c", "\0"]),
-        "Revision": draw.choice([0, 0, 0, 1, 2, 3]),
-    }
-
-
-def _of_etcd(state: Any, f: str, value: Any) -> Any:
-    return Etcd().respond(state, f, value)[1]
-
-
-def _machine(
-    name: str, ask: Callable[[Random, int], Request], answer: Any = None, *, init: Any = None, **more: Any
+def _make_machine(
+    name: str, draw_request: RequestGenerator, respond: Responder = _respond_with_none, init: Any = None, **options: Any
 ) -> Machine:
-    """The machine of a model; what has to be asked for an order is."""
-    model = families.make_linearizable_model(name) if init is None else make_model(name, init)
-    return Machine(model, ask, answer or (lambda state, f, value: None), model, **more)
+    if init is None:
+        model = families.make_linearizable_model(name)
+    else:
+        model = make_model(name, init)
+    return Machine(model, draw_request, respond, model, **options)
 
 
-_STRING = one_of(
-    (0.5, "get", None), (0.35, "append", lambda _, value: f"<{value}>"), (0.15, "put", lambda _, value: f"<{value}>")
+def _make_transaction_machine(draw_request: RequestGenerator, checked_model: Model) -> Machine:
+    return Machine(
+        Transactions(),
+        draw_request,
+        _respond_to_transaction,
+        checked_model,
+        can_rename_values=False,
+        has_independent_keys=False,
+        mix_results=_replace_one_read,
+    )
+
+
+_REGISTER_REQUESTS = weighted_requests((0.5, "read", None), (0.25, "write", _use_value), (0.25, "cas", _draw_cas))
+_LIST_REQUESTS = weighted_requests((0.5, "append", _use_value), (0.5, "read", None))
+_STRING_REQUESTS = weighted_requests((0.5, "get", None), (0.35, "append", _use_string), (0.15, "put", _use_string))
+_KEY_VALUE_REQUESTS = weighted_requests(
+    (0.4, "get", None),
+    (0.2, "put", _use_value),
+    (0.1, "delete", None),
+    (0.1, "cas", _draw_cas),
+    (0.2, "append", _use_value),
 )
-_LOCK = one_of((0.5, "acquire", None), (0.5, "release", None))
-_GROWING = one_of((0.5, "add", _value), (0.5, "read", None))
-_CELL = one_of((0.5, "read", None), (0.25, "write", _value), (0.25, "cas", _cas))
-_KEY = one_of(
-    (0.4, "get", None), (0.2, "put", _value), (0.1, "delete", None), (0.1, "cas", _cas), (0.2, "append", _value)
+_SET_REQUESTS = weighted_requests((0.3, "add", _use_value), (0.3, "remove", _use_value), (0.4, "contains", _use_value))
+_GROW_ONLY_SET_REQUESTS = weighted_requests((0.5, "add", _use_value), (0.5, "read", None))
+_COUNTER_REQUESTS = weighted_requests((0.6, "add", lambda rng, _: rng.choice([1, 1, 2, -1])), (0.4, "read", None))
+_QUEUE_REQUESTS = weighted_requests((0.55, "enqueue", _use_value), (0.45, "dequeue", None))
+_STACK_REQUESTS = weighted_requests((0.55, "push", _use_value), (0.45, "pop", None))
+_COMMENT_REQUESTS = weighted_requests((0.5, "write", _use_value), (0.5, "read", None))
+_LOCK_REQUESTS = weighted_requests((0.5, "acquire", None), (0.5, "release", None))
+_ID_REQUESTS = weighted_requests((1.0, "generate", None))
+_BANK_REQUESTS = weighted_requests((0.6, "transfer", _draw_transfer), (0.4, "read", None))
+_ETCD_REQUESTS = weighted_requests(
+    (0.45, "transaction", _draw_etcd_transaction),
+    (0.35, "range", _draw_etcd_range),
+    (0.07, "lease-grant", lambda *_: {"LeaseID": 7}),
+    (0.07, "lease-revoke", lambda *_: {"LeaseID": 7}),
+    (0.06, "compact", lambda rng, _: {"Revision": rng.randint(1, 4)}),
 )
-_TWO = {"rename": False, "keys": False}
 
 MACHINES: dict[str, Machine] = {
-    "register": _machine("register", _CELL, _of_a_value),
-    "append": _machine("append", one_of((0.5, "append", _value), (0.5, "read", None)), _of_elements),
-    "kv": _machine("kv", _STRING, _of_a_string, rename=False),
-    "key-value": _machine("key-value", _KEY, _of_a_value),
-    "set": _machine(
-        "set", one_of((0.3, "add", _value), (0.3, "remove", _value), (0.4, "contains", _value)), _of_membership
-    ),
-    "grow-only-set": _machine("grow-only-set", _GROWING, _of_elements),
-    "set-full": _machine("set-full", _GROWING, _of_elements),
-    "counter": _machine(
-        "counter",
-        one_of((0.6, "add", lambda draw, _: draw.choice([1, 1, 2, -1])), (0.4, "read", None)),
-        lambda state, f, _: state if f == "read" else None,
-        rename=False,
-    ),
-    "queue": _machine("queue", one_of((0.55, "enqueue", _value), (0.45, "dequeue", None)), _next),
-    "unordered-queue": _machine(
-        "unordered-queue", one_of((0.55, "enqueue", _value), (0.45, "dequeue", None)), _any_inside
-    ),
-    "total-queue": _machine("total-queue", one_of((0.55, "enqueue", _value), (0.45, "dequeue", None)), _any_inside),
-    "comments": _machine("comments", one_of((0.5, "write", _value), (0.5, "read", None)), _of_elements),
-    "semaphore": _machine("semaphore", _LOCK, init=2),
-    "stack": _machine("stack", one_of((0.55, "push", _value), (0.45, "pop", None)), _next),
-    "mutex": _machine("mutex", _LOCK),
-    "owner-lock": _machine("owner-lock", _LOCK),
-    "reentrant-lock": _machine("reentrant-lock", _LOCK),
-    "fencing-lock": _machine("fencing-lock", _LOCK, _token, rename=False),
-    "unique-ids": _machine("unique-ids", one_of((1.0, "generate", None)), lambda state, f, value: len(state)),
+    "register": _make_machine("register", _REGISTER_REQUESTS, _RETURN_VALUE),
+    "append": _make_machine("append", _LIST_REQUESTS, _RETURN_ELEMENTS),
+    "kv": _make_machine("kv", _STRING_REQUESTS, _RETURN_STATE, can_rename_values=False),
+    "key-value": _make_machine("key-value", _KEY_VALUE_REQUESTS, _RETURN_VALUE),
+    "set": _make_machine("set", _SET_REQUESTS, _respond_as_set),
+    "grow-only-set": _make_machine("grow-only-set", _GROW_ONLY_SET_REQUESTS, _RETURN_ELEMENTS),
+    "set-full": _make_machine("set-full", _GROW_ONLY_SET_REQUESTS, _RETURN_ELEMENTS),
+    "counter": _make_machine("counter", _COUNTER_REQUESTS, _RETURN_STATE, can_rename_values=False),
+    "queue": _make_machine("queue", _QUEUE_REQUESTS, _RETURN_FIRST_ELEMENT),
+    "unordered-queue": _make_machine("unordered-queue", _QUEUE_REQUESTS, _RETURN_ANY_ELEMENT),
+    "total-queue": _make_machine("total-queue", _QUEUE_REQUESTS, _RETURN_ANY_ELEMENT),
+    "comments": _make_machine("comments", _COMMENT_REQUESTS, _RETURN_ELEMENTS),
+    "semaphore": _make_machine("semaphore", _LOCK_REQUESTS, init=2),
+    "stack": _make_machine("stack", _STACK_REQUESTS, _RETURN_FIRST_ELEMENT),
+    "mutex": _make_machine("mutex", _LOCK_REQUESTS),
+    "owner-lock": _make_machine("owner-lock", _LOCK_REQUESTS),
+    "reentrant-lock": _make_machine("reentrant-lock", _LOCK_REQUESTS),
+    "fencing-lock": _make_machine("fencing-lock", _LOCK_REQUESTS, _RETURN_NEXT_TOKEN, can_rename_values=False),
+    "unique-ids": _make_machine("unique-ids", _ID_REQUESTS, _responder_for({"generate"}, len)),
     "bank": Machine(
         Bank({"a": 6, "b": 6, "c": 0}, linearizable=True),
-        one_of((0.6, "transfer", _transfer), (0.4, "read", None)),
-        lambda state, f, _: dict(state) if f == "read" else None,
+        _BANK_REQUESTS,
+        _RETURN_BALANCES,
         Bank({"a": 6, "b": 6, "c": 0}, linearizable=True),
-        **_TWO,
+        can_rename_values=False,
+        has_independent_keys=False,
     ),
-    "etcd": _machine(
-        "etcd",
-        one_of(
-            (0.45, "transaction", _request),
-            (0.35, "range", _range),
-            (0.07, "lease-grant", lambda draw, _: {"LeaseID": 7}),
-            (0.07, "lease-revoke", lambda draw, _: {"LeaseID": 7}),
-            (0.06, "compact", lambda draw, _: {"Revision": draw.randint(1, 4)}),
-        ),
-        _of_etcd,
-        **_TWO,
+    "etcd": _make_machine(
+        "etcd", _ETCD_REQUESTS, _respond_as_etcd, can_rename_values=False, has_independent_keys=False
     ),
-    "txn": Machine(
-        Transactions(),
-        one_of((1.0, "txn", _steps("r", "w", "r", "w", unique=False))),
-        _of_steps,
-        Transactions(),
-        **_TWO,
-        swap=_another_read,
+    "txn": _make_transaction_machine(_transaction_requests("r", "w", "r", "w", unique=False), Transactions()),
+    "list-append": _make_transaction_machine(
+        _transaction_requests("r", "append", unique=True), make_model("list-append")
     ),
-    "list-append": Machine(
-        Transactions(),
-        one_of((1.0, "txn", _steps("r", "append", unique=True))),
-        _of_steps,
-        make_model("list-append"),
-        **_TWO,
-        swap=_another_read,
-    ),
-    "rw-register": Machine(
-        Transactions(),
-        one_of((1.0, "txn", _steps("r", "w", unique=True))),
-        _of_steps,
-        make_model("rw-register"),
-        **_TWO,
-        swap=_another_read,
-    ),
+    "rw-register": _make_transaction_machine(_transaction_requests("r", "w", unique=True), make_model("rw-register")),
 }
-"""The machines by the names of their models."""
+"""Maps the name of each model to its machine."""
 DEPENDENCY_GRAPH_MODELS = {"list-append", "rw-register"}
-"""Those that are judged by what can be inferred: an invalid verdict is certain, and no order is looked for."""
+"""The models that are checked with dependency graphs. The checker returns no linearization for them."""
 
 
 class HistorySize(NamedTuple):
-    """How large a history is, and how hard: `values` is how many there are, 0: each is used once; `ticks` is the clock's grain."""
+    """Controls the size and the difficulty of a generated history."""
 
     operations: int = 40
     clients: int = 4
     keys: int = 1
-    values: int = 3
-    unanswered: float = 0.15
-    ticks: int = 4
+    values: int = 3  # The number of distinct values. With 0, every value is unique.
+    unanswered: float = 0.15  # The fraction of indeterminate operations.
+    ticks: int = 4  # An operation spends fewer ticks than this before it takes effect, and again afterwards.
 
 
 def generate_history(
-    draw: Random, machine: Machine, size: HistorySize, start: Mapping[Hashable, State] | None = None, begin: int = 0
+    rng: Random,
+    machine: Machine,
+    size: HistorySize,
+    initial_states: Mapping[Hashable, State] | None = None,
+    start_time: int = 0,
 ) -> list[Op]:
-    """Operations of always busy clients on atomic objects, in whole ticks of a coarse clock, so that many stamps are equal.
+    """Simulates clients that are always busy. The clock is coarse, so that many timestamps are equal.
 
-    Half of those without an answer take effect; their client goes on as another process. `start` has the states in which
-    objects begin (else: the model's own), `begin` the tick at which all clients begin.
+    Half of the indeterminate operations take effect. An object that is not in `initial_states` starts in the model's
+    initial state.
     """
-    free = [begin] * size.clients
-    process = list(range(size.clients))
-    asked = []
+    schedule = _draw_schedule(rng, machine, size, start_time)
+    states = dict(initial_states or {})
+    operations = []
+    for _, roll, op in sorted(schedule, key=lambda entry: entry[:2]):
+        partition = machine.model.partition(op)
+        next_state, completed_op = _execute_operation(machine, states.get(partition, machine.model.init), op)
+        if op.type == OK or roll < 0.5:
+            states[partition] = next_state
+        if op.type == INFO:
+            operations.append(op)
+        else:
+            operations.append(completed_op)
+    return order_by_time(operations)
+
+
+def _draw_schedule(rng: Random, machine: Machine, size: HistorySize, start_time: int) -> list[tuple[int, float, Op]]:
+    """Returns (time of effect, random number, operation) for each request. The operations have no results yet."""
+    idle_from = [start_time] * size.clients
+    processes = list(range(size.clients))
+    schedule = []
     for number in range(size.operations):
-        client = min(range(size.clients), key=free.__getitem__)
-        invoke = free[client] + draw.randrange(2)
-        effect = invoke + draw.randrange(size.ticks)
-        end = effect + draw.randrange(size.ticks)
-        free[client] = end + 1
-        f, argument = machine.ask(draw, draw.randrange(size.values) if size.values else number)
+        client = min(range(size.clients), key=idle_from.__getitem__)
+        invoke_time = idle_from[client] + rng.randrange(2)
+        effect_time = invoke_time + rng.randrange(size.ticks)
+        return_time = effect_time + rng.randrange(size.ticks)
+        idle_from[client] = return_time + 1
+        value = number
+        if size.values:
+            value = rng.randrange(size.values)
+        f, argument = machine.draw_request(rng, value)
+        key = None
+        if size.keys > 1 and machine.has_independent_keys:
+            key = rng.randrange(size.keys)
+        process = processes[client] + start_time * 1000
+        type_ = OK
+        if rng.random() < size.unanswered:
+            type_ = INFO
+            processes[client] += size.clients  # The client continues as a new process.
         op = Op(
-            process=process[client] + begin * 1000,
+            process=process,
             f=f,
-            key=draw.randrange(size.keys) if size.keys > 1 and machine.keys else None,
+            key=key,
             value=argument,
-            type=INFO if draw.random() < size.unanswered else OK,
+            type=type_,
             invoked=0,
-            invoke_time=invoke,
-            return_time=end,
+            invoke_time=invoke_time,
+            return_time=return_time,
         )
-        process[client] += size.clients if op.type == INFO else 0
-        asked.append((effect, draw.random(), op))
-    states = dict(start or {})
-    done = []
-    for _, luck, op in sorted(asked, key=lambda each: each[:2]):
-        place = machine.model.partition(op)
-        after, answered = _carry_out(machine, states.get(place, machine.model.init), op)
-        if op.type == OK or luck < 0.5:
-            states[place] = after
-        done.append(op if op.type == INFO else answered)
-    return order_by_time(done)
+        schedule.append((effect_time, rng.random(), op))
+    return schedule
 
 
-def _carry_out(machine: Machine, state: State, op: Op) -> tuple[State, Op]:
-    """The state after the operation and the operation with its answer; a refusal changes nothing."""
-    answered = msgspec.structs.replace(op, type=OK, result=machine.answer(state, op.f, op.value))
-    after = machine.model.step(state, answered)
-    if after is None:
+def _execute_operation(machine: Machine, state: State, op: Op) -> tuple[State, Op]:
+    """Returns the next state and the completed operation. An operation that the model rejects fails."""
+    completed_op = msgspec.structs.replace(op, type=OK, result=machine.respond(state, op.f, op.value))
+    next_state = machine.model.step(state, completed_op)
+    if next_state is None:
         return state, msgspec.structs.replace(op, type=FAIL)
-    return after, answered
+    return next_state, completed_op
 
 
 def order_by_time(operations: list[Op]) -> list[Op]:
-    """The operations with the places that their times give them: closed intervals."""
+    """Assigns event indices from the timestamps, treating each operation as a closed interval."""
     return list(History.from_intervals(operations))
 
 
-def corrupt_responses(draw: Random, operations: list[Op], times: int, machine: Machine | None = None) -> list[Op]:
-    """The operations with some answers taken from others of the same function, or given where there were refusals: often invalid."""
-    changed = list(operations)
+def corrupt_responses(rng: Random, operations: list[Op], times: int, machine: Machine | None = None) -> list[Op]:
+    """Makes `times` attempts to corrupt a response, which often makes the history invalid.
+
+    An attempt gives one operation the result of another one with the same function and key. If there are too few
+    results for that, as with locks, it turns a failed operation into a successful one.
+    """
+    corrupted = list(operations)
     for _ in range(times):
-        answered = [place for place, op in enumerate(changed) if op.type == OK and op.result is not None]
-        refused = [place for place, op in enumerate(changed) if op.type == FAIL and op.f != "range"]
-        if len(answered) < 2 and refused:  # locks answer nothing
-            place = draw.choice(refused)
-            # Only a fencing lock needs a result. For other models, its meaning would be inferred from all keys at once.
-            needs_token = changed[place].f == "acquire" and (machine is None or isinstance(machine.model, FencingLock))
-            token = 1 if needs_token else None
-            changed[place] = msgspec.structs.replace(changed[place], type=OK, result=token)
-        if len(answered) < 2:
+        with_result = [index for index, op in enumerate(corrupted) if op.type == OK and op.result is not None]
+        if len(with_result) < 2:
+            failed = [index for index, op in enumerate(corrupted) if op.type == FAIL and op.f != "range"]
+            if failed:
+                index = rng.choice(failed)
+                corrupted[index] = _as_successful(corrupted[index], machine)
             continue
-        place, other = draw.sample(answered, 2)
-        mine, theirs = changed[place], changed[other]
-        if mine.f == theirs.f and mine.key == theirs.key:
-            if machine is not None and machine.swap is not None:
-                changed[place] = machine.swap(draw, mine, theirs) or mine
-            else:
-                changed[place] = msgspec.structs.replace(mine, result=theirs.result)
-    return changed
+        index, other_index = rng.sample(with_result, 2)
+        op = corrupted[index]
+        other = corrupted[other_index]
+        if op.f != other.f or op.key != other.key:
+            continue
+        if machine is not None and machine.mix_results is not None:
+            corrupted[index] = machine.mix_results(rng, op, other) or op
+        else:
+            corrupted[index] = msgspec.structs.replace(op, result=other.result)
+    return corrupted
 
 
-def rename_integers(value: Any, names: Callable[[int], Any]) -> Any:
-    """The value with every whole number in it renamed; booleans, strings and nil stay as they are."""
+def _as_successful(op: Op, machine: Machine | None) -> Op:
+    # Only a fencing lock needs a result. For other models, its meaning would be inferred from all keys at once.
+    token = None
+    if op.f == "acquire" and (machine is None or isinstance(machine.model, FencingLock)):
+        token = 1
+    return msgspec.structs.replace(op, type=OK, result=token)
+
+
+def rename_integers(value: Any, new_name: Callable[[int], Any]) -> Any:
+    """Applies `new_name` to every integer in a value. Booleans, strings and None stay unchanged."""
     if isinstance(value, int) and not isinstance(value, bool):
-        return names(value)
-    return [rename_integers(item, names) for item in value] if isinstance(value, list | tuple) else value
+        return new_name(value)
+    if isinstance(value, list | tuple):
+        return [rename_integers(item, new_name) for item in value]
+    return value

@@ -17,7 +17,7 @@ def record_history(
     clients: int = 3,
     timeouts: float = 0.1,
 ) -> list[Event]:
-    """Returns the events of a linearizable history: each request is executed at one moment while it is open."""
+    """Returns the events of a linearizable history: each request is executed atomically while it is open."""
     events: list[Event] = []
     processes = list(range(clients))
     requests: dict[int, Event] = {}
@@ -42,7 +42,7 @@ def record_history(
 
 
 def sequential_events(*calls: tuple[Event, Event]) -> list[Event]:
-    """Returns the events of requests and responses that follow each other, each by a process of its own."""
+    """Returns the events of (request, response) pairs that run one after another, each in a separate process."""
     events = []
     for process, (request, response) in enumerate(calls):
         events.append({"process": process, "type": "invoke", **request})

@@ -1,4 +1,4 @@
-"""Operations of the models beside registers and lists, for tests: all small ones, and random ones that are often, but not always, right."""
+"""Provides operations for models other than registers and lists: small fixed sets, and plausible random ones."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.catalog import MODELS, make_model
 
 Shape = tuple[str, Any, Any]
-"""What one operation is: function, argument, answer."""
+"""An operation without its timing: function, argument and result."""
 
 QUEUE_SHAPES: list[Shape] = [
     ("enqueue", 1, None),
@@ -20,9 +20,9 @@ QUEUE_SHAPES: list[Shape] = [
     ("dequeue", None, None),
 ]
 SET_SHAPES: list[Shape] = [
-    *(("add", 1, answer) for answer in (True, False, None)),
-    *(("remove", 1, answer) for answer in (True, False)),
-    *(("contains", 1, answer) for answer in (True, False)),
+    *(("add", 1, result) for result in (True, False, None)),
+    *(("remove", 1, result) for result in (True, False)),
+    *(("contains", 1, result) for result in (True, False)),
 ]
 GROW_ONLY_SET_SHAPES: list[Shape] = [
     ("add", 1, None),
@@ -79,52 +79,73 @@ SHAPES: dict[str, list[Shape]] = {
     "key-value": KEY_SHAPES,
     "kv": STRING_SHAPES,
 }
-"""A few operations of each model, by its name."""
+"""Maps the name of each model to a few of its operations."""
 
 
 def make_linearizable_model(name: str) -> Model:
-    """The model of this name, which has to be linearizable where it can be asked to be."""
-    return make_model(name, **({"linearizable": True} if "linearizable" in MODELS[name].options else {}))
+    """Creates the model, with its `linearizable` option enabled if it has one."""
+    if "linearizable" in MODELS[name].options:
+        return make_model(name, linearizable=True)
+    return make_model(name)
 
 
-def random_shape(draw: Random, name: str, number: int, before: Sequence[Shape]) -> Shape:
-    """The next operation after these, for the model of this name."""
-    if name in {"queue", "unordered-queue", "stack"}:
-        return _pile_shape(draw, ("push", "pop") if name == "stack" else ("enqueue", "dequeue"), number, before)
+def random_shape(rng: Random, name: str, number: int, previous: Sequence[Shape]) -> Shape:
+    """Draws an operation of the named model that is often, but not always, correct after the previous ones."""
+    if name in {"queue", "unordered-queue"}:
+        return _draw_container_shape(rng, "enqueue", "dequeue", number, previous)
+    if name == "stack":
+        return _draw_container_shape(rng, "push", "pop", number, previous)
     if name in {"grow-only-set", "set-full"}:
-        return _growing_shape(draw, number, before)
+        return _draw_grow_only_set_shape(rng, number, previous)
     if name == "counter":
-        if draw.random() < 0.55:
-            return "add", draw.choice([1, 1, 2, 3, -1] if len(before) % 2 else [1, 1, 1, 0]), None
-        amounts = [value for f, value, _ in before if f == "add"]
-        return "read", None, sum(amount for amount in amounts if draw.random() < 0.8)
+        return _draw_counter_shape(rng, previous)
     if name in {"owner-lock", "reentrant-lock", "semaphore"}:
-        return draw.choice(["acquire", "release"]), draw.choice([None, "a", "b"]), None
+        return rng.choice(["acquire", "release"]), rng.choice([None, "a", "b"]), None
     if name == "fencing-lock":
-        f = draw.choice(["acquire", "release"])
-        return f, None, number + draw.randint(-1, 1) if f == "acquire" else None
+        if rng.choice(["acquire", "release"]) == "acquire":
+            return "acquire", None, number + rng.randint(-1, 1)
+        return "release", None, None
     if name == "unique-ids":
-        return "generate", None, draw.randint(0, 20)
-    return draw.choice(SHAPES[name])
+        return "generate", None, rng.randint(0, 20)
+    return rng.choice(SHAPES[name])
 
 
-def _pile_shape(draw: Random, names: tuple[str, str], number: int, before: Sequence[Shape]) -> Shape:
-    puts, takes = names
-    if draw.random() < 0.5:
-        return puts, number if draw.random() < 0.93 else 1, None
-    inside = [value for f, value, _ in before if f == puts] + [99] * (draw.random() < 0.03)
-    if draw.random() < 0.9:
-        taken = [result for f, _, result in before if f == takes]
-        inside = [value for value in inside if value not in taken]
-    return takes, None, draw.choice(inside) if inside and draw.random() < 0.85 else None
+def _draw_element(rng: Random, number: int, unique_rate: float) -> int:
+    """Returns `number` at this rate, and otherwise 1, which may be a duplicate."""
+    if rng.random() < unique_rate:
+        return number
+    return 1
 
 
-def _growing_shape(draw: Random, number: int, before: Sequence[Shape]) -> Shape:
-    if draw.random() < 0.55:
-        return "add", number if draw.random() < 0.95 else 1, None
-    added = [value for f, value, _ in before if f == "add"]
-    got = added[: draw.randint(0, len(added))]
-    if draw.random() < 0.3:
-        draw.shuffle(got)
-        del got[draw.randint(0, len(got)) :]
-    return "read", None, got
+def _draw_container_shape(rng: Random, insert: str, remove: str, number: int, previous: Sequence[Shape]) -> Shape:
+    if rng.random() < 0.5:
+        return insert, _draw_element(rng, number, unique_rate=0.93), None
+    candidates = [value for f, value, _ in previous if f == insert]
+    if rng.random() < 0.03:
+        candidates.append(99)  # An element that was never inserted.
+    if rng.random() < 0.9:
+        removed = [result for f, _, result in previous if f == remove]
+        candidates = [value for value in candidates if value not in removed]
+    if candidates and rng.random() < 0.85:
+        return remove, None, rng.choice(candidates)
+    return remove, None, None
+
+
+def _draw_grow_only_set_shape(rng: Random, number: int, previous: Sequence[Shape]) -> Shape:
+    if rng.random() < 0.55:
+        return "add", _draw_element(rng, number, unique_rate=0.95), None
+    elements = [value for f, value, _ in previous if f == "add"]
+    result = elements[: rng.randint(0, len(elements))]
+    if rng.random() < 0.3:
+        rng.shuffle(result)
+        del result[rng.randint(0, len(result)) :]
+    return "read", None, result
+
+
+def _draw_counter_shape(rng: Random, previous: Sequence[Shape]) -> Shape:
+    if rng.random() < 0.55:
+        if len(previous) % 2:
+            return "add", rng.choice([1, 1, 2, 3, -1]), None
+        return "add", rng.choice([1, 1, 1, 0]), None
+    amounts = [value for f, value, _ in previous if f == "add"]
+    return "read", None, sum(amount for amount in amounts if rng.random() < 0.8)

@@ -1,8 +1,8 @@
-"""Runs a battery of the suite's own checks against wrong checkers; started by `test_mutants.py` as a process of its own.
+"""Runs the checks in `battery.py` against mutated checkers. `test_mutants.py` starts this script as a subprocess.
 
-`python tests/checker/mutation.py [NAME...]` prints one JSON line a mutant: its name, and the check that caught it or an
-empty string. What is heavy and never mutated is imported once; each mutant then gets a fork, in which the checker is imported
-with the mutated source. Compiled code is not compiled: NUMBA_DISABLE_JIT is set by whoever starts this.
+`python tests/checker/mutation.py [NAME...]` prints one JSON line per mutant, with its name and the failure that killed
+it, or an empty string if it survived. Large dependencies are imported once. Each mutant then runs in a forked process,
+which imports the checker with the mutated source. The caller must set NUMBA_DISABLE_JIT, so that nothing is compiled.
 """
 
 from __future__ import annotations
@@ -25,26 +25,26 @@ import mutants
 from mutants import Mutant
 
 ROOT = Path(__file__).resolve().parents[2]
-MOST_SECONDS = 15.0
-"""Of processor time: a mutant that does not end is caught, too."""
-TIMES_FOR_THE_RIGHT_ONE = 10
-"""It goes through the whole battery, and a busy machine's processor seconds are worth less."""
-OUTDATED = "its text does not stand there exactly once"
+CPU_LIMIT_SECONDS = 15.0
+"""A mutant that exceeds this limit counts as killed."""
+UNMUTATED_CPU_LIMIT_SECONDS = 10 * CPU_LIMIT_SECONDS
+"""The unmutated checker runs the whole battery, and a busy machine gets less done per CPU second."""
+OUTDATED_MESSAGE = "the text to mutate does not occur exactly once"
 
 
-class EndlessError(BaseException):
-    """No `Exception`: the checker turns those of a model into an unknown verdict, and would go on."""
+class CpuLimitExceeded(BaseException):
+    """Not an `Exception`, because the checker turns a model's exceptions into an unknown verdict and continues."""
 
 
-class Mutated(importlib.abc.MetaPathFinder, importlib.abc.Loader):
-    """Loads one module from a changed source."""
+class MutantImporter(importlib.abc.MetaPathFinder, importlib.abc.Loader):
+    """Imports one module from mutated source."""
 
     def __init__(self, mutant: Mutant) -> None:
         self.name = mutant.module
         self.path = ROOT / (mutant.module.removeprefix("splitbrain.").replace(".", "/") + ".py")
         text = self.path.read_text(encoding="utf-8")
         if text.count(mutant.before) != 1:
-            raise LookupError(OUTDATED)
+            raise LookupError(OUTDATED_MESSAGE)
         self.text = text.replace(mutant.before, mutant.after)
 
     def find_spec(
@@ -55,40 +55,53 @@ class Mutated(importlib.abc.MetaPathFinder, importlib.abc.Loader):
         return importlib.util.spec_from_loader(fullname, self, origin=str(self.path))
 
     def exec_module(self, module: ModuleType) -> None:
-        exec(compile(self.text, str(self.path), "exec"), module.__dict__)  # noqa: S102 -- a mutant is made of its source
+        exec(compile(self.text, str(self.path), "exec"), module.__dict__)  # noqa: S102 -- runs mutated source
 
 
-def _stop(number: int, frame: FrameType | None) -> None:
-    raise EndlessError
+def _raise_cpu_limit_exceeded(signal_number: int, frame: FrameType | None) -> None:
+    raise CpuLimitExceeded
 
 
-def fate(mutant: Mutant | None) -> tuple[str, str]:
-    """The mutant's name and what caught it; runs in a process of its own. None is the checker as it stands."""
-    name = mutant.name if mutant else ""
-    signal.signal(signal.SIGVTALRM, _stop)
-    signal.setitimer(signal.ITIMER_VIRTUAL, MOST_SECONDS * (1 if mutant else TIMES_FOR_THE_RIGHT_ONE), 1.0)
+def run_mutant(mutant: Mutant | None) -> tuple[str, str]:
+    """Returns the mutant's name and the failure that killed it. With None, runs the unmutated checker.
+
+    Must run in a fresh process that has not imported the checker.
+    """
+    name = ""
+    first_check = ""
+    limit_seconds = UNMUTATED_CPU_LIMIT_SECONDS
+    if mutant:
+        name = mutant.name
+        first_check = mutant.by
+        limit_seconds = CPU_LIMIT_SECONDS
+    signal.signal(signal.SIGVTALRM, _raise_cpu_limit_exceeded)
+    signal.setitimer(signal.ITIMER_VIRTUAL, limit_seconds, 1.0)
     try:
         if mutant:
-            sys.meta_path.insert(0, Mutated(mutant))
-        battery = importlib.import_module("battery")  # only now: it imports the checker
-        return name, battery.first_complaint(mutant.by if mutant else "")
-    except EndlessError:
+            sys.meta_path.insert(0, MutantImporter(mutant))
+        # The battery imports the checker, so it must be imported after the import hook is installed.
+        battery = importlib.import_module("battery")
+        return name, battery.find_first_failure(first_check) or ""
+    except CpuLimitExceeded:
         return name, "runs for ever"
     except LookupError as error:
-        return name, "" if str(error) == repr(OUTDATED) or OUTDATED in str(error) else f"raises {error!r}"
-    except Exception as error:  # noqa: BLE001 -- a checker that breaks is caught, too
+        if OUTDATED_MESSAGE in str(error):
+            return name, ""  # A mutant that could not be applied has not been killed.
+        return name, f"raises {error!r}"
+    except Exception as error:  # noqa: BLE001 -- a mutant that crashes is killed too
         return name, f"raises {error!r} at {traceback.extract_tb(error.__traceback__)[-1].name}"
 
 
 def main() -> None:
-    """Prints the fates of all mutants, then that of the right checker."""
-    for heavy in ("numba", "numpy", "msgspec", "networkx", "hypothesis", "pytest"):
-        if importlib.util.find_spec(heavy.split(".")[0]):
-            importlib.import_module(heavy)
-    chosen = [mutant for mutant in mutants.ALL if not sys.argv[1:] or mutant.name in sys.argv[1:]]
+    """Prints the result of each selected mutant, and then that of the unmutated checker."""
+    for dependency in ("numba", "numpy", "msgspec", "networkx", "hypothesis", "pytest"):
+        if importlib.util.find_spec(dependency):
+            importlib.import_module(dependency)
+    names = sys.argv[1:]
+    selected = [mutant for mutant in mutants.ALL if not names or mutant.name in names]
     with multiprocessing.get_context("fork").Pool(os.cpu_count(), maxtasksperchild=1) as pool:
-        for name, caught in pool.imap(fate, [*chosen, None], chunksize=1):
-            print(json.dumps({"name": name, "caught": caught}), flush=True)
+        for name, failure in pool.imap(run_mutant, [*selected, None], chunksize=1):
+            print(json.dumps({"name": name, "caught": failure}), flush=True)
 
 
 if __name__ == "__main__":

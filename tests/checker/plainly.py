@@ -1,4 +1,7 @@
-"""Models that ask what answers hold, each by its definition, written down plainly; and random histories that keep it or nearly so."""
+"""Naive reference checkers for the models that check invariants of results, with generators of nearly valid histories.
+
+Each checker follows its model's definition directly, and returns "valid", "invalid" or "unknown".
+"""
 
 from __future__ import annotations
 
@@ -15,369 +18,483 @@ import simulate
 
 from splitbrain.checker import History, Op, make_model
 
+_NEVER = 2**63
 
-def set_full(operations: Sequence[Op]) -> str:
-    """Jepsen's set-full as it is described: per element the operation that made it known, and the last reads with and without it."""
-    reads = [op for op in operations if op.f == "read" and op.type == "ok"]
-    if any(max(Counter(op.result).values(), default=0) > 1 for op in reads):
+
+def _successful(operations: Sequence[Op], f: str) -> list[Op]:
+    return [op for op in operations if op.f == f and op.type == "ok"]
+
+
+def check_set_full(operations: Sequence[Op]) -> str:
+    """Implements Jepsen's set-full, which classifies each element as stable, lost or never read."""
+    reads = _successful(operations, "read")
+    if any(len(set(read.result)) < len(read.result) for read in reads):
         return "invalid"
-    outcomes = set()
-    adds = sorted((op for op in operations if op.f == "add"), key=lambda op: op.type != "ok")
-    for value, add in {op.value: op for op in reversed(adds)}.items():  # the first that succeeded, else the first
-        later = [op for op in reads if (op.returned or 0) > add.invoked]
-        present = max((op.invoked for op in later if value in op.result), default=-1)
-        absent = max((op.invoked for op in later if value not in op.result), default=-1)
-        ends = [op.returned or 0 for op in later if value in op.result]
-        known = min([*ends, *([add.returned or 0] if add.type == "ok" else [])], default=None)
-        outcomes.add("stable" if absent < present else "lost" if known is not None and known < absent else "never read")
-    return "invalid" if "lost" in outcomes else "valid" if "stable" in outcomes else "unknown"
+    # An element's add is the first one that succeeded, or else the first one.
+    add_by_value: dict[Any, Op] = {}
+    for add in sorted((op for op in operations if op.f == "add"), key=lambda op: op.type != "ok"):
+        add_by_value.setdefault(add.value, add)
+    outcomes = {_classify_element(add, reads) for add in add_by_value.values()}
+    if "lost" in outcomes:
+        return "invalid"
+    if "stable" in outcomes:
+        return "valid"
+    return "unknown"
 
 
-def comments(operations: Sequence[Op]) -> str:
-    """No row without those that were acknowledged before its write began; of equal rows any one may be meant."""
+def _classify_element(add: Op, reads: list[Op]) -> str:
+    later_reads = [read for read in reads if (read.returned or 0) > add.invoked]
+    last_present = max((read.invoked for read in later_reads if add.value in read.result), default=-1)
+    last_absent = max((read.invoked for read in later_reads if add.value not in read.result), default=-1)
+    if last_absent < last_present:
+        return "stable"
+    # The element is known to exist once its add, or a read that contains it, has returned.
+    confirmations = [read.returned or 0 for read in later_reads if add.value in read.result]
+    if add.type == "ok":
+        confirmations.append(add.returned or 0)
+    if confirmations and min(confirmations) < last_absent:
+        return "lost"
+    return "never read"
+
+
+def check_comments(operations: Sequence[Op]) -> str:
+    """A read that contains a row must contain all rows that were acknowledged before that row's write began.
+
+    If a value was written several times, any of those writes may explain it.
+    """
     writes = [op for op in operations if op.f == "write" and op.type != "fail"]
-    for read in (op for op in operations if op.f == "read" and op.type == "ok"):
+
+    def can_be_visible(write: Op, read: Op) -> bool:
+        earlier_writes = [other for other in writes if other.returned is not None and other.returned < write.invoked]
+        return write.invoked < (read.returned or 0) and all(other.value in read.result for other in earlier_writes)
+
+    for read in _successful(operations, "read"):
         for value in read.result:
-            possible = [
-                write
-                for write in writes
-                if write.value == value
-                and write.invoked < (read.returned or 0)
-                and all(
-                    each.value in read.result
-                    for each in writes
-                    if each.returned is not None and each.returned < write.invoked
-                )
-            ]
-            if not possible:
+            if not any(write.value == value and can_be_visible(write, read) for write in writes):
                 return "invalid"
     return "valid"
 
 
-def total_queue(operations: Sequence[Op]) -> str:
-    """What goes in comes out; an unanswered dequeue may have taken anything, and a queue that was never found empty may hold anything."""
-    out = Counter(op.result for op in operations if op.f == "dequeue" and op.type == "ok" and op.result is not None)
-    if out.keys() - {op.value for op in operations if op.f == "enqueue" and op.type != "fail"}:
-        return "invalid"
-    empty = [op.invoked for op in operations if op.f == "dequeue" and op.type != "info" and op.result is None]
-    lost = left = 0
-    for value in {op.value for op in operations if op.f == "enqueue"}:
-        puts = sorted(
-            op.returned or 0 for op in operations if op.value == value and op.f == "enqueue" and op.type == "ok"
-        )
-        missing = puts[out[value] :]
-        left += len(missing)
-        lost += sum(1 for end in missing if end < max(empty, default=-1))
-    unsure = sum(1 for op in operations if op.f == "dequeue" and op.type == "info")
-    return "invalid" if lost > unsure else "unknown" if left else "valid"
+def check_total_queue(operations: Sequence[Op]) -> str:
+    """Every enqueued element must be dequeued.
 
-
-def work_queue(operations: Sequence[Op], *, ordered: bool = True) -> str:
-    """Tries all orders of all steps, one after the other, at a machine that hands elements out until they are acknowledged.
-
-    The steps of an operation are (first moment, last moment, number of the step before it, what, element); where the last moment is
-    infinite, the step need not happen.
+    An indeterminate dequeue may have taken any element, and an element may still be inside unless the queue was later
+    found empty.
     """
-    forever, steps = 2**63, list[tuple[int, float, int, str, Any]]()
-    seen = set()
-    for op in operations:
-        end = forever if op.returned is None else op.returned
-        if op.f == "enqueue" and op.type != "fail":
-            steps.append((op.invoked, end, -1, "put", op.value))
-        elif op.type == "info" or (op.f == "receive" and op.type == "ok" and op.result is None):
-            steps.append((op.invoked, forever, -1, "hand out", None))
-        elif op.f != "enqueue" and op.type == "ok" and op.result is not None:
-            unsure = isinstance(op.result, dict)
-            element = op.result["unacknowledged"] if unsure else op.result
-            seen.add(element)
-            steps.append((op.invoked, end, -1, "hand out", element))
-            steps.append((op.invoked, forever if unsure else end, len(steps) - 1, "remove", element))
-        elif op.f == "drain" and op.type == "ok":
-            steps.append((op.invoked, end, -1, "empty", None))
+    dequeued = Counter(op.result for op in _successful(operations, "dequeue") if op.result is not None)
+    if dequeued.keys() - {op.value for op in operations if op.f == "enqueue" and op.type != "fail"}:
+        return "invalid"
+    empty_dequeues = [op for op in operations if op.f == "dequeue" and op.type != "info" and op.result is None]
+    last_found_empty = max((op.invoked for op in empty_dequeues), default=-1)
+    enqueues = _successful(operations, "enqueue")
+    missing_returns = []
+    for value in {op.value for op in enqueues}:
+        returns = sorted(op.returned or 0 for op in enqueues if op.value == value)
+        missing_returns += returns[dequeued[value] :]
+    lost_count = sum(returned < last_found_empty for returned in missing_returns)
+    if lost_count > sum(op.f == "dequeue" and op.type == "info" for op in operations):
+        return "invalid"
+    if missing_returns:
+        return "unknown"
+    return "valid"
 
-    def after(inside: tuple[Any, ...], out: frozenset[Any], what: str, element: Any) -> tuple[Any, Any] | None:
-        """Elements that nobody was given yet, and those that somebody was given, after a step."""
-        match what:
-            case "put":
-                return (*inside, element), out
-            case "remove":
-                return inside, out - {element}
-            case "empty":
-                return (inside, out) if seen.issuperset({*inside, *out}) else None
-        if element in out or not inside:
-            return (inside, out) if element in {None, *out} else None
-        element = inside[0] if element is None else element
-        if element != inside[0] and (ordered or element not in inside):
-            return None
-        return tuple(each for each in inside if each != element), out | {element}
 
-    tried = set()
+class _QueueStep(NamedTuple):
+    """An atomic step of a work queue. It happens between `start` and `end`, and is optional if `end` is `_NEVER`."""
 
-    def possible(done: frozenset[int], inside: tuple[Any, ...], out: frozenset[Any]) -> bool:
-        left = [number for number in range(len(steps)) if number not in done]
-        soonest = min((steps[number][1] for number in left), default=forever)
-        if soonest == forever:
+    start: int
+    end: int
+    action: str
+    element: Any = None
+    prerequisite: int | None = None  # The index of a step that must happen first.
+
+
+class _QueueState(NamedTuple):
+    waiting: tuple[Any, ...]  # The elements that were never delivered.
+    delivered: frozenset[Any]  # The elements that were delivered but not acknowledged.
+
+
+def check_work_queue(operations: Sequence[Op], *, ordered: bool = True) -> str:
+    """Tries every order of the atomic steps on a queue that redelivers each element until it is acknowledged."""
+    steps = _split_into_queue_steps(operations)
+    received = {step.element for step in steps if step.action == "acknowledge"}
+    visited = set()
+
+    def can_finish(done: frozenset[int], state: _QueueState) -> bool:
+        remaining = {index: step for index, step in enumerate(steps) if index not in done}
+        deadline = min((step.end for step in remaining.values()), default=_NEVER)
+        if deadline == _NEVER:
             return True
-        if (done, inside, out) in tried:
+        if (done, state) in visited:
             return False
-        tried.add((done, inside, out))
-        return any(
-            found is not None and possible(done | {number}, *found)
-            for number in left
-            if steps[number][0] < soonest and steps[number][2] in {-1, *done}
-            for found in [after(inside, out, *steps[number][3:])]
-        )
+        visited.add((done, state))
+        for index, step in remaining.items():
+            if step.start < deadline and (step.prerequisite is None or step.prerequisite in done):
+                next_state = _apply_queue_step(state, step, received, ordered=ordered)
+                if next_state is not None and can_finish(done | {index}, next_state):
+                    return True
+        return False
 
-    if not possible(frozenset(), (), frozenset()):
+    if not can_finish(frozenset(), _QueueState((), frozenset())):
         return "invalid"
-    return "unknown" if {op.value for op in operations if op.f == "enqueue" and op.type == "ok"} - seen else "valid"
+    if {op.value for op in _successful(operations, "enqueue")} - received:
+        return "unknown"
+    return "valid"
 
 
-def _deliveries(draw: Random) -> list[Op]:
-    """Clients of a queue that hands out what nobody has acknowledged; sometimes it forgets that, or hands out another element."""
-    inside, operations, last = list[int](), list[Op](), 0
-    for number in range(draw.randint(2, 8)):
-        kind = draw.choices(["ok", "info"], [5, 1])[0]
-        if draw.random() < 0.45:
-            last += 1
-            operations.append(Op(process=number, f="enqueue", value=last, type=kind, invoked=0))
-            inside += [last] if kind == "ok" or draw.random() < 0.5 else []
-            continue
-        result: Any = draw.choice(inside[: draw.choice([1, 1, 2])]) if inside else None
-        if result and draw.random() < 0.6:
-            inside.remove(result)
-        elif result and draw.random() < 0.8:
-            result = {"unacknowledged": result}
-        operations.append(
-            Op(process=number, f="receive", type=kind, result=result if kind == "ok" else None, invoked=0)
-        )
-    found = [
-        Op(process=100 + number, f="drain", type="ok", result=each, invoked=0)
-        for number, each in enumerate([*inside, None])
-    ]
-    return _placed(
-        draw, operations + found[draw.choice([0, 0, 0, 0, 0, 0, 1, len(inside)]) :], draw.choice([5, 15, 30])
-    )
+def _split_into_queue_steps(operations: Sequence[Op]) -> list[_QueueStep]:
+    steps = []
+    for op in operations:
+        end = _NEVER if op.returned is None else op.returned
+        if op.f == "enqueue" and op.type != "fail":
+            steps.append(_QueueStep(op.invoked, end, "enqueue", op.value))
+        elif op.type == "info" or (op.f == "receive" and op.type == "ok" and op.result is None):
+            steps.append(_QueueStep(op.invoked, _NEVER, "deliver"))
+        elif op.f != "enqueue" and op.type == "ok" and op.result is not None:
+            element = op.result
+            acknowledged_by = end
+            if isinstance(op.result, dict):
+                element = op.result["unacknowledged"]
+                acknowledged_by = _NEVER
+            steps.append(_QueueStep(op.invoked, end, "deliver", element))
+            steps.append(_QueueStep(op.invoked, acknowledged_by, "acknowledge", element, prerequisite=len(steps) - 1))
+        elif op.f == "drain" and op.type == "ok":
+            steps.append(_QueueStep(op.invoked, end, "find empty"))
+    return steps
 
 
-def g_counter(operations: Sequence[Op]) -> str:
-    """Each client's last read, if it began after all acknowledged amounts, gives these and some of the unanswered ones."""
-    adds = [op for op in operations if op.f == "add"]
-    sure, unsure = ([op.value for op in adds if op.type == kind] for kind in ("ok", "info"))
-    sums = {sum([*sure, *some]) for count in range(len(unsure) + 1) for some in combinations(unsure, count)}
-    last = {op.process: op for op in operations}.values()
-    reads = [
-        op.result
-        for op in last
-        if (op.f, op.type) == ("read", "ok")
-        and all((add.returned or 0) <= op.invoked for add in adds if add.type == "ok")
-    ]
-    return "invalid" if set(reads) - sums else "valid" if reads else "unknown"
+def _apply_queue_step(state: _QueueState, step: _QueueStep, received: set[Any], *, ordered: bool) -> _QueueState | None:
+    """Returns the state after the step, or None if the step is impossible."""
+    waiting, delivered = state
+    element = step.element
+    if step.action == "enqueue":
+        return _QueueState((*waiting, element), delivered)
+    if step.action == "acknowledge":
+        return _QueueState(waiting, delivered - {element})
+    if step.action == "find empty":
+        if received.issuperset({*waiting, *delivered}):
+            return state
+        return None
+    # The step is a delivery. If its element is None, no client saw which element was delivered, if any.
+    if element in delivered or (element is None and not waiting):
+        return state
+    if element is None:
+        element = waiting[0]
+    if element not in waiting or (ordered and element != waiting[0]):
+        return None
+    return _QueueState(tuple(other for other in waiting if other != element), delivered | {element})
 
 
-def sequential(operations: Sequence[Op]) -> str:
-    """Rows are read from the last to the first: none is missing behind one that is there."""
-    found = [[row is not None for row in op.result[1]] for op in operations if op.f == "read" and op.type == "ok"]
-    return "valid" if all(rows == sorted(rows) for rows in found) else "invalid"
+def check_g_counter(operations: Sequence[Op]) -> str:
+    """Each final read must return the sum of all acknowledged adds and of some subset of the indeterminate ones.
 
-
-def long_fork(operations: Sequence[Op]) -> str:
-    """Some order of the writes has a beginning for each read: what it saw is in it, what it did not see is not."""
-    failed = {op.value[0][1] for op in operations if op.f == "write" and op.type == "fail"}
-    reads = [[(key, value) for _, key, value in op.result] for op in operations if op.f == "read" and op.type == "ok"]
-    keys = {key for read in reads for key, value in read if value is not None}
-    if keys & failed:
+    A final read is the last operation of its process, and begins after all acknowledged adds have returned.
+    """
+    acknowledged_adds = _successful(operations, "add")
+    acknowledged_sum = sum(add.value for add in acknowledged_adds)
+    indeterminate_amounts = [op.value for op in operations if op.f == "add" and op.type == "info"]
+    possible_sums = set()
+    for count in range(len(indeterminate_amounts) + 1):
+        possible_sums |= {acknowledged_sum + sum(subset) for subset in combinations(indeterminate_amounts, count)}
+    last_op_by_process = {op.process: op for op in operations}
+    results = set()
+    for read in _successful(list(last_op_by_process.values()), "read"):
+        if all((add.returned or 0) <= read.invoked for add in acknowledged_adds):
+            results.add(read.result)
+    if results - possible_sums:
         return "invalid"
-    for order in permutations(keys):
-        if all(
-            any(all((key in order[:end]) == (value is not None) for key, value in read) for end in range(len(keys) + 1))
-            for read in reads
-        ):
+    if results:
+        return "valid"
+    return "unknown"
+
+
+def check_sequential(operations: Sequence[Op]) -> str:
+    """Rows are read in reverse order of writing, so no missing row may follow a row that is present."""
+    for read in _successful(operations, "read"):
+        is_present = [row is not None for row in read.result[1]]
+        if is_present != sorted(is_present):
+            return "invalid"
+    return "valid"
+
+
+def check_long_fork(operations: Sequence[Op]) -> str:
+    """The writes must have an order such that each read sees exactly the writes in some prefix of that order."""
+    failed_keys = {op.value[0][1] for op in operations if op.f == "write" and op.type == "fail"}
+    reads = [op.result for op in _successful(operations, "read")]
+    written_keys = {key for mops in reads for _, key, value in mops if value is not None}
+    if written_keys & failed_keys:
+        return "invalid"
+    for order in permutations(written_keys):
+        if all(_sees_a_prefix(mops, order) for mops in reads):
             return "valid"
     return "invalid"
 
 
-def _steps(op: Op) -> tuple[list[tuple[str, int | None, int]], list[tuple[str, int, int]]]:
-    """What an operation sent and what it polled: key, offset, message."""
-    sent: list[tuple[str, int | None, int]] = []
-    polled: list[tuple[str, int, int]] = []
-    for name, *rest in op.result if op.result is not None else op.value:
-        if name == "send":
-            offset, value = rest[1] if isinstance(rest[1], list) else (None, rest[1])
-            sent.append((rest[0], offset, value))
-        elif rest:
-            polled += [(key, offset, value) for key, pairs in rest[0].items() for offset, value in pairs]
-    return sent, polled
+def _sees_a_prefix(mops: list[list[Any]], write_order: tuple[Any, ...]) -> bool:
+    for length in range(len(write_order) + 1):
+        if all((key in write_order[:length]) == (value is not None) for _, key, value in mops):
+            return True
+    return False
 
 
-def kafka(operations: Sequence[Op]) -> str:
-    """Each offset has one message, which was sent before it was polled; nobody passes over one, and none that was certainly sent is missing."""
-    steps = [(op, *_steps(op)) for op in operations]
-    read = {(key, value) for op, _, polled in steps for key, _, value in polled if op.type == "ok"}
-    sure = [
-        (op, sent)
-        for op, sent, _ in steps
-        if op.type == "ok" or (op.type == "info" and {(key, value) for key, _, value in sent} & read)
-    ]
-    facts = {each for _, _, polled in steps for each in polled}
-    facts |= {each for _, sent in sure for each in sent if each[1] is not None}
-    for one, other in combinations(facts, 2):
-        if one[0] == other[0] and (one[1] == other[1] or one[2] == other[2]):
+class _Record(NamedTuple):
+    """A Kafka record. `offset` is None for a send whose offset was not reported."""
+
+    key: str
+    offset: Any
+    value: int
+
+    @property
+    def message(self) -> tuple[str, int]:
+        return self.key, self.value
+
+
+class _KafkaOp(NamedTuple):
+    op: Op
+    sent: list[_Record]
+    polled: list[_Record]
+
+
+def _parse_kafka_op(op: Op) -> _KafkaOp:
+    parsed = _KafkaOp(op, [], [])
+    mops = op.value if op.result is None else op.result
+    for function, *arguments in mops:
+        if function == "send":
+            key, payload = arguments
+            if isinstance(payload, list):
+                parsed.sent.append(_Record(key, *payload))
+            else:
+                parsed.sent.append(_Record(key, None, payload))
+        elif arguments:
+            for key, pairs in arguments[0].items():
+                parsed.polled.extend(_Record(key, offset, value) for offset, value in pairs)
+    return parsed
+
+
+def check_kafka(operations: Sequence[Op]) -> str:
+    """Checks the invariants of Jepsen's Kafka workload.
+
+    Offsets and messages correspond one to one, each message is sent before it is polled, no committed message is lost,
+    and no process skips a message or goes backwards.
+    """
+    kafka_ops = [_parse_kafka_op(op) for op in operations]
+    polled = {record for kafka_op in kafka_ops for record in kafka_op.polled}
+    consumed = {record.message for op, _, records in kafka_ops if op.type == "ok" for record in records}
+    committed = []
+    for op, sent, _ in kafka_ops:
+        if op.type == "ok" or (op.type == "info" and any(record.message in consumed for record in sent)):
+            committed += sent
+    records = polled | {record for record in committed if record.offset is not None}
+    for first, second in combinations(records, 2):
+        if first.key == second.key and (first.offset == second.offset or first.value == second.value):
             return "invalid"
-    order = nx.DiGraph()
-    senders = {(key, value): place for place, (_, sent, _) in enumerate(steps) for key, _, value in sent}
-    for place, (op, _, polled) in enumerate(steps):
-        order.add_edges_from(
-            (before, place)
-            for before, (each, _, _) in enumerate(steps)
-            if each.returned is not None and each.returned < op.invoked
-        )
-        for key, _, value in polled:
-            sender = senders.get((key, value), place)
-            if sender == place or operations[sender].type == "fail":
-                return "invalid"
-            order.add_edge(sender, place)
-    if not nx.is_directed_acyclic_graph(order):
+    if not _can_order_sends_before_polls(kafka_ops):
         return "invalid"
-    places = {(key, value): offset for key, offset, value in facts}
-    known = {key: sorted(offset for each, offset, _ in facts if each == key) for key, _, _ in facts}
-    seen = {(key, value) for _, _, polled in steps for key, _, value in polled}
-    for key, offsets in known.items():
-        furthest = max((places[each] for each in read if each[0] == key), default=-1)
-        if any(
-            each == key and (key, value) not in seen and places.get((key, value), furthest) < furthest
-            for _, sent in sure
-            for each, _, value in sent
-        ):
+    offset_of = {record.message: record.offset for record in records}
+    # A committed message is lost if it was never polled, although a message with a higher offset was consumed.
+    never_polled = {record.message for record in committed} - {record.message for record in polled}
+    for key, value in never_polled & offset_of.keys():
+        if any(message[0] == key and offset_of[message] > offset_of[key, value] for message in consumed):
             return "invalid"
+    for key in {record.key for record in records}:
         for process in {op.process for op in operations}:
-            mine = [each for each in steps if each[0].process == process and each[0].type == "ok"]
-            sends = [places.get((key, value)) for _, sent, _ in mine for each, _, value in sent if each == key]
-            polls = [offsets.index(offset) for _, _, polled in mine for each, offset, _ in polled if each == key]
-            if any(later <= earlier for earlier, later in pairwise(sends) if None not in (earlier, later)):
-                return "invalid"
-            if any(later != earlier + 1 for earlier, later in pairwise(polls)):
+            session = [item for item in kafka_ops if item.op.process == process and item.op.type == "ok"]
+            if not _is_session_in_order(session, key, offset_of):
                 return "invalid"
     return "valid"
 
 
-def _placed(draw: Random, operations: Sequence[Op], spread: int = 30) -> list[Op]:
-    """Operations that took effect one after the other, each with an interval around that; those of a process do not overlap."""
-    free: dict[Hashable, int] = defaultdict(int)
-    placed = []
-    for moment, op in enumerate(operations, 1):
-        begin = max(free[op.process], 10 * moment - draw.randrange(spread))
-        end = max(begin, 10 * moment) + draw.randrange(spread)
-        later = next(
-            (10 * at for at, each in enumerate(operations[moment:], moment + 1) if each.process == op.process), end + 2
-        )
-        end = min(end, later - 1)
-        free[op.process] = end + 1
-        placed.append(msgspec.structs.replace(op, invoke_time=begin, return_time=end))
-    return list(History.from_intervals(placed))
+def _can_order_sends_before_polls(kafka_ops: list[_KafkaOp]) -> bool:
+    """Checks that each polled message was sent by another operation that did not fail and can precede the poll."""
+    sender_of = {record.message: index for index, kafka_op in enumerate(kafka_ops) for record in kafka_op.sent}
+    graph = nx.DiGraph()
+    for index, (op, _, polled) in enumerate(kafka_ops):
+        for other_index, (other, _, _) in enumerate(kafka_ops):
+            if other.returned is not None and other.returned < op.invoked:
+                graph.add_edge(other_index, index)
+        for record in polled:
+            sender = sender_of.get(record.message)
+            if sender is None or sender == index or kafka_ops[sender].op.type == "fail":
+                return False
+            graph.add_edge(sender, index)
+    return bool(nx.is_directed_acyclic_graph(graph))
 
 
-def _logs(draw: Random) -> list[Op]:
-    """Clients of two logs that send, poll from where they were, and do both at once; a message or an offset is changed now and then."""
-    logs: dict[str, list[int | None]] = {"x": [], "y": []}  # None: an aborted message
-    position: dict[tuple[int, str], int] = defaultdict(int)
-    process = list(range(draw.randint(1, 3)))
-    operations = []
-    for number in range(draw.randint(2, 8)):
-        client = draw.randrange(len(process))
-        kind = draw.choices(["ok", "info", "fail"], [8, 2, 1])[0]
-        happened = kind == "ok" or (kind == "info" and draw.random() < 0.5)
-        asked: list[Any] = []
-        answered: list[Any] = []
-        after = dict(position)
-        if draw.random() < 0.5:
-            found = {}
-            for key, log in logs.items():
-                begin = position[process[client], key]
-                end = draw.randint(begin, len(log)) if begin < len(log) else begin
-                after[process[client], key] = end
-                found[key] = [[at, log[at]] for at in range(begin, end) if log[at] is not None]
-            asked.append(["poll"])
-            answered.append(["poll", {key: pairs for key, pairs in found.items() if pairs}])
-        if not asked or draw.random() < 0.3:
-            for place in range(draw.randint(1, 2)):
-                key, message = draw.choice("xy"), 10 * number + place
-                logs[key].append(message if happened else None)
-                asked.append(["send", key, message])
-                answered.append(["send", key, [len(logs[key]) - 1, message]])
-        told = kind == "ok" or draw.random() < 0.7
-        operations.append(
-            Op(process=process[client], f="txn", value=asked, type=kind, result=answered if told else None, invoked=0)
-        )
-        if kind == "ok":
-            position.update(after)
-        if kind == "info":
-            process[client] = 100 + number
-    for _ in range(draw.choice([0, 0, 1, 2])):
-        pairs = list(_pairs(operations))
-        if pairs:
-            pair, other = draw.choice(pairs), draw.choice(pairs)
-            place = draw.randrange(2)
-            pair[place] = other[place]
-    return _placed(draw, operations)
+def _is_session_in_order(session: list[_KafkaOp], key: str, offset_of: dict[tuple[str, int], Any]) -> bool:
+    """Checks that one process's sends to a key have increasing offsets, and that its polls skip no known offset."""
+    known_offsets = sorted(offset for (other_key, _), offset in offset_of.items() if other_key == key)
+    send_offsets = []
+    poll_ranks = []
+    for _, sent, polled in session:
+        send_offsets += [offset_of.get(record.message) for record in sent if record.key == key]
+        poll_ranks += [known_offsets.index(record.offset) for record in polled if record.key == key]
+    for earlier, later in pairwise(send_offsets):
+        if earlier is not None and later is not None and later <= earlier:
+            return False
+    return all(later == earlier + 1 for earlier, later in pairwise(poll_ranks))
 
 
-def _pairs(operations: Sequence[Op]) -> Iterator[list[int]]:
-    """The [offset, message] pairs of polls, and those of sends as they were answered."""
-    for op in operations:
-        for name, *rest in op.result or ():
-            if name == "poll":
-                yield from (pair for pairs in rest[0].values() for pair in pairs)
+# Generators
 
 
-def _forks(draw: Random) -> list[Op]:
-    """Writes of up to four keys, and snapshots of some, each as old as it likes; one value is changed now and then."""
-    keys = draw.sample(range(4), draw.randint(1, 4))
-    operations = [
-        Op(
-            process=key,
-            f="write",
-            value=[["w", key, 1]],
-            type=kind,
-            result=[["w", key, 1]] if kind == "ok" else None,
-            invoked=0,
-        )
-        for key in keys
-        for kind in draw.choices(["ok", "info", "fail"], [8, 2, 1])
+def _assign_intervals(rng: Random, operations: Sequence[Op], spread: int = 30) -> list[Op]:
+    """Gives sequential operations random intervals around their times of effect, without overlap within a process."""
+    idle_from: dict[Hashable, int] = defaultdict(int)
+    effect_times = [10 * number for number in range(1, len(operations) + 1)]
+    timed_operations = []
+    for index, op in enumerate(operations):
+        invoke_time = max(idle_from[op.process], effect_times[index] - rng.randrange(spread))
+        return_time = max(invoke_time, effect_times[index]) + rng.randrange(spread)
+        for later_index in range(index + 1, len(operations)):
+            if operations[later_index].process == op.process:
+                return_time = min(return_time, effect_times[later_index] - 1)
+                break
+        idle_from[op.process] = return_time + 1
+        timed_operations.append(msgspec.structs.replace(op, invoke_time=invoke_time, return_time=return_time))
+    return list(History.from_intervals(timed_operations))
+
+
+def _generate_work_queue_history(rng: Random) -> list[Op]:
+    """Simulates a work queue that sometimes redelivers an acknowledged element, or delivers one out of order."""
+    queue: list[int] = []
+    operations: list[Op] = []
+    last_element = 0
+    for process in range(rng.randint(2, 8)):
+        type_ = rng.choices(["ok", "info"], [5, 1])[0]
+        if rng.random() < 0.45:
+            last_element += 1
+            operations.append(Op(process=process, f="enqueue", value=last_element, type=type_, invoked=0))
+            if type_ == "ok" or rng.random() < 0.5:
+                queue.append(last_element)
+            continue
+        result: Any = None
+        if queue:
+            result = rng.choice(queue[: rng.choice([1, 1, 2])])
+            if rng.random() < 0.6:
+                queue.remove(result)
+            elif rng.random() < 0.8:
+                result = {"unacknowledged": result}
+        if type_ != "ok":
+            result = None
+        operations.append(Op(process=process, f="receive", type=type_, result=result, invoked=0))
+    drains = [
+        Op(process=100 + number, f="drain", type="ok", result=element, invoked=0)
+        for number, element in enumerate([*queue, None])
     ]
-    there = [op.process for op in operations if op.type != "fail"]
-    for number in range(draw.randint(1, 4)):
-        seen = there[: draw.randint(0, len(there))]
-        steps = [["r", key, 1 if key in seen else None] for key in draw.sample(range(4), draw.randint(1, 3))]
-        if draw.random() < 0.2:
-            steps[0][2] = None if steps[0][2] else 1
-        asked = [["r", key, None] for _, key, _ in steps]
-        operations.append(Op(process=10 + number, f="read", value=asked, type="ok", result=steps, invoked=0))
-    draw.shuffle(operations)
-    return _placed(draw, operations)
+    lost_count = rng.choice([0, 0, 0, 0, 0, 0, 1, len(queue)])
+    return _assign_intervals(rng, operations + drains[lost_count:], spread=rng.choice([5, 15, 30]))
 
 
-def _rows(draw: Random) -> list[Op]:
-    """Reads of three rows each."""
+def _generate_kafka_history(rng: Random) -> list[Op]:
+    """Simulates clients that send to and poll from two logs. Sometimes a polled message or offset is corrupted."""
+    logs: dict[str, list[int | None]] = {"x": [], "y": []}  # None marks an aborted message.
+    poll_positions: dict[tuple[int, str], int] = defaultdict(int)
+    processes = list(range(rng.randint(1, 3)))
+    operations = []
+    for number in range(rng.randint(2, 8)):
+        client = rng.randrange(len(processes))
+        process = processes[client]
+        type_ = rng.choices(["ok", "info", "fail"], [8, 2, 1])[0]
+        is_committed = type_ == "ok" or (type_ == "info" and rng.random() < 0.5)
+        request: list[Any] = []
+        response: list[Any] = []
+        if rng.random() < 0.5:
+            polled = {}
+            for key, log in logs.items():
+                start = end = poll_positions[process, key]
+                if start < len(log):
+                    end = rng.randint(start, len(log))
+                if type_ == "ok":
+                    poll_positions[process, key] = end
+                pairs = [[offset, log[offset]] for offset in range(start, end) if log[offset] is not None]
+                if pairs:
+                    polled[key] = pairs
+            request.append(["poll"])
+            response.append(["poll", polled])
+        if not request or rng.random() < 0.3:
+            for index in range(rng.randint(1, 2)):
+                key = rng.choice("xy")
+                message = 10 * number + index
+                logs[key].append(message if is_committed else None)
+                request.append(["send", key, message])
+                response.append(["send", key, [len(logs[key]) - 1, message]])
+        result = None
+        if type_ == "ok" or rng.random() < 0.7:
+            result = response
+        operations.append(Op(process=process, f="txn", value=request, type=type_, result=result, invoked=0))
+        if type_ == "info":
+            processes[client] = 100 + number
+    for _ in range(rng.choice([0, 0, 1, 2])):
+        _corrupt_polled_pair(rng, operations)
+    return _assign_intervals(rng, operations)
+
+
+def _corrupt_polled_pair(rng: Random, operations: Sequence[Op]) -> None:
+    """Overwrites the offset or the message of one polled pair with that of another."""
+    pairs = list(_iter_polled_pairs(operations))
+    if pairs:
+        target = rng.choice(pairs)
+        source = rng.choice(pairs)
+        field = rng.randrange(2)
+        target[field] = source[field]
+
+
+def _iter_polled_pairs(operations: Sequence[Op]) -> Iterator[list[int]]:
+    for op in operations:
+        for function, *arguments in op.result or ():
+            if function == "poll":
+                for pairs in arguments[0].values():
+                    yield from pairs
+
+
+def _generate_long_fork_history(rng: Random) -> list[Op]:
+    """Writes up to four keys and reads snapshots of any age. Sometimes one value in a snapshot is flipped."""
+    operations = []
+    for key in rng.sample(range(4), rng.randint(1, 4)):
+        type_ = rng.choices(["ok", "info", "fail"], [8, 2, 1])[0]
+        result = None
+        if type_ == "ok":
+            result = [["w", key, 1]]
+        operations.append(Op(process=key, f="write", value=[["w", key, 1]], type=type_, result=result, invoked=0))
+    written_keys = [op.value[0][1] for op in operations if op.type != "fail"]
+    for number in range(rng.randint(1, 4)):
+        snapshot = dict.fromkeys(written_keys[: rng.randint(0, len(written_keys))], 1)
+        keys = rng.sample(range(4), rng.randint(1, 3))
+        if rng.random() < 0.2:
+            if keys[0] in snapshot:
+                del snapshot[keys[0]]
+            else:
+                snapshot[keys[0]] = 1
+        request = [["r", key, None] for key in keys]
+        response = [["r", key, snapshot.get(key)] for key in keys]
+        operations.append(Op(process=10 + number, f="read", value=request, type="ok", result=response, invoked=0))
+    rng.shuffle(operations)
+    return _assign_intervals(rng, operations)
+
+
+def _generate_sequential_history(rng: Random) -> list[Op]:
+    """Generates reads of three rows each. Usually only leading rows are missing."""
     reads = []
-    for number in range(draw.randint(1, 3)):
-        missing = draw.randint(0, 3)
-        rows = [None if place < missing or draw.random() < 0.05 else f"{number}_{2 - place}" for place in range(3)]
+    for number in range(rng.randint(1, 3)):
+        rows: list[str | None] = [None, None, None]
+        for index in range(rng.randint(0, 3), 3):
+            if rng.random() >= 0.05:
+                rows[index] = f"{number}_{2 - index}"
         reads.append(Op(process=number, f="read", value=number, type="ok", result=[number, rows], invoked=0))
-    return _placed(draw, reads)
+    return _assign_intervals(rng, reads)
 
 
-def _small(name: str) -> Callable[[Random], list[Op]]:
-    return lambda draw: simulate.small_history(draw, make_model(name))
+def _small_history_generator(model_name: str) -> Callable[[Random], list[Op]]:
+    return lambda rng: simulate.small_history(rng, make_model(model_name))
 
 
-def _counted(draw: Random) -> list[Op]:
-    """Operations of a counter by few processes, so that some ask more than once."""
-    return simulate.assign_processes(simulate.small_history(draw, make_model("counter")))
+def _generate_g_counter_history(rng: Random) -> list[Op]:
+    """Generates counter operations with few processes, so that some processes run more than one operation."""
+    return simulate.assign_processes(simulate.small_history(rng, make_model("counter")))
 
 
 class ReferenceChecker(NamedTuple):
-    """A model with its definition: the verdict on operations, and random ones."""
+    """The name of a model, its reference checker, and a generator of histories for it."""
 
     model: str
     expected_verdict: Callable[[Sequence[Op]], str]
@@ -385,17 +502,18 @@ class ReferenceChecker(NamedTuple):
 
 
 REFERENCE_CHECKERS = {
-    each.model: each
-    for each in (
-        ReferenceChecker("set-full", set_full, _small("set-full")),
-        ReferenceChecker("comments", comments, _small("comments")),
-        ReferenceChecker("total-queue", total_queue, _small("queue")),
-        ReferenceChecker("work-queue", work_queue, _deliveries),
-        ReferenceChecker("unordered-work-queue", partial(work_queue, ordered=False), _deliveries),
-        ReferenceChecker("g-counter", g_counter, _counted),
-        ReferenceChecker("sequential", sequential, _rows),
-        ReferenceChecker("long-fork", long_fork, _forks),
-        ReferenceChecker("kafka", kafka, _logs),
+    reference.model: reference
+    for reference in (
+        ReferenceChecker("set-full", check_set_full, _small_history_generator("set-full")),
+        ReferenceChecker("comments", check_comments, _small_history_generator("comments")),
+        ReferenceChecker("total-queue", check_total_queue, _small_history_generator("queue")),
+        ReferenceChecker("work-queue", check_work_queue, _generate_work_queue_history),
+        ReferenceChecker(
+            "unordered-work-queue", partial(check_work_queue, ordered=False), _generate_work_queue_history
+        ),
+        ReferenceChecker("g-counter", check_g_counter, _generate_g_counter_history),
+        ReferenceChecker("sequential", check_sequential, _generate_sequential_history),
+        ReferenceChecker("long-fork", check_long_fork, _generate_long_fork_history),
+        ReferenceChecker("kafka", check_kafka, _generate_kafka_history),
     )
 }
-"""By the names of the models."""

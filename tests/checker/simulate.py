@@ -1,8 +1,10 @@
-"""Histories of simulated atomic objects, for tests: clients that overlap, answers that never come, faults that are planted."""
+"""Generates test histories of single objects, with concurrent clients, indeterminate operations and planted faults."""
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from random import Random
 from typing import Any
 
@@ -16,258 +18,300 @@ from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.strings import KeyValueStrings
 
 Shape = tuple[str, Any, Any]
-"""What one operation is: function, argument, answer."""
+"""An operation without its timing: function, argument and result."""
+Span = tuple[int, int | None]
+"""The event indices of an operation's invocation and of its completion, which is None if it never completes."""
+
+
+@dataclass
+class _OpenRequest:
+    f: str
+    value: Any
+    key: int
+    response: dict[str, Any] | None = None  # Set once the request has taken effect.
 
 
 def register_history(
-    draw: Random, *, operations: int, clients: int, unanswered: float = 0.0, values: int = 0, keys: int = 1
+    rng: Random, *, operations: int, clients: int, unanswered: float = 0.0, values: int = 0, keys: int = 1
 ) -> History:
-    """Reads, writes and cas of all clients, always busy, on atomic registers that begin as None.
+    """Simulates busy clients that read, write and compare-and-set atomic registers whose initial value is None.
 
-    `unanswered` is the share of operations whose answer never comes (half of them take effect); `values` is how many
-    values there are, 0: each is used once.
+    `unanswered` is the fraction of indeterminate operations, some of which take effect. `values` is the number of
+    distinct values; with 0, every value is unique.
     """
     events: list[dict[str, Any]] = []
-    state: dict[int, Any] = {}
-    fresh = iter(range(1, 1 << 60))
-    busy: dict[int, list[Any]] = {}
+    registers: dict[int, Any] = {}
+    unique_values = itertools.count(1)
+    open_requests: dict[int, _OpenRequest] = {}
     processes = list(range(clients))
-    next_process = clients
-    while len(events) < 2 * operations or busy:
-        slot = draw.randrange(clients)
-        process = processes[slot]
-        if process not in busy:
+    new_processes = itertools.count(clients)
+    while len(events) < 2 * operations or open_requests:
+        client = rng.randrange(clients)
+        process = processes[client]
+        if process not in open_requests:
             if len(events) >= 2 * operations:
                 continue
-            key = draw.randrange(keys)
-            value = _argument(draw, state.get(key), next(fresh) if not values else draw.randrange(values))
-            busy[process] = [*value, key, None]
-            events.append({"type": "invoke", "process": process, "f": value[0], "key": f"k{key}", "value": value[1]})
+            key = rng.randrange(keys)
+            value = rng.randrange(values) if values else next(unique_values)
+            f, argument = _draw_register_request(rng, registers.get(key), value)
+            open_requests[process] = _OpenRequest(f, argument, key)
+            events.append({"type": "invoke", "process": process, "f": f, "key": f"k{key}", "value": argument})
             continue
-        f, value, key, answer = busy[process]
-        event = {"process": process, "f": f, "key": f"k{key}", "value": value}
-        lost = draw.random() < unanswered / 2
-        if answer is None and not (lost and draw.random() < 0.5):
-            busy[process][3] = _take_effect(state, f, key, value)
-            if not lost:
-                continue
-        if lost or answer is None:
+        request = open_requests[process]
+        event = {"process": process, "f": request.f, "key": f"k{request.key}", "value": request.value}
+        if rng.random() < unanswered / 2:
+            if request.response is None and rng.random() >= 0.5:
+                _apply_to_register(registers, request)
             events.append({**event, "type": "info"})
-            processes[slot] = next_process
-            next_process += 1
+            processes[client] = next(new_processes)
+            del open_requests[process]
+        elif request.response is None:
+            request.response = _apply_to_register(registers, request)
         else:
-            events.append({**event, **answer})
-        del busy[process]
+            events.append({**event, **request.response})
+            del open_requests[process]
     return History.from_events(events)
 
 
-def _argument(draw: Random, current: Any, value: Any) -> tuple[str, Any]:
-    kind = draw.random()
-    if kind < 0.5:
+def _draw_register_request(rng: Random, current_value: Any, new_value: Any) -> tuple[str, Any]:
+    roll = rng.random()
+    if roll < 0.5:
         return "read", None
-    return ("write", value) if kind < 0.75 else ("cas", [current, value])
+    if roll < 0.75:
+        return "write", new_value
+    return "cas", [current_value, new_value]
 
 
-def _take_effect(state: dict[int, Any], f: str, key: int, value: Any) -> dict[str, Any]:
-    if f == "read":
-        return {"type": "ok", "value": state.get(key)}
-    if f == "cas" and state.get(key) != value[0]:
-        return {"type": "fail", "error": ["cas-mismatch", state.get(key)]}
-    state[key] = value[1] if f == "cas" else value
+def _apply_to_register(registers: dict[int, Any], request: _OpenRequest) -> dict[str, Any]:
+    """Executes the request and returns the fields of its completion event."""
+    current_value = registers.get(request.key)
+    if request.f == "read":
+        return {"type": "ok", "value": current_value}
+    new_value = request.value
+    if request.f == "cas":
+        expected_value, new_value = request.value
+        if current_value != expected_value:
+            return {"type": "fail", "error": ["cas-mismatch", current_value]}
+    registers[request.key] = new_value
     return {"type": "ok"}
 
 
-def list_history(draw: Random, *, operations: int, clients: int, unanswered: float = 0.0) -> History:
-    """Appends of unique elements and reads of the whole list, all clients always busy."""
+def list_history(rng: Random, *, operations: int, clients: int, unanswered: float = 0.0) -> History:
+    """Simulates busy clients that append unique elements to an atomic list and read the whole list."""
     ops: list[Op] = []
-    state: list[int] = []
-    free = [0] * clients
-    moments: list[tuple[int, int]] = []
+    idle_from = [0] * clients
+    effect_times: list[tuple[int, int]] = []
     for number in range(operations):
-        client = min(range(clients), key=free.__getitem__)
-        begin = free[client] + draw.randint(1, 5)
-        effect, end = begin + draw.randint(1, 30), begin + draw.randint(31, 60)
-        free[client] = end
-        moments.append((effect, number))
-        f = draw.choice(["append", "read"])
-        answered = draw.random() >= unanswered
+        client = min(range(clients), key=idle_from.__getitem__)
+        invoke_time = idle_from[client] + rng.randint(1, 5)
+        effect_times.append((invoke_time + rng.randint(1, 30), number))
+        return_time = invoke_time + rng.randint(31, 60)
+        idle_from[client] = return_time
+        f, value = rng.choice([("append", number), ("read", None)])
+        type_ = OK
+        if rng.random() < unanswered:
+            type_ = INFO
         ops.append(
             Op(
                 process=number,
                 f=f,
-                value=number if f == "append" else None,
-                type=OK if answered else INFO,
+                value=value,
+                type=type_,
                 invoked=0,
-                invoke_time=begin,
-                return_time=end,
+                invoke_time=invoke_time,
+                return_time=return_time,
             )
         )
-    for _, number in sorted(moments):
+    elements: list[int] = []
+    for _, number in sorted(effect_times):
         op = ops[number]
-        if op.f == "read":
-            ops[number] = msgspec.structs.replace(op, result=list(state) if op.type == OK else None)
-        elif op.type == OK or draw.random() < 0.5:
-            state.append(number)
+        if op.f == "append":
+            if op.type == OK or rng.random() < 0.5:
+                elements.append(number)
+        elif op.type == OK:
+            ops[number] = msgspec.structs.replace(op, result=list(elements))
     return History.from_intervals(ops)
 
 
-def plant_stale_read(draw: Random, history: History) -> History | None:
-    """The history with one read that certainly returned an overwritten value, or None where there is none to plant."""
+def plant_stale_read(rng: Random, history: History) -> History | None:
+    """Makes one read return a value that had certainly been overwritten. Returns None if no read is suitable."""
     ops = list(history.operations)
-    reads = [number for number, op in enumerate(ops) if op.f == "read" and op.type == OK]
-    draw.shuffle(reads)
-    for number in reads:
-        read = ops[number]
-        done = [
+    read_indices = [index for index, op in enumerate(ops) if op.f == "read" and op.type == OK]
+    rng.shuffle(read_indices)
+    for index in read_indices:
+        read = ops[index]
+        earlier_writes = [
             op
             for op in ops
             if op.f == "write" and op.key == read.key and op.returned is not None and op.returned < read.invoked
         ]
-        for old in done:
-            if any(op.invoked > (old.returned or 0) for op in done):
-                ops[number] = msgspec.structs.replace(read, result=old.value)
+        for write in earlier_writes:
+            if any(other.invoked > (write.returned or 0) for other in earlier_writes):
+                ops[index] = msgspec.structs.replace(read, result=write.value)
                 return History(ops)
     return None
 
 
-def interleavings(count: int) -> Iterator[list[tuple[int, int | None]]]:
-    """Every way in which `count` operations can lie in time: (place of invocation, place of return or None).
+def interleavings(count: int) -> Iterator[list[Span]]:
+    """Yields every distinct way in which `count` operations can overlap in time.
 
-    Operations are numbered in the order of their invocations, so that no two results are the same but for names.
+    The operations are listed in invocation order, so no two results differ only in how the operations are numbered.
     """
-
-    def grow(invoked: int, opened: tuple[int, ...], place: int, spans: dict[int, list[int | None]]) -> Iterator[Any]:
-        if invoked == count:
-            # Which of the open ones return, and in which order, decides nothing more: nothing is invoked later.
-            for returning in range(1 << len(opened)):
-                closing = [number for bit, number in enumerate(opened) if returning >> bit & 1]
-                yield {**spans, **{number: [spans[number][0], place + at] for at, number in enumerate(closing)}}
-            return
-        yield from grow(invoked + 1, (*opened, invoked), place + 1, {**spans, invoked: [place, None]})
-        for number in opened:
-            rest = tuple(other for other in opened if other != number)
-            # Returns that follow each other directly may come in any order: take the one of growing numbers.
-            yield from _close(number, rest, spans, place)
-
-    def _close(number: int, rest: tuple[int, ...], spans: dict[int, list[int | None]], place: int) -> Iterator[Any]:
-        ends = [end for _, end in spans.values() if end is not None]
-        just_closed = [other for other, (_, end) in spans.items() if end == place - 1]
-        if ends and just_closed and just_closed[0] > number:
-            return
-        yield from grow(len(spans), rest, place + 1, {**spans, number: [spans[number][0], place]})
-
-    for spans in grow(0, (), 0, {}):
-        yield [(spans[number][0], spans[number][1]) for number in range(count)]
+    return _extend_interleaving([], 0, count)
 
 
-def build_operations(shapes: Sequence[Shape], spans: Sequence[tuple[int, int | None]]) -> list[Op]:
-    """Operations of these shapes in these places; a shape without a return is an unanswered operation."""
-    return [
-        Op(
-            process=number,
-            f=f,
-            value=value,
-            type=INFO if returned is None else OK,
-            result=None if returned is None else result,
-            invoked=invoked,
-            returned=returned,
+def _extend_interleaving(spans: list[Span], event_index: int, count: int) -> Iterator[list[Span]]:
+    open_ops = [op for op, (_, returned) in enumerate(spans) if returned is None]
+    if len(spans) == count:
+        # Nothing is invoked later, so it matters which of the open operations complete, but not in which order.
+        for subset in range(1 << len(open_ops)):
+            completing = [op for bit, op in enumerate(open_ops) if subset >> bit & 1]
+            yield _complete_operations(spans, completing, event_index)
+        return
+    yield from _extend_interleaving([*spans, (event_index, None)], event_index + 1, count)
+    # The order of consecutive completions does not matter either, so only the ascending order is generated.
+    just_completed = next((op for op, (_, returned) in enumerate(spans) if returned == event_index - 1), -1)
+    for op in open_ops:
+        if op > just_completed:
+            yield from _extend_interleaving(_complete_operations(spans, [op], event_index), event_index + 1, count)
+
+
+def _complete_operations(spans: list[Span], ops: list[int], first_event_index: int) -> list[Span]:
+    completed = list(spans)
+    for event_index, op in enumerate(ops, first_event_index):
+        completed[op] = (spans[op][0], event_index)
+    return completed
+
+
+def build_operations(shapes: Sequence[Shape], spans: Sequence[Span]) -> list[Op]:
+    """Combines shapes with spans. An operation whose span has no completion is indeterminate."""
+    operations = []
+    for process, ((f, value, result), (invoked, returned)) in enumerate(zip(shapes, spans, strict=True)):
+        type_ = OK
+        if returned is None:
+            type_ = INFO
+            result = None
+        operations.append(
+            Op(process=process, f=f, value=value, type=type_, result=result, invoked=invoked, returned=returned)
         )
-        for number, ((f, value, result), (invoked, returned)) in enumerate(zip(shapes, spans, strict=True))
-    ]
+    return operations
 
 
-def small_history(draw: Random, model: Model, most: int = 9) -> list[Op]:
-    """A few random operations on one object, with coarse clocks: many are invalid, a quarter unanswered."""
-    clients, values = draw.randint(1, 5), draw.randint(1, 4)
-    unique = draw.random() < 0.3
-    fresh = iter(range(1, 100))
-    free = [0] * clients
+def small_history(rng: Random, model: Model, most: int = 9) -> list[Op]:
+    """Returns up to `most` random operations on one object. Many of these histories are invalid.
+
+    The clock is coarse, and a quarter of the operations are indeterminate.
+    """
+    clients = rng.randint(1, 5)
+    max_value = rng.randint(1, 4)
+    has_unique_values = rng.random() < 0.3
+    idle_from = [0] * clients
     ops: list[Op] = []
     shapes: list[Shape] = []
-    for number in range(draw.randint(1, most)):
-        client = draw.randrange(clients)
-        begin = free[client] + draw.randint(0, 3)
-        end = begin + draw.randint(0, 8)
-        free[client] = end + draw.randint(0, 1)
-        value = next(fresh) if unique else draw.randint(0, values)
-        kind, error = (INFO if draw.random() < 0.25 else OK), None
-        if isinstance(model, AppendList):
-            f, argument, result = _list_shape(draw, ops, value)
-        elif isinstance(model, KeyValueStrings):
-            f, argument, result = _string_shape(draw, ops, value)
-        elif isinstance(model, Mutex):
-            f, argument, result = draw.choice(["acquire", "release"]), None, None
-        elif model.name in families.SHAPES:
-            f, argument, result = families.random_shape(draw, model.name, number, shapes)
-        else:
-            f, argument, result = _register_shape(draw, value, 2 * values)
-        shapes.append((f, argument, result))
-        if f in {"dequeue", "pop"} and kind == OK and result is None and draw.random() < 0.3:
-            kind, error = FAIL, "empty"
-        if f == "cas" and kind == OK and draw.random() < 0.2:
-            kind, error = FAIL, ["cas-mismatch", draw.randint(0, values)]
+    for number in range(rng.randint(1, most)):
+        client = rng.randrange(clients)
+        invoke_time = idle_from[client] + rng.randint(0, 3)
+        return_time = invoke_time + rng.randint(0, 8)
+        idle_from[client] = return_time + rng.randint(0, 1)
+        value = number + 1
+        if not has_unique_values:
+            value = rng.randint(0, max_value)
+        type_ = OK
+        if rng.random() < 0.25:
+            type_ = INFO
+        shapes.append(_draw_shape(rng, model, shapes, value, max_value))
+        f, argument, result = shapes[-1]
+        error: Any = None
+        if f in {"dequeue", "pop"} and type_ == OK and result is None and rng.random() < 0.3:
+            type_ = FAIL
+            error = "empty"
+        if f == "cas" and type_ == OK and rng.random() < 0.2:
+            type_ = FAIL
+            error = ["cas-mismatch", rng.randint(0, max_value)]
+        if type_ != OK:
+            result = None
         ops.append(
             Op(
                 process=number,
                 f=f,
                 value=argument,
-                type=kind,
-                result=result if kind == OK else None,
+                type=type_,
+                result=result,
                 error=error,
                 invoked=0,
-                invoke_time=begin,
-                return_time=end,
+                invoke_time=invoke_time,
+                return_time=return_time,
             )
         )
     operations = list(History.from_intervals(ops))
-    return assign_processes(operations) if "lock" in model.name else operations
+    if "lock" in model.name:
+        return assign_processes(operations)
+    return operations
 
 
 def assign_processes(operations: Sequence[Op]) -> list[Op]:
-    """As few processes as can be: one that was answered asks again, and one that was not never does."""
-    free: list[tuple[int, int]] = []
-    found: list[Op] = []
+    """Assigns as few processes as possible. A process is reused after a completion, but not after an info."""
+    completions: list[tuple[int, int]] = []  # (event index, process) for each process that can be reused.
+    assigned: list[Op] = []
     for op in sorted(operations, key=lambda op: op.invoked):
-        ready = next((each for each in free if each[0] < op.invoked), None)
-        process = len(found) if ready is None else ready[1]
-        if ready is not None:
-            free.remove(ready)
+        process = len(assigned)
+        for returned, idle_process in completions:
+            if returned < op.invoked:
+                completions.remove((returned, idle_process))
+                process = idle_process
+                break
         if op.returned is not None:
-            free.append((op.returned, process))
-        found.append(msgspec.structs.replace(op, process=process))
-    return found
+            completions.append((op.returned, process))
+        assigned.append(msgspec.structs.replace(op, process=process))
+    return assigned
 
 
 def with_timestamps(op: Op) -> Op:
-    """The operation with the places of its events as their indices and as their times in seconds."""
-    end = None if op.returned is None else op.returned * 10**9
+    """Uses the operation's event indices as its recorded indices, and as its timestamps in seconds."""
+    return_time = None
+    if op.returned is not None:
+        return_time = op.returned * 10**9
     return msgspec.structs.replace(
-        op, invoke_index=op.invoked, return_index=op.returned, invoke_time=op.invoked * 10**9, return_time=end
+        op, invoke_index=op.invoked, return_index=op.returned, invoke_time=op.invoked * 10**9, return_time=return_time
     )
 
 
-def _register_shape(draw: Random, value: int, values: int) -> Shape:
-    kind = draw.random()
-    if kind < 0.4:
-        return "read", None, draw.choice([None, *range(values)])
-    if kind < 0.65:
+def _draw_shape(rng: Random, model: Model, previous: list[Shape], value: int, max_value: int) -> Shape:
+    if isinstance(model, AppendList):
+        return _draw_list_shape(rng, previous, value)
+    if isinstance(model, KeyValueStrings):
+        return _draw_string_shape(rng, previous, value)
+    if isinstance(model, Mutex):
+        return rng.choice(["acquire", "release"]), None, None
+    if model.name in families.SHAPES:
+        return families.random_shape(rng, model.name, len(previous), previous)
+    return _draw_register_shape(rng, value, 2 * max_value)
+
+
+def _draw_register_shape(rng: Random, value: int, value_count: int) -> Shape:
+    roll = rng.random()
+    if roll < 0.4:
+        return "read", None, rng.choice([None, *range(value_count)])
+    if roll < 0.65:
         return "write", value, None
-    return ("delete", None, None) if kind < 0.7 else ("cas", [draw.choice([None, *range(values)]), value], None)
+    if roll < 0.7:
+        return "delete", None, None
+    return "cas", [rng.choice([None, *range(value_count)]), value], None
 
 
-def _list_shape(draw: Random, ops: list[Op], value: int) -> Shape:
-    if draw.random() < 0.55:
+def _draw_list_shape(rng: Random, previous: list[Shape], value: int) -> Shape:
+    if rng.random() < 0.55:
         return "append", value, None
-    elements = [op.value for op in ops if op.f == "append"]
-    got = elements[: draw.randint(0, len(elements))]
-    if draw.random() < 0.2:
-        draw.shuffle(got)
-    return "read", None, got
+    elements = [argument for f, argument, _ in previous if f == "append"]
+    result = elements[: rng.randint(0, len(elements))]
+    if rng.random() < 0.2:
+        rng.shuffle(result)
+    return "read", None, result
 
 
-def _string_shape(draw: Random, ops: list[Op], value: int) -> Shape:
-    letter = "abcdefghij"[value % 10]
-    if draw.random() < 0.6:
-        return draw.choice(["append", "put"]), letter, None
-    letters = [op.value for op in ops if op.value]
-    return "get", None, "".join(letters[draw.randint(0, len(letters)) :][: draw.randint(0, 3)])
+def _draw_string_shape(rng: Random, previous: list[Shape], value: int) -> Shape:
+    if rng.random() < 0.6:
+        return rng.choice(["append", "put"]), "abcdefghij"[value % 10], None
+    letters = [argument for _, argument, _ in previous if argument]
+    start = rng.randint(0, len(letters))
+    return "get", None, "".join(letters[start : start + rng.randint(0, 3)])

@@ -1,8 +1,10 @@
-"""Histories of any size that are changed in ways whose effect on the verdict is known: no referee is needed.
+"""Metamorphic tests: transformations whose effect on the verdict is known, so that no reference checker is needed.
 
-A prefix of a valid history is valid. Valid stays valid if a read or a key is removed, an interval widened, an `ok` turned into
-`info` or a return delayed. Invalid stays invalid if an interval is narrowed, a read added, or an `info` turned into ok or fail.
-Renaming, shifting and scaling time keep the verdict, and two valid histories one after the other are valid.
+- A valid history stays valid if it is truncated, a read or a key is removed, an interval is widened, or an ok becomes
+  an info.
+- An invalid history stays invalid if an interval is narrowed, a read is added, or an info becomes ok or fail.
+- Renaming processes, keys or values, and shifting or scaling time, keeps the verdict.
+- A valid history that continues where another valid history ended is valid.
 """
 
 from __future__ import annotations
@@ -27,17 +29,19 @@ from splitbrain.checker.models.base import State
 pytestmark = pytest.mark.thorough("checker")
 
 BUDGET = Budget(seconds=None, steps=5_000)
-"""Lists with repeated elements are hard; an unknown verdict contradicts nothing here."""
-DRAWN = settings(
+"""Lists with repeated elements are expensive to check. An unknown verdict never fails these tests."""
+HYPOTHESIS_SETTINGS = settings(
     max_examples=6,
     deadline=None,
     derandomize=True,
     suppress_health_check=list(HealthCheck),
-    phases=[Phase.explicit, Phase.generate],  # large histories shrink for minutes; a failure names its seed
+    phases=[Phase.explicit, Phase.generate],  # Shrinking would take minutes, and a failure shows its seed anyway.
 )
-BY_MODEL = pytest.mark.parametrize("name", sorted(MACHINES))
-BY_SEARCHED_MODEL = pytest.mark.parametrize("name", sorted(MACHINES.keys() - DEPENDENCY_GRAPH_MODELS - {"txn"}))
-"""Those that give an order for each object; which objects transactions have is found from their history."""
+FOR_EACH_MODEL = pytest.mark.parametrize("name", sorted(MACHINES))
+FOR_EACH_MODEL_WITH_WITNESS = pytest.mark.parametrize(
+    "name", sorted(MACHINES.keys() - DEPENDENCY_GRAPH_MODELS - {"txn"})
+)
+"""The models with one linearization per object. The objects of the txn model depend on the history."""
 
 SIZES = st.builds(
     HistorySize,
@@ -50,177 +54,189 @@ SIZES = st.builds(
 )
 
 
-def verdict(machine: Machine, operations: list[Op]) -> str:
-    return check(History(operations), machine.judge, BUDGET, workers=1).verdict
+def verdict_of(machine: Machine, operations: list[Op]) -> str:
+    return check(History(operations), machine.checked_model, BUDGET, workers=1).verdict
 
 
-def drawn(seed: int, machine: Machine, size: HistorySize, spoil: int) -> tuple[Random, list[Op]]:
-    """A history of this size with some answers swapped; `spoil` 0: a valid one."""
-    draw = Random(seed)
-    return draw, atomic.corrupt_responses(draw, atomic.generate_history(draw, machine, size), spoil, machine)
+def draw_history(seed: int, machine: Machine, size: HistorySize, corruptions: int) -> tuple[Random, list[Op]]:
+    """Generates a history with this many attempts to corrupt a response. With none, the history is valid."""
+    rng = Random(seed)
+    return rng, atomic.corrupt_responses(rng, atomic.generate_history(rng, machine, size), corruptions, machine)
 
 
-# --- changes that keep a valid history valid, and so an invalid one that comes of them was invalid before --------------------
+# Transformations that keep a valid history valid
 
 
-def earlier(draw: Random, op: Op) -> Op | None:
-    """Invoked earlier: what was possible stays possible."""
-    return msgspec.structs.replace(op, invoke_time=(op.invoke_time or 0) - draw.randint(1, 30))
+def invoke_earlier(rng: Random, op: Op) -> Op:
+    return msgspec.structs.replace(op, invoke_time=(op.invoke_time or 0) - rng.randint(1, 30))
 
 
-def later(draw: Random, op: Op) -> Op | None:
-    """Answered later."""
-    return msgspec.structs.replace(op, return_time=(op.return_time or 0) + draw.randint(1, 30))
+def return_later(rng: Random, op: Op) -> Op:
+    return msgspec.structs.replace(op, return_time=(op.return_time or 0) + rng.randint(1, 30))
 
 
-def unanswered(draw: Random, op: Op) -> Op | None:
-    """Never answered: who knows less can object to less."""
-    return msgspec.structs.replace(op, type=INFO, result=None, error=None) if op.type == OK else op
+def lose_response(rng: Random, op: Op) -> Op:
+    if op.type != OK:
+        return op
+    return msgspec.structs.replace(op, type=INFO, result=None, error=None)
 
 
-def widened(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
-    """Some operations invoked earlier, answered later or never."""
-    changes = [earlier, later, unanswered]
-    return atomic.order_by_time([draw.choice(changes)(draw, op) if draw.random() < 0.3 else op for op in operations])  # type: ignore[misc]
+def widen_intervals(rng: Random, operations: list[Op], machine: Machine) -> list[Op]:
+    """Makes some operations begin earlier, or complete later or never."""
+    changed = []
+    for op in operations:
+        if rng.random() < 0.3:
+            op = rng.choice([invoke_earlier, return_later, lose_response])(rng, op)
+        changed.append(op)
+    return atomic.order_by_time(changed)
 
 
-def without_readers(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
-    """Some operations that change nothing left out."""
-    return [op for op in operations if not machine.model.readonly(op) or draw.random() < 0.5]
+def drop_reads(rng: Random, operations: list[Op], machine: Machine) -> list[Op]:
+    """Removes some read-only operations."""
+    return [op for op in operations if not machine.model.readonly(op) or rng.random() < 0.5]
 
 
-def prefix(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
-    """What was known at some moment: operations that were open then have no answer."""
-    end = draw.randint(0, max((op.returned or op.invoked for op in operations), default=0))
-    known = [op for op in operations if op.invoked <= end]
-    return [
-        msgspec.structs.replace(op, type=INFO, result=None, error=None, returned=None)
-        if (op.returned or 0) > end and op.type != FAIL
-        else op
-        for op in known
-    ]
+def truncate_history(rng: Random, operations: list[Op], machine: Machine) -> list[Op]:
+    """Ends the history at a random event. Operations that succeed only later become indeterminate."""
+    end = rng.randint(0, max((op.returned or op.invoked for op in operations), default=0))
+    prefix = []
+    for op in operations:
+        if op.invoked > end:
+            continue
+        if (op.returned or 0) > end and op.type != FAIL:
+            op = msgspec.structs.replace(op, type=INFO, result=None, error=None, returned=None)
+        prefix.append(op)
+    return prefix
 
 
-def without_a_key(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
-    """All operations on one key left out."""
+def drop_key(rng: Random, operations: list[Op], machine: Machine) -> list[Op]:
+    """Removes all operations on one key, unless it is the only key."""
     keys = sorted({op.key for op in operations}, key=repr)
-    gone = draw.choice(keys) if len(keys) > 1 else object()
-    return [op for op in operations if op.key != gone]
+    if len(keys) < 2:
+        return operations
+    dropped_key = rng.choice(keys)
+    return [op for op in operations if op.key != dropped_key]
 
 
-SAFE: dict[str, Callable[[Random, list[Op], Machine], list[Op]]] = {
-    each.__name__: each for each in (widened, without_readers, prefix, without_a_key)
+WEAKENINGS: dict[str, Callable[[Random, list[Op], Machine], list[Op]]] = {
+    transform.__name__: transform for transform in (widen_intervals, drop_reads, truncate_history, drop_key)
 }
 
 
-@BY_MODEL
-@pytest.mark.parametrize("change", sorted(SAFE))
-def test_a_valid_history_stays_valid_when_it_says_less(name: str, change: str) -> None:
+@FOR_EACH_MODEL
+@pytest.mark.parametrize("change", sorted(WEAKENINGS))
+def test_valid_history_stays_valid_when_weakened(name: str, change: str) -> None:
     machine = MACHINES[name]
 
-    @DRAWN
+    @HYPOTHESIS_SETTINGS
     @given(st.integers(0, 1 << 32), SIZES, st.sampled_from([0, 0, 1, 3]))
-    def holds(seed: int, size: HistorySize, spoil: int) -> None:
-        draw, operations = drawn(seed, machine, size, spoil)
-        before = verdict(machine, operations)
-        assert spoil or before != "invalid"
-        changed = SAFE[change](draw, operations, machine)
-        after = verdict(machine, changed)
+    def check_property(seed: int, size: HistorySize, corruptions: int) -> None:
+        rng, operations = draw_history(seed, machine, size, corruptions)
+        before = verdict_of(machine, operations)
+        assert corruptions or before != "invalid"
+        changed = WEAKENINGS[change](rng, operations, machine)
+        after = verdict_of(machine, changed)
         assert not (before == "valid" and after == "invalid"), (operations, changed)
 
-    holds()
+    check_property()
 
 
-# --- changes that keep an invalid history invalid --------------------------------------------------------------------------
+# Transformations that keep an invalid history invalid
 
 
-def narrowed(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
-    """Some intervals made shorter at either end."""
+def narrow_intervals(rng: Random, operations: list[Op], machine: Machine) -> list[Op]:
+    """Shortens some intervals at either end."""
     changed = []
     for op in operations:
         begin, end = op.invoke_time or 0, op.return_time or 0
-        if draw.random() < 0.3 and begin < end:
-            begin, end = sorted([draw.randint(begin, end), draw.randint(begin, end)])
+        if rng.random() < 0.3 and begin < end:
+            begin, end = sorted([rng.randint(begin, end), rng.randint(begin, end)])
         changed.append(msgspec.structs.replace(op, invoke_time=begin, return_time=end))
     return atomic.order_by_time(changed)
 
 
-def without_unanswered(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
-    """Some operations that were never answered left out."""
-    return [op for op in operations if op.type != INFO or draw.random() < 0.5]
+def drop_info_ops(rng: Random, operations: list[Op], machine: Machine) -> list[Op]:
+    """Removes some indeterminate operations."""
+    return [op for op in operations if op.type != INFO or rng.random() < 0.5]
 
 
-def failed(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
-    """Some operations that were never answered failed: they certainly did not happen."""
-    return [
-        msgspec.structs.replace(op, type=FAIL) if op.type == INFO and draw.random() < 0.5 else op for op in operations
-    ]
-
-
-def answered(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
-    """Some operations that were never answered get the answer that another one had."""
-    last = max((op.returned or op.invoked for op in operations), default=0)
+def fail_info_ops(rng: Random, operations: list[Op], machine: Machine) -> list[Op]:
+    """Marks some indeterminate operations as failed, which means that they certainly did not take effect."""
     changed = []
     for op in operations:
-        twins = [other for other in operations if other.type == OK and (other.f, other.value) == (op.f, op.value)]
-        if op.type == INFO and twins and draw.random() < 0.5:
-            last += 1
-            op = msgspec.structs.replace(op, type=OK, result=draw.choice(twins).result, returned=last)
+        if op.type == INFO and rng.random() < 0.5:
+            op = msgspec.structs.replace(op, type=FAIL)
         changed.append(op)
     return changed
 
 
-def with_a_read(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
-    """One more operation that changes nothing: the last one with somebody's answer."""
+def complete_info_ops(rng: Random, operations: list[Op], machine: Machine) -> list[Op]:
+    """Gives some indeterminate operations the result of an equal request that succeeded."""
+    last = max((op.returned or op.invoked for op in operations), default=0)
+    changed = []
+    for op in operations:
+        same_requests = [
+            other for other in operations if other.type == OK and (other.f, other.value) == (op.f, op.value)
+        ]
+        if op.type == INFO and same_requests and rng.random() < 0.5:
+            last += 1
+            op = msgspec.structs.replace(op, type=OK, result=rng.choice(same_requests).result, returned=last)
+        changed.append(op)
+    return changed
+
+
+def add_read(rng: Random, operations: list[Op], machine: Machine) -> list[Op]:
+    """Appends a copy of some read-only operation to the end of the history."""
     readers = [op for op in operations if op.type == OK and machine.model.readonly(op)]
     if not readers:
         return operations
     last = max(op.returned or op.invoked for op in operations)
-    copy = msgspec.structs.replace(draw.choice(readers), process=10**6, invoked=last + 1, returned=last + 2)
+    copy = msgspec.structs.replace(rng.choice(readers), process=10**6, invoked=last + 1, returned=last + 2)
     return [*operations, copy]
 
 
-STRICT: dict[str, Callable[[Random, list[Op], Machine], list[Op]]] = {
-    each.__name__: each for each in (narrowed, without_unanswered, failed, answered, with_a_read)
+STRENGTHENINGS: dict[str, Callable[[Random, list[Op], Machine], list[Op]]] = {
+    transform.__name__: transform
+    for transform in (narrow_intervals, drop_info_ops, fail_info_ops, complete_info_ops, add_read)
 }
 
 
-@BY_MODEL
-@pytest.mark.parametrize("change", sorted(STRICT))
-def test_an_invalid_history_stays_invalid_when_it_says_more(name: str, change: str) -> None:
+@FOR_EACH_MODEL
+@pytest.mark.parametrize("change", sorted(STRENGTHENINGS))
+def test_invalid_history_stays_invalid_when_strengthened(name: str, change: str) -> None:
     machine = MACHINES[name]
 
-    @DRAWN
+    @HYPOTHESIS_SETTINGS
     @given(st.integers(0, 1 << 32), SIZES, st.sampled_from([0, 1, 3]))
-    def holds(seed: int, size: HistorySize, spoil: int) -> None:
-        draw, operations = drawn(seed, machine, size, spoil)
-        changed = STRICT[change](draw, operations, machine)
-        after = verdict(machine, changed)
-        assert not (after == "valid" and verdict(machine, operations) == "invalid"), (operations, changed)
+    def check_property(seed: int, size: HistorySize, corruptions: int) -> None:
+        rng, operations = draw_history(seed, machine, size, corruptions)
+        changed = STRENGTHENINGS[change](rng, operations, machine)
+        after = verdict_of(machine, changed)
+        assert not (after == "valid" and verdict_of(machine, operations) == "invalid"), (operations, changed)
 
-    holds()
-
-
-# --- changes that change nothing -------------------------------------------------------------------------------------------
+    check_property()
 
 
-def other_processes(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
-    """Processes under other numbers."""
+# Transformations that keep the verdict
+
+
+def rename_processes(rng: Random, operations: list[Op], machine: Machine) -> list[Op]:
     known = sorted({int(op.process) for op in operations})
-    numbers = dict(zip(known, draw.sample(range(10**6), len(known)), strict=True))
+    numbers = dict(zip(known, rng.sample(range(10**6), len(known)), strict=True))
     return [msgspec.structs.replace(op, process=numbers[int(op.process)]) for op in operations]
 
 
-def other_keys(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
-    """Keys under other names."""
-    return [msgspec.structs.replace(op, key=f"key {op.key}") for op in operations] if machine.keys else operations
-
-
-def other_values(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
-    """Values under other names, one to one: these models only compare them."""
-    if not machine.rename:
+def rename_keys(rng: Random, operations: list[Op], machine: Machine) -> list[Op]:
+    if not machine.has_independent_keys:
         return operations
-    names = draw.sample(range(10**6), 1000)
+    return [msgspec.structs.replace(op, key=f"key {op.key}") for op in operations]
+
+
+def rename_values(rng: Random, operations: list[Op], machine: Machine) -> list[Op]:
+    """Maps the values one to one, for models that only compare values for equality."""
+    if not machine.can_rename_values:
+        return operations
+    names = rng.sample(range(10**6), 1000)
 
     def rename(value: Any) -> Any:
         return atomic.rename_integers(value, names.__getitem__)
@@ -231,9 +247,9 @@ def other_values(draw: Random, operations: list[Op], machine: Machine) -> list[O
     ]
 
 
-def other_times(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
-    """Another clock: shifted, and so many times faster."""
-    shift, scale = draw.randint(-(10**9), 10**9), draw.choice([1, 7, 10**6])
+def change_clock(rng: Random, operations: list[Op], machine: Machine) -> list[Op]:
+    """Shifts and scales all timestamps."""
+    shift, scale = rng.randint(-(10**9), 10**9), rng.choice([1, 7, 10**6])
     return atomic.order_by_time(
         [
             msgspec.structs.replace(
@@ -244,58 +260,63 @@ def other_times(draw: Random, operations: list[Op], machine: Machine) -> list[Op
     )
 
 
-def other_places(draw: Random, operations: list[Op], machine: Machine) -> list[Op]:
-    """Places with gaps between them: only their order counts."""
-    return [
-        msgspec.structs.replace(
-            op, invoked=op.invoked * 3 + 5, returned=None if op.returned is None else op.returned * 3 + 5
-        )
-        for op in operations
-    ]
+def spread_event_indices(rng: Random, operations: list[Op], machine: Machine) -> list[Op]:
+    """Leaves gaps between the event indices, of which only the order matters."""
+    changed = []
+    for op in operations:
+        returned = op.returned
+        if returned is not None:
+            returned = returned * 3 + 5
+        changed.append(msgspec.structs.replace(op, invoked=op.invoked * 3 + 5, returned=returned))
+    return changed
 
 
-NEUTRAL: dict[str, Callable[[Random, list[Op], Machine], list[Op]]] = {
-    each.__name__: each for each in (other_processes, other_keys, other_values, other_times, other_places)
+RENAMINGS: dict[str, Callable[[Random, list[Op], Machine], list[Op]]] = {
+    transform.__name__: transform
+    for transform in (rename_processes, rename_keys, rename_values, change_clock, spread_event_indices)
 }
 
 
-@BY_MODEL
-@pytest.mark.parametrize("change", sorted(NEUTRAL))
-def test_a_history_keeps_its_verdict_under_other_names(name: str, change: str) -> None:
+@FOR_EACH_MODEL
+@pytest.mark.parametrize("change", sorted(RENAMINGS))
+def test_verdict_is_invariant_under_renaming(name: str, change: str) -> None:
     machine = MACHINES[name]
 
-    @DRAWN
+    @HYPOTHESIS_SETTINGS
     @given(st.integers(0, 1 << 32), SIZES, st.sampled_from([0, 1, 3]))
-    def holds(seed: int, size: HistorySize, spoil: int) -> None:
-        draw, operations = drawn(seed, machine, size, spoil)
-        changed = NEUTRAL[change](draw, operations, machine)
-        assert {verdict(machine, changed), verdict(machine, operations)} != {"valid", "invalid"}, (operations, changed)
+    def check_property(seed: int, size: HistorySize, corruptions: int) -> None:
+        rng, operations = draw_history(seed, machine, size, corruptions)
+        changed = RENAMINGS[change](rng, operations, machine)
+        assert {verdict_of(machine, changed), verdict_of(machine, operations)} != {"valid", "invalid"}, (
+            operations,
+            changed,
+        )
 
-    holds()
+    check_property()
 
 
-# --- histories put together ------------------------------------------------------------------------------------------------
+# Combinations of histories
 
 
-@BY_SEARCHED_MODEL
-def test_a_valid_history_may_be_followed_by_one_that_begins_where_it_ended(name: str) -> None:
+@FOR_EACH_MODEL_WITH_WITNESS
+def test_concatenation_of_valid_histories_is_valid(name: str) -> None:
     machine = MACHINES[name]
 
-    @DRAWN
+    @HYPOTHESIS_SETTINGS
     @given(st.integers(0, 1 << 32), SIZES)
-    def holds(seed: int, size: HistorySize) -> None:
+    def check_property(seed: int, size: HistorySize) -> None:
         size = size._replace(keys=1)
-        draw, first = drawn(seed, machine, size, 0)
+        rng, first = draw_history(seed, machine, size, 0)
         orders = find_witness(History(first), machine.model, BUDGET)
         if orders is None:
             return
-        end = {place: _state_after(machine, order) for place, order in orders.items()}
+        end = {partition: _state_after(machine, order) for partition, order in orders.items()}
         begin = 1 + max(op.return_time or 0 for op in first)
-        second = atomic.generate_history(draw, machine, size, start=end, begin=begin)
+        second = atomic.generate_history(rng, machine, size, initial_states=end, start_time=begin)
         both = atomic.order_by_time([*first, *second])
-        assert verdict(machine, both) != "invalid", both
+        assert verdict_of(machine, both) != "invalid", both
 
-    holds()
+    check_property()
 
 
 def _state_after(machine: Machine, order: Sequence[Op]) -> State:
@@ -306,52 +327,58 @@ def _state_after(machine: Machine, order: Sequence[Op]) -> State:
     return state
 
 
-@pytest.mark.parametrize("name", sorted(name for name, machine in MACHINES.items() if machine.keys))
-def test_histories_of_two_keys_have_the_worse_verdict_of_the_two(name: str) -> None:
-    """Locality (Herlihy & Wing 1990, theorem 1), both ways."""
+@pytest.mark.parametrize("name", sorted(name for name, machine in MACHINES.items() if machine.has_independent_keys))
+def test_two_keys_get_the_worse_of_their_verdicts(name: str) -> None:
+    """Checks both directions of locality (Herlihy & Wing 1990, theorem 1)."""
     machine = MACHINES[name]
 
-    @DRAWN
+    @HYPOTHESIS_SETTINGS
     @given(st.integers(0, 1 << 32), SIZES, st.sampled_from([0, 1, 3]), st.sampled_from([0, 1, 3]))
-    def holds(seed: int, size: HistorySize, spoil: int, other: int) -> None:
+    def check_property(seed: int, size: HistorySize, corruptions: int, other_corruptions: int) -> None:
         size = size._replace(keys=1)
-        parts = [drawn(seed, machine, size, spoil)[1], drawn(seed + 1, machine, size, other)[1]]
+        parts = [
+            draw_history(seed, machine, size, corruptions)[1],
+            draw_history(seed + 1, machine, size, other_corruptions)[1],
+        ]
         both = [msgspec.structs.replace(op, key=key) for key, part in enumerate(parts) for op in part]
-        alone = {verdict(machine, part) for part in parts}
-        together = verdict(machine, atomic.order_by_time(both))
+        alone = {verdict_of(machine, part) for part in parts}
+        together = verdict_of(machine, atomic.order_by_time(both))
         if "unknown" not in alone | {together}:
-            assert together == ("invalid" if "invalid" in alone else "valid"), both
+            assert (together == "invalid") == ("invalid" in alone), both
 
-    holds()
+    check_property()
 
 
-@BY_SEARCHED_MODEL
-def test_every_valid_history_has_an_order_that_can_be_replayed(name: str) -> None:
-    """An independent function of 20 lines replays the order: it must be legal, inside the intervals and complete."""
+@FOR_EACH_MODEL_WITH_WITNESS
+def test_witness_of_a_valid_history_can_be_replayed(name: str) -> None:
+    """An independent replay checks that the witness is legal, complete and consistent with real time."""
     machine = MACHINES[name]
 
-    @DRAWN
+    @HYPOTHESIS_SETTINGS
     @given(st.integers(0, 1 << 32), SIZES)
-    def holds(seed: int, size: HistorySize) -> None:
-        _, operations = drawn(seed, machine, size, 0)
+    def check_property(seed: int, size: HistorySize) -> None:
+        _, operations = draw_history(seed, machine, size, 0)
         orders = find_witness(History(operations), machine.model, BUDGET)
-        for key in {machine.model.partition(op) for op in operations} if orders is not None else ():
-            mine = [op for op in operations if machine.model.partition(op) == key]
-            assert orders is not None
-            assert referee.find_witness_error(machine.model, mine, orders.get(key, ())) == "", (mine, orders)
+        if orders is None:
+            return
+        for key in {machine.model.partition(op) for op in operations}:
+            key_operations = [op for op in operations if machine.model.partition(op) == key]
+            assert referee.find_witness_error(machine.model, key_operations, orders.get(key, ())) == "", (
+                key_operations,
+                orders,
+            )
 
-    holds()
+    check_property()
 
 
-@pytest.mark.parametrize(
-    "name", sorted(MACHINES.keys() - {"etcd"})
-)  # whose explanations take a while; test_etcd.py has its own
-def test_the_histories_are_not_all_alike(name: str) -> None:
-    """Where nothing is ever invalid, or nothing unanswered, the tests above would prove little."""
+# Explanations for etcd are slow, and test_etcd.py has a similar test.
+@pytest.mark.parametrize("name", sorted(MACHINES.keys() - {"etcd"}))
+def test_generated_histories_are_diverse(name: str) -> None:
+    """The tests above would prove little without invalid histories, indeterminate operations and equal timestamps."""
     machine = MACHINES[name]
     size = HistorySize(values=2 if name == "set" else 0, ticks=3)
     for seed in range(12):
-        _, operations = drawn(seed, machine, size, 0)
+        _, operations = draw_history(seed, machine, size, 0)
         assert any(op.type == INFO for op in operations)
         assert {op.invoke_time for op in operations} & {op.return_time for op in operations}
-    assert any(verdict(machine, drawn(seed, machine, size, 3)[1]) == "invalid" for seed in range(12))
+    assert any(verdict_of(machine, draw_history(seed, machine, size, 3)[1]) == "invalid" for seed in range(12))

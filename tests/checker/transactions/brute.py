@@ -1,7 +1,7 @@
-"""Decides small histories of transactions by the definitions: tries every order of versions, and looks for the phenomena of each model.
+"""Decides consistency models for small transactional histories by trying every version order.
 
-It shares nothing with the checker but histories. Sources: Adya, "Weak Consistency" (1999); Cerone & Gotsman, "Analysing Snapshot
-Isolation" (PODC 2016).
+This module follows the definitions directly, and shares only the history types with the checker. Sources: Adya, "Weak
+Consistency" (1999); Cerone & Gotsman, "Analysing Snapshot Isolation" (PODC 2016).
 """
 
 from __future__ import annotations
@@ -12,15 +12,16 @@ from typing import Any, NamedTuple, TypeAlias
 
 from splitbrain.checker.history import INFO, OK, History, Op
 
-Edges: TypeAlias = set[tuple[int, int]]
-"""A relation between transactions."""
-Phenomenon: TypeAlias = tuple[str, str]
-"""A kind of cycle, and what it may use beside the dependencies: nothing, sessions, or time."""
-INITIAL = -1
-KINDS = ("G2-item", "G-nonadjacent", "G-single", "G1c", "G0")
-"""Each is a case of those before it."""
+Relation: TypeAlias = set[tuple[int, int]]
+"""A set of edges between transactions."""
+CycleRule: TypeAlias = tuple[str, str]
+"""A kind of cycle, and the edges that it may use besides the dependencies: "" (none), "session" or "time"."""
+Mop: TypeAlias = tuple[str, str, Any]
 
-MODELS: dict[str, tuple[Phenomenon, frozenset[str]]] = {
+INITIAL = -1
+"""The fictitious transaction that wrote the initial version of every key."""
+
+MODELS: dict[str, tuple[CycleRule, frozenset[str]]] = {
     "read-uncommitted": (("G0", ""), frozenset()),
     "read-committed": (("G1c", ""), frozenset({"G1"})),
     "cursor-stability": (("G1c", ""), frozenset({"G1", "lost-update"})),
@@ -39,204 +40,249 @@ MODELS: dict[str, tuple[Phenomenon, frozenset[str]]] = {
     "strong-snapshot-isolation": (("G-nonadjacent", "time"), frozenset({"G1", "internal"})),
     "strict-serializable": (("G2-item", "time"), frozenset({"G1", "internal"})),
 }
-"""The worst cycle that each model forbids, and what else: G1 are reads of aborted, intermediate and later own versions."""
+"""For each model, the mildest cycle that it forbids, and the other anomalies that it forbids.
+
+"G1" stands for a read of an aborted version, of an intermediate version, or of the transaction's own later write.
+"""
 
 
-class Seen(NamedTuple):
-    """What the answers say, whatever the order of versions is: who reads whose version of a key, who leaves one, what is wrong at once."""
+class Observations(NamedTuple):
+    """The facts that hold under every version order."""
 
-    reads: set[tuple[int, str, int]]
+    reads: set[tuple[int, str, int]]  # (reader, key, writer)
     writers: dict[str, list[int]]
-    wrong: set[str]
+    anomalies: set[str]
 
 
 def check_all_models(history: History) -> dict[str, bool]:
-    """For each model whether some order of versions, with some of the unanswered transactions, shows none of its phenomena."""
+    """Decides each model. A model holds if some set of committed transactions and some version order satisfy it."""
     ops = list(history.operations)
-    result = dict.fromkeys(MODELS, False)
-    for committed in _committed(ops):
-        seen = _look(ops, committed)
-        if "garbage" in seen.wrong:
-            return result
-        possible: dict[Phenomenon, bool] = dict.fromkeys({cycle for cycle, _ in MODELS.values()}, False)
-        more = {strength: _more(ops, committed, strength) for strength in ("", "session", "time")}
-        for order in _orders(ops, seen):
-            edges = _dependencies(seen, order)
-            for (kind, strength), known in possible.items():
-                possible[kind, strength] = known or not has_cycle(kind, *edges, more[strength], len(ops))
-            if all(possible.values()):
+    holds = dict.fromkeys(MODELS, False)
+    for committed in _iter_committed_sets(ops):
+        observations = _observe_history(ops, committed)
+        if "garbage" in observations.anomalies:
+            return holds
+        is_avoidable: dict[CycleRule, bool] = dict.fromkeys({rule for rule, _ in MODELS.values()}, False)
+        extra_edges = {"": set(), "session": _session_edges(ops, committed), "time": _realtime_edges(ops, committed)}
+        for order in _iter_version_orders(ops, observations):
+            ww, wr, rw = _derive_dependencies(observations, order)
+            for (kind, extra), was_avoided in is_avoidable.items():
+                if not was_avoided:
+                    is_avoidable[kind, extra] = not has_cycle(kind, ww, wr, rw, extra_edges[extra], len(ops))
+            if all(is_avoidable.values()):
                 break
-        for model, (cycle, wrong) in MODELS.items():
-            result[model] |= possible[cycle] and not wrong & seen.wrong
-    return result
+        for model, (rule, forbidden_anomalies) in MODELS.items():
+            holds[model] |= is_avoidable[rule] and not forbidden_anomalies & observations.anomalies
+    return holds
 
 
-def _committed(ops: Sequence[Op]) -> Iterator[set[int]]:
-    """The acknowledged transactions, those unanswered ones that were read, and any of the others."""
-    versions = [(key, value) for op in ops if op.type == OK for function, key, value in _steps(op) if function == "r"]
-    read = {(key, each) for key, value in versions for each in (value if isinstance(value, list) else [value])}
-    certain = {
-        number
-        for number, op in enumerate(ops)
-        if op.type == OK or (op.type == INFO and read & {(key, value) for _, key, value in _steps(op)})
-    }
-    perhaps = [number for number, op in enumerate(ops) if op.type == INFO and number not in certain]
-    for count in range(len(perhaps) + 1):
-        for some in itertools.combinations(perhaps, count):
-            yield certain | set(some)
+def _iter_committed_sets(ops: Sequence[Op]) -> Iterator[set[int]]:
+    """Yields each possible set of committed transactions. An indeterminate one committed for certain if it was read."""
+    observed = set()
+    for op in ops:
+        for function, key, value in _mops_of(op):
+            if function == "r" and isinstance(value, list):
+                observed |= {(key, element) for element in value}
+            elif function == "r":
+                observed.add((key, value))
+    certain = set()
+    optional = []
+    for txn, op in enumerate(ops):
+        if op.type == OK or (op.type == INFO and any((key, value) in observed for _, key, value in _mops_of(op))):
+            certain.add(txn)
+        elif op.type == INFO:
+            optional.append(txn)
+    for count in range(len(optional) + 1):
+        for subset in itertools.combinations(optional, count):
+            yield certain | set(subset)
 
 
-def _steps(op: Op) -> list[tuple[str, str, Any]]:
-    """Reads without an answer say nothing."""
-    return [tuple(step) for step in (op.result if op.type == OK else op.value) if op.type == OK or step[0] != "r"]
+def _mops_of(op: Op) -> list[Mop]:
+    """Returns a transaction's micro-operations, without the reads that have no result."""
+    if op.type == OK:
+        return [tuple(mop) for mop in op.result]
+    return [tuple(mop) for mop in op.value if mop[0] != "r"]
 
 
-def _version(value: Any) -> Any:
-    """Of lists the last element tells the version."""
-    return (value[-1] if value else None) if isinstance(value, list) else value
+def _version_of(value: Any) -> Any:
+    """Returns the value that identifies the version that was read. For a list, that is its last element."""
+    if not isinstance(value, list):
+        return value
+    return next(reversed(value), None)
 
 
-def _look(ops: Sequence[Op], committed: set[int]) -> Seen:
-    writes: dict[tuple[str, Any], tuple[int, int]] = {}
-    last: dict[tuple[int, str], Any] = {}
-    for number, op in sorted(enumerate(ops), key=lambda each: each[0] in committed):
-        for place, (function, key, value) in enumerate(_steps(op)):
+def _observe_history(ops: Sequence[Op], committed: set[int]) -> Observations:
+    writes: dict[tuple[str, Any], tuple[int, int]] = {}  # Maps (key, value) to (txn, index within the txn).
+    final_value: dict[tuple[int, str], Any] = {}
+    # Committed transactions come last, so that they win if a value was written twice.
+    for txn in sorted(range(len(ops)), key=lambda txn: txn in committed):
+        for index, (function, key, value) in enumerate(_mops_of(ops[txn])):
             if function != "r":
-                writes[key, value] = number, place
-                last[number, key] = value
-    reads, wrong = set(), set()
-    for number in committed:
-        for place, (function, key, value) in enumerate(_steps(ops[number])):
+                writes[key, value] = txn, index
+                final_value[txn, key] = value
+    reads = set()
+    anomalies = set()
+    for txn in committed:
+        for index, (function, key, value) in enumerate(_mops_of(ops[txn])):
             if function != "r":
                 continue
             if isinstance(value, list):
-                writers_of = [writes.get((key, each), (None, -1))[0] for each in value]
-                wrong |= {"garbage"} if None in writers_of else set() if committed.issuperset(writers_of) else {"G1"}
-            version = _version(value)
-            writer, written = (INITIAL, -1) if version is None else writes.get((key, version), (None, -1))
-            if writer is None:
-                wrong.add("garbage")
-            elif writer == number:
-                wrong |= {"G1"} if written > place else set()
-            elif writer != INITIAL and (writer not in committed or last[writer, key] != version):
-                wrong.add("G1")
+                if any((key, element) not in writes for element in value):
+                    anomalies.add("garbage")
+                elif any(writes[key, element][0] not in committed for element in value):
+                    anomalies.add("G1")
+            version = _version_of(value)
+            if version is None:
+                reads.add((txn, key, INITIAL))
+                continue
+            if (key, version) not in writes:
+                anomalies.add("garbage")
+                continue
+            writer, write_index = writes[key, version]
+            if writer == txn:
+                if write_index > index:
+                    anomalies.add("G1")
+            elif writer not in committed or final_value[writer, key] != version:
+                anomalies.add("G1")
             else:
-                reads.add((number, key, writer))
-        if not _is_repeatable(_steps(ops[number])):
-            wrong.add("internal")
+                reads.add((txn, key, writer))
+        if not _is_internally_consistent(_mops_of(ops[txn])):
+            anomalies.add("internal")
+    if _has_lost_update(ops, committed):
+        anomalies.add("lost-update")
     writers: dict[str, list[int]] = {}
-    for number, key in last:
-        if number in committed:
-            writers.setdefault(key, []).append(number)
-    return Seen(reads, writers, wrong | _lost_updates(ops, committed))
+    for txn, key in final_value:
+        if txn in committed:
+            writers.setdefault(key, []).append(txn)
+    return Observations(reads, writers, anomalies)
 
 
-def _is_repeatable(steps: Sequence[tuple[str, str, Any]]) -> bool:
-    """Whether a transaction reads what it read before, with what it wrote itself."""
-    known: dict[str, Any] = {}
-    own: dict[str, list[Any]] = {}
-    for function, key, value in steps:
+def _is_internally_consistent(mops: Sequence[Mop]) -> bool:
+    """Checks that each read agrees with the transaction's earlier reads and writes."""
+    last_value: dict[str, Any] = {}
+    appended_since_read: dict[str, list[Any]] = {}
+    for function, key, value in mops:
         if function == "w":
-            known[key] = value
+            last_value[key] = value
         elif function == "append":
-            own.setdefault(key, []).append(value)
+            appended_since_read.setdefault(key, []).append(value)
         else:
-            added = own.pop(key, [])
-            if key in known and value != (known[key] + added if added else known[key]):
+            appended = appended_since_read.pop(key, [])
+            if appended and value[-len(appended) :] != appended:
                 return False
-            if added and value[-len(added) :] != added:
-                return False
-            known[key] = value
+            if key in last_value:
+                expected = last_value[key]
+                if appended:
+                    expected = expected + appended
+                if value != expected:
+                    return False
+            last_value[key] = value
     return True
 
 
-def _lost_updates(ops: Sequence[Op], committed: set[int]) -> set[str]:
-    """Two acknowledged transactions that read the same version of a key, and then wrote it."""
-    based = set()
-    for number in committed:
-        versions: dict[str, Any] = {}
-        wrote = set()
-        for function, key, value in _steps(ops[number]):
+def _has_lost_update(ops: Sequence[Op], committed: set[int]) -> bool:
+    """Checks whether two acknowledged transactions read the same version of a key and then wrote that key."""
+    updated_versions = set()
+    for txn in committed:
+        version_read: dict[str, Any] = {}
+        written_keys = set()
+        for function, key, value in _mops_of(ops[txn]):
             if function == "r":
-                versions[key] = _version(value)
-            elif key not in wrote:
-                wrote.add(key)
-                if key in versions and ops[number].type == OK:
-                    if (key, versions[key]) in based:
-                        return {"lost-update"}
-                    based.add((key, versions[key]))
-    return set()
+                version_read[key] = _version_of(value)
+            elif key not in written_keys:
+                written_keys.add(key)
+                if key in version_read and ops[txn].type == OK:
+                    if (key, version_read[key]) in updated_versions:
+                        return True
+                    updated_versions.add((key, version_read[key]))
+    return False
 
 
-def _orders(ops: Sequence[Op], seen: Seen) -> Iterator[Mapping[str, tuple[int, ...]]]:
-    """All orders of versions; of lists only those that the reads show."""
-    choices = [
-        [order for order in itertools.permutations(writers) if _is_shown(ops, key, order)]
-        for key, writers in seen.writers.items()
-    ]
-    for orders in itertools.product(*choices):
-        yield dict(zip(seen.writers, orders, strict=True))
+def _iter_version_orders(ops: Sequence[Op], observations: Observations) -> Iterator[Mapping[str, tuple[int, ...]]]:
+    """Yields every order of each key's writers. For lists, yields only the orders that agree with the reads."""
+    orders_per_key = []
+    for key, writers in observations.writers.items():
+        orders_per_key.append([order for order in itertools.permutations(writers) if _matches_reads(ops, key, order)])
+    for orders in itertools.product(*orders_per_key):
+        yield dict(zip(observations.writers, orders, strict=True))
 
 
-def _is_shown(ops: Sequence[Op], key: str, order: tuple[int, ...]) -> bool:
-    """Whether each read of a list is, but for aborted appends, a beginning of what the transactions appended in this order."""
-    steps = [(number, *step) for number, op in enumerate(ops) for step in _steps(op) if step[1] == key]
-    lists = [value for _, function, _, value in steps if function == "r" and isinstance(value, list)]
-    if not lists:
+def _matches_reads(ops: Sequence[Op], key: str, order: tuple[int, ...]) -> bool:
+    """Checks that each read of a list, without its aborted elements, is a prefix of the appends in this order."""
+    mops = [mop for op in ops for mop in _mops_of(op) if mop[1] == key]
+    reads = [value for function, _, value in mops if function == "r" and isinstance(value, list)]
+    if not reads:
         return True
-    appended = [
-        value for each in order for number, function, _, value in steps if (number, function) == (each, "append")
-    ]
-    committed = [[value for value in read if value in appended] for read in lists]
-    return all(read == appended[: len(read)] for read in committed)
+    appended = []
+    for txn in order:
+        appended += [value for function, mop_key, value in _mops_of(ops[txn]) if (function, mop_key) == ("append", key)]
+    for read in reads:
+        committed_elements = [element for element in read if element in appended]
+        if committed_elements != appended[: len(committed_elements)]:
+            return False
+    return True
 
 
-def _dependencies(seen: Seen, order: Mapping[str, tuple[int, ...]]) -> tuple[Edges, Edges, Edges]:
-    ww, wr, rw = set(), set(), set()
-    following = {}
+def _derive_dependencies(
+    observations: Observations, order: Mapping[str, tuple[int, ...]]
+) -> tuple[Relation, Relation, Relation]:
+    ww: Relation = set()
+    wr: Relation = set()
+    rw: Relation = set()
+    next_writer = {}
     for key, writers in order.items():
-        for one, other in itertools.pairwise((INITIAL, *writers)):
-            following[key, one] = other
-            if one != INITIAL:
-                ww.add((one, other))
-    for reader, key, writer in seen.reads:
+        for earlier, later in itertools.pairwise((INITIAL, *writers)):
+            next_writer[key, earlier] = later
+            if earlier != INITIAL:
+                ww.add((earlier, later))
+    for reader, key, writer in observations.reads:
         if writer != INITIAL:
             wr.add((writer, reader))
-        if following.get((key, writer), reader) != reader:
-            rw.add((reader, following[key, writer]))
+        if next_writer.get((key, writer), reader) != reader:
+            rw.add((reader, next_writer[key, writer]))
     return ww, wr, rw
 
 
-def _more(ops: Sequence[Op], committed: set[int], strength: str) -> Edges:
-    """What precedes what in a session, or in real time."""
+def _session_edges(ops: Sequence[Op], committed: set[int]) -> Relation:
     return {
-        (one, other)
-        for one, other in itertools.permutations(committed, 2)
-        if (strength == "session" and ops[one].process == ops[other].process and ops[one].invoked < ops[other].invoked)
-        or (strength == "time" and (end := ops[one].returned) is not None and end < ops[other].invoked)
+        (earlier, later)
+        for earlier, later in itertools.permutations(committed, 2)
+        if ops[earlier].process == ops[later].process and ops[earlier].invoked < ops[later].invoked
     }
 
 
-def has_cycle(kind: str, ww: Edges, wr: Edges, rw: Edges, more: Edges, count: int) -> bool:
-    """Whether there is a cycle of this kind, or of one that is worse."""
-    depends = ww | more if kind == "G0" else ww | wr | more
+def _realtime_edges(ops: Sequence[Op], committed: set[int]) -> Relation:
+    edges = set()
+    for earlier, later in itertools.permutations(committed, 2):
+        returned = ops[earlier].returned
+        if returned is not None and returned < ops[later].invoked:
+            edges.add((earlier, later))
+    return edges
+
+
+def has_cycle(kind: str, ww: Relation, wr: Relation, rw: Relation, extra_edges: Relation, txn_count: int) -> bool:
+    """Checks whether there is a cycle of this kind or of a more severe one."""
+    edges = ww | extra_edges
+    if kind != "G0":
+        edges |= wr
     if kind == "G2-item":
-        depends = depends | rw
+        edges |= rw
     elif kind == "G-nonadjacent":
-        depends = depends | {(one, after) for one, other in depends for at, after in rw if at == other}
-    reached = _closure(depends, count)
-    if any(reached[node] >> node & 1 for node in range(count)):
+        # An rw edge may only be taken directly after an edge of another kind.
+        edges |= {(source, target) for source, middle in edges for reader, target in rw if reader == middle}
+    reachable = _transitive_closure(edges, txn_count)
+    if any(reachable[txn] >> txn & 1 for txn in range(txn_count)):
         return True
-    return kind == "G-single" and any(reached[other] >> one & 1 for one, other in rw)
+    return kind == "G-single" and any(reachable[writer] >> reader & 1 for reader, writer in rw)
 
 
-def _closure(edges: Edges, count: int) -> list[int]:
-    """What can be reached from each transaction, as a set of bits."""
-    reached = [0] * count
-    for one, other in edges:
-        reached[one] |= 1 << other
-    for middle in range(count):
-        for node in range(count):
-            if reached[node] >> middle & 1:
-                reached[node] |= reached[middle]
-    return reached
+def _transitive_closure(edges: Relation, txn_count: int) -> list[int]:
+    """Returns the bit set of the transactions that each transaction reaches."""
+    reachable = [0] * txn_count
+    for source, target in edges:
+        reachable[source] |= 1 << target
+    for middle in range(txn_count):
+        for txn in range(txn_count):
+            if reachable[txn] >> middle & 1:
+                reachable[txn] |= reachable[middle]
+    return reachable

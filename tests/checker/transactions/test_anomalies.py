@@ -1,4 +1,4 @@
-"""Each kind of anomaly, planted into a serial execution, is named, and nothing else is."""
+"""The checker reports each planted anomaly under the right name, and reports nothing else."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from random import Random
 
 import pytest
 import stores
-from stores import concurrent_history, parse_register_mops, serial_history
+from stores import concurrent_history, concurrent_register_history, serial_history, serial_register_history
 
 from splitbrain.checker import Budget, History, check, make_model
 from splitbrain.checker.history import Op
 
-# What is planted uses keys x, y, z; kinds are those that Elle names.
-APPENDS = {
+# One history for each kind of anomaly, by Elle's name. They use only the keys x, y and z.
+LIST_HISTORIES = {
     "internal": concurrent_history("ax1 rx1 rx"),
     "G1a": serial_history("!ax1", "rx1"),
     "G1b": concurrent_history("ax1 ax2", "rx1", "rx12"),
@@ -31,9 +31,9 @@ APPENDS = {
     "G1c-realtime": serial_history("rx1", "ax1"),
     "G-single-realtime": serial_history("ax1", "rx"),
 }
-ALSO = {
-    # What an anomaly brings with it of itself.
-    "G1b": {"G-single"},  # the reader comes before the second append, and after the first one
+# The anomalies that some of those histories necessarily contain as well.
+ACCOMPANYING_ANOMALIES = {
+    "G1b": {"G-single"},  # The reader comes after the first append and before the second.
     "internal": set(),
     "dirty-update": {"G1a"},
     "lost-update": {"G2-item"},
@@ -42,109 +42,114 @@ ALSO = {
 }
 
 
-def kinds(history: History, **options: str) -> set[str]:
+def anomaly_kinds(history: History, **options: str) -> set[str]:
     return set(check(history, make_model("list-append", **options)).anomalies)
 
 
-@pytest.mark.parametrize("kind", APPENDS)
-def test_each_kind_is_named_and_nothing_else(kind: str) -> None:
-    assert kinds(APPENDS[kind]) - ALSO.get(kind, set()) == {kind}
+@pytest.mark.parametrize("kind", LIST_HISTORIES)
+def test_list_anomaly_is_reported_alone(kind: str) -> None:
+    assert anomaly_kinds(LIST_HISTORIES[kind]) - ACCOMPANYING_ANOMALIES.get(kind, set()) == {kind}
 
 
-@pytest.mark.parametrize("kind", APPENDS)
+@pytest.mark.parametrize("kind", LIST_HISTORIES)
 @pytest.mark.parametrize("seed", range(3))
-def test_each_kind_is_found_among_others_that_are_right(kind: str, seed: int) -> None:
+def test_list_anomaly_is_found_inside_a_valid_history(kind: str, seed: int) -> None:
     """The planted transactions run in the middle of a strictly serializable history of other keys."""
-    around = stores.simulate_store(Random(seed), "strict", transactions=60, clients=5)
-    middle = max(op.returned or 0 for op in around.operations) // 2
-    planted = APPENDS[kind]
+    background = stores.simulate_store(Random(seed), "strict", transactions=60, clients=5)
+    middle = max(op.returned or 0 for op in background.operations) // 2
+    planted = LIST_HISTORIES[kind]
     width = 2 * len(planted)
-    moved = [_moved(op, middle, width) for op in around.operations]
-    inside = [_shifted(op, middle + 1) for op in planted.operations]
-    assert kinds(History([*moved, *inside])) == kinds(planted)
+    moved = [_make_gap(op, middle, width) for op in background.operations]
+    inside = [_delay_transaction(op, middle + 1) for op in planted.operations]
+    assert anomaly_kinds(History([*moved, *inside])) == anomaly_kinds(planted)
 
 
-def _moved(op: Op, middle: int, width: int) -> Op:
-    """Places after the middle make room."""
-    places = [place if place is None or place <= middle else place + width for place in (op.invoked, op.returned)]
-    assert places[0] is not None
-    return stores.make_transaction(op.result or op.value, places[0], places[1], op.type, int(op.process))
+def _make_gap(op: Op, middle: int, width: int) -> Op:
+    """Delays the operation's events that come after `middle` by `width`."""
+    invoked = op.invoked
+    if invoked > middle:
+        invoked += width
+    returned = op.returned
+    if returned is not None and returned > middle:
+        returned += width
+    return stores.make_transaction(op.result or op.value, invoked, returned, op.type, int(op.process))
 
 
-def _shifted(op: Op, by: int) -> Op:
-    answered = op.result if op.result is not None else op.value
-    returned = None if op.returned is None else op.returned + by
-    return stores.make_transaction(answered, op.invoked + by, returned, op.type, 5_000 + op.invoked)
+def _delay_transaction(op: Op, delay: int) -> Op:
+    returned = op.returned
+    if returned is not None:
+        returned += delay
+    return stores.make_transaction(op.result or op.value, op.invoked + delay, returned, op.type, 5_000 + op.invoked)
 
 
-def test_an_append_that_stands_before_an_earlier_one_of_its_transaction_is_a_cycle_of_writes() -> None:
-    assert kinds(concurrent_history("ax1 ax2", "rx21")) == {"G0", "G1b"}
+def test_reordered_appends_of_one_transaction_are_g0() -> None:
+    assert anomaly_kinds(concurrent_history("ax1 ax2", "rx21")) == {"G0", "G1b"}
 
 
-def test_a_process_that_goes_back_in_time_is_a_cycle_of_its_process() -> None:
-    """T1 < T2 by process, and T2 did not see what T1 saw: the same at two processes would only break real time."""
-    one = History(
+def test_non_monotonic_reads_of_one_process_are_a_process_cycle() -> None:
+    """A process reads a value and then misses it. With two processes, the same reads violate only real time."""
+    same_process = History(
         [
             stores.make_transaction(stores.parse_list_mops("ax1"), 0, 1, process=0),
             stores.make_transaction(stores.parse_list_mops("rx1"), 2, 3, process=1),
             stores.make_transaction(stores.parse_list_mops("rx"), 4, 5, process=1),
         ]
     )
-    assert kinds(one) == {"G-single-process"}
-    two = History([stores.make_transaction(op.result, op.invoked, op.returned) for op in one.operations])
-    assert kinds(two) == {"G-single-realtime"}
+    assert anomaly_kinds(same_process) == {"G-single-process"}
+    separate_processes = History([stores.make_transaction(op.result, op.invoked, op.returned) for op in same_process])
+    assert anomaly_kinds(separate_processes) == {"G-single-realtime"}
 
 
-def test_what_an_unanswered_transaction_appended_is_committed_once_it_was_read() -> None:
-    assert kinds(concurrent_history("?ax1 ay1", "rx1 ry")) == {"G-single"}
-    assert kinds(concurrent_history("?ax1 ay1", "rx ry")) == set()
+def test_indeterminate_transaction_is_committed_once_its_append_is_read() -> None:
+    assert anomaly_kinds(concurrent_history("?ax1 ay1", "rx1 ry")) == {"G-single"}
+    assert anomaly_kinds(concurrent_history("?ax1 ay1", "rx ry")) == set()
 
 
-def test_kinds_of_real_time_are_found_beside_write_skew() -> None:
-    """Write skew closes cycles that strong snapshot isolation allows; the stale read elsewhere it does not."""
+def test_realtime_cycle_is_found_next_to_write_skew() -> None:
+    """Strong snapshot isolation allows the cycle of the write skew, but not the stale read of another key."""
     skew = concurrent_history("rx ay1", "ry ax1")
-    stale = [_shifted(op, 10) for op in serial_history("az1", "rz").operations]
+    stale = [_delay_transaction(op, 10) for op in serial_history("az1", "rz").operations]
     both = History([*skew.operations, *stale])
-    assert kinds(both) == {"G2-item", "G-single-realtime"}
+    assert anomaly_kinds(both) == {"G2-item", "G-single-realtime"}
     verdict = check(both, make_model("list-append", consistency="strong-snapshot-isolation"))
     assert verdict.verdict == "invalid"
     assert check(skew, make_model("list-append", consistency="strong-snapshot-isolation")).verdict == "valid"
 
 
-def test_a_value_appended_twice_makes_the_verdict_unknown_and_names_it() -> None:
+def test_duplicate_append_makes_the_verdict_unknown() -> None:
     verdict = check(concurrent_history("ax1", "ax1", "rx1"), make_model("list-append"))
     assert verdict.verdict == "unknown"
     assert '1 was appended to key "x" twice' in verdict.reason
-    tried_again = check(serial_history("!ax1", "ax1", "rx1"), make_model("list-append"))
-    assert tried_again.verdict == "valid"
+    retried = check(serial_history("!ax1", "ax1", "rx1"), make_model("list-append"))
+    assert retried.verdict == "valid"
 
 
-REGISTERS = {
-    "internal": concurrent_history("wx1 rx2", "wx2", read=parse_register_mops),
-    "G1a": serial_history("!wx1", "rx1", read=parse_register_mops),
-    "G1b": concurrent_history("wx1 wx2", "rx1", read=parse_register_mops),
-    "lost-update": concurrent_history("rx wx1", "rx wx2", read=parse_register_mops),
-    "garbage-read": concurrent_history("rx7", read=parse_register_mops),
-    "future-read": concurrent_history("rx1 wx1", read=parse_register_mops),
-    "G1c": concurrent_history("wx1 ry1", "wy1 rx1", read=parse_register_mops),
-    "G-single": concurrent_history("wx1 wy1", "rx1 ry", read=parse_register_mops),
-    "G2-item": concurrent_history("rx wy1", "ry wx1", read=parse_register_mops),
-    "G-single-realtime": serial_history("wx1", "rx", read=parse_register_mops),
+REGISTER_HISTORIES = {
+    "internal": concurrent_register_history("wx1 rx2", "wx2"),
+    "G1a": serial_register_history("!wx1", "rx1"),
+    "G1b": concurrent_register_history("wx1 wx2", "rx1"),
+    "lost-update": concurrent_register_history("rx wx1", "rx wx2"),
+    "garbage-read": concurrent_register_history("rx7"),
+    "future-read": concurrent_register_history("rx1 wx1"),
+    "G1c": concurrent_register_history("wx1 ry1", "wy1 rx1"),
+    "G-single": concurrent_register_history("wx1 wy1", "rx1 ry"),
+    "G2-item": concurrent_register_history("rx wy1", "ry wx1"),
+    "G-single-realtime": serial_register_history("wx1", "rx"),
 }
 
 
-@pytest.mark.parametrize("kind", REGISTERS)
-def test_each_kind_of_registers_is_named(kind: str) -> None:
-    also = {"G1b": {"G-single"}, "lost-update": {"G2-item"}, "internal": set()}
-    verdict = check(REGISTERS[kind], make_model("rw-register"))
-    assert set(verdict.anomalies) - also.get(kind, set()) == {kind}
+@pytest.mark.parametrize("kind", REGISTER_HISTORIES)
+def test_register_anomaly_is_reported_alone(kind: str) -> None:
+    accompanying = {"G1b": {"G-single"}, "lost-update": {"G2-item"}, "internal": set()}
+    verdict = check(REGISTER_HISTORIES[kind], make_model("rw-register"))
+    assert set(verdict.anomalies) - accompanying.get(kind, set()) == {kind}
     assert verdict.verdict == "invalid"
 
 
-def test_linearizable_keys_order_what_a_weak_model_leaves_open() -> None:
+def test_linearizable_keys_option_constrains_the_version_order() -> None:
     for name, history in (
-        ("rw-register", serial_history("wx1", "wx2", "rx1", read=parse_register_mops)),
-        ("rw-register", serial_history("wx1", "rx", read=parse_register_mops)),
+        ("rw-register", serial_register_history("wx1", "wx2", "rx1")),
+        ("rw-register", serial_register_history("wx1", "rx")),
         ("list-append", serial_history("ax1", "ax2", "rx21")),
         ("list-append", serial_history("ax1", "rx")),
     ):
@@ -154,22 +159,23 @@ def test_linearizable_keys_order_what_a_weak_model_leaves_open() -> None:
         assert "cyclic-versions" in verdict.anomalies
 
 
-def test_what_was_proved_before_the_budget_ended_stays_proved() -> None:
-    """Unknown never hides an invalid: a read inside a transaction is found wrong before there is a graph."""
-    right = stores.simulate_store(Random(1), "strict", 400)
-    wrong = History(
-        [*right.operations, stores.make_transaction(stores.parse_list_mops("az1 rz1 rz"), 100_000, 100_001)]
+def test_anomaly_found_before_the_budget_runs_out_stays_invalid() -> None:
+    """An internal anomaly is found before the graph is built, and running out of budget later must not hide it."""
+    valid_history = stores.simulate_store(Random(1), "strict", 400)
+    invalid_history = History(
+        [*valid_history.operations, stores.make_transaction(stores.parse_list_mops("az1 rz1 rz"), 100_000, 100_001)]
     )
-    words = set()
+    verdict_pairs = set()
     for steps in range(1_200, 1_320, 10):
-        one, other = (check(each, make_model("list-append"), Budget(steps=steps)) for each in (right, wrong))
-        words.add((one.verdict, other.verdict))
-        assert other.anomalies.keys() <= {"internal"}
-    assert ("unknown", "invalid") in words
-    assert words <= {("unknown", "unknown"), ("unknown", "invalid"), ("valid", "invalid")}
+        for_valid = check(valid_history, make_model("list-append"), Budget(steps=steps))
+        for_invalid = check(invalid_history, make_model("list-append"), Budget(steps=steps))
+        verdict_pairs.add((for_valid.verdict, for_invalid.verdict))
+        assert for_invalid.anomalies.keys() <= {"internal"}
+    assert ("unknown", "invalid") in verdict_pairs
+    assert verdict_pairs <= {("unknown", "unknown"), ("unknown", "invalid"), ("valid", "invalid")}
 
 
-def test_a_budget_that_ends_leaves_the_verdict_unknown_with_its_reason() -> None:
+def test_exhausted_budget_gives_unknown_with_a_reason() -> None:
     history = stores.simulate_store(Random(1), "strict", 200)
     for budget in (Budget(steps=10), Budget(bytes=1_000)):
         verdict = check(history, make_model("list-append"), budget)
@@ -177,31 +183,35 @@ def test_a_budget_that_ends_leaves_the_verdict_unknown_with_its_reason() -> None
         assert verdict.reason.startswith(("the budget of 10 steps", "the search would hold more than the 1,000 bytes"))
 
 
-def test_a_value_that_was_written_again_after_its_transaction_failed_may_be_read() -> None:
-    """A client that tries again writes the same value: whoever reads it has read the one that was committed."""
-    verdict = check(serial_history("!wx1", "wx1", "rx1", read=parse_register_mops), make_model("rw-register"))
+def test_value_retried_after_an_abort_may_be_read() -> None:
+    """A client that retries writes the same value again. A read of that value belongs to the committed attempt."""
+    verdict = check(serial_register_history("!wx1", "wx1", "rx1"), make_model("rw-register"))
     assert (verdict.verdict, verdict.anomalies) == ("valid", {})
 
 
 @pytest.mark.parametrize(
-    "told, rule, said",
+    "history, rule, expected_text",
     [
         (serial_history("ax1", "ax2", "rx1", "rx12"), "G-single-realtime", "G-single-realtime (1, a stale read)"),
         (serial_history("ax1", "ax2", "rx1", "rx1"), "lost-write", 'appended 2 to key "x", which was acknowledged'),
-        (serial_history("ax1", "ax2", "rx1", "rx12", "ax3", "ax4", "rx124", "rx124"), "lost-write", 'appended 3 to key "x"'),
+        (
+            serial_history("ax1", "ax2", "rx1", "rx12", "ax3", "ax4", "rx124", "rx124"),
+            "lost-write",
+            'appended 3 to key "x"',
+        ),
         (serial_history("ax1", "ax2", "rx1", "rx12", "ay1", "ry17"), "garbage-read", "nobody appended 7"),
     ],
-)  # fmt: skip
-def test_the_worst_anomaly_comes_first_and_a_stale_read_is_called_one(told: History, rule: str, said: str) -> None:
-    verdict = check(told, make_model("list-append"))
+)
+def test_most_severe_anomaly_is_reported_first(history: History, rule: str, expected_text: str) -> None:
+    verdict = check(history, make_model("list-append"))
     assert (verdict.rule, next(iter(verdict.anomalies))) == (rule, rule)
-    assert said in verdict.explanation
-    # The operations that are drawn are those of this anomaly.
+    assert expected_text in verdict.explanation
+    # The counterexample consists of the transactions of this anomaly.
     if "cycle" not in verdict.anomalies[rule]:
         assert str(verdict.core[0]["process"]) in verdict.anomalies[rule]["examples"][0]
 
 
-def test_a_register_that_a_transaction_wrote_for_good_may_be_lost_where_real_time_counts() -> None:
-    lost = serial_history("wx1", "wx2", "rx1", "rx1", read=parse_register_mops)
+def test_lost_register_write_is_reported_only_for_realtime_models() -> None:
+    lost = serial_register_history("wx1", "wx2", "rx1", "rx1")
     assert check(lost, make_model("rw-register")).rule == "lost-write"
     assert "lost-write" not in check(lost, make_model("rw-register", consistency="serializable")).anomalies

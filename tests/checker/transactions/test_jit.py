@@ -1,0 +1,63 @@
+"""Compiled and interpreted kernels give the same verdicts, and precompilation covers every kernel."""
+
+from __future__ import annotations
+
+import inspect
+from random import Random
+from typing import Any
+
+import stores
+
+from splitbrain.checker import History, check, make_model
+from splitbrain.checker.search import precompile
+from splitbrain.checker.search.kernels import compile_loop
+from splitbrain.checker.transactions import kernels
+from splitbrain.checker.transactions.jit import compile_threshold
+
+LEVELS = ("strict", "stale", "snapshot", "committed")
+
+
+def _summarize_verdict(history: History) -> dict[str, int]:
+    verdict = check(history, make_model("list-append"))
+    return {kind: entry["count"] for kind, entry in verdict.anomalies.items()} | {verdict.verdict: 1}
+
+
+def _simulate_histories() -> list[History]:
+    rng = Random(7)
+    return [stores.simulate_store(rng, level, 40, info_rate=0.1) for level in LEVELS for _ in range(12)]
+
+
+def test_compiled_and_interpreted_kernels_agree() -> None:
+    with compile_threshold(1 << 62):
+        interpreted = [_summarize_verdict(history) for history in _simulate_histories()]
+    with compile_threshold(0):
+        assert [_summarize_verdict(history) for history in _simulate_histories()] == interpreted
+    assert {kind for counts in interpreted for kind in counts} >= {"valid", "invalid", "G-single", "G2-item"}
+
+
+def test_columnar_and_object_histories_give_the_same_anomalies() -> None:
+    """A history that is loaded from a file is columnar, while one that is built in code is a list of operations."""
+    for history in _simulate_histories():
+        loaded = History.of_columns(history.columns)
+        assert check(loaded, make_model("list-append")).anomalies == check(history, make_model("list-append")).anomalies
+        registers = stores.as_registers(history)
+        expected = check(registers, make_model("rw-register")).anomalies
+        assert check(History.of_columns(registers.columns), make_model("rw-register")).anomalies == expected
+
+
+def test_each_kernel_is_compiled_for_one_signature_only() -> None:
+    """A call with other column types would silently trigger another compilation in the middle of a check."""
+    precompile.compile_transaction_loops()
+    with compile_threshold(0):
+        for history in _simulate_histories():
+            check(history, make_model("list-append"))
+            check(stores.as_registers(history), make_model("rw-register"))
+    functions = [
+        function
+        for _, function in inspect.getmembers(kernels, inspect.isfunction)
+        if function.__module__ == kernels.__name__
+    ]
+    compiled_kernels: list[Any] = [
+        compile_loop(function) for function in functions if function is not kernels.state_after
+    ]
+    assert [len(kernel.signatures) for kernel in compiled_kernels] == [1] * len(compiled_kernels)
