@@ -1,1 +1,1 @@
-"""A Raft key-value node: a pure core, its storage, its shell and the client of its HTTP API."""
+"""Implements a Raft key-value node: a pure core, its storage, its server, and a client for its HTTP API."""

@@ -1,6 +1,7 @@
-"""A planted bug as a value, and the words with which `bugs.py` and `store_bugs.py` plant one.
+"""Defines `Bug`, and the decorators with which `bugs.py` and `store_bugs.py` plant bugs.
 
-Above each wrong function stand the rule that it breaks, what catches it, public bugs of this kind, and the right function that it replaces.
+A planted bug is a buggy function with up to four decorators. From top to bottom they give the rule that it breaks, how
+it is caught, similar public bugs, and the correct function that it replaces.
 """
 
 from __future__ import annotations
@@ -16,67 +17,74 @@ from .messages import Limits
 from .rules import RAFT
 from .storage import DURABLE
 
-Given = ParamSpec("Given")
-Decision = TypeVar("Decision")
-RIGHT: dict[str, Any] = {"rules": RAFT, "machine": KEY_VALUE, "storage": DURABLE, "answers": HONEST}
-"""The records of right functions. A revision under test may have another one in the place of one of them."""
+P = ParamSpec("P")
+R = TypeVar("R")
+CORRECT_RECORDS: dict[str, Any] = {"rules": RAFT, "machine": KEY_VALUE, "storage": DURABLE, "answers": HONEST}
+"""The records of correct functions, by field of `Build`. A revision under test may use other ones in `CURRENT`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Bug:
-    """A wrong node and what is known of it."""
+    """A buggy build of the node, and its description."""
 
     name: str
-    number: int  # in the project's catalogue of public bugs; 0: not from there
+    number: int  # The number in the project's catalogue of public bugs, or 0 if the bug is not listed there.
     build: Build
-    bare: bool  # a default run on real processes finds it
-    directed: bool  # no workload asks for what it does wrong: its scenario alone shows it
-    breaks: str = ""  # the rule, with its place in the paper or the thesis
-    caught_by: str = ""  # workload and faults that show it, or the invariant that names it in the simulator
-    source: str = "no known public bug"  # public bugs of this kind
+    bare: bool  # A default run on real processes finds the bug.
+    needs_scenario: bool  # No workload triggers the bug, so only its scenario test shows it.
+    breaks: str = ""  # The violated rule, with its section in the paper or the thesis.
+    caught_by: str = ""  # The workload and faults that expose the bug, or the simulator invariant that detects it.
+    source: str = "no known public bug"  # Public bugs of the same kind.
 
     @property
     def command(self) -> str:
-        """The command that shows it."""
-        if self.directed:
+        """Returns the command that demonstrates the bug."""
+        if self.needs_scenario:
             return f"./splitbrain selftest tests/raftnode/test_bugs.py -k {self.name}"
-        simulated = "" if self.bare else " --cluster sim --faults chaos --seeds 1..10000"
-        return f"./splitbrain run --build bug:{self.name}{simulated}"
+        command = f"./splitbrain run --build bug:{self.name}"
+        if self.bare:
+            return command
+        return f"{command} --cluster sim --faults chaos --seeds 1..10000"
 
 
 def planted(
     number: int,
-    right: Callable[Given, Decision],
+    correct: Callable[P, R],
     limits: Limits = CURRENT.limits,
     *,
     bare: bool = False,
-    directed: bool = False,
-) -> Callable[[Callable[Given, Decision]], Bug]:
-    """Puts the function below, whose name is that of the bug, in the place of `right`, a field of one of a build's records.
+    needs_scenario: bool = False,
+) -> Callable[[Callable[P, R]], Bug]:
+    """Turns the decorated function into a `Bug` of the same name, whose build uses it in place of `correct`.
 
-    `limits` may widen its window.
+    `correct` must be a field of one of `CORRECT_RECORDS`. `limits` can widen the window in which the bug does harm.
     """
-    record, field = next(
-        (record, field.name)
-        for record, whole in RIGHT.items()
-        for field in fields(whole)
-        if getattr(whole, field.name) is right
-    )
+    record_name, field_name = _find_field(correct)
 
-    def plant(wrong: Callable[Given, Decision]) -> Bug:
-        name = wrong.__name__.replace("_", "-")
-        changed = {record: replace(getattr(CURRENT, record), **{field: wrong})}
-        return Bug(name, number, replace(CURRENT, name=f"bug:{name}", limits=limits, **changed), bare, directed)
+    def plant(buggy: Callable[P, R]) -> Bug:
+        name = buggy.__name__.replace("_", "-")
+        record = replace(getattr(CURRENT, record_name), **{field_name: buggy})
+        build = replace(CURRENT, name=f"bug:{name}", limits=limits, **{record_name: record})
+        return Bug(name, number, build, bare, needs_scenario)
 
     return plant
+
+
+def _find_field(function: object) -> tuple[str, str]:
+    """Returns the names of the record and of the field that hold a correct function."""
+    for record_name, record in CORRECT_RECORDS.items():
+        for field in fields(record):
+            if getattr(record, field.name) is function:
+                return record_name, field.name
+    raise LookupError(f"{function!r} is in no record of a build")
 
 
 def breaks(rule: str) -> Callable[[Bug], Bug]:
     return lambda bug: replace(bug, breaks=rule)
 
 
-def caught_by(what: str) -> Callable[[Bug], Bug]:
-    return lambda bug: replace(bug, caught_by=what)
+def caught_by(description: str) -> Callable[[Bug], Bug]:
+    return lambda bug: replace(bug, caught_by=description)
 
 
 def seen_in(source: str) -> Callable[[Bug], Bug]:
@@ -84,7 +92,7 @@ def seen_in(source: str) -> Callable[[Bug], Bug]:
 
 
 SECOND = 1_000_000_000
-# A leader that is cut off stays in office for so long: the time in which a wrong one does harm.
-LONG_OFFICE = Limits(check_quorum=8 * SECOND)
-# Followers that missed entries get them one at a time: for so long they lag behind.
-ONE_BY_ONE = Limits(entries_per_message=1, window=1)
+# An isolated leader takes this long to step down, which gives a buggy leader time to do harm.
+SLOW_STEP_DOWN = Limits(check_quorum=8 * SECOND)
+# A follower receives missing entries one at a time, so it lags behind for longer.
+SLOW_REPLICATION = Limits(entries_per_message=1, window=1)

@@ -1,34 +1,37 @@
-"""The planted bugs: each is one real mistake, a wrong function in the place of a right one of the same type.
+"""Defines the planted bugs in the Raft protocol, and collects all planted bugs in `BUGS`.
 
-A bug may come with limits that widen its window, such as how long an isolated leader stays leader; the right node is correct under
-the same limits. Nothing outside knows about bugs: the right build is `raftnode.build.CURRENT`. Bugs of the protocol are here, those of
-the state machine, its clients, snapshots and disks in `store_bugs.py`.
+Each bug is one realistic mistake: a buggy function that replaces a correct function with the same signature. A bug may
+come with limits that make it easier to trigger, such as a long delay before an isolated leader steps down. The correct
+node is also correct under those limits.
+
+The rest of the node knows nothing about bugs, and the correct build is `raftnode.build.CURRENT`. Bugs in the state
+machine, client handling, snapshots and storage are in `store_bugs.py`.
 """
 
-# ruff: noqa: FBT001 - wrong functions have the signatures of the right ones
+# ruff: noqa: FBT001 - buggy functions have the signatures of the correct ones
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
 from . import store_bugs
-from .bug import LONG_OFFICE, SECOND, Bug, breaks, caught_by, planted, seen_in
-from .configuration import IndexedConfiguration, voting
+from .bug import SECOND, SLOW_STEP_DOWN, Bug, breaks, caught_by, planted, seen_in
+from .configuration import IndexedConfiguration, all_voters
 from .messages import Configuration, Entry, HardState, Limits
-from .rules import RAFT, REFUSAL, VOTE, Halves, Quorum, required_persist
+from .rules import RAFT, REFUSAL, VOTE, Quorum, VoterSets, required_persist
 from .storage import DURABLE
 
 __all__ = ["BUGS", "Bug"]
 
-# Elections as the paper has them (9.3: 150-300 ms), without what the thesis adds: who was cut off has raised its term often, and
-# asks for votes as soon as it is back.
-PAPER = Limits(pre_vote=False, sticky=False, election_min=SECOND * 3 // 20, election_max=SECOND * 3 // 10)
-# Elections soon after the leader is lost, and clocks of which one may run at half the speed of another.
-LEASED = Limits(lease_drift=600_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
-# The same where all clocks run nearly alike.
-EVEN = Limits(lease_drift=110_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
+# Elections as in the paper (9.3: 150-300 ms), without the additions of the thesis. An isolated node keeps raising its
+# term, and requests votes as soon as it is reconnected.
+PLAIN_ELECTIONS = Limits(pre_vote=False, sticky=False, election_min=SECOND * 3 // 20, election_max=SECOND * 3 // 10)
+# Leases with short election timeouts, and clocks of which one may run at half the speed of another.
+LEASES_WITH_HIGH_DRIFT = Limits(lease_drift=600_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
+# The same, but all clocks run at nearly the same speed.
+LEASES_WITH_LOW_DRIFT = Limits(lease_drift=110_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
 
-# --- elections ---------------------------------------------------------------------------------------------------------------
+# --- elections --------------------------------------------------------------------------------------------------------
 
 
 @breaks("at most one candidate gets a node's vote in a term (paper 5.2)")
@@ -36,7 +39,7 @@ EVEN = Limits(lease_drift=110_000, election_min=SECOND * 3 // 20, election_max=S
 @seen_in("camunda/camunda#5356")
 @planted(1, RAFT.may_vote)
 def vote_twice(_vote: str, _candidate: str) -> bool:
-    """Whoever asks gets the vote, also the second one in a term."""
+    """Votes for every candidate, even for a second one in the same term."""
     return True
 
 
@@ -45,25 +48,25 @@ def vote_twice(_vote: str, _candidate: str) -> bool:
 @seen_in("bakwc/PySyncObj#84, datatechnology/cornerstone#65")
 @planted(2, DURABLE.recover_hard_state)
 def vote_not_persisted(last: HardState) -> HardState:
-    """The term is there after a restart, the vote is gone."""
+    """Restores the term after a restart, but not the vote."""
     return HardState(last.term, "")
 
 
 @breaks("the term and the vote (currentTerm, votedFor) survive restarts (paper figure 2, persistent state)")
 @caught_by("append: all nodes are killed, terms start from 0 again, and a node with an old log is elected")
 @seen_in("bakwc/PySyncObj#201, #202, wenweihu86/raft-java#57")
-@planted(3, DURABLE.recover_hard_state, PAPER, bare=True)
+@planted(3, DURABLE.recover_hard_state, PLAIN_ELECTIONS, bare=True)
 def term_not_persisted(_last: HardState) -> HardState:
-    """The current term and the vote are gone after a restart; the log is there."""
+    """Restores the log after a restart, but neither the term nor the vote."""
     return HardState(0, "")
 
 
 @breaks("a vote is given only to a log that is at least as up to date as the voter's (paper 5.4.1)")
 @caught_by("leader-completeness: a node that lacks committed entries is elected, and overwrites them")
 @seen_in("purecpp-org/raftcpp#209")
-@planted(4, RAFT.log_is_current)
-def vote_for_stale_log(_last_term: int, _last_index: int, _own_term: int, _own_index: int) -> bool:
-    """A candidate's log is not looked at."""
+@planted(4, RAFT.is_log_up_to_date)
+def vote_for_stale_log(_last_term: int, _last_index: int, _local_term: int, _local_index: int) -> bool:
+    """Ignores the candidate's log."""
     return True
 
 
@@ -71,27 +74,27 @@ def vote_for_stale_log(_last_term: int, _last_index: int, _own_term: int, _own_i
     "of two logs, the one whose last entry has the later term is more up to date, whatever its length (paper 5.4.1)"
 )
 @caught_by("leader-completeness: a deposed leader is elected again because of its many uncommitted entries")
-@planted(5, RAFT.log_is_current, LONG_OFFICE)
-def vote_compares_length_only(_last_term: int, last_index: int, _own_term: int, own_index: int) -> bool:
-    """The longer log wins, even if its last entry is of an older term."""
-    return last_index >= own_index
+@planted(5, RAFT.is_log_up_to_date, SLOW_STEP_DOWN)
+def vote_compares_length_only(_last_term: int, last_index: int, _local_term: int, local_index: int) -> bool:
+    """Prefers the longer log, even if its last entry has an older term."""
+    return last_index >= local_index
 
 
 @breaks("a candidate needs the votes of a majority of nodes, not a majority of messages (paper 5.2)")
 @caught_by("vote-quorum: the network duplicates a vote")
 @seen_in("ktoso/akka-raft#45, xnnyygn/xraft#27, PySyncObj")
-@planted(6, RAFT.votes_granted)
-def votes_counted_by_message(quorum: Quorum, halves: Halves, grants: Mapping[str, int]) -> bool:
-    """A grant that arrives twice counts twice."""
-    return all(sum(grants.get(voter, 0) for voter in half) >= quorum(len(half)) for half in halves)
+@planted(6, RAFT.has_vote_quorum)
+def votes_counted_by_message(quorum: Quorum, voter_sets: VoterSets, grants: Mapping[str, int]) -> bool:
+    """Counts a duplicated vote twice."""
+    return all(sum(grants.get(voter, 0) for voter in voters) >= quorum(len(voters)) for voters in voter_sets)
 
 
 @breaks("a node remembers its vote for the whole term, even when it becomes a follower again (paper 5.2)")
 @caught_by("one-vote-a-term: there are two candidates, and the winner sends AppendEntries")
 @seen_in("eliben/raft#27")
-@planted(7, RAFT.vote_kept, PAPER)
-def vote_cleared_by_step_down(_vote: str, _own_term: int, _term: int) -> str:
-    """Whoever becomes a follower starts afresh, also in a term in which it has voted."""
+@planted(7, RAFT.vote_for_term, PLAIN_ELECTIONS)
+def vote_cleared_by_step_down(_vote: str, _local_term: int, _term: int) -> str:
+    """Clears the vote whenever the node becomes a follower, even within the same term."""
     return ""
 
 
@@ -100,7 +103,7 @@ def vote_cleared_by_step_down(_vote: str, _own_term: int, _term: int) -> str:
 @seen_in("canonical/raft#279 (similar)")
 @planted(8, RAFT.hears_leader)
 def prevote_ignores_live_leader(heard_at: int, now: int, election_min: int, pre: bool) -> bool:
-    """Votes are withheld while a leader is heard, pre-votes are not."""
+    """Withholds votes while a leader is alive, but grants pre-votes."""
     return not pre and now - heard_at < election_min
 
 
@@ -108,17 +111,17 @@ def prevote_ignores_live_leader(heard_at: int, now: int, election_min: int, pre:
 @caught_by("prevote-quorum: a pre-vote arrives so late that its voter follows a leader again")
 @seen_in("tikv/raft-rs#83, #84")
 @planted(9, RAFT.same_attempt)
-def prevote_old_round(_reply_round: int, _own_round: int) -> bool:
-    """A pre-vote of an earlier attempt counts in this one."""
+def prevote_old_round(_reply_round: int, _current_round: int) -> bool:
+    """Counts a pre-vote from an earlier attempt in the current one."""
     return True
 
 
 @breaks("a reply with a higher term makes a leader step down (paper 5.1)")
 @caught_by("register and append: a deposed leader counts refusals as acknowledgements, and answers reads")
 @seen_in("PySyncObj")
-@planted(10, RAFT.reply_deposes, LONG_OFFICE, bare=True)
-def ignores_higher_term(_reply_term: int, _own_term: int) -> bool:
-    """A reply with a higher term is handled like any other one."""
+@planted(10, RAFT.reply_forces_step_down, SLOW_STEP_DOWN, bare=True)
+def ignores_higher_term(_reply_term: int, _local_term: int) -> bool:
+    """Handles a reply with a higher term like any other reply."""
     return False
 
 
@@ -127,23 +130,23 @@ def ignores_higher_term(_reply_term: int, _own_term: int) -> bool:
 @seen_in("hashicorp/raft#503, tarantool/tarantool#9399")
 @planted(25, RAFT.last_contact)
 def heartbeats_with_dead_disk(heard_at: int, _disk_at: int) -> int:
-    """Heartbeats are answered, so the leader keeps its office, whatever its own disk does."""
+    """Remains the leader as long as heartbeats are acknowledged, even if the local disk hangs."""
     return heard_at
 
 
 @breaks("before a leader transfers its leadership, the other node has all of its log (thesis 3.10)")
 @caught_by("transfer-caught-up: the leadership is transferred to a follower that lacks entries")
-@planted(0, RAFT.may_take_over)
+@planted(0, RAFT.may_send_timeout_now)
 def transfer_to_lagging(_match: int, _last_index: int) -> bool:
-    """A follower is told to stand although it lacks some of the log."""
+    """Sends TimeoutNow to a follower that lacks part of the log."""
     return True
 
 
 @breaks("only its present leader can tell a node to start an election at once (thesis 3.10)")
 @caught_by("terms-rule: that message arrives after the next election")
-@planted(0, RAFT.may_stand_at_once)
-def timeout_now_of_the_past(_leader_term: int, _own_term: int, _follows: bool) -> bool:
-    """A node stands for whoever tells it to, also for a leader of the past."""
+@planted(0, RAFT.accepts_timeout_now)
+def timeout_now_of_the_past(_leader_term: int, _local_term: int, _is_from_leader: bool) -> bool:
+    """Accepts TimeoutNow from any node, even from the leader of an earlier term."""
     return True
 
 
@@ -152,8 +155,10 @@ def timeout_now_of_the_past(_leader_term: int, _own_term: int, _follows: bool) -
 @seen_in("robustmq/robustmq#2039, NodeDB-Lab/nodedb#161")
 @planted(0, RAFT.required_persist)
 def vote_before_durable(kind: str, issued: int, dirty: bool) -> int:
-    """A vote leaves before it is on the disk."""
-    return 0 if kind == VOTE else required_persist(kind, issued, dirty)
+    """Sends a vote before it is on disk."""
+    if kind == VOTE:
+        return 0
+    return required_persist(kind, issued, dirty)
 
 
 @breaks("a term is on stable storage before any message contains it (paper figure 2, persistent state)")
@@ -161,19 +166,21 @@ def vote_before_durable(kind: str, issued: int, dirty: bool) -> int:
 @seen_in("a bug in an early version of the built-in Raft store")
 @planted(0, RAFT.required_persist)
 def term_before_durable(kind: str, issued: int, dirty: bool) -> int:
-    """A refusal promises nothing, it seems, and leaves at once; but it may be the first to speak of a new term."""
-    return 0 if kind == REFUSAL else required_persist(kind, issued, dirty)
+    """Sends a rejection at once. It seems to promise nothing, but it may be the first message with a new term."""
+    if kind == REFUSAL:
+        return 0
+    return required_persist(kind, issued, dirty)
 
 
-# --- replication -------------------------------------------------------------------------------------------------------------
+# --- replication ------------------------------------------------------------------------------------------------------
 
 
 @breaks("AppendEntries with an older term is refused (paper figure 2, AppendEntries, receiver 1)")
 @caught_by("append: two leaders share a follower, and each overwrites what the other has committed there")
 @seen_in("butaneprotocol/oracles#32")
-@planted(11, RAFT.obeys, LONG_OFFICE, bare=True)
-def obeys_older_term(_leader_term: int, _own_term: int) -> bool:
-    """AppendEntries of a smaller term is accepted."""
+@planted(11, RAFT.accepts_leader_term, SLOW_STEP_DOWN, bare=True)
+def obeys_older_term(_leader_term: int, _local_term: int) -> bool:
+    """Accepts AppendEntries with a stale term."""
     return True
 
 
@@ -181,8 +188,8 @@ def obeys_older_term(_leader_term: int, _own_term: int) -> bool:
 @caught_by("terms-rule, match-is-true: a node leads twice, and a reply from its first term arrives in its second")
 @seen_in("PySyncObj, microsoft/CCF#5927")
 @planted(12, RAFT.reply_counts)
-def reply_of_old_term(_reply_term: int, _own_term: int) -> bool:
-    """An acknowledgement given to an earlier leadership counts in this one."""
+def reply_of_old_term(_reply_term: int, _local_term: int) -> bool:
+    """Counts an acknowledgement from an earlier term in the current one."""
     return True
 
 
@@ -190,8 +197,8 @@ def reply_of_old_term(_reply_term: int, _own_term: int) -> bool:
 @caught_by("commit-on-quorum: a new leader replicates an entry of an older term before one of its own")
 @seen_in("logcabin/logcabin#44, bakwc/PySyncObj#169, async-raft/async-raft#108, canonical/raft#220")
 @planted(13, RAFT.may_commit)
-def commits_older_term(entry_term: int | None, _own_term: int) -> bool:
-    """Replicas are counted whatever the term of the entry (figure 8)."""
+def commits_older_term(entry_term: int | None, _local_term: int) -> bool:
+    """Commits by counting replicas, regardless of the entry's term (figure 8)."""
     return entry_term is not None
 
 
@@ -199,25 +206,28 @@ def commits_older_term(entry_term: int | None, _own_term: int) -> bool:
 @caught_by("register and append: both sides of a partition elect a leader and commit")
 @planted(14, RAFT.quorum, bare=True)
 def quorum_half(voters: int) -> int:
-    """Half of the voters is taken for a majority."""
+    """Treats half of the voters as a majority."""
     return voters // 2
 
 
 @breaks("an entry is committed once a majority of distinct nodes has it (paper 5.3)")
 @caught_by("commit-on-quorum: a leader commits with one copy fewer than a majority")
-@planted(15, RAFT.held_by)
-def leader_counts_itself_twice(quorum: Quorum, halves: Halves, matches: Mapping[str, int], own: str) -> int:
-    """The leader stands in the list of followers, too, and counts itself there again."""
-    copies = [sorted([matches[own], *(matches[voter] for voter in half)], reverse=True) for half in halves]
-    return min(each[quorum(len(each) - 1) - 1] for each in copies)
+@planted(15, RAFT.quorum_index)
+def leader_counts_itself_twice(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], leader: str) -> int:
+    """Counts the leader once as the leader, and again as one of the voters."""
+    indexes = []
+    for voters in voter_sets:
+        copies = [matches[leader], *(matches[voter] for voter in voters)]
+        indexes.append(sorted(copies, reverse=True)[quorum(len(voters)) - 1])
+    return min(indexes)
 
 
 @breaks("a leader's own copy counts only once it is durable (thesis 10.2.1)")
 @caught_by("commit-on-quorum: a leader commits before the entry is on its own disk")
 @seen_in("etcd-io/etcd#14370")
-@planted(16, RAFT.own_match)
+@planted(16, RAFT.leader_match)
 def leader_counts_unsynced_self(_durable: int, last_index: int) -> int:
-    """The leader's own copy counts before its disk has it."""
+    """Counts the leader's copy before it is on disk."""
     return last_index
 
 
@@ -225,36 +235,37 @@ def leader_counts_unsynced_self(_durable: int, last_index: int) -> int:
 @caught_by("state-machine-safety: a heartbeat arrives before the entries that would replace wrong ones")
 @seen_in("atomix/copycat#265, scylladb/scylladb#9965")
 @planted(17, RAFT.follower_commit)
-def commit_past_match(leader_commit: int, _checked: int, last_index: int) -> int:
-    """The follower commits what it has, whether or not it is what the leader has."""
+def commit_past_match(leader_commit: int, _verified_index: int, last_index: int) -> int:
+    """Commits entries in the follower's log that have not been verified against the leader's."""
     return min(leader_commit, last_index)
 
 
 @breaks("a follower acknowledges only the entries that the message let it check, not its whole log (paper 5.3)")
 @caught_by("match-is-true: a follower with entries that the leader lacks answers a heartbeat")
 @seen_in("microsoft/CCF#6016")
-@planted(18, RAFT.acknowledged)
+@planted(18, RAFT.acknowledged_index)
 def ack_past_check(_prev_index: int, _entries: int, last_index: int) -> int:
-    """The whole log is acknowledged, whatever the message let the follower check."""
+    """Acknowledges the whole log, including entries that the message did not cover."""
     return last_index
 
 
 @breaks("entries are appended only after an entry that leader and follower share (paper 5.3)")
 @caught_by("append: a follower that missed entries appends later ones, and answers or leads without the missing ones")
 @planted(19, RAFT.prev_matches, bare=True)
-def no_prev_check(_own_term_at_prev: int | None, _prev_term: int) -> bool:
-    """Entries are appended whatever stands before them."""
+def no_prev_check(_local_prev_term: int | None, _prev_term: int) -> bool:
+    """Appends entries without checking the previous entry."""
     return True
 
 
 @breaks(
-    "a follower removes entries only if one of them conflicts with the leader's (paper figure 2, AppendEntries, receiver 3)"
+    "a follower removes entries only if one of them conflicts with the leader's (paper figure 2, AppendEntries, "
+    "receiver 3)"
 )
 @caught_by("promise-kept: a delayed message removes entries that were acknowledged since")
 @seen_in("ktoso/akka-raft#66, PySyncObj")
-@planted(20, RAFT.clashes)
-def truncates_on_reorder(_own_term: int, _entry_term: int) -> bool:
-    """The log is cut at every message's first entry, also where it is the same."""
+@planted(20, RAFT.is_conflict)
+def truncates_on_reorder(_local_term: int, _entry_term: int) -> bool:
+    """Truncates the log at the first entry of every message, even without a conflict."""
     return True
 
 
@@ -263,9 +274,9 @@ def truncates_on_reorder(_own_term: int, _entry_term: int) -> bool:
 )
 @caught_by("form, log-matching: a deposed leader with many uncommitted entries follows the next leader")
 @seen_in("mofa-org/mofa#1150")
-@planted(21, RAFT.replacement)
+@planted(21, RAFT.entries_after_conflict)
 def keeps_tail_after_conflict(entries: tuple[Entry, ...], tail: tuple[Entry, ...]) -> tuple[Entry, ...]:
-    """The entries that clash are replaced, what stood behind them stays."""
+    """Overwrites the conflicting entries, but keeps the entries after them."""
     return entries + tail[len(entries) :]
 
 
@@ -274,28 +285,30 @@ def keeps_tail_after_conflict(entries: tuple[Entry, ...], tail: tuple[Entry, ...
 )
 @caught_by("match-is-true: a refusal arrives after a later acknowledgement")
 @seen_in("etcd-io/raft#148, #149")
-@planted(22, RAFT.back_up)
-def next_below_match(_match: int, refused: int, hint: int) -> int:
-    """A refusal that comes late moves the leader back behind what the follower has acknowledged."""
-    return max(1, min(hint, refused))
+@planted(22, RAFT.next_after_rejection)
+def next_below_match(_match: int, rejected: int, hint: int) -> int:
+    """Lets a delayed rejection move the next index below entries that the follower has acknowledged."""
+    return max(1, min(hint, rejected))
 
 
 @breaks("entries are appended only if the log has the entry right before them (paper 5.3)")
 @caught_by("log-matching: one of several messages is lost, and the entries of the next one take its place")
 @seen_in("RedisLabs/redisraft#43 (similar)")
 @planted(23, RAFT.prev_matches)
-def append_over_gap(own_term_at_prev: int | None, prev_term: int) -> bool:
-    """Only what differs is refused: entries that leave a gap behind the log's end are appended to it."""
-    return own_term_at_prev is None or own_term_at_prev == prev_term
+def append_over_gap(local_prev_term: int | None, prev_term: int) -> bool:
+    """Rejects only a differing term, so entries that start beyond the end of the log are appended to it."""
+    return local_prev_term is None or local_prev_term == prev_term
 
 
 @breaks("after a refusal, a leader tries an earlier entry, until the logs match (paper 5.3)")
 @caught_by("liveness: a follower that missed entries refuses the same message forever")
 @seen_in("cubefs/cubefs#2376, ClickHouse/NuRaft#105")
 @planted(24, RAFT.conflict_hint)
-def bad_conflict_hint(own_term: int | None, first_of_term: int, _last_index: int) -> tuple[int, int]:
-    """A log that is too short has no clashing term, so the refusal says nothing: the leader goes on trying the same."""
-    return (first_of_term, own_term) if own_term else (0, 0)
+def bad_conflict_hint(local_term: int | None, first_of_term: int, _last_index: int) -> tuple[int, int]:
+    """Gives no hint if the log is too short, so the leader retries the same index forever."""
+    if local_term:
+        return first_of_term, local_term
+    return 0, 0
 
 
 @breaks("entries are on stable storage before they are acknowledged (paper figure 2)")
@@ -303,82 +316,95 @@ def bad_conflict_hint(own_term: int | None, first_of_term: int, _last_index: int
 @seen_in("a bug in an early version of the built-in Raft store")
 @planted(0, RAFT.required_persist)
 def duplicate_ack_early(_kind: str, issued: int, dirty: bool) -> int:
-    """What changes nothing leaves at once, though it may repeat what is still on its way to the disk."""
-    return issued + 1 if dirty else 0
+    """Replies at once if the step changed nothing, although it may acknowledge entries that are still being written."""
+    if dirty:
+        return issued + 1
+    return 0
 
 
 @breaks(
     "a write to disk counts only for the entries that it wrote, not for later ones at the same indexes (thesis 10.2.1)"
 )
 @caught_by(
-    "commit-on-quorum: a node replaces entries, is elected, and counts the new ones as durable because the old ones were"
+    "commit-on-quorum: a node replaces entries, is elected, and counts the new ones as durable because the old ones "
+    "were"
 )
 @seen_in("similar: databendlabs/openraft identifies the log's last write by leader and index for this reason")
-@planted(0, RAFT.still_vouched)
-def stale_persist_counts(last: int, _cut_from: int) -> int:
-    """What was once written counts as durable, also when it was cut and something else stands there."""
+@planted(0, RAFT.durable_after_truncation)
+def stale_persist_counts(last: int, _truncated_from: int) -> int:
+    """Treats an index as durable once it was written, even after its entry was truncated and replaced."""
     return last
 
 
-# --- membership --------------------------------------------------------------------------------------------------------------
+# --- membership -------------------------------------------------------------------------------------------------------
 
 
 @breaks("during a change of members, a majority of the old and a majority of the new voters must agree (thesis 4.3)")
 @caught_by("commit-on-quorum, vote-quorum: a partition separates old and new voters during a change of members")
 @seen_in("camunda/camunda#60086, async-raft/async-raft#62")
-@planted(56, RAFT.halves)
-def joint_one_majority(configuration: Configuration) -> Halves:
-    """While the configuration is joint a majority of all its voters together is enough."""
-    return (voting(configuration),) if voting(configuration) else ()
+@planted(56, RAFT.voter_sets)
+def joint_one_majority(configuration: Configuration) -> VoterSets:
+    """Requires only one majority of all voters of a joint configuration together."""
+    voters = all_voters(configuration)
+    if not voters:
+        return ()
+    return (voters,)
 
 
 @breaks("a node uses the last configuration in its log, committed or not (thesis 4.1)")
 @caught_by("configuration-in-force: any change of members")
 @seen_in("etcd-io/etcd#7625, etcd-io/raft#372")
-@planted(57, RAFT.in_force)
+@planted(57, RAFT.active_configuration)
 def config_at_commit(configurations: Sequence[IndexedConfiguration], commit: int) -> IndexedConfiguration:
-    """A configuration is in force from when it is committed."""
-    return next(each for each in reversed(configurations) if not each[0] or each[0] <= commit)
+    """Activates a configuration only when it is committed."""
+    return next(
+        (index, configuration) for index, configuration in reversed(configurations) if not index or index <= commit
+    )
 
 
 @breaks("no change begins before an entry of the leader's term is committed (raft-dev 2015, thesis 4.1)")
 @caught_by("one-change-at-a-time: a newly elected leader is asked for a change of members")
 @seen_in("atomix/copycat#23, AxonIQ/axon-server-se#120")
-@planted(58, RAFT.change_refused)
-def change_before_noop(commit: int, _first_of_term: int, configured_at: int, under_way: bool) -> str:
-    """A change may begin before anything of this term is committed."""
-    return "change-under-way" if under_way or configured_at > commit else ""
+@planted(58, RAFT.change_rejection)
+def change_before_noop(commit: int, _first_of_term: int, configured_at: int, in_progress: bool) -> str | None:
+    """Starts a membership change before any entry of the current term is committed."""
+    if in_progress or configured_at > commit:
+        return "change-under-way"
+    return None
 
 
 @breaks("only one change of members is in progress at a time (thesis 4.1, 4.3)")
 @caught_by("one-change-at-a-time, joint-consensus: a second change is requested right after the first")
 @seen_in("RedisLabs/raft da936a9, RedisLabs/redisraft#17")
-@planted(59, RAFT.change_refused)
-def two_changes(commit: int, first_of_term: int, _configured_at: int, _under_way: bool) -> str:
-    """A change may begin while another one is not over."""
-    return "term-not-committed" if commit < first_of_term else ""
+@planted(59, RAFT.change_rejection)
+def two_changes(commit: int, first_of_term: int, _configured_at: int, _in_progress: bool) -> str | None:
+    """Starts a membership change while another one is in progress."""
+    if commit < first_of_term:
+        return "term-not-committed"
+    return None
 
 
 @breaks("a leader that is not a member of the new configuration does not count itself (thesis 4.2.2)")
 @caught_by("commit-on-quorum: the leader is removed while another node does not answer")
 @seen_in("canonical/raft#233, RedisLabs/raft#13")
-@planted(60, RAFT.held_by)
-def removed_leader_counts_itself(quorum: Quorum, halves: Halves, matches: Mapping[str, int], own: str) -> int:
-    """A leader counts its own copy also where it does not vote any more."""
-    return min(
-        sorted([matches[own], *(matches[voter] for voter in half if voter != own)], reverse=True)[quorum(len(half)) - 1]
-        for half in halves
-    )
+@planted(60, RAFT.quorum_index)
+def removed_leader_counts_itself(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], leader: str) -> int:
+    """Counts the leader's copy even in a voter set that does not contain the leader."""
+    indexes = []
+    for voters in voter_sets:
+        copies = [matches[leader], *(matches[voter] for voter in voters if voter != leader)]
+        indexes.append(sorted(copies, reverse=True)[quorum(len(voters)) - 1])
+    return min(indexes)
 
 
 @breaks("learners do not count towards a majority (thesis 4.2.1)")
 @caught_by("commit-on-quorum: a leader is cut off with its learners")
 @seen_in("hashicorp/raft CHANGELOG 1.2.0 (#398)")
-@planted(61, RAFT.held_by)
-def learner_counted(quorum: Quorum, halves: Halves, matches: Mapping[str, int], _own: str) -> int:
-    """The acknowledgements of learners count as those of voters do."""
+@planted(61, RAFT.quorum_index)
+def learner_counted(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], _leader: str) -> int:
+    """Counts the acknowledgements of learners like those of voters."""
     ranked = sorted(matches.values(), reverse=True)
-    return min(ranked[quorum(len(half)) - 1] for half in halves)
+    return min(ranked[quorum(len(voters)) - 1] for voters in voter_sets)
 
 
 @breaks(
@@ -388,9 +414,11 @@ def learner_counted(quorum: Quorum, halves: Halves, matches: Mapping[str, int], 
     "configuration-in-force: a leader that is cut off starts a change of members, and later follows another leader"
 )
 @seen_in("canonical/raft#250, databendlabs/openraft#1808")
-@planted(62, RAFT.configurations_left)
-def config_not_rolled_back(configurations: list[IndexedConfiguration], _cut_from: int) -> list[IndexedConfiguration]:
-    """A configuration stays in force when its entry is cut."""
+@planted(62, RAFT.configurations_after_truncation)
+def config_not_rolled_back(
+    configurations: list[IndexedConfiguration], _truncated_from: int
+) -> list[IndexedConfiguration]:
+    """Keeps a configuration active after its entry was truncated."""
     return configurations
 
 
@@ -398,12 +426,13 @@ def config_not_rolled_back(configurations: list[IndexedConfiguration], _cut_from
     "a node that has lost its disk has forgotten its votes and acknowledgements, so it must not vote (paper figure 2)"
 )
 @caught_by(
-    "prevote-quorum: a node loses its disk, comes back with the same id, and helps to elect a leader that lacks committed entries"
+    "prevote-quorum: a node loses its disk, comes back with the same id, and helps to elect a leader that lacks "
+    "committed entries"
 )
 @seen_in("rethinkdb/rethinkdb#5289, etcd-io/raft: an id is used only once")
-@planted(63, RAFT.same_incarnation, directed=True)
-def wiped_node_votes(_known: int, _told: int) -> bool:
-    """Whoever has the name is the node, also if it has lost its disk."""
+@planted(63, RAFT.is_same_incarnation, needs_scenario=True)
+def wiped_node_votes(_known: int, _reported: int) -> bool:
+    """Identifies a node by its name alone, even after it has lost its disk."""
     return True
 
 
@@ -412,13 +441,13 @@ def wiped_node_votes(_known: int, _told: int) -> bool:
 )
 @caught_by("copy-kept: most nodes lose their disks, and elect a leader that removes the last copy from the others")
 @seen_in("a former bug of the built-in Raft store")
-@planted(0, RAFT.may_lead)
-def follows_wiped_leader(_known: int, _told: int, _own_origin: int, _origin: int) -> bool:
-    """A leader is followed whatever disk it has; only of voters it matters."""
+@planted(0, RAFT.may_follow)
+def follows_wiped_leader(_known: int, _reported: int, _local_origin: int, _origin: int) -> bool:
+    """Checks the incarnation only of voters, and follows a leader that has lost its disk."""
     return True
 
 
-# --- leases ------------------------------------------------------------------------------------------------------------------
+# --- leases -----------------------------------------------------------------------------------------------------------
 
 
 @breaks("a lease ends earlier than the election timeout, by as much as clocks may drift (thesis 6.4.1)")
@@ -426,46 +455,46 @@ def follows_wiped_leader(_known: int, _told: int, _own_origin: int, _origin: int
     "lease-kept, read-safety: a leader with a slow clock is cut off and replaced, but still answers reads by its lease"
 )
 @seen_in("the option ReadOnlyLeaseBased of etcd-io/raft")
-@planted(30, RAFT.lease_end, LEASED)
+@planted(30, RAFT.lease_end, LEASES_WITH_HIGH_DRIFT)
 def lease_ignores_drift(start: int, election_min: int, _drift: int) -> int:
-    """A lease is as long as the shortest election timeout, as if all clocks ran alike."""
+    """Holds a lease for the whole minimum election timeout, as if clocks did not drift."""
     return start + election_min
 
 
 @breaks("a lease ends before any of its voters votes again, each after its own election timeout (thesis 6.4.1)")
 @caught_by("lease-kept, read-safety: a leader is cut off from voters whose election timeout is shorter than its own")
 @seen_in("a former bug of the built-in Raft store")
-@planted(0, RAFT.waits_for, Limits(lease_drift=110_000))
-def lease_by_own_timeout(_told: int, own: int) -> int:
-    """All voters are taken to have the leader's own election timeout."""
-    return own
+@planted(0, RAFT.voter_hold, Limits(lease_drift=110_000))
+def lease_by_own_timeout(_reported: int, leader_hold: int) -> int:
+    """Assumes that all voters have the leader's election timeout."""
+    return leader_hold
 
 
 @breaks("a lease starts when its heartbeats were sent, not when they were answered (thesis 6.4.1)")
 @caught_by(
     "lease-kept, read-safety: heartbeats are answered late, and the replaced leader still answers reads by its lease"
 )
-@planted(31, RAFT.lease_start, EVEN)
+@planted(31, RAFT.lease_start, LEASES_WITH_LOW_DRIFT)
 def lease_from_ack(_sent_at: int, acknowledged_at: int) -> int:
-    """A lease counts from when its round was acknowledged; its voters may have been waiting since it was sent."""
+    """Starts a lease when its round is acknowledged, although the voters' timers may have run since it was sent."""
     return acknowledged_at
 
 
 @breaks("a leader that transfers its leadership has no lease, because the voters vote at once (thesis 6.4.1, 3.10)")
 @caught_by("lease-kept, read-safety: a leader is cut off during the transfer, and still answers reads by its lease")
 @seen_in("databendlabs/openraft#1749")
-@planted(32, RAFT.may_read_by_lease, EVEN)
-def lease_survives_transfer(now: int, end: int, _gives_way: bool) -> bool:
-    """A leader that has told another one to stand goes on reading by its lease."""
+@planted(32, RAFT.may_read_by_lease, LEASES_WITH_LOW_DRIFT)
+def lease_survives_transfer(now: int, end: int, _is_transferring: bool) -> bool:
+    """Keeps serving lease reads after sending TimeoutNow."""
     return now < end
 
 
 @breaks("a voter does not vote while a lease may run, even after a restart (thesis 6.4.1)")
 @caught_by("lease-kept, read-safety: a voter restarts, and votes while the leader still has a lease")
 @seen_in("databendlabs/openraft#1749 (similar)")
-@planted(0, RAFT.bound_at_start, EVEN)
+@planted(0, RAFT.startup_vote_hold, LEASES_WITH_LOW_DRIFT)
 def restart_forgets_lease(_promised: int) -> int:
-    """A voter that was started anew votes at once, whatever leader it heard before."""
+    """Votes immediately after a restart, even if the node had just heard from a leader."""
     return 0
 
 

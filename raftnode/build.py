@@ -1,6 +1,6 @@
-"""What a node is made of: the four records of functions, and the limits that go with them.
+"""Defines a node's build: four records of replaceable functions, and the limits that go with them.
 
-The right node is `CURRENT`. A planted bug is another value of the same type, with one function replaced.
+`CURRENT` is the correct build. A planted bug is another `Build` in which one function is replaced.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from .storage import DURABLE, Storage
 
 @dataclass(frozen=True, slots=True)
 class Build:
-    """A node's decisions, by the name that `--build` gives them."""
+    """A variant of the node. `name` is the value that selects it with `--build`."""
 
     name: str
     rules: Rules

@@ -1,6 +1,7 @@
-"""Configurations as values: their members, what a change makes of them, and the two steps of joint consensus (thesis 4.3).
+"""Computes cluster configurations: the target of a membership change, and the steps of joint consensus (thesis 4.3).
 
-When a configuration applies and which nodes count in it is decided in `rules.py`; how a change proceeds is in `membership.py`.
+All functions are pure. `rules.py` decides when a configuration applies and which nodes count in it, and `membership.py`
+drives a change from one step to the next.
 """
 
 from __future__ import annotations
@@ -10,105 +11,127 @@ from collections.abc import Iterable, Mapping
 from .messages import Change, Configuration, Member
 
 IndexedConfiguration = tuple[int, Configuration]
-"""A configuration and the index of its entry; 0 for the one that a node begins with."""
+"""The log index of a configuration's entry, and the configuration. A node's initial configuration has index 0."""
 
-ORIGIN, SESSIONS = SETTINGS = ("origin=", "sessions=")
-"""What a cluster settles for good when it is founded: a random number that no other cluster has, and how many client sessions there
-may be. Each stands among the members as the incarnation of a name that no node can have. So nodes of release 9a751d1, which know
-nothing of it, read such a configuration, keep it and sum it up as all others do.
+ORIGIN = "origin="
+"""The setting that identifies a cluster: a random number that no other cluster has."""
+
+SESSIONS = "sessions="
+"""The setting for the maximum number of client sessions."""
+
+SETTINGS = (ORIGIN, SESSIONS)
+"""The settings that are fixed when a cluster is created.
+
+A setting is stored as a pseudo-member of the configuration: its id is a name that no node can have, and its incarnation
+is the value. Nodes of release 9a751d1 know nothing about settings, but with this encoding they can decode and store
+such a configuration, and they compute the same digest for it as newer nodes.
 """
 
 
 def everyone(configuration: Configuration) -> tuple[str, ...]:
-    """All nodes of a configuration, each once: voters, old voters, learners."""
+    """Returns the voters, the old voters and the learners, in this order and without duplicates."""
     return tuple(dict.fromkeys((*configuration.voters, *configuration.old, *configuration.learners)))
 
 
-def voting(configuration: Configuration) -> tuple[str, ...]:
-    """Those who vote in either half of it."""
+def all_voters(configuration: Configuration) -> tuple[str, ...]:
+    """Returns the voters and, for a joint configuration, the old voters."""
     return tuple(dict.fromkeys((*configuration.voters, *configuration.old)))
 
 
 def incarnations(configuration: Configuration) -> dict[str, int]:
-    """The incarnations that a configuration names, and the settings of the cluster beside them."""
+    """Returns the incarnations that a configuration records, together with the cluster's settings."""
     return {member.id: member.incarnation for member in configuration.members if member.incarnation}
 
 
-def settled(present: Mapping[str, int], configurations: Iterable[IndexedConfiguration]) -> dict[str, int]:
-    """The settings of the cluster, by the last one of these configurations that names them, else as they are known at `present`.
+def cluster_settings(known: Mapping[str, int], configurations: Iterable[IndexedConfiguration]) -> dict[str, int]:
+    """Returns each cluster setting from the last configuration that records it, falling back to `known`.
 
-    A leader of release 9a751d1 that changes the voters leaves them out: the next one that knows of them names the same ones again.
+    The fallback is needed because a leader of release 9a751d1 drops the settings when it changes the voters. The next
+    leader that remembers the settings records the same values again.
     """
-    known = [present, *(incarnations(configuration) for _, configuration in configurations)]
-    return {name: each[name] for each in known for name in SETTINGS if name in each}
+    sources = [known, *(incarnations(configuration) for _, configuration in configurations)]
+    settings = {}
+    for source in sources:
+        for name in SETTINGS:
+            if name in source:
+                settings[name] = source[name]
+    return settings
 
 
 def target_configuration(configuration: Configuration, change: Change) -> Configuration | str:
-    """What a change is to come to in the end; a word that says what is wrong with it where it makes no sense."""
-    voters, learners = dict.fromkeys(configuration.voters), dict.fromkeys(configuration.learners)
-    known = {member.id: member for member in configuration.members}
-    asked = [member.id for member in (*change.voters, *change.learners)] + list(change.remove)
-    if len(set(asked)) != len(asked):
+    """Returns the configuration that results from `change`, or an error code if the change is invalid."""
+    changed_ids = [member.id for member in (*change.voters, *change.learners)] + list(change.remove)
+    if len(set(changed_ids)) != len(changed_ids):
         return "named-twice"
-    for id_ in change.remove:
-        if id_ not in voters and id_ not in learners:
+
+    # These dicts serve as ordered sets.
+    voters = dict.fromkeys(configuration.voters)
+    learners = dict.fromkeys(configuration.learners)
+    members = {member.id: member for member in configuration.members}
+    for node_id in change.remove:
+        if node_id not in voters and node_id not in learners:
             return "unknown-member"
-        voters.pop(id_, None)
-        learners.pop(id_, None)
-        known.pop(id_, None)
-    for group, other, members in ((voters, learners, change.voters), (learners, voters, change.learners)):
-        for member in members:
-            other.pop(member.id, None)
-            group[member.id] = None
-            known[member.id] = _merged(known.get(member.id), member)
+        voters.pop(node_id, None)
+        learners.pop(node_id, None)
+        members.pop(node_id, None)
+    for member in change.voters:
+        learners.pop(member.id, None)
+        voters[member.id] = None
+        members[member.id] = _merge_member(members.get(member.id), member)
+    for member in change.learners:
+        voters.pop(member.id, None)
+        learners[member.id] = None
+        members[member.id] = _merge_member(members.get(member.id), member)
+
     if not voters:
         return "no-voters"
-    target = Configuration(tuple(voters), (), tuple(learners), tuple(known.values()))
-    same = (set(target.voters), set(target.learners)) == (set(configuration.voters), set(configuration.learners))
-    return "nothing-changes" if same and set(target.members) == set(configuration.members) else target
+    has_same_roles = set(voters) == set(configuration.voters) and set(learners) == set(configuration.learners)
+    if has_same_roles and set(members.values()) == set(configuration.members):
+        return "nothing-changes"
+    return Configuration(tuple(voters), (), tuple(learners), tuple(members.values()))
 
 
-def _merged(known: Member | None, member: Member) -> Member:
-    """What is known of a node, with the addresses that a change gives. Its incarnation stays: that is what it says itself."""
-    if known is None:
-        return Member(member.id, member.peer, member.client)
-    return Member(member.id, member.peer or known.peer, member.client or known.client, known.incarnation)
+def _merge_member(existing: Member | None, update: Member) -> Member:
+    """Applies the addresses of `update`. A change never sets an incarnation: only the node itself reports that."""
+    if existing is None:
+        return Member(update.id, update.peer, update.client)
+    return Member(update.id, update.peer or existing.peer, update.client or existing.client, existing.incarnation)
 
 
-def with_learners(configuration: Configuration, target: Configuration) -> Configuration:
-    """The same voters, and whoever is new in the target as a learner: so it catches up first (thesis 4.2.1)."""
-    fresh = [id_ for id_ in target.voters if id_ not in everyone(configuration)]
-    learners = (*configuration.learners, *fresh)
-    return Configuration(configuration.voters, (), learners, _known((target, configuration), configuration, fresh))
+def add_learners(configuration: Configuration, target: Configuration) -> Configuration:
+    """Adds the new voters of `target` as learners, so that they catch up before they vote (thesis 4.2.1)."""
+    new_ids = [node_id for node_id in target.voters if node_id not in everyone(configuration)]
+    members = _collect_members((target, configuration), (*everyone(configuration), *new_ids))
+    return Configuration(configuration.voters, (), (*configuration.learners, *new_ids), members)
 
 
 def enter_joint(configuration: Configuration, target: Configuration) -> Configuration:
-    """C_old,new: both majorities are needed (thesis 4.3)."""
-    known = _known((target, configuration), target, configuration.voters)
-    return Configuration(target.voters, configuration.voters, target.learners, known)
+    """Returns C_old,new, which needs a majority of both the old and the new voters (thesis 4.3)."""
+    members = _collect_members((target, configuration), (*everyone(target), *configuration.voters))
+    return Configuration(target.voters, configuration.voters, target.learners, members)
 
 
-def new(configuration: Configuration) -> Configuration:
-    """C_new, which takes the place of the joint configuration once that is committed (thesis 4.3)."""
-    kept = {*configuration.voters, *configuration.learners, *SETTINGS}
-    members = tuple(member for member in configuration.members if member.id in kept)
+def leave_joint(configuration: Configuration) -> Configuration:
+    """Returns C_new, which replaces the joint configuration once that is committed (thesis 4.3)."""
+    remaining_ids = {*configuration.voters, *configuration.learners, *SETTINGS}
+    members = tuple(member for member in configuration.members if member.id in remaining_ids)
     return Configuration(configuration.voters, (), configuration.learners, members)
 
 
-def named(configuration: Configuration, told: dict[str, int]) -> Configuration:
-    """The same with the incarnations that nodes have told, or settings, where none was known."""
-    known = {member.id: member for member in configuration.members}
-    for id_, incarnation in told.items():
-        member = known.get(id_, Member(id_))
+def add_incarnations(configuration: Configuration, reported: dict[str, int]) -> Configuration:
+    """Fills in missing incarnations and settings from `reported`. Values that are already recorded do not change."""
+    members = {member.id: member for member in configuration.members}
+    for node_id, incarnation in reported.items():
+        member = members.get(node_id, Member(node_id))
         if not member.incarnation:
-            known[id_] = Member(id_, member.peer, member.client, incarnation)
-    return Configuration(configuration.voters, configuration.old, configuration.learners, tuple(known.values()))
+            members[node_id] = Member(node_id, member.peer, member.client, incarnation)
+    return Configuration(configuration.voters, configuration.old, configuration.learners, tuple(members.values()))
 
 
-def _known(sources: Iterable[Configuration], configuration: Configuration, more: Iterable[str]) -> tuple[Member, ...]:
-    """What the sources say, the first one first, of the nodes of a configuration and of some more, and the settings."""
-    found: dict[str, Member] = {}
+def _collect_members(sources: Iterable[Configuration], node_ids: Iterable[str]) -> tuple[Member, ...]:
+    """Returns the records of these nodes and of the settings, each from the first source that has one."""
+    members: dict[str, Member] = {}
     for source in sources:
         for member in source.members:
-            found.setdefault(member.id, member)
-    return tuple(found[id_] for id_ in dict.fromkeys((*everyone(configuration), *more, *SETTINGS)) if id_ in found)
+            members.setdefault(member.id, member)
+    return tuple(members[node_id] for node_id in dict.fromkeys((*node_ids, *SETTINGS)) if node_id in members)

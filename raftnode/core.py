@@ -1,7 +1,11 @@
-"""`step`: one event in, effects out; each event goes to the module that handles it. No clock, socket, disk or thread.
+"""Provides `step`, the entry point of the pure Raft core: it takes one event and returns the resulting effects.
 
-A step handles everything that one turn of the driver brought: one persist, few messages to each peer, one round of heartbeats
-for all reads (batching: thesis 10.2.1). Every Send and Reply names the persist that must be durable before it leaves.
+The core uses no clock, socket, disk or thread. A *driver*, either the server or the simulator, supplies the events and
+carries out the effects. `replica.py` defines the node's state and the terms that the core uses.
+
+A step handles everything that arrived in one iteration of the driver's loop. It issues at most one persist, a few
+messages per peer, and one heartbeat round for all reads (batching: thesis 10.2.1). Every `Send` and `Reply` names the
+persist that must be durable before the driver may send it.
 """
 
 from __future__ import annotations
@@ -54,19 +58,27 @@ from .replica import (
     LEADER,
     LIFE,
     Core,
-    begin_log,
-    conclude,
-    draw_timeout,
+    activate_configuration,
+    emit_configuration_note,
+    emit_durable_note,
     emit_note,
-    log_end,
-    promise,
+    finish_step,
+    log_end_fields,
+    persist_to_await,
+    randomize_election_timeout,
+    reset_election_timer,
+    reset_log,
     send,
-    take_up,
-    tell_configuration,
-    tell_durable,
-    wait_for_leader,
 )
 from .rules import REFUSAL, Rules
+
+# The reasons that an "ignored" note gives.
+_LOST_DISK = "it has lost its disk: it must come back under another name"
+_FOREIGN_CLUSTER = "it leads another cluster of the same name"
+
+
+class OverruledError(AssertionError):
+    """The leader's log conflicts with an entry that this node has committed. The node must stop and keep its data."""
 
 
 def recover(
@@ -85,308 +97,343 @@ def recover(
     loaded: Loaded | None = None,
     promised: int = 0,
 ) -> Core:
-    """A node as its disk remembers it: a follower that knows of no leader, and of no commit behind its snapshot (figure 2).
+    """Builds a node from its persistent state (figure 2).
 
-    `entries` stand behind `base`; `loaded` is the snapshot, if one was ever taken or installed here.
+    The node starts as a follower without a leader, and its commit index is the last index of its snapshot.
 
-    `draw_timeout(term, attempt)` gives an election timeout in nanoseconds. `life` is the number of this start of the
-    node: an answer to a question that an earlier life asked must not be taken for one to a question of this life.
-    `configuration` is the one that this node was begun with, in force until there is one in the log; an empty one is that
-    of a node that is to join. `incarnation` is that of its data directory, 0 where it is not to be told. `promised` is the longest
-    time (ns) for which an earlier life may have promised to withhold its votes.
+    - `configuration` is the initial configuration, which applies until the log contains one. It is empty for a node
+      that will join an existing cluster.
+    - `draw_timeout(term, attempt)` returns an election timeout in nanoseconds.
+    - `entries` are the log entries after `base`, and `loaded` is the node's snapshot, if it has one.
+    - `life` counts the starts of the node. It keeps a reply to a request from before the restart from being mistaken
+      for a reply to a new request.
+    - `incarnation` identifies the data directory. With 0, the node reports none.
+    - `promised` is the longest time, in nanoseconds, for which the node may have promised not to vote before it
+      restarted.
     """
-    patience = rules.patience(limits.election_min, limits.sticky, limits.lease_drift)
-    core = Core(id, limits, rules, machine, draw_timeout, incarnation, patience)
-    core.promised = max(promised, patience)
-    core.term, core.vote = hard_state.term, hard_state.vote
+    vote_hold_ns = rules.patience(limits.election_min, limits.sticky, limits.lease_drift)
+    core = Core(id, limits, rules, machine, draw_timeout, incarnation, vote_hold_ns)
+    core.startup_vote_hold_ns = max(promised, vote_hold_ns)
+    core.term = hard_state.term
+    core.vote = hard_state.vote
     core.log = Log(entries, base)
     core.durable = core.log.last_index
-    first = (0, configuration) if loaded is None else loaded.snapshot.configured
-    core.configurations = [first]
+    configured_at = 0
+    if loaded is not None:
+        configured_at, configuration = loaded.snapshot.configured
+    core.configurations = [(configured_at, configuration)]
     for index, entry in enumerate(entries, base.index + 1):
-        if type(entry.command) is Configuration and index > first[0]:
+        if type(entry.command) is Configuration and index > configured_at:
             core.configurations.append((index, entry.command))
     if loaded is not None:
-        _restore(core, loaded)
-    take_up(core)
+        _restore_snapshot(core, loaded)
+    activate_configuration(core)
     core.round = core.last_ticket = life * LIFE
     return core
 
 
-def _restore(core: Core, loaded: Loaded) -> None:
-    """The state of a snapshot. A crash may have come between the snapshot of a leader and the log that begins behind it."""
+def _restore_snapshot(core: Core, loaded: Loaded) -> None:
     last = loaded.snapshot.last
-    core.snapshot, core.taken = loaded.snapshot, last.index
-    if not core.rules.suffix_stays(core.log.term_at(last.index), last.term):
-        begin_log(core, last)
-        core.configurations = [loaded.snapshot.configured]  # those of the log went with it
-    core.state = core.machine.restored(State(), loaded.data, loaded.sessions)
-    core.commit = core.committed_before = last.index
-    core.applied = core.rules.applied_by(last.index)
+    core.snapshot = loaded.snapshot
+    core.newest_snapshot_index = last.index
+    if not core.rules.keeps_log_suffix(core.log.term_at(last.index), last.term):
+        # The node crashed after it had stored a snapshot from a leader, but before it had discarded its old log.
+        reset_log(core, last)
+        core.configurations = [loaded.snapshot.configured]
+    core.state = core.machine.restore_state(State(), loaded.data, loaded.sessions)
+    core.commit = core.noted_commit = last.index
+    core.applied = core.rules.applied_after_restore(last.index)
 
 
 def step(core: Core, event: Event, now: int) -> list[Effect]:
-    """Handles one event at `now` (nanoseconds) and returns what the driver must do, in order."""
+    """Handles one event at time `now` (nanoseconds), and returns effects for the driver to carry out in order."""
     if not core.started:
-        _start(core, now)
-    if core.role == LEADER and now >= core.quorum_at:
-        # Before anything is served: a leader that was stopped for long may have been replaced.
+        _start_node(core, now)
+    if core.role == LEADER and now >= core.quorum_check_at:
+        # Check before serving anything: a leader that was paused for a long time may have been replaced.
         elections.check_quorum(core, now)
-    _take(core, event, now)
+    _dispatch_event(core, event, now)
 
-    # What follows from it: commit, apply, answer, speak.
+    # Work through the consequences of the event: commit, apply, reply to clients, and send to peers.
     if core.handover is not None:
-        transfers.settle(core, core.handover, now)
-    if core.moved and core.role == LEADER:
-        replication.advance(core)
-    if core.role == LEADER and (core.configuration.old or core.changing is not None or core.unnamed):
-        membership.go_on(core, now)
-        if core.moved:
-            replication.advance(core)  # the quorum may be another one
+        transfers.finish_if_over(core, core.handover, now)
+    if core.match_changed and core.role == LEADER:
+        replication.advance_commit(core)
+    if core.role == LEADER and (core.configuration.old or core.changing is not None or core.has_unrecorded_ids):
+        membership.advance_change(core, now)
+        if core.match_changed:
+            replication.advance_commit(core)  # The quorum may have changed.
     if core.applied != core.commit or core.dirty or core.behind:
         replication.apply_entries(core)
-        snapshots.consider(core)
+        snapshots.maybe_take_snapshot(core)
     if core.read_waits or core.ready_reads:
-        reads.settle(core)
+        reads.serve_reads(core)
     if core.role == LEADER:
         replication.broadcast(core, now)
     _set_deadline(core)
-    if len(core.configurations) > 1 and core.configurations[1][0] <= core.commit and membership.settle(core):
-        elections.become_follower(core, now, core.term, "", "it has no vote any more")
-        _set_deadline(core)
-    if core.dirty or core.commit != core.committed_before:
-        conclude(core, now)
-    effects, core.effects = core.effects, []
+    if len(core.configurations) > 1 and core.configurations[1][0] <= core.commit:
+        _on_configuration_committed(core, now)
+    if core.dirty or core.commit != core.noted_commit:
+        finish_step(core, now)
+    effects = core.effects
+    core.effects = []
     return effects
 
 
-def _take(core: Core, event: Event, now: int) -> None:
-    """Hands an event to the rooms that it concerns."""
+def _dispatch_event(core: Core, event: Event, now: int) -> None:
     if type(event) is Arrived:
         for message in event.messages:
-            _ROOMS[type(message)](core, message, now)
+            _MESSAGE_HANDLERS[type(message)](core, message, now)
         if event.requests:
-            _take_requests(core, event.requests, now)
+            _dispatch_requests(core, event.requests, now)
     elif type(event) is Persisted:
         core.persisted = event.number
-        replication.own_log_durable(core)
+        replication.advance_durable(core)
         if core.role == CANDIDATE:
-            elections.own_vote_durable(core, now)
-        if core.sworn or now >= core.tell_at:
-            tell_durable(core, now)
+            elections.count_self_vote(core, now)
+        if core.hard_state_persist or now >= core.durable_note_at:
+            emit_durable_note(core, now)
     elif type(event) is Ticked:
         if core.role != LEADER and now >= core.election_at:
             elections.campaign(core, now)
     elif type(event) is ConnectionLost:
-        replication.on_lost(core, event.peer)
+        replication.on_connection_lost(core, event.peer)
         if event.peer == core.leader:
-            reads.leader_lost(core)
-            elections.leader_hung_up(core, now)
+            reads.on_leader_lost(core)
+            elections.on_leader_disconnected(core, now)
     elif type(event) is Forgotten:
-        replication.forget(core, event.tokens)
-        membership.forget(core, event.tokens)
-        reads.forget(core, event.tokens)
-        transfers.forget(core, event.tokens)
+        replication.forget_clients(core, event.tokens)
+        membership.forget_clients(core, event.tokens)
+        reads.forget_clients(core, event.tokens)
+        transfers.forget_clients(core, event.tokens)
     elif type(event) is SnapshotReady:
-        snapshots.on_ready(core, event)
+        snapshots.on_snapshot_ready(core, event)
     elif type(event) is SnapshotWanted:
-        core.wanted = True
-        snapshots.consider(core)
+        core.snapshot_requested = True
+        snapshots.maybe_take_snapshot(core)
     elif type(event) is SnapshotSpoilt:
-        snapshots.spoilt(core)
+        snapshots.on_snapshot_corrupt(core)
     else:
         assert_never(event)
 
 
 def _set_deadline(core: Core) -> None:
-    """When the core wants a step at the latest, whatever happens until then."""
+    """Sets the time at which the driver must call `step` even if no other event occurs."""
     if core.role != LEADER:
         core.deadline = core.election_at
+    elif core.heartbeat_at < core.quorum_check_at:
+        core.deadline = core.heartbeat_at
     else:
-        core.deadline = core.heartbeat_at if core.heartbeat_at < core.quorum_at else core.quorum_at
-    if core.handover is not None and core.handover.until < core.deadline:
-        core.deadline = core.handover.until
+        core.deadline = core.quorum_check_at
+    if core.handover is not None and core.handover.deadline < core.deadline:
+        core.deadline = core.handover.deadline
     if core.behind:
         core.deadline = 0
 
 
-def _start(core: Core, now: int) -> None:
+def _start_node(core: Core, now: int) -> None:
     core.started = True
-    draw_timeout(core)
-    core.bound_until = now + core.rules.bound_at_start(core.promised)
-    wait_for_leader(core, now)
-    snapshot = core.snapshot.last.index if core.snapshot is not None else 0
-    emit_note(core, "started", term=core.term, vote=core.vote, commit=core.commit, snapshot=snapshot, **log_end(core))
-    tell_configuration(core)
+    randomize_election_timeout(core)
+    core.bound_until = now + core.rules.startup_vote_hold(core.startup_vote_hold_ns)
+    reset_election_timer(core, now)
+    snapshot_index = 0
+    if core.snapshot is not None:
+        snapshot_index = core.snapshot.last.index
+    emit_note(
+        core,
+        "started",
+        term=core.term,
+        vote=core.vote,
+        commit=core.commit,
+        snapshot=snapshot_index,
+        **log_end_fields(core),
+    )
+    emit_configuration_note(core)
 
 
-def _take_requests(core: Core, requests: tuple[Request, ...], now: int) -> None:
-    questions = []
+def _on_configuration_committed(core: Core, now: int) -> None:
+    membership.prune_configurations(core)
+    if core.role == LEADER and core.rules.must_step_down(core.id, core.configuration, core.configured_at, core.commit):
+        elections.become_follower(core, now, core.term, "", "it has no vote any more")
+        _set_deadline(core)
+
+
+def _dispatch_requests(core: Core, requests: tuple[Request, ...], now: int) -> None:
+    read_requests = []
     for request in requests:
-        ask = request.ask
-        if type(ask) is Read or type(ask) is Scan:
-            questions.append(request)
-        elif type(ask) is Change:
-            membership.propose(core, request, ask, now)
-        elif type(ask) is Transfer:
-            transfers.ask(core, request.token, ask, now)
+        payload = request.ask
+        if type(payload) is Read or type(payload) is Scan:
+            read_requests.append(request)
+        elif type(payload) is Change:
+            membership.propose_change(core, request, payload, now)
+        elif type(payload) is Transfer:
+            transfers.request_transfer(core, request.token, payload, now)
         else:
-            told = membership.with_room(core, request) if type(ask) is Register else request
+            proposal = request
+            if type(payload) is Register:
+                proposal = membership.attach_session_limit(core, request)
             if core.handover is not None:
-                transfers.park(core, core.handover, told, ask)
+                transfers.defer_command(core, core.handover, proposal, payload)
             else:
-                replication.propose(core, told, ask)
-    if questions:
-        reads.ask(core, questions, now)
+                replication.propose(core, proposal, payload)
+    if read_requests:
+        reads.request_reads(core, read_requests, now)
 
 
-LOST = "it has lost its disk: it must come back under another name"
+def _accept_peer(core: Core, peer: str, incarnation: int) -> bool:
+    """Checks that a message comes from the node that is known by this name, and not from one with another disk.
 
-
-class OverruledError(AssertionError):
-    """A leader has something else where this node knows what is committed. The node must stop, and keep what it has."""
-
-
-def _is(core: Core, name: str, incarnation: int) -> bool:
-    """Whether it is that node, as far as this one knows, and not another one under its name; nobody speaks to itself."""
-    if name == core.id or core.rules.same_incarnation(core.known.get(name, 0), incarnation):
-        return name != core.id
-    return _ignore(core, name, incarnation, LOST)
-
-
-def _leads(core: Core, message: AppendEntries | InstallSnapshot | TimeoutNow) -> bool:
-    """Whether it comes from one that may lead this node's cluster."""
-    known = core.known.get(message.leader, 0)
-    if message.incarnation == known:
+    A message that claims to come from this node itself is never accepted.
+    """
+    if peer == core.id:
+        return False
+    if core.rules.is_same_incarnation(core.known.get(peer, 0), incarnation):
         return True
-    # Against a stranger only what is committed counts: another leader may have settled something else.
-    settled = core.known if known else incarnations(core.configurations[0][1])
-    told = message.incarnation, settled.get(ORIGIN, 0), message.origin
-    why = LOST if known else "it leads another cluster of the same name"
-    return core.rules.may_lead(known, *told) or _ignore(core, message.leader, message.incarnation, why)
-
-
-def _ignore(core: Core, name: str, incarnation: int, why: str) -> bool:
-    """Tells, once, that nothing is heard from this one: no."""
-    if core.ignored_peers.get(name) != incarnation:
-        core.ignored_peers[name] = incarnation
-        emit_note(core, "ignored", term=core.term, peer=name, why=why)
+    _note_ignored_peer(core, peer, incarnation, _LOST_DISK)
     return False
 
 
-def _adopt(core: Core, now: int, term: int) -> None:
-    """A higher term in a message is one that this node is behind (paper section 5.1)."""
+def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | TimeoutNow) -> bool:
+    """Checks that a message comes from a node that may lead this node's cluster."""
+    known_incarnation = core.known.get(message.leader, 0)
+    if message.incarnation == known_incarnation:
+        return True
+    if known_incarnation:
+        settings = core.known
+        reason = _LOST_DISK
+    else:
+        # Only a committed origin justifies rejecting an unknown leader: another leader may have replaced an uncommitted
+        # one.
+        settings = incarnations(core.configurations[0][1])
+        reason = _FOREIGN_CLUSTER
+    if core.rules.may_follow(known_incarnation, message.incarnation, settings.get(ORIGIN, 0), message.origin):
+        return True
+    _note_ignored_peer(core, message.leader, message.incarnation, reason)
+    return False
+
+
+def _note_ignored_peer(core: Core, peer: str, incarnation: int, reason: str) -> None:
+    """Logs that the messages of a peer are ignored, once per incarnation."""
+    if core.ignored_peers.get(peer) != incarnation:
+        core.ignored_peers[peer] = incarnation
+        emit_note(core, "ignored", term=core.term, peer=peer, why=reason)
+
+
+def _adopt_higher_term(core: Core, now: int, term: int) -> None:
+    """Becomes a follower if a message has a higher term than this node (paper section 5.1)."""
     if term > core.term:
         elections.become_follower(core, now, term, "", "another node has a higher term")
 
 
-def _on_entries(core: Core, message: AppendEntries, now: int) -> None:
-    """AppendEntries is heartbeat and replication in one; whoever sends it in a current term leads."""
-    if not _leads(core, message):
+def _on_append_entries(core: Core, message: AppendEntries, now: int) -> None:
+    """Handles both heartbeats and replication. The sender is the leader unless its term is stale."""
+    if not _accept_leader(core, message):
         return
-    if not core.rules.obeys(message.term, core.term):
-        refusal = AppendReply(core.term, core.id, False, 0, 0, 0, message.round, core.incarnation)
-        send(core, message.leader, refusal, promise(core, REFUSAL))
+    if not core.rules.accepts_leader_term(message.term, core.term):
+        rejection = AppendReply(core.term, core.id, False, 0, 0, 0, message.round, core.incarnation)
+        send(core, message.leader, rejection, persist_to_await(core, REFUSAL))
         return
-    _hear(core, message.term, message.leader, now)
+    _on_leader_contact(core, message.term, message.leader, now)
     if message.prev_index <= core.commit and message.term == core.term:
-        _must_agree(core, message)
-    replication.on_entries(core, message)
+        _check_committed_entries(core, message)
+    replication.on_append_entries(core, message)
 
 
-def _must_agree(core: Core, message: AppendEntries) -> None:
-    """Raises OverruledError where the leader has another entry than the one that is committed."""
+def _check_committed_entries(core: Core, message: AppendEntries) -> None:
+    """Raises OverruledError if the message conflicts with an entry that this node has committed."""
     first = message.prev_index
     terms = (message.prev_term, *(entry.term for entry in message.entries[: core.commit - first]))
     for index, term in enumerate(terms, first):
-        if not core.rules.agrees(core.log.term_at(index), term):
+        if not core.rules.matches_committed(core.log.term_at(index), term):
             raise OverruledError(
-                f"{message.leader}, which leads term {message.term}, has an entry of term {term} at index {index}, and this node "
-                f"one of term {core.log.term_at(index)} that is committed: nodes that elected {message.leader} have lost what was "
-                "on their disks. This node's copy stays as it is",
+                f"{message.leader}, which leads term {message.term}, has an entry of term {term} at index {index}, "
+                f"and this node one of term {core.log.term_at(index)} that is committed: nodes that elected "
+                f"{message.leader} have lost what was on their disks. This node's copy stays as it is",
             )
 
 
-def _hear(core: Core, term: int, leader: str, now: int) -> None:
-    """The leader of a term that is not older than this node's own is followed."""
+def _on_leader_contact(core: Core, term: int, leader: str, now: int) -> None:
+    """Follows a leader whose term is not stale, and restarts the election timer."""
     if core.leader != leader or core.term != term or core.role != FOLLOWER:
         elections.become_follower(core, now, term, leader, "another leader was heard")
     core.heard_at = now
-    wait_for_leader(core, now)
+    reset_election_timer(core, now)
 
 
-def _on_part(core: Core, message: InstallSnapshot, now: int) -> None:
-    """InstallSnapshot comes from the leader of its term, as AppendEntries do (figure 13)."""
-    if not _leads(core, message):
+def _on_install_snapshot(core: Core, message: InstallSnapshot, now: int) -> None:
+    """Checks the sender and the term as for AppendEntries, then handles the snapshot part (figure 13)."""
+    if not _accept_leader(core, message):
         return
-    if not core.rules.obeys(message.term, core.term):
-        refusal = InstallReply(core.term, core.id, message.snapshot.id, 0, False, 0, core.incarnation)
-        send(core, message.leader, refusal, promise(core, REFUSAL))
+    if not core.rules.accepts_leader_term(message.term, core.term):
+        rejection = InstallReply(core.term, core.id, message.snapshot.id, 0, False, 0, core.incarnation)
+        send(core, message.leader, rejection, persist_to_await(core, REFUSAL))
         return
-    _hear(core, message.term, message.leader, now)
-    snapshots.on_part(core, message)
+    _on_leader_contact(core, message.term, message.leader, now)
+    snapshots.on_install_snapshot(core, message)
 
 
-def _counts(core: Core, message: AppendReply | InstallReply, now: int) -> bool:
-    """Only a reply to what this node sent as a leader in this term says anything about its followers; a higher term deposes it."""
-    if not _is(core, message.follower, message.incarnation):
+def _accept_follower_reply(core: Core, message: AppendReply | InstallReply, now: int) -> bool:
+    """Checks that this node is the leader and that the reply belongs to its term. Steps down on a higher term."""
+    if not _accept_peer(core, message.follower, message.incarnation):
         return False
-    if core.rules.reply_deposes(message.term, core.term):
+    if core.rules.reply_forces_step_down(message.term, core.term):
         elections.become_follower(core, now, message.term, "", "a follower has a higher term")
         return False
     return core.role == LEADER and core.rules.reply_counts(message.term, core.term)
 
 
-def _on_part_reply(core: Core, message: InstallReply, now: int) -> None:
-    if _counts(core, message, now):
-        snapshots.on_answer(core, now, message)
+def _on_install_reply(core: Core, message: InstallReply, now: int) -> None:
+    if _accept_follower_reply(core, message, now):
+        snapshots.on_install_reply(core, now, message)
 
 
 def _on_append_reply(core: Core, message: AppendReply, now: int) -> None:
-    if _counts(core, message, now):
-        replication.on_reply(core, now, message)
-        if core.rounds:
+    if _accept_follower_reply(core, message, now):
+        replication.on_append_reply(core, now, message)
+        if core.unacked_rounds:
             reads.renew_lease(core, now)
-        if core.handover is not None and now < core.handover.until:  # else it is given up at the end of this very step
-            transfers.on_reply(core, core.handover, message.follower)
+        # A transfer that is past its deadline is aborted at the end of this step, so it must not send TimeoutNow.
+        if core.handover is not None and now < core.handover.deadline:
+            transfers.on_append_reply(core, core.handover, message.follower)
 
 
-def _on_vote_request(core: Core, message: RequestVote, now: int) -> None:
-    if _is(core, message.candidate, message.incarnation):
+def _on_request_vote(core: Core, message: RequestVote, now: int) -> None:
+    if _accept_peer(core, message.candidate, message.incarnation):
         elections.on_request_vote(core, now, message)
 
 
 def _on_vote_reply(core: Core, message: VoteReply, now: int) -> None:
-    if _is(core, message.voter, message.incarnation):
-        elections.on_reply(core, now, message)
+    if _accept_peer(core, message.voter, message.incarnation):
+        elections.on_vote_reply(core, now, message)
 
 
-def _on_question(core: Core, message: ReadIndex, now: int) -> None:
-    _adopt(core, now, message.term)
-    reads.on_question(core, message, now)
+def _on_read_index(core: Core, message: ReadIndex, now: int) -> None:
+    _adopt_higher_term(core, now, message.term)
+    reads.on_read_index(core, message, now)
 
 
-def _on_index(core: Core, message: ReadIndexReply, now: int) -> None:
-    _adopt(core, now, message.term)
-    reads.on_index(core, message)
+def _on_read_index_reply(core: Core, message: ReadIndexReply, now: int) -> None:
+    _adopt_higher_term(core, now, message.term)
+    reads.on_read_index_reply(core, message)
 
 
 def _on_timeout_now(core: Core, message: TimeoutNow, now: int) -> None:
-    if _leads(core, message):
-        _adopt(core, now, message.term)
+    if _accept_leader(core, message):
+        _adopt_higher_term(core, now, message.term)
         elections.on_timeout_now(core, now, message)
 
 
-# Which room a message belongs to. Whom it comes from is no matter of the receiver's own configuration (thesis 4.1): a leader
-# or a candidate may be newer in the cluster than what this node has of its log. Only whose grants and acknowledgements count is.
-_ROOMS: dict[type[Message], Callable[[Core, Any, int], None]] = {
-    AppendEntries: _on_entries,
+# A node handles a message even if the sender is not in its configuration (thesis 4.1), because a leader or a candidate
+# may have joined the cluster in an entry that this node lacks. The configuration only decides whose votes and
+# acknowledgements count.
+_MESSAGE_HANDLERS: dict[type[Message], Callable[[Core, Any, int], None]] = {
+    AppendEntries: _on_append_entries,
     AppendReply: _on_append_reply,
-    RequestVote: _on_vote_request,
+    RequestVote: _on_request_vote,
     VoteReply: _on_vote_reply,
-    ReadIndex: _on_question,
-    ReadIndexReply: _on_index,
+    ReadIndex: _on_read_index,
+    ReadIndexReply: _on_read_index_reply,
     TimeoutNow: _on_timeout_now,
-    InstallSnapshot: _on_part,
-    InstallReply: _on_part_reply,
+    InstallSnapshot: _on_install_snapshot,
+    InstallReply: _on_install_reply,
 }

@@ -1,8 +1,6 @@
-"""Elections: timeouts, pre-votes, votes, becoming leader and resigning (paper 5.2, 5.4.1; thesis 4.2.3, 6.2, 9.6)."""
+"""Implements elections: timeouts, pre-votes, votes and role changes (paper 5.2, 5.4.1; thesis 4.2.3, 6.2, 9.6)."""
 
 from __future__ import annotations
-
-from typing import Any
 
 from . import membership, problems, reads, replication
 from .configuration import everyone
@@ -15,244 +13,280 @@ from .replica import (
     PRE_CANDIDATE,
     Core,
     FollowerProgress,
-    append,
-    draw_timeout,
+    append_to_log,
     emit_note,
-    log_end,
-    promise,
+    log_end_fields,
+    persist_to_await,
+    randomize_election_timeout,
+    reset_election_timer,
     send,
     set_hard_state,
-    wait_for_leader,
 )
-from .rules import QUESTION, REFUSAL, VOTE, reached
+from .rules import QUESTION, REFUSAL, VOTE, quorum_value
 
 
-def become_follower(core: Core, now: int, term: int, leader: str, why: str) -> None:
-    """Becomes a follower. A higher term comes without a vote; in the same term the vote stays (figure 2)."""
+def become_follower(core: Core, now: int, term: int, leader: str, reason: str) -> None:
+    """Becomes a follower. A higher term clears the vote; within the same term the vote is kept (figure 2).
+
+    `leader` is "" if the leader is unknown. `reason` is logged if this node was the leader.
+    """
     if core.role == FOLLOWER and leader == core.leader and term <= core.term:
         return
-    was = core.role
-    if was == LEADER:
-        emit_note(core, "resigned", term=core.term, why=why)
-    risen = term > core.term
-    vote = core.rules.vote_kept(core.vote, core.term, term)
-    if risen or vote != core.vote:
+    previous_role = core.role
+    if previous_role == LEADER:
+        emit_note(core, "resigned", term=core.term, why=reason)
+    is_new_term = term > core.term
+    vote = core.rules.vote_for_term(core.vote, core.term, term)
+    if is_new_term or vote != core.vote:
         set_hard_state(core, max(term, core.term), vote)
-    if risen:
-        draw_timeout(core)  # else whoever drew a long one keeps it for as long as others stand first
+    if is_new_term:
+        # Otherwise a node that drew a long timeout would keep it for as long as other nodes campaign first.
+        randomize_election_timeout(core)
     core.role = FOLLOWER
-    if was != FOLLOWER:
+    if previous_role != FOLLOWER:
         emit_note(core, "role", role=FOLLOWER, term=core.term, leader=leader)
     if leader and leader != core.leader:
         emit_note(core, "leader-known", term=core.term, leader=leader)
-    if was == LEADER:
-        replication.leave_office(core)
-        reads.leave_office(core)
-        membership.leave_office(core)
-        wait_for_leader(core, now)
-    lose_leader(core, leader)
+    if previous_role == LEADER:
+        replication.on_step_down(core)
+        reads.on_step_down(core)
+        membership.on_step_down(core)
+        reset_election_timer(core, now)
+    _set_leader(core, leader)
 
 
-def lose_leader(core: Core, successor: str) -> None:
-    """Another leader, or none ("" ): what this node asked the last one will not be answered."""
-    if core.leader != successor:
-        core.leader = successor
-        reads.leader_lost(core)
+def _set_leader(core: Core, leader: str) -> None:
+    """Records the current leader ("" for none), and fails the reads that were waiting for the previous one."""
+    if core.leader != leader:
+        core.leader = leader
+        reads.on_leader_lost(core)
 
 
-def leader_hung_up(core: Core, now: int) -> None:
-    """The connection to the leader broke, as it does at once where its process died: ask around soon, by pre-votes.
+def on_leader_disconnected(core: Core, now: int) -> None:
+    """Schedules an early pre-vote, because a broken connection usually means that the leader's process has died.
 
-    Nobody who still hears the leader grants one (thesis 9.6). Not with leases, which voters keep by waiting for their full time.
+    A false alarm is harmless: nodes that still hear from the leader deny the pre-vote (thesis 9.6). The shortcut is
+    disabled with leases, which rely on voters waiting for their full election timeout.
     """
     limits = core.limits
     if limits.hint and limits.pre_vote and not limits.lease_drift and core.role == FOLLOWER:
-        lose_leader(core, "")
-        span = limits.election_max - limits.election_min + 1
-        soon = now + limits.hint + 2 * limits.hint * (core.timeout - limits.election_min) // span
-        core.election_at = max(min(core.election_at, soon), core.bound_until)
+        _set_leader(core, "")
+        # Scale the random election timeout to a delay between `hint` and `3 * hint`.
+        span_ns = limits.election_max - limits.election_min + 1
+        early_at = now + limits.hint + 2 * limits.hint * (core.election_timeout_ns - limits.election_min) // span_ns
+        core.election_at = max(min(core.election_at, early_at), core.bound_until)
 
 
 def campaign(core: Core, now: int) -> None:
-    """The election timeout is over: ask around first, without changing anything (thesis 9.6), or stand at once."""
-    lose_leader(core, "")
-    draw_timeout(core)
-    wait_for_leader(core, now)
+    """Handles an election timeout: starts a pre-vote (thesis 9.6), or an election if pre-votes are disabled."""
+    _set_leader(core, "")
+    randomize_election_timeout(core)
+    reset_election_timer(core, now)
     if core.removed_at:
         return
     core.round += 1
-    if not core.rules.may_stand(core.id, core.configurations, core.commit):
-        _request_votes(
-            core, core.term + 1, pre=True
-        )  # for no vote: it may have been removed, and its log does not say so
-        return
-    if not core.limits.pre_vote:
-        _stand(core, now)
-        return
+    if not core.rules.may_campaign(core.id, core.configurations, core.commit):
+        # The replies are not counted as votes. They tell this node if it was removed by an entry that it lacks.
+        _request_votes(core, core.term + 1, pre=True)
+    elif core.limits.pre_vote:
+        _become_pre_candidate(core, now)
+    else:
+        _become_candidate(core, now)
+
+
+def on_timeout_now(core: Core, now: int, message: TimeoutNow) -> None:
+    """Starts an election at once, because the leader is transferring its leadership to this node (thesis 3.10).
+
+    The pre-vote is skipped. The voters still hear from the leader, so they would deny it.
+    """
+    is_from_leader = core.role == FOLLOWER and core.leader == message.leader
+    is_voter = core.rules.may_campaign(core.id, core.configurations, core.commit)
+    if is_voter and core.rules.accepts_timeout_now(message.term, core.term, is_from_leader):
+        _set_leader(core, "")
+        randomize_election_timeout(core)
+        core.round += 1
+        _become_candidate(core, now, transfer=True)
+
+
+def _become_pre_candidate(core: Core, now: int) -> None:
     core.role = PRE_CANDIDATE
     core.votes = {core.id: 1}
     emit_note(core, "role", role=PRE_CANDIDATE, term=core.term, leader="")
     _request_votes(core, core.term + 1, pre=True)
-    _count(core, now)
+    _tally_votes(core, now)
 
 
-def on_timeout_now(core: Core, now: int, message: TimeoutNow) -> None:
-    """The leader hands its office over to this node, which stands as if it had waited for it in vain (thesis 3.10).
-
-    Without pre-votes: they would be denied, since the leader is heard.
-    """
-    follows = core.role == FOLLOWER and core.leader == message.leader
-    votes = core.rules.may_stand(core.id, core.configurations, core.commit)
-    if votes and core.rules.may_stand_at_once(message.term, core.term, follows):
-        lose_leader(core, "")
-        draw_timeout(core)
-        core.round += 1
-        _stand(core, now, transfer=True)
-
-
-def _stand(core: Core, now: int, *, transfer: bool = False) -> None:
-    """Becomes a candidate. Its own vote counts once it is durable, as does everybody's."""
+def _become_candidate(core: Core, now: int, *, transfer: bool = False) -> None:
+    """Starts an election. Like any other vote, the candidate's vote for itself counts only once it is durable."""
     core.role = CANDIDATE
     core.votes = {}
     set_hard_state(core, core.term + 1, core.id)
-    core.vote_number = core.issued + 1
-    wait_for_leader(core, now)
+    core.candidacy_persist = core.issued + 1
+    reset_election_timer(core, now)
     emit_note(core, "role", role=CANDIDATE, term=core.term, leader="")
     _request_votes(core, core.term, pre=False, transfer=transfer)
 
 
 def _request_votes(core: Core, term: int, *, pre: bool, transfer: bool = False) -> None:
-    last, last_term = core.log.last_index, core.log.last_term
-    message = RequestVote(term, core.id, last, last_term, pre, core.round, transfer, core.incarnation)
+    log = core.log
+    message = RequestVote(term, core.id, log.last_index, log.last_term, pre, core.round, transfer, core.incarnation)
     for voter in core.voters:
         if voter != core.id:
-            send(core, voter, message, promise(core, QUESTION))
+            send(core, voter, message, persist_to_await(core, QUESTION))
 
 
-def own_vote_durable(core: Core, now: int) -> None:
-    """The disk has this candidacy: the candidate's own vote counts now."""
-    if core.persisted >= core.vote_number and core.id not in core.votes:
+def count_self_vote(core: Core, now: int) -> None:
+    """Counts the candidate's vote for itself if that vote has become durable."""
+    if core.persisted >= core.candidacy_persist and core.id not in core.votes:
         core.votes[core.id] = 1
-        _count(core, now)
+        _tally_votes(core, now)
 
 
 def on_request_vote(core: Core, now: int, message: RequestVote) -> None:
     """Grants or denies a vote or a pre-vote."""
     if not core.voters:
-        # It waits to be taken in, and may be one that has lost its disk: a new voter catches up first (thesis 4.2.1).
-        _answer(core, message, granted=False)
+        # This node is waiting to be added to a cluster, perhaps after losing its disk. A new voter must catch up before
+        # it votes (thesis 4.2.1).
+        _send_vote_reply(core, message, granted=False)
         return
-    if not message.transfer and _withholds(core, now, message.pre):
-        _answer(core, message, granted=False)  # neither the term nor the vote changes (thesis 4.2.3)
+    if not message.transfer and _must_withhold_vote(core, now, pre=message.pre):
+        _send_vote_reply(core, message, granted=False)  # Neither the term nor the vote changes (thesis 4.2.3).
         return
     if message.term > core.term and not message.pre:
         become_follower(core, now, message.term, "", "a candidate has a higher term")
-    current = core.rules.log_is_current(message.last_term, message.last_index, core.log.last_term, core.log.last_index)
+    log = core.log
+    is_up_to_date = core.rules.is_log_up_to_date(message.last_term, message.last_index, log.last_term, log.last_index)
     if message.pre:
-        _answer(core, message, granted=message.term > core.term and current)
+        _send_vote_reply(core, message, granted=message.term > core.term and is_up_to_date)
         return
-    granted = message.term == core.term and current and core.rules.may_vote(core.vote, message.candidate)
+    granted = message.term == core.term and is_up_to_date and core.rules.may_vote(core.vote, message.candidate)
     if granted:
         if core.vote != message.candidate:
             set_hard_state(core, core.term, message.candidate)
-            emit_note(core, "vote-granted", **_grant(core, message))
-        become_follower(
-            core, now, core.term, core.leader, "voted for another"
-        )  # a pre-candidate gives up its own attempt
-        wait_for_leader(core, now)
-    _answer(core, message, granted=granted)
+            _emit_vote_note(core, message)
+        # A pre-candidate abandons its own attempt.
+        become_follower(core, now, core.term, core.leader, "voted for another")
+        reset_election_timer(core, now)
+    _send_vote_reply(core, message, granted=granted)
 
 
-def _grant(core: Core, message: RequestVote) -> dict[str, Any]:
-    """What is told of a vote: for whom, and both logs as they were compared."""
-    theirs = {"last": message.last_index, "last_term": message.last_term}
-    own = {"own_last": core.log.last_index, "own_last_term": core.log.last_term}
-    return {"term": core.term, "candidate": message.candidate, **theirs, **own}
+def _emit_vote_note(core: Core, message: RequestVote) -> None:
+    """Logs a granted vote, with the ends of the two logs that were compared."""
+    emit_note(
+        core,
+        "vote-granted",
+        term=core.term,
+        candidate=message.candidate,
+        last=message.last_index,
+        last_term=message.last_term,
+        own_last=core.log.last_index,
+        own_last_term=core.log.last_term,
+    )
 
 
-def _withholds(core: Core, now: int, pre: bool) -> bool:  # noqa: FBT001 - a field of the message
-    """Whether a leader is heard that may go on, or an earlier life of this node has promised to give no vote yet."""
+def _must_withhold_vote(core: Core, now: int, *, pre: bool) -> bool:
+    """Checks whether this node has recently heard from a leader, or promised not to vote before it restarted."""
     if now < core.bound_until:
         return True
-    heard_at = last_quorum_contact(core, now)[0] if core.role == LEADER else core.heard_at
-    # A lease runs whether or not its voters still know whose it is.
-    known = core.leader != "" or core.limits.lease_drift > 0
-    return core.limits.sticky and known and core.rules.hears_leader(heard_at, now, core.limits.election_min, pre)
+    heard_at = core.heard_at
+    if core.role == LEADER:
+        heard_at, _ = last_quorum_contact(core, now)
+    # A lease is still running even if this voter no longer knows which node holds it.
+    may_have_leader = core.leader != "" or core.limits.lease_drift > 0
+    if not core.limits.sticky or not may_have_leader:
+        return False
+    return core.rules.hears_leader(heard_at, now, core.limits.election_min, pre)
 
 
-def _answer(core: Core, message: RequestVote, *, granted: bool) -> None:
-    # A granted pre-vote speaks of the term to come, everything else of the voter's own.
-    term = message.term if granted else core.term
-    gone = core.configured_at <= core.commit and message.candidate not in everyone(core.configuration)
-    excluded = core.configured_at if gone else 0
+def _send_vote_reply(core: Core, message: RequestVote, *, granted: bool) -> None:
+    if granted:
+        term = message.term  # For a pre-vote this is the candidate's next term, and not the voter's term.
+        kind = VOTE
+    else:
+        term = core.term
+        kind = REFUSAL
+    excluded = 0
+    if core.configured_at <= core.commit and message.candidate not in everyone(core.configuration):
+        excluded = core.configured_at
     reply = VoteReply(term, core.id, granted, message.pre, message.round, core.incarnation, excluded)
-    send(core, message.candidate, reply, promise(core, VOTE if granted else REFUSAL))
+    send(core, message.candidate, reply, persist_to_await(core, kind))
 
 
-def on_reply(core: Core, now: int, message: VoteReply) -> None:
-    """Counts a vote of this attempt; a node counts once, however many messages it sends."""
+def on_vote_reply(core: Core, now: int, message: VoteReply) -> None:
+    """Counts a vote for the current attempt. Each voter counts once, however many replies it sends."""
     if message.excluded >= max(core.configured_at, core.removed_at + 1):
         core.removed_at = message.excluded
         problems.report_removal(core, message.excluded)
-    granted_pre_vote = message.pre and message.granted  # its term is one that nobody has yet
-    if core.rules.reply_deposes(message.term, core.term) and not granted_pre_vote:
+    # A granted pre-vote carries a future term that no node has reached, so it is no reason to step down.
+    is_granted_pre_vote = message.pre and message.granted
+    if core.rules.reply_forces_step_down(message.term, core.term) and not is_granted_pre_vote:
         become_follower(core, now, message.term, "", "a voter has a higher term")
         return
-    role, term = (PRE_CANDIDATE, core.term + 1) if message.pre else (CANDIDATE, core.term)
-    this_attempt = message.term == term and core.rules.same_attempt(message.round, core.round)
-    if core.role == role and message.granted and this_attempt:
+    if message.pre:
+        expected_role = PRE_CANDIDATE
+        expected_term = core.term + 1
+    else:
+        expected_role = CANDIDATE
+        expected_term = core.term
+    is_current_attempt = message.term == expected_term and core.rules.same_attempt(message.round, core.round)
+    if core.role == expected_role and message.granted and is_current_attempt:
         core.votes[message.voter] = core.votes.get(message.voter, 0) + 1
-        _count(core, now)
+        _tally_votes(core, now)
 
 
-def _count(core: Core, now: int) -> None:
-    if not core.rules.votes_granted(core.rules.quorum, core.halves, core.votes):
+def _tally_votes(core: Core, now: int) -> None:
+    if not core.rules.has_vote_quorum(core.rules.quorum, core.voter_sets, core.votes):
         return
     if core.role == PRE_CANDIDATE:
-        _stand(core, now)
+        _become_candidate(core, now)
     else:
         _become_leader(core, now)
 
 
 def _become_leader(core: Core, now: int) -> None:
-    """Takes office: a no-op of the own term goes out at once, so that earlier entries can commit (section 8)."""
+    """Becomes the leader and appends a no-op entry, so that entries of earlier terms can commit (section 8)."""
     core.role = LEADER
     core.leader = core.id
-    core.leader_since = core.last_quorum = core.quorum_at = now
+    core.leader_since = core.quorum_contact_at = core.quorum_check_at = now
     core.first_of_term = core.log.last_index + 1
-    core.progress = {peer: FollowerProgress(next=core.first_of_term, contact=now) for peer in core.peers}
+    core.progress = {peer: FollowerProgress(next=core.first_of_term, contact_at=now) for peer in core.peers}
     core.heartbeat_at = now
-    core.rounds.clear()
-    core.lease_end, core.told_to_stand = -NEVER, False
+    core.unacked_rounds.clear()
+    core.lease_end = -NEVER
+    core.told_to_stand = False
     emit_note(core, "role", role=LEADER, term=core.term, leader=core.id)
-    emit_note(
-        core,
-        "leader-elected",
-        term=core.term,
-        index=core.first_of_term,
-        votes=tuple(sorted(core.votes)),
-        **log_end(core),
-    )
-    append(core, (Entry(core.term, Noop()),))
+    votes = tuple(sorted(core.votes))
+    emit_note(core, "leader-elected", term=core.term, index=core.first_of_term, votes=votes, **log_end_fields(core))
+    append_to_log(core, (Entry(core.term, Noop()),))
 
 
 def check_quorum(core: Core, now: int) -> None:
-    """A leader that a majority, or its own disk, has not answered for long resigns (thesis 6.2).
+    """Steps down if a quorum, or the leader's own disk, has not responded for too long (thesis 6.2).
 
-    It may have been replaced, or its heartbeats may hide that nothing can be committed any more.
+    Such a leader may have been replaced. If not, its heartbeats would prevent an election although it cannot commit.
     """
-    core.last_quorum, why = last_quorum_contact(core, now)
-    limit = core.limits.check_quorum
-    core.quorum_at = core.last_quorum + limit if limit else NEVER
-    if not core.rules.keeps_office(core.last_quorum, now, limit):
-        become_follower(core, now, core.term, "", why)
+    core.quorum_contact_at, reason = last_quorum_contact(core, now)
+    limit_ns = core.limits.check_quorum
+    if limit_ns:
+        core.quorum_check_at = core.quorum_contact_at + limit_ns
+    else:
+        core.quorum_check_at = NEVER
+    if not core.rules.may_remain_leader(core.quorum_contact_at, now, limit_ns):
+        become_follower(core, now, core.term, "", reason)
 
 
 def last_quorum_contact(core: Core, now: int) -> tuple[int, str]:
-    """When a majority, and the own disk, had last answered (ns), and which of the two it is that lags. Never falls."""
-    contacts = {peer: progress.contact for peer, progress in core.progress.items()}
+    """Returns when both a quorum and the local disk had last responded, and a message that names the slower one.
+
+    The time is in nanoseconds and never decreases.
+    """
+    contacts = {peer: progress.contact_at for peer, progress in core.progress.items()}
     contacts[core.id] = now
-    heard_at = reached(core.rules.quorum, core.halves, contacts)
-    disk_at = core.unsynced[0][2] if core.unsynced else now
-    contact = core.rules.last_contact(heard_at, disk_at)
-    return contact, "no majority was heard" if contact == heard_at else "the own disk does not answer"
+    quorum_at = quorum_value(core.rules.quorum, core.voter_sets, contacts)
+    disk_at = now
+    if core.unsynced:
+        _, _, disk_at = core.unsynced[0]
+    contact_at = core.rules.last_contact(quorum_at, disk_at)
+    if contact_at == quorum_at:
+        return contact_at, "no majority was heard"
+    return contact_at, "the own disk does not answer"

@@ -1,8 +1,8 @@
-"""Lists that grew by appends. An append costs the same however long the list is, and the shorter list stays as it was.
+"""Provides immutable lists with cheap appends, for the values that clients append to.
 
-Values are never changed in place: entries, answers, snapshots and transactions that are undone share them. Copying a list for each new
-element would hold up every replica for milliseconds once it has a million. So a grown list consists of pieces, and shares all but
-the last one with the list that it grew from.
+Values are never modified in place, because log entries, answers, snapshots and the undo records of transactions share
+them. Copying a list of a million elements for every append would stall each replica for milliseconds. A `Grown` list
+therefore consists of chunks, and shares all but its last chunk with the list that it was appended to.
 """
 
 from __future__ import annotations
@@ -13,57 +13,65 @@ from typing import Any
 
 import msgspec
 
-PIECE = 256
-"""Elements of a piece. An append copies the last piece, and every so many appends the references to all pieces."""
+CHUNK_LENGTH = 256
+"""The number of elements in a full chunk.
+
+An append copies the last chunk. When that chunk becomes full, the append also copies the references to all chunks.
+"""
 
 _encode = msgspec.json.Encoder().encode
 
 
 class Grown:
-    """An immutable list. Encoders write it as any other list if their `enc_hook` is `list`."""
+    """An immutable list. A msgspec encoder with `enc_hook=list` writes it like a plain list."""
 
-    __slots__ = ("_first", "_last", "_length", "_pieces", "_size")
+    __slots__ = ("_appended_bytes", "_full_chunks", "_head", "_length", "_tail")
 
     def __init__(
-        self, first: list[Any], pieces: tuple[list[Any], ...] = (), last: list[Any] | None = None, size: int = 0
+        self, head: list[Any], full_chunks: tuple[list[Any], ...] = (), tail: list[Any] | None = None, size: int = 0
     ) -> None:
-        self._first = first  # as a client wrote it, so it is no longer than a request
-        self._pieces = pieces  # each full
-        self._last = last or []
-        self._length = len(first) + len(pieces) * PIECE + len(self._last)
-        self._size = size  # of the elements behind `first` in JSON, each with a comma
+        self._head = head  # The list that a client stored. The request size limit bounds its length.
+        self._full_chunks = full_chunks
+        self._tail = tail or []
+        self._length = len(head) + len(full_chunks) * CHUNK_LENGTH + len(self._tail)
+        self._appended_bytes = size  # The JSON size of the elements after `head`, with one comma for each.
 
     @classmethod
     def from_list(cls, elements: list[Any]) -> Grown:
-        """The same elements in pieces. This takes as long as the list is, so it is not for a step of the core."""
-        pieces = [elements[start : start + PIECE] for start in range(0, len(elements), PIECE)]
-        size = sum(len(_encode(piece)) - 1 for piece in pieces)
-        last = pieces.pop() if pieces and len(pieces[-1]) < PIECE else []
-        return cls([], tuple(pieces), last, size)
+        """Splits a list into chunks. This takes linear time, so it must not be called during a step of the core."""
+        full_chunks = [elements[start : start + CHUNK_LENGTH] for start in range(0, len(elements), CHUNK_LENGTH)]
+        size = sum(len(_encode(chunk)) - 1 for chunk in full_chunks)
+        tail = []
+        if full_chunks and len(full_chunks[-1]) < CHUNK_LENGTH:
+            tail = full_chunks.pop()
+        return cls([], tuple(full_chunks), tail, size)
 
     def append(self, element: Any) -> Grown:
-        """The list with one element more."""
-        size = self._size + len(_encode(element)) + 1
-        last = [*self._last, element]
-        if len(last) < PIECE:
-            return Grown(self._first, self._pieces, last, size)
-        return Grown(self._first, (*self._pieces, last), [], size)
+        """Returns a new list with `element` at the end."""
+        size = self._appended_bytes + len(_encode(element)) + 1
+        tail = [*self._tail, element]
+        if len(tail) < CHUNK_LENGTH:
+            return Grown(self._head, self._full_chunks, tail, size)
+        return Grown(self._head, (*self._full_chunks, tail), [], size)
 
     @property
     def size(self) -> int:
-        """The bytes of its JSON."""
-        return len(_encode(self._first)) + self._size - (not self._first and self._size > 0)
+        """Returns the size of the list's JSON encoding in bytes."""
+        size = len(_encode(self._head)) + self._appended_bytes
+        if not self._head and self._appended_bytes > 0:
+            size -= 1  # The first element of the list has no comma.
+        return size
 
     @property
     def chunks(self) -> Iterator[list[Any]]:
-        """All elements in order, in lists none of which is longer than a request can make it."""
-        return iter((self._first, *self._pieces, self._last))
+        """Returns all elements in order, in lists that are no longer than one request could make them."""
+        return iter((self._head, *self._full_chunks, self._tail))
 
     def __iter__(self) -> Iterator[Any]:
         return chain.from_iterable(self.chunks)
 
     def __reversed__(self) -> Iterator[Any]:
-        return chain.from_iterable(map(reversed, (self._last, *reversed(self._pieces), self._first)))
+        return chain.from_iterable(map(reversed, (self._tail, *reversed(self._full_chunks), self._head)))
 
     def __len__(self) -> int:
         return self._length
@@ -71,7 +79,7 @@ class Grown:
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Grown | list) and len(self) == len(other) and list(self) == list(other)
 
-    __hash__ = None  # type: ignore[assignment] # as a list
+    __hash__ = None  # type: ignore[assignment] # Unhashable, like a list.
 
     def __repr__(self) -> str:
         return repr(list(self))

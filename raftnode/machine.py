@@ -1,10 +1,11 @@
-"""The key-value state machine and its client sessions: applies one entry at a time. No Raft lives here.
+"""Implements the key-value state machine and its client sessions. It applies one entry at a time and knows no Raft.
 
-It is deterministic: the same entries in the same order give the same state and the same answers at every replica. So it must never
-use a clock, randomness or the order of a set.
+The state machine is deterministic: the same entries in the same order produce the same state and the same answers on
+every replica. It must therefore never use a clock, randomness or the iteration order of a set.
 
-A transaction (`POST /txn`) and a batch (`POST /batch`) are one log entry each and are decided when they are applied, so neither another
-client nor a crash can come between their parts. `bodies.MOST_OPERATIONS` limits them, so that no step of the core takes long.
+A transaction (`POST /txn`) or a batch (`POST /batch`) is a single log entry that is evaluated when it is applied, so
+neither another client nor a crash can separate its parts. `bodies.MAX_OPERATIONS` limits its length, which keeps the
+steps of the core short.
 """
 
 from __future__ import annotations
@@ -41,18 +42,24 @@ from .messages import (
 )
 from .sorted_store import SortedStore
 
-KEPT_BYTES = 64 * 1024 * 1024
-"""What the answers in the session table may hold together, encoded, before sessions go for it. The same at every replica, for good."""
+MAX_CACHED_BYTES = 64 * 1024 * 1024
+"""Sessions expire when the encoded answers in the session table exceed this total size.
 
-LARGEST_KEPT = KEPT_BYTES // 4
-"""A session whose last answer alone is larger goes at once: nobody else's is to go for it. Its client opens another one."""
+Replicas would diverge if they used different values, so this limit must never change.
+"""
+
+MAX_CACHED_ANSWER_BYTES = MAX_CACHED_BYTES // 4
+"""A session with a larger answer expires at once, instead of evicting other sessions. Its client opens a new one."""
 
 MAX_ANSWER_BYTES = 16 * 1024 * 1024
-"""What the operations of a batch or transaction may answer together, encoded: a short entry must not fill the memory of every
-replica, and again at each restart. The same at every replica, for good."""
+"""Limits the total encoded size of the results of one batch or transaction.
+
+Otherwise a short entry could exhaust the memory of every replica, and do so again at every restart. Replicas would
+diverge if they used different values, so this limit must never change.
+"""
 
 PAGE_BYTES = 1024 * 1024
-"""A page of a scan ends with the item that takes it to so many bytes of keys and JSON."""
+"""A scan page ends with the item that brings its keys and JSON values to this size."""
 
 NO_ANSWER = Answer("")
 
@@ -62,46 +69,50 @@ _encode_in_order = msgspec.msgpack.Encoder(order="deterministic").encode
 
 @final
 class Session(msgspec.Struct, frozen=True, gc=False):
-    """What is kept of a client: the sequence of its last request, 0 before the first, and the answer to it. Never changed in place."""
+    """The last request of a client and its cached answer. `sequence` is 0 before the first request."""
 
     sequence: int = 0
     answer: Answer | None = None
-    size: int = 0  # bytes of the answer's value, if it is no small one
-    request: int = 0  # the `fingerprint` of the request
+    size: int = 0  # The `json_size` of the answer's value.
+    request: int = 0  # The `fingerprint` of the request's command.
 
 
 @dataclass(slots=True)
 class State:
-    """The replicated state. Values are never changed in place: entries and answers share them."""
+    """The replicated state. Values are never modified in place, because log entries and answers share them."""
 
     data: SortedStore = field(default_factory=SortedStore)
-    sessions: dict[str, Session] = field(default_factory=dict)  # in the order of their last use, oldest first
-    cached_answer_bytes: int = 0  # the sizes of their answers
+    sessions: dict[str, Session] = field(default_factory=dict)  # Ordered from least to most recently used.
+    cached_answer_bytes: int = 0  # The sum of `Session.size` over all sessions.
 
 
-def same(one: Value, other: Value) -> bool:
-    """Equality of JSON values by type and content: 1 is neither true nor 1.0; lists and objects go part by part."""
-    if type(one) is Grown and isinstance(other, list) and len(one) == len(other):
-        one = list(one)
-    if type(one) is not type(other):
+def json_equal(left: Value, right: Value) -> bool:
+    """Compares JSON values recursively by type and content, so 1 equals neither true nor 1.0."""
+    if type(left) is Grown and isinstance(right, list) and len(left) == len(right):
+        left = list(left)
+    if type(left) is not type(right):
         return False
-    if isinstance(one, list):
-        return len(one) == len(other) and all(same(a, b) for a, b in zip(one, other, strict=True))
-    if isinstance(one, dict):
-        return one.keys() == other.keys() and all(same(one[key], other[key]) for key in one)
-    return bool(one == other)
+    if isinstance(left, list):
+        return len(left) == len(right) and all(json_equal(a, b) for a, b in zip(left, right, strict=True))
+    if isinstance(left, dict):
+        return left.keys() == right.keys() and all(json_equal(left[key], right[key]) for key in left)
+    return bool(left == right)
 
 
-def look(sessions: dict[str, Session], name: str) -> Session | None:
-    """The session of a request that is not in the log yet. To look is no use of it: no other replica knows of that (thesis 6.3)."""
+def peek_session(sessions: dict[str, Session], name: str) -> Session | None:
+    """Returns the session of a request that is not in the log yet, without marking the session as used.
+
+    The other replicas never see this lookup, so it must not affect which session expires next (thesis 6.3).
+    """
     return sessions.get(name)
 
 
-def recall(session: Session, sequence: int, proposed: bool) -> Answer | None:  # noqa: FBT001 - a record of functions
-    """What is known of a request: its first answer if it was the last one, a refusal if it is older, None if it is new.
+def cached_answer(session: Session, sequence: int, proposed: bool) -> Answer | None:  # noqa: FBT001 - see `Machine`
+    """Returns the cached answer if `sequence` is the session's last request, an error if it is older, or None if new.
 
-    A client has one request open at a time, so one answer is enough (thesis 6.3). A request that is only proposed yet is
-    looked at when it is applied: what is before it in the log may be the same one.
+    A client has one request open at a time, so one cached answer is enough (thesis 6.3). A request that is only
+    `proposed` always counts as new. It is checked when it is applied, because an earlier entry in the log may be a copy
+    of it.
     """
     if proposed or sequence > session.sequence:
         return None
@@ -111,26 +122,26 @@ def recall(session: Session, sequence: int, proposed: bool) -> Answer | None:  #
 
 
 def fingerprint(command: Operation | Batch | Txn) -> int:
-    """Tells a repeat from another command that came under the same sequence: a client's mistake, which is not to get its answer."""
+    """Returns a checksum that distinguishes a retry from another command that wrongly reuses its sequence number."""
     return crc32c(_encode_in_order(command))
 
 
 def execute_command(data: SortedStore, command: Operation | Batch | Txn, index: int) -> Answer:
-    """Applies a command to the data and says what came of it. For cas an absent key holds null."""
+    """Applies a command to the data and returns its result. Compare-and-set treats a missing key as null."""
     if type(command) is Put:
         data.put(command.key, command.value)
         return Answer("ok", None, index)
     if type(command) is Append:
-        present = data.get(command.key, [])
-        if isinstance(present, list):
-            present = Grown(present)
-        if type(present) is not Grown:
+        elements = data.get(command.key, [])
+        if isinstance(elements, list):
+            elements = Grown(elements)
+        if type(elements) is not Grown:
             return Answer("wrong-type", None, index)
-        data.put(command.key, present.append(command.element))
-        return Answer("ok", len(present) + 1, index)
+        data.put(command.key, elements.append(command.element))
+        return Answer("ok", len(elements) + 1, index)
     if type(command) is Cas:
         actual = data.get(command.key)
-        if not same(actual, command.expect):
+        if not json_equal(actual, command.expect):
             return Answer("cas-mismatch", actual, index)
         data.put(command.key, command.value)
         return Answer("ok", None, index)
@@ -139,63 +150,83 @@ def execute_command(data: SortedStore, command: Operation | Batch | Txn, index: 
     if type(command) is Get:
         return execute_query(data, Read(command.key), index)
     if type(command) is Batch:
-        return _in_turn(data, command.operations, index, all_or_none=False)
+        return _execute_in_order(data, command.operations, index, atomic=False)
     if type(command) is Txn:
-        succeeded = all(holds(each, each.key in data, data.get(each.key)) for each in command.compares)
-        answer = _in_turn(data, command.then if succeeded else command.otherwise, index, all_or_none=True)
-        return Answer("ok", [succeeded, answer.value], index) if answer.code == "ok" else answer
+        return _execute_txn(data, command, index)
     assert_never(command)
 
 
-def _in_turn(data: SortedStore, operations: Sequence[Operation], index: int, *, all_or_none: bool) -> Answer:
-    """Does one operation after the other; none if their answers are too large together, or one cannot be done that must."""
-    before: list[tuple[str, bool, Value]] = []
+def _execute_txn(data: SortedStore, txn: Txn, index: int) -> Answer:
+    succeeded = all(evaluate_condition(compare, compare.key in data, data.get(compare.key)) for compare in txn.compares)
+    if succeeded:
+        answer = _execute_in_order(data, txn.then, index, atomic=True)
+    else:
+        answer = _execute_in_order(data, txn.otherwise, index, atomic=True)
+    if answer.code != "ok":
+        return answer
+    return Answer("ok", [succeeded, answer.value], index)
+
+
+def _execute_in_order(data: SortedStore, operations: Sequence[Operation], index: int, *, atomic: bool) -> Answer:
+    """Executes operations in order. Rolls all back if their results are too large or, if `atomic`, on a type error."""
+    undo_log: list[tuple[str, bool, Value]] = []
     results: list[Value] = []
     size = 0
-    for place, operation in enumerate(operations):
-        before.append((operation.key, operation.key in data, data.get(operation.key)))
+    for position, operation in enumerate(operations):
+        undo_log.append((operation.key, operation.key in data, data.get(operation.key)))
         answer = execute_command(data, operation, index)
-        size += _measured(data, answer.value)
-        code = "answer-too-large" if size > MAX_ANSWER_BYTES else answer.code
-        if code == "answer-too-large" or (code == "wrong-type" and all_or_none):
-            _undo(data, before)
-            return Answer(code, place, index)
+        size += _count_response_bytes(data, answer.value)
+        if size > MAX_ANSWER_BYTES:
+            _roll_back(data, undo_log)
+            return Answer("answer-too-large", position, index)
+        if atomic and answer.code == "wrong-type":
+            _roll_back(data, undo_log)
+            return Answer("wrong-type", position, index)
         results.append([answer.code, answer.value])
     return Answer("ok", results, index)
 
 
-def _undo(data: SortedStore, before: list[tuple[str, bool, Value]]) -> None:
-    for key, existed, value in reversed(before):
+def _roll_back(data: SortedStore, undo_log: list[tuple[str, bool, Value]]) -> None:
+    for key, existed, value in reversed(undo_log):
         if existed:
             data.put(key, value)
         else:
             data.remove(key)
 
 
-_ORDERS: dict[str, Callable[[Any, Any], bool]] = {"<": lt, "<=": le, ">": gt, ">=": ge}
+_ORDERING_OPERATORS: dict[str, Callable[[Any, Any], bool]] = {"<": lt, "<=": le, ">": gt, ">=": ge}
 
 
-def holds(compare: Compare, exists: bool, value: Value) -> bool:  # noqa: FBT001 - what is known of a key
-    """Whether a condition holds for a key that has this value, None where it is absent. Unlike types are in no order."""
-    how, other = compare.how, compare.value
-    if how in {"exists", "absent"}:
-        return exists == (how == "exists")
-    if how in {"=", "!="}:
-        return same(value, other) == (how == "=")
-    numbers = {type(value), type(other)} <= {int, float}
-    if not numbers and not (type(value) is type(other) is str):
+def evaluate_condition(compare: Compare, exists: bool, value: Value) -> bool:  # noqa: FBT001 - describes the key
+    """Evaluates a condition on a key. `value` is None for a missing key. Only numbers and strings are ordered."""
+    operator = compare.how
+    operand = compare.value
+    if operator == "exists":
+        return exists
+    if operator == "absent":
+        return not exists
+    if operator == "=":
+        return json_equal(value, operand)
+    if operator == "!=":
+        return not json_equal(value, operand)
+    are_numbers = {type(value), type(operand)} <= {int, float}
+    are_strings = type(value) is str and type(operand) is str
+    if not are_numbers and not are_strings:
         return False
-    return bool(_ORDERS[how](value, other))
+    return bool(_ORDERING_OPERATORS[operator](value, operand))
 
 
 def execute_query(data: SortedStore, query: Query, index: int) -> Answer:
-    """What a query finds in the data as it is; `index` says up to where."""
+    """Runs a read or a scan on the current data. `index` is the applied index that the answer reports."""
     if type(query) is Read:
-        code = "ok" if query.key in data else "key-not-found"
-        return Answer(code, data.get(query.key), index)
-    behind = query.after >= query.prefix
-    found = data.keys_from(query.after if behind else query.prefix, behind=behind)
-    keys = takewhile(lambda key: key.startswith(query.prefix), found)
+        if query.key not in data:
+            return Answer("key-not-found", None, index)
+        return Answer("ok", data[query.key], index)
+    if query.after >= query.prefix:
+        candidates = data.keys_from(query.after, behind=True)
+    else:
+        candidates = data.keys_from(query.prefix, behind=False)
+    keys = takewhile(lambda key: key.startswith(query.prefix), candidates)
     items: list[Value] = []
     size = 0
     for key in keys:
@@ -203,25 +234,25 @@ def execute_query(data: SortedStore, query: Query, index: int) -> Answer:
             return Answer("ok", [items, True], index)
         value = data[key]
         items.append([key, value])
-        size += len(key) + size_of(value)
+        size += len(key) + json_size(value)
     return Answer("ok", [items, False], index)
 
 
-def most_sessions(told: int, own: int) -> int:
-    """How many sessions there may be once another one is opened: as many as its entry says, and not as this node's options do.
+def session_limit(entry_limit: int, local_limit: int) -> int:
+    """Returns the session limit for a `Register` entry. The entry's limit takes precedence over the node's options.
 
-    Entries of release 9a751d1 say nothing (0). All its nodes need the same option.
+    Entries from release 9a751d1 carry no limit (0), so all nodes of that release need the same option.
     """
-    return told or own
+    return entry_limit or local_limit
 
 
-def readmit() -> Session | None:
-    """The session of a client that the table does not know: none. It may have been told its answer long ago (thesis 6.3)."""
+def recreate_session() -> Session | None:
+    """Refuses to recreate an expired session, because its request may have been applied long ago (thesis 6.3)."""
     return None
 
 
 class SavedSessions(Mapping[str, SavedSession]):
-    """A session table as a snapshot has it. Each session is put into that form when it is written, outside of any step."""
+    """The session table in snapshot format. Sessions are converted lazily, when they are written outside of a step."""
 
     def __init__(self, sessions: dict[str, Session]) -> None:
         self._sessions = dict.copy(sessions)
@@ -238,101 +269,115 @@ class SavedSessions(Mapping[str, SavedSession]):
         return len(self._sessions)
 
 
-def saved_sessions(sessions: dict[str, Session]) -> Mapping[str, SavedSession]:
-    """The sessions that a snapshot holds: without them a repeat would be applied again (thesis 6.3, 5.1)."""
+def save_sessions(sessions: dict[str, Session]) -> Mapping[str, SavedSession]:
+    """Returns the sessions for a snapshot. Without them, a retry would be applied again (thesis 6.3, 5.1)."""
     return SavedSessions(sessions)
 
 
-def restored(_present: State, data: dict[str, Value], sessions: dict[str, SavedSession]) -> State:
-    """What a snapshot holds takes the place of all that there was (figure 13, step 8)."""
-    known = {name: _session(saved) for name, saved in sessions.items()}
-    return State(_ordered(data), known, sum(session.size for session in known.values()))
+def restore_state(_current: State, data: dict[str, Value], sessions: dict[str, SavedSession]) -> State:
+    """Returns the state from a snapshot, which replaces the whole current state (figure 13, step 8)."""
+    table = {name: _load_session(saved) for name, saved in sessions.items()}
+    return State(_to_sorted_store(data), table, sum(session.size for session in table.values()))
 
 
-def _ordered(data: dict[str, Value]) -> SortedStore:
-    """Whoever has read a large snapshot has put its keys in order already, outside of any step."""
-    return data if isinstance(data, SortedStore) else SortedStore(data)
+def _to_sorted_store(data: dict[str, Value]) -> SortedStore:
+    """Avoids sorting in a step if possible: the code that reads a large snapshot has already sorted its keys."""
+    if isinstance(data, SortedStore):
+        return data
+    return SortedStore(data)
 
 
-def _session(saved: SavedSession) -> Session:
+def _load_session(saved: SavedSession) -> Session:
     sequence, code, value, index, request = saved
-    return Session(sequence, Answer(code, value, index) if code else None, size_of(value), request)
+    answer = None
+    if code:
+        answer = Answer(code, value, index)
+    return Session(sequence, answer, json_size(value), request)
 
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """The functions of the state machine; a planted bug replaces one of them."""
+    """The replaceable functions of the state machine, called with positional arguments. A planted bug replaces one."""
 
     execute_command: Callable[[SortedStore, Operation | Batch | Txn, int], Answer] = execute_command
-    look: Callable[[dict[str, Session], str], Session | None] = look
-    recall: Callable[[Session, int, bool], Answer | None] = recall
-    most_sessions: Callable[[int, int], int] = most_sessions
-    readmit: Callable[[], Session | None] = readmit
-    saved_sessions: Callable[[dict[str, Session]], Mapping[str, SavedSession]] = saved_sessions
-    restored: Callable[[State, dict[str, Value], dict[str, SavedSession]], State] = restored
+    peek_session: Callable[[dict[str, Session], str], Session | None] = peek_session
+    cached_answer: Callable[[Session, int, bool], Answer | None] = cached_answer
+    session_limit: Callable[[int, int], int] = session_limit
+    recreate_session: Callable[[], Session | None] = recreate_session
+    save_sessions: Callable[[dict[str, Session]], Mapping[str, SavedSession]] = save_sessions
+    restore_state: Callable[[State, dict[str, Value], dict[str, SavedSession]], State] = restore_state
 
 
 KEY_VALUE = Machine()
 
 
-def apply(machine: Machine, state: State, entry: Entry, index: int, own_limit: int) -> Answer:
-    """Applies the entry at `index`. A repeat of a session's request gets the first answer and changes nothing.
+def apply(machine: Machine, state: State, entry: Entry, index: int, local_limit: int) -> Answer:
+    """Applies the entry at `index`. A retried request of a session gets its first answer again and changes nothing.
 
-    `own_limit` is the node's own one of sessions, for entries that do not say how many there may be.
+    `local_limit` is this node's session limit, which applies only to `Register` entries that carry none.
     """
-    command, identity = entry.command, entry.identity
+    command = entry.command
+    identity = entry.identity
     if type(command) is Noop or type(command) is Configuration:
         return Answer("ok", None, index)
     if type(command) is Register:
-        return _register(state, index, machine.most_sessions(identity.sequence if identity else 0, own_limit))
+        entry_limit = 0
+        if identity is not None:
+            entry_limit = identity.sequence  # See `membership.attach_session_limit`.
+        return _open_session(state, index, machine.session_limit(entry_limit, local_limit))
     if identity is None:
         answer = machine.execute_command(state.data, command, index)
-        _measured(state.data, answer.value)
+        _count_response_bytes(state.data, answer.value)
         return answer
-    session = state.sessions.pop(identity.session, None) or machine.readmit()
+    session = state.sessions.pop(identity.session, None) or machine.recreate_session()
     if session is None:
         return Answer("unknown-session", None, index)
-    state.sessions[identity.session] = session  # now the one used last
-    known = machine.recall(session, identity.sequence, False)
-    if known is not None:
+    state.sessions[identity.session] = session  # Reinserting marks the session as most recently used.
+    cached = machine.cached_answer(session, identity.sequence, False)
+    if cached is not None:
         state.data.response_bytes += session.size
-        another = known is session.answer and fingerprint(command) != session.request
-        return Answer("sequence-reused", None, index) if another else known
+        if cached is session.answer and fingerprint(command) != session.request:
+            return Answer("sequence-reused", None, index)
+        return cached
     answer = machine.execute_command(state.data, command, index)
-    size = _measured(state.data, answer.value)
+    size = _count_response_bytes(state.data, answer.value)
     state.sessions[identity.session] = Session(identity.sequence, answer, size, fingerprint(command))
     if answer.value is not None or session.size:
         state.cached_answer_bytes += size - session.size
-        if size > LARGEST_KEPT:
+        if size > MAX_CACHED_ANSWER_BYTES:
             state.cached_answer_bytes -= state.sessions.pop(identity.session).size
-        _expire(state, len(state.sessions))
+        _expire_sessions(state, len(state.sessions))
     return answer
 
 
-def _register(state: State, index: int, most: int) -> Answer:
-    """Opens a session."""
+def _open_session(state: State, index: int, max_sessions: int) -> Answer:
     name = f"s{index}"
     state.sessions[name] = Session()
-    _expire(state, most)
+    _expire_sessions(state, max_sessions)
     return Answer("ok", name, index)
 
 
-def _expire(state: State, most: int) -> None:
-    """Sessions used longest ago go when there are too many, or they keep too much. Every replica does the same (thesis 6.3)."""
+def _expire_sessions(state: State, max_sessions: int) -> None:
+    """Evicts the least recently used sessions until both limits hold. All replicas do the same (thesis 6.3)."""
     sessions = state.sessions
-    while len(sessions) > most or (state.cached_answer_bytes > KEPT_BYTES and len(sessions) > 1):
+    while len(sessions) > max_sessions or (state.cached_answer_bytes > MAX_CACHED_BYTES and len(sessions) > 1):
         state.cached_answer_bytes -= sessions.pop(next(iter(sessions))).size
 
 
-def _measured(data: SortedStore, value: Value) -> int:
-    """The size of an answer, which `data` counts."""
-    size = size_of(value)
+def _count_response_bytes(data: SortedStore, value: Value) -> int:
+    """Adds the size of a result to the store's running total, and returns that size."""
+    size = json_size(value)
     data.response_bytes += size
     return size
 
 
-def size_of(value: Value) -> int:
-    """The bytes of a value's JSON; 0 for a small one. What clients cannot make longer than a request is measured anew each time."""
+def json_size(value: Value) -> int:
+    """Returns the size of a value's JSON encoding in bytes, or 0 for null, booleans and numbers.
+
+    A `Grown` list tracks its size. Any other value is no larger than one request, so it is simply encoded.
+    """
     if value is None or type(value) in {bool, int, float}:
         return 0
-    return value.size if type(value) is Grown else len(_encode(value))
+    if type(value) is Grown:
+        return value.size
+    return len(_encode(value))

@@ -1,172 +1,195 @@
-"""Membership changes: joint consensus for every change, with new members as learners first (thesis 4.2, 4.3).
+"""Implements membership changes by joint consensus; new voters first catch up as learners (thesis 4.2, 4.3).
 
-Each step of a change is a log entry. Nodes that are new and will vote become learners; when they have caught up, C_old,new is
-appended; when that is committed, C_new is. The leader at that time continues the change. A leader that is not in C_new leads without
-counting itself, and resigns when C_new is committed (thesis 4.2.2). There is no shortcut for single servers: one algorithm that is
-always right needs no conditions.
+Each step of a change is a log entry:
 
-A configuration applies as soon as it is in the log, committed or not. Every quorum is counted by `reached` in `rules.py`, over both
-halves if the configuration is joint. A node handles messages from non-members too, because its own log may be the older one;
-only the receiver decides what a message counts for. A node that is being removed keeps standing for election until it knows
-that the change is committed: it may be needed until then.
+1. New nodes that will vote are added as learners.
+2. When they have caught up, the leader appends the joint configuration C_old,new.
+3. When C_old,new is committed, the node that is the leader by then appends C_new.
+
+A leader that is not in C_new keeps leading without counting itself, and steps down once C_new is committed (thesis
+4.2.2). There is no shortcut for single-server changes, because one algorithm that is always safe needs no special
+cases.
+
+A configuration applies as soon as it is in the log, committed or not. `quorum_value` in `rules.py` counts every quorum,
+over both voter sets if the configuration is joint. A node also handles messages from non-members, because its own log
+may be out of date; the receiver alone decides whether a message counts. A node that is being removed keeps campaigning
+until it knows that the change is committed, because the cluster may need it until then.
 """
 
 from __future__ import annotations
 
-from . import configuration as shapes
+from . import configuration as config
 from .messages import Change, Configuration, Entry, Identity, NotLeader, Request, Unchanged
-from .replica import LEADER, Catching, Changing, Core, append, emit_note, reply, take_up
+from .replica import LEADER, CatchUp, Core, MembershipChange, activate_configuration, append_to_log, emit_note, reply
 
-ROUNDS = 10
-"""A node that has not caught up after so many rounds is too slow, and would be a hindrance as a voter (thesis 4.2.1)."""
-
-
-# --- what is asked for --------------------------------------------------------------------------------------------------------
+MAX_CATCH_UP_ROUNDS = 10
+"""A node that needs more rounds to catch up is too slow, and would hold up the cluster as a voter (thesis 4.2.1)."""
 
 
-def propose(core: Core, request: Request, change: Change, now: int) -> None:
-    """Begins a change, or says at once why not."""
+# --- client requests --------------------------------------------------------------------------------------------------
+
+
+def propose_change(core: Core, request: Request, change: Change, now: int) -> None:
+    """Starts a membership change, or rejects it immediately."""
     if core.role != LEADER:
         reply(core, request.token, NotLeader(core.leader))
         return
-    present = core.configuration
-    under_way = core.changing is not None or bool(present.old)
     if core.handover is not None:
-        refuse(core, request.token, "transfer-under-way")
+        _reject_change(core, request.token, "transfer-under-way")
         return
-    code = core.rules.change_refused(core.commit, core.first_of_term, core.configured_at, under_way)
-    target = shapes.target_configuration(present, change)
-    if code or isinstance(target, str):
-        refuse(core, request.token, code or str(target))
+    current = core.configuration
+    in_progress = core.changing is not None or bool(current.old)
+    rejection = core.rules.change_rejection(core.commit, core.first_of_term, core.configured_at, in_progress)
+    if rejection is not None:
+        _reject_change(core, request.token, rejection)
         return
-    if set(target.voters) == set(present.voters):
-        _append(core, target)  # quorums are what they were: one step is enough
-        _answer_at_end(core, request.token)
+    target = config.target_configuration(current, change)
+    if isinstance(target, str):
+        _reject_change(core, request.token, target)
         return
-    fresh = [voter for voter in target.voters if voter not in present.voters]
-    core.changing = Changing(target, request.token, {voter: Catching(core.log.last_index, now, now) for voter in fresh})
-    if not fresh:
-        _join(core, core.changing)
-    elif any(voter not in present.learners for voter in fresh):
-        _append(core, shapes.with_learners(present, target))
-        for catching in core.changing.catching.values():
-            catching.end = core.log.last_index
+    if set(target.voters) == set(current.voters):
+        _append_configuration(core, target)  # The quorums do not change, so one step is enough.
+        _reply_when_applied(core, request.token)
+        return
+    new_voters = {
+        voter: CatchUp(core.log.last_index, now, now) for voter in target.voters if voter not in current.voters
+    }
+    core.changing = MembershipChange(target, request.token, new_voters)
+    if not new_voters:
+        _enter_joint(core, core.changing)
+    elif any(voter not in current.learners for voter in new_voters):
+        _append_configuration(core, config.add_learners(current, target))
+        for catch_up in new_voters.values():
+            catch_up.end_index = core.log.last_index
 
 
-def refuse(core: Core, token: int, code: str, *, definite: bool = True) -> None:
-    """Says that a change is not made, if anybody still waits for it."""
+def _reject_change(core: Core, token: int, code: str, *, definite: bool = True) -> None:
+    """Logs that a change was rejected or aborted, and replies to the client if it still waits."""
     emit_note(core, "change-refused", term=core.term, why=code)
     if token:
         reply(core, token, Unchanged(code, definite))
 
 
-def forget(core: Core, tokens: tuple[int, ...]) -> None:
-    """Nobody waits for the change any more; it goes on."""
+def forget_clients(core: Core, tokens: tuple[int, ...]) -> None:
+    """Drops the client of the current change if it no longer waits. The change itself continues."""
     if core.changing is not None and core.changing.token in tokens:
         core.changing.token = 0
 
 
-def leave_office(core: Core) -> None:
-    """A leader that is none any more: what has become of the change only the next one can say, if C_old,new is in a log."""
-    changing, core.changing = core.changing, None
-    if changing is not None:
-        refuse(core, changing.token, "leader-changed", definite=not changing.joined)
+def on_step_down(core: Core) -> None:
+    """Abandons the current change. If C_old,new is in a log, the outcome is unknown: the next leader may finish it."""
+    change = core.changing
+    if change is not None:
+        core.changing = None
+        _reject_change(core, change.token, "leader-changed", definite=not change.entered_joint)
 
 
-# --- how it goes on ------------------------------------------------------------------------------------------------------------
+def attach_session_limit(core: Core, request: Request) -> Request:
+    """Adds the cluster's session limit to a `Register` request, so that all replicas expire the same sessions.
 
-
-def go_on(core: Core, now: int) -> None:
-    """Takes the next step of a change, if its time has come. The caller has seen that this node leads."""
-    if core.configured_at > core.commit or core.handover is not None:
-        return  # the next leader goes on with it: until there is one nothing enters the log (thesis 3.10)
-    if core.changing is not None and not core.changing.joined:
-        _catch_up(core, core.changing, now)
-    elif core.commit < core.first_of_term:
-        return  # what is committed of the log that this leader took over it does not know yet
-    elif core.configuration.old:
-        _append(core, shapes.new(core.configuration))  # C_old,new is committed (thesis 4.3)
-        if core.changing is not None:
-            _answer_at_end(core, core.changing.token)
-            core.changing = None
-    elif core.unnamed:
-        _name(core)
-
-
-def _catch_up(core: Core, changing: Changing, now: int) -> None:
-    """Rounds of replication to the new voters; once each had a short one, C_old,new begins (thesis 4.2.1)."""
-    for voter, catching in changing.catching.items():
-        progress = core.progress.get(voter)
-        if progress is None or catching.caught_up:
-            continue
-        if progress.contact > catching.heard_at:
-            catching.heard_at = progress.contact
-        if progress.match >= catching.end:
-            catching.caught_up = core.rules.caught_up(catching.began, now, core.limits.election_min)
-            catching.end, catching.began, catching.rounds = core.log.last_index, now, catching.rounds + 1
-        if not catching.caught_up and (catching.rounds >= ROUNDS or now - catching.heard_at > core.limits.catch_up):
-            core.changing = None
-            refuse(core, changing.token, "not-caught-up")
-            return
-    if all(catching.caught_up for catching in changing.catching.values()):
-        _join(core, changing)
-
-
-def _join(core: Core, changing: Changing) -> None:
-    """Appends C_old,new. It names whoever is new, so that nobody else can vote under that name."""
-    changing.joined = True
-    told = {voter: core.progress[voter].incarnation for voter in changing.catching}
-    known = {voter: incarnation for voter, incarnation in told.items() if incarnation}
-    _append(core, shapes.named(shapes.enter_joint(core.configuration, changing.target), known))
-
-
-def _name(core: Core) -> None:
-    """Writes down which incarnations the voters are, as far as they have told: nobody else is to pass for them later.
-
-    The settings of the cluster come with that, once: the options of whoever leads it first.
+    The limit is stored as the sequence number of the request's identity. A `Register` request has no other use for that
+    field, and nodes of release 9a751d1 can decode it.
     """
-    told = {peer: progress.incarnation for peer, progress in core.progress.items() if progress.incarnation}
+    if not core.incarnation:
+        return request
+    limit = core.known.get(config.SESSIONS, core.limits.sessions)
+    return Request(request.token, request.ask, Identity("", limit))
+
+
+# --- the steps of a change --------------------------------------------------------------------------------------------
+
+
+def advance_change(core: Core, now: int) -> None:
+    """Takes the next step of a membership change if one is due. Only a leader may call this."""
+    if core.configured_at > core.commit:
+        return
+    if core.handover is not None:
+        return  # Nothing enters the log during a leadership transfer (thesis 3.10). The next leader continues.
+    if core.changing is not None and not core.changing.entered_joint:
+        _advance_catch_up(core, core.changing, now)
+    elif core.commit < core.first_of_term:
+        return  # A new leader does not know yet how much of its log is committed.
+    elif core.configuration.old:
+        _append_configuration(core, config.leave_joint(core.configuration))  # C_old,new is committed (thesis 4.3).
+        if core.changing is not None:
+            _reply_when_applied(core, core.changing.token)
+            core.changing = None
+    elif core.has_unrecorded_ids:
+        _record_incarnations(core)
+
+
+def _advance_catch_up(core: Core, change: MembershipChange, now: int) -> None:
+    """Tracks rounds of replication to the new voters, and enters C_old,new once each had a short one (thesis 4.2.1)."""
+    for voter, catch_up in change.new_voters.items():
+        progress = core.progress.get(voter)
+        if progress is None or catch_up.is_caught_up:
+            continue
+        if progress.contact_at > catch_up.contact_at:
+            catch_up.contact_at = progress.contact_at
+        if progress.match >= catch_up.end_index:
+            catch_up.is_caught_up = core.rules.is_caught_up(catch_up.round_started_at, now, core.limits.election_min)
+            catch_up.end_index = core.log.last_index
+            catch_up.round_started_at = now
+            catch_up.completed_rounds += 1
+        is_too_slow = catch_up.completed_rounds >= MAX_CATCH_UP_ROUNDS
+        is_unresponsive = now - catch_up.contact_at > core.limits.catch_up
+        if not catch_up.is_caught_up and (is_too_slow or is_unresponsive):
+            core.changing = None
+            _reject_change(core, change.token, "not-caught-up")
+            return
+    if all(catch_up.is_caught_up for catch_up in change.new_voters.values()):
+        _enter_joint(core, change)
+
+
+def _enter_joint(core: Core, change: MembershipChange) -> None:
+    """Appends C_old,new with the incarnations of the new voters, so that no other node can vote under their names."""
+    change.entered_joint = True
+    reported = {}
+    for voter in change.new_voters:
+        incarnation = core.progress[voter].incarnation
+        if incarnation:
+            reported[voter] = incarnation
+    joint = config.enter_joint(core.configuration, change.target)
+    _append_configuration(core, config.add_incarnations(joint, reported))
+
+
+def _record_incarnations(core: Core) -> None:
+    """Appends a configuration with the incarnations that voters have reported, so that no other node can pass for them.
+
+    The first such entry also fixes the cluster's settings, which come from the options of the first leader.
+    """
+    reported = {peer: progress.incarnation for peer, progress in core.progress.items() if progress.incarnation}
     if core.incarnation:
-        settings = {shapes.ORIGIN: core.incarnation, shapes.SESSIONS: core.limits.sessions}
-        told |= {core.id: core.incarnation, **settings, **shapes.settled(core.known, ())}
-    known = shapes.incarnations(core.configuration)
-    names = (*core.configuration.voters, *shapes.SETTINGS)
-    fresh = {name: told[name] for name in names if name in told and name not in known}
-    core.unnamed = False  # until somebody tells more
-    if fresh:
-        _append(core, shapes.named(core.configuration, fresh))
+        reported[core.id] = core.incarnation
+        reported[config.ORIGIN] = core.incarnation
+        reported[config.SESSIONS] = core.limits.sessions
+        reported |= config.cluster_settings(core.known, ())  # Existing settings take precedence.
+    recorded = config.incarnations(core.configuration)
+    names = (*core.configuration.voters, *config.SETTINGS)
+    unrecorded = {name: reported[name] for name in names if name in reported and name not in recorded}
+    core.has_unrecorded_ids = False  # The next follower that reports an incarnation sets this again.
+    if unrecorded:
+        _append_configuration(core, config.add_incarnations(core.configuration, unrecorded))
 
 
-def _append(core: Core, configuration: Configuration) -> None:
-    append(core, (Entry(core.term, configuration),))
+def _append_configuration(core: Core, configuration: Configuration) -> None:
+    append_to_log(core, (Entry(core.term, configuration),))
 
 
-def _answer_at_end(core: Core, token: int) -> None:
-    """The client is answered once the entry at the log's end is applied."""
+def _reply_when_applied(core: Core, token: int) -> None:
+    """Lets the client, if there is one, wait until the last log entry is applied."""
     if token:
         index = core.log.last_index
         core.waiters.setdefault(index, []).append((token, core.term))
         core.waiting_at[token] = index
 
 
-def with_room(core: Core, request: Request) -> Request:
-    """A request for a session says how many there may be: every replica is to do the same about those that are too many.
-
-    It has the place of a session's name and sequence, of which this request has none, so that nodes of release 9a751d1 can read it.
-    """
-    most = core.known.get(shapes.SESSIONS, core.limits.sessions)
-    return Request(request.token, request.ask, Identity("", most)) if core.incarnation else request
-
-
-# --- what is over -----------------------------------------------------------------------------------------------------------------
-
-
-def settle(core: Core) -> bool:
-    """What a committed configuration leaves behind is forgotten; whether a leader that is not in it has to resign."""
+def prune_configurations(core: Core) -> None:
+    """Drops the configurations that a committed and applied configuration has superseded."""
     configurations = core.configurations
-    # A snapshot has to name the one in force at what is applied; and a wrong node may apply what is not committed.
-    behind = min(core.applied, core.commit)
-    while len(configurations) > 1 and configurations[1][0] <= behind:
+    # Both bounds are needed. A snapshot records the configuration at the applied index, and a node with a planted bug
+    # may apply entries that are not committed.
+    bound = min(core.applied, core.commit)
+    while len(configurations) > 1 and configurations[1][0] <= bound:
         del configurations[0]
-    take_up(core)
-    return core.role == LEADER and core.rules.retires(core.id, core.configuration, core.configured_at, core.commit)
+    activate_configuration(core)

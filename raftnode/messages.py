@@ -1,11 +1,11 @@
-"""The vocabulary of a node: peer messages, events in, effects out, requests and results.
+"""Defines the data types of the core: commands, peer messages, client requests, events, effects and limits.
 
-No behaviour lives here. All types are frozen msgspec structs: they are compared by value, encoded by `wire.py`
-(peer messages) and by `storage.py` (entries, hard state), and never change. They are final, so that `type(x) is T` distinguishes
-them: code that runs at every step uses that, because a negative `isinstance` takes eight times as long. No cycle can lead through
-one, so the garbage collector can skip them (`gc=False`).
+All types are frozen msgspec structs that compare by value. `wire.py` encodes the peer messages, and `storage.py`
+encodes entries and hard state. The types are final, so `type(x) is T` distinguishes them. Hot paths use that test,
+because a negative `isinstance` takes eight times as long. No reference cycle can pass through these structs, so the
+garbage collector may skip them (`gc=False`).
 
-Names follow the Raft paper (figure 2) and Ongaro's thesis; the section that a field comes from stands beside it.
+Names follow figure 2 of the Raft paper and Ongaro's thesis. `replica.py` explains the core's own terms.
 """
 
 from __future__ import annotations
@@ -16,24 +16,26 @@ from typing import Annotated, Any, final
 import msgspec
 
 Value = Any
-"""A JSON value: None, bool, int, float, str, list or dict. Immutable by convention once it is in an entry."""
+"""A JSON value: None, bool, int, float, str, list or dict. It must not be modified once it is in an entry."""
 
 Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
-"""A term, index, sequence or round as it comes from a peer or from the disk: one that is below 0 would be an index from
-the log's end, one too large could never be written again. Checked where bytes are decoded."""
+"""A term, index, sequence number or round from a peer or from the disk. The decoder checks its range.
+
+A negative value would index the log from its end, and a larger one could never be encoded again.
+"""
 
 
-# --- commands: what an entry of the log asks the state machine to do ------------------------------------------------
+# --- commands: the contents of log entries ----------------------------------------------------------------------------
 
 
 @final
 class Noop(msgspec.Struct, frozen=True, gc=False, tag="noop", array_like=True):
-    """What a new leader appends first, so that an entry of its own term can commit (thesis 3.6.2, 6.4)."""
+    """The first entry of a new leader, which lets it commit an entry of its own term (thesis 3.6.2, 6.4)."""
 
 
 @final
 class Register(msgspec.Struct, frozen=True, gc=False, tag="register", array_like=True):
-    """Opens a client session; its answer is the session's id, made from the entry's index (thesis 6.3)."""
+    """Opens a client session. The answer is the session id, which is derived from the entry's index (thesis 6.3)."""
 
 
 @final
@@ -56,7 +58,7 @@ class Cas(msgspec.Struct, frozen=True, gc=False, tag="cas", array_like=True):
 
 @final
 class Append(msgspec.Struct, frozen=True, gc=False, tag="append", array_like=True):
-    """Appends one element to the list at `key`; an absent key counts as the empty list."""
+    """Appends one element to the list at `key`. A missing key counts as an empty list."""
 
     key: str
     element: Value
@@ -64,14 +66,17 @@ class Append(msgspec.Struct, frozen=True, gc=False, tag="append", array_like=Tru
 
 @final
 class Get(msgspec.Struct, frozen=True, gc=False, tag="get", array_like=True):
-    """Reads a key among other operations, at their place in the log."""
+    """Reads a key as part of a batch or a transaction."""
 
     key: str
 
 
 @final
 class Compare(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A condition on one key. `how`: = != (as JSON values) < <= > >= (numbers, or texts), exists, absent."""
+    """A condition on one key.
+
+    `how` is "=" or "!=" for any JSON values; "<", "<=", ">" or ">=" for numbers and strings; "exists"; or "absent".
+    """
 
     key: str
     how: str
@@ -83,14 +88,14 @@ Operation = Get | Put | Delete | Cas | Append
 
 @final
 class Batch(msgspec.Struct, frozen=True, gc=False, tag="batch", array_like=True):
-    """Operations one after the other, each with an answer of its own; nothing comes between them."""
+    """Runs operations in order, with no other operation in between. Each operation has its own result."""
 
     operations: tuple[Operation, ...]
 
 
 @final
 class Txn(msgspec.Struct, frozen=True, gc=False, tag="txn", array_like=True):
-    """`then` if every condition holds, else `otherwise`: all operations of the one, or none where one of them cannot be done."""
+    """Runs `then` if every condition holds, and `otherwise` if not. If an operation fails, none takes effect."""
 
     compares: tuple[Compare, ...]
     then: tuple[Operation, ...]
@@ -99,26 +104,26 @@ class Txn(msgspec.Struct, frozen=True, gc=False, tag="txn", array_like=True):
 
 @final
 class Member(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """What a configuration says of one of its nodes."""
+    """The addresses and the incarnation of one node in a configuration."""
 
     id: str
-    peer: str = ""  # HOST:PORT where its peers reach it; "": they were told otherwise
-    client: str = ""  # the URL that a redirect to it names
-    incarnation: Count = 0  # which of the data directories under this id; 0: not known yet
+    peer: str = ""  # The HOST:PORT for peer connections, or "" if the peers know it from their options.
+    client: str = ""  # The URL to which clients are redirected.
+    incarnation: Count = 0  # Identifies the node's data directory, or 0 if it is not known yet.
 
 
 @final
 class Configuration(msgspec.Struct, frozen=True, gc=False, tag="configuration", array_like=True):
-    """Who is in the cluster, from the moment that the entry is in the log, committed or not (thesis 4.1, 4.3).
+    """The members of the cluster. It applies as soon as its entry is in the log, committed or not (thesis 4.1, 4.3).
 
-    With `old` voters it is joint: a quorum is one of the voters and one of the old voters, too (thesis 4.3). Learners get
-    all entries and count nowhere (thesis 4.2.1).
+    A configuration with `old` voters is joint: a quorum needs a majority of `voters` and a majority of `old` (thesis
+    4.3). Learners receive all entries but never count towards a quorum (thesis 4.2.1).
     """
 
     voters: tuple[str, ...] = ()
     old: tuple[str, ...] = ()
     learners: tuple[str, ...] = ()
-    members: tuple[Member, ...] = ()  # of those of the others of whom anything is known
+    members: tuple[Member, ...] = ()  # Details of the nodes above, as far as any are known.
 
 
 Command = Noop | Register | Put | Delete | Cas | Append | Batch | Txn | Configuration
@@ -126,7 +131,7 @@ Command = Noop | Register | Put | Delete | Cas | Append | Batch | Txn | Configur
 
 @final
 class Identity(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The client's session and the number of the request in it, which make a retry harmless (thesis 6.3)."""
+    """A client's session and the request's sequence number in it, which make retries safe (thesis 6.3)."""
 
     session: str
     sequence: Count
@@ -134,7 +139,7 @@ class Identity(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 @final
 class Entry(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """One entry of the replicated log. Its index is its place in the log and is not repeated in it."""
+    """One entry of the replicated log. Its index follows from its position and is not stored."""
 
     term: Count
     command: Command
@@ -146,7 +151,7 @@ DIGEST_BYTES = 8
 
 @final
 class Base(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The entry that a log begins behind: its index, its term, and the chain digest of the log up to it."""
+    """The entry just before the start of a log: its index, its term, and the chained digest of the log up to it."""
 
     index: Count
     term: Count
@@ -158,17 +163,18 @@ NO_LOG = Base(0, 0, bytes(DIGEST_BYTES))
 
 @final
 class Snapshot(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """What is known of a snapshot but its content (figure 13): what it stands for, and what tells it from every other one."""
+    """The metadata of a snapshot (figure 13)."""
 
-    last: Base  # the last entry that it includes
-    configured: tuple[Count, Configuration]  # the configuration in force there, and the index of its entry (thesis 4.1)
-    frames: Count  # how many parts its content has
-    size: Count  # their bytes
-    id: str  # the digest of all of that, as hexadecimal digits
+    last: Base  # The last included entry.
+    configured: tuple[Count, Configuration]  # The configuration at `last`, with its index (thesis 4.1).
+    frames: Count  # The number of parts of the content.
+    size: Count  # The total size of the parts in bytes.
+    id: str  # The hexadecimal digest of the metadata and the content.
 
 
-# --- peer messages (figure 2; `round` ties a reply to the heartbeat round that asked, for ReadIndex: thesis 6.4) --------
-# Behind its term each of them but ReadIndexReply names its sender: `wire.py` relies on it.
+# --- peer messages (figure 2) -----------------------------------------------------------------------------------------
+# `round` matches a reply to its request, which ReadIndex needs (thesis 6.4). In every message but ReadIndexReply, the
+# second field names the sender; `wire.py` relies on that.
 
 
 @final
@@ -177,10 +183,10 @@ class RequestVote(msgspec.Struct, frozen=True, gc=False, tag="vote", array_like=
     candidate: str
     last_index: Count
     last_term: Count
-    pre: bool  # a pre-vote changes nothing at either side (thesis 9.6)
-    round: Count  # the candidate's attempt; a grant of another attempt does not count
-    transfer: bool = False  # the leader wants it so: nobody withholds a vote for its sake (thesis 4.2.3)
-    incarnation: Count = 0  # of the candidate: who came back under an old name with an empty disk is somebody else
+    pre: bool  # A pre-vote changes no state on either side (thesis 9.6).
+    round: Count  # The candidate's attempt. A grant for another attempt does not count.
+    transfer: bool = False  # Part of a leadership transfer, so voters do not withhold their votes (thesis 4.2.3).
+    incarnation: Count = 0  # The candidate's. A node that returns with an empty disk counts as a different node.
 
 
 @final
@@ -190,8 +196,8 @@ class VoteReply(msgspec.Struct, frozen=True, gc=False, tag="voted", array_like=T
     granted: bool
     pre: bool
     round: Count
-    incarnation: Count = 0  # of the voter
-    excluded: Count = 0  # the committed entry by which the candidate is no member; 0: the voter knows of none
+    incarnation: Count = 0  # The voter's.
+    excluded: Count = 0  # The index of a committed configuration that lacks the candidate, or 0.
 
 
 @final
@@ -202,10 +208,10 @@ class AppendEntries(msgspec.Struct, frozen=True, gc=False, tag="append", array_l
     prev_term: Count
     entries: tuple[Entry, ...]
     commit: Count
-    round: Count  # 0: tells of a commit only, and wants no answer unless it has to be a refusal
-    incarnation: Count = 0  # of the leader; 0: it is of release 9a751d1, which does not say
-    origin: Count = 0  # of the cluster that it leads (`configuration.py`); 0: not settled yet
-    lost: Count = 0  # the follower had acknowledged entries up to here, and lacks some of them
+    round: Count  # With 0, the message only announces a commit index, and the follower replies only to reject it.
+    incarnation: Count = 0  # The leader's. Release 9a751d1 sends 0.
+    origin: Count = 0  # Identifies the leader's cluster (see `configuration.py`), or 0 if it is not recorded yet.
+    lost: Count = 0  # If not 0, the follower had acknowledged the log up to this index but has lost some of it.
 
 
 @final
@@ -213,12 +219,14 @@ class AppendReply(msgspec.Struct, frozen=True, gc=False, tag="appended", array_l
     term: Count
     follower: str
     success: bool
-    match: Count  # success: prev_index + len(entries). Refused: the prev_index that was refused
-    hint_index: Count  # refused: the first index of the clashing term, or one past the log; 0: the term was refused
-    hint_term: Count  # refused: the clashing term, 0 where the log was too short
+    match: Count  # On success, prev_index + len(entries). On rejection, the rejected prev_index.
+    # On rejection, the first index of the conflicting term, or the index after the follower's last entry. It is 0 if
+    # the leader's term was rejected.
+    hint_index: Count
+    hint_term: Count  # On rejection, the conflicting term, or 0 if the log was too short.
     round: Count
-    incarnation: Count = 0  # of the follower
-    patience: Count = 0  # ns: for so long after a round it gives no vote, whatever happens; 0: it promises nothing
+    incarnation: Count = 0  # The follower's.
+    patience: Count = 0  # The follower will not vote for this many nanoseconds after the round, whatever happens.
 
 
 @final
@@ -234,29 +242,29 @@ class ReadIndex(msgspec.Struct, frozen=True, gc=False, tag="read", array_like=Tr
 class ReadIndexReply(msgspec.Struct, frozen=True, gc=False, tag="readable", array_like=True):
     term: Count
     ticket: Count
-    index: Annotated[int, msgspec.Meta(ge=-1)]  # -1: refused; ask again later or elsewhere
+    index: Annotated[int, msgspec.Meta(ge=-1)]  # -1 rejects the request; retry later or on another node.
 
 
 @final
 class TimeoutNow(msgspec.Struct, frozen=True, gc=False, tag="timeout-now", array_like=True):
-    """A leader that hands its office over tells the follower that has all of its log to stand at once (thesis 3.10)."""
+    """Makes an up-to-date follower start an election immediately, to transfer leadership to it (thesis 3.10)."""
 
     term: Count
     leader: str
-    incarnation: Count = 0  # as in AppendEntries
+    incarnation: Count = 0  # This field and the next are as in AppendEntries.
     origin: Count = 0
 
 
 @final
 class InstallSnapshot(msgspec.Struct, frozen=True, gc=False, tag="install", array_like=True):
-    """One part of a snapshot for a follower that needs entries which its leader has no more (figure 13)."""
+    """One part of a snapshot, for a follower that needs entries that the leader has compacted (figure 13)."""
 
     term: Count
     leader: str
     snapshot: Snapshot
-    offset: Count  # which part, from 0 on; as many as there are: how far are you?
-    data: bytes  # whoever sends it puts it in: the core has no disk
-    incarnation: Count = 0  # as in AppendEntries
+    offset: Count  # The part number, from 0. `snapshot.frames` queries which part the follower expects next.
+    data: bytes  # The driver fills this in, because the core has no access to the disk.
+    incarnation: Count = 0  # This field and the next are as in AppendEntries.
     origin: Count = 0
 
 
@@ -264,11 +272,11 @@ class InstallSnapshot(msgspec.Struct, frozen=True, gc=False, tag="install", arra
 class InstallReply(msgspec.Struct, frozen=True, gc=False, tag="installed", array_like=True):
     term: Count
     follower: str
-    id: str  # of the snapshot
-    offset: Count  # the part that is wanted next: so it goes on where it broke off
-    done: bool  # what the snapshot stands for is durable here
-    match: Count  # done: its last included index
-    incarnation: Count = 0  # of the follower's data directory
+    id: str  # The snapshot's id.
+    offset: Count  # The part that the follower expects next, which lets an interrupted transfer resume.
+    done: bool  # All entries that the snapshot includes are durable on the follower.
+    match: Count  # With `done`, the snapshot's last included index.
+    incarnation: Count = 0  # The follower's.
 
 
 Message = (
@@ -284,19 +292,19 @@ Message = (
 )
 
 
-# --- client requests and results ---------------------------------------------------------------------------------------
+# --- client requests and results --------------------------------------------------------------------------------------
 
 
 @final
 class Read(msgspec.Struct, frozen=True, gc=False):
     key: str
-    stale: bool = False  # True: answered from this node's state as it is, linearizable or not
-    since: int = 0  # then: but not before it has applied the log up to there
+    stale: bool = False  # Serve the read from this node's current state, which may not be linearizable.
+    since: int = 0  # A stale read waits until the node has applied the log up to this index.
 
 
 @final
 class Scan(msgspec.Struct, frozen=True, gc=False):
-    """The keys that begin with `prefix` and their values, in order, from the first one behind `after` on, at most `limit`."""
+    """Reads up to `limit` keys that start with `prefix` and sort after `after`, in order and with their values."""
 
     prefix: str
     after: str
@@ -309,14 +317,14 @@ Query = Read | Scan
 
 @final
 class Transfer(msgspec.Struct, frozen=True, gc=False):
-    """The leader is to hand its office over; `target` "": to whoever has most of the log."""
+    """Requests a leadership transfer. With an empty `target`, the leader picks the most up-to-date voter."""
 
     target: str = ""
 
 
 @final
 class Change(msgspec.Struct, frozen=True, gc=False):
-    """A change of the membership: who is to vote, who is to learn, who is to go. All others stay as they are."""
+    """Requests a membership change: nodes to make voters, to make learners, and to remove. Others are unaffected."""
 
     voters: tuple[Member, ...] = ()
     learners: tuple[Member, ...] = ()
@@ -324,12 +332,12 @@ class Change(msgspec.Struct, frozen=True, gc=False):
 
 
 RequestPayload = Query | Command | Change | Transfer
-"""What a client can ask."""
+"""Anything that a client can request."""
 
 
 @final
 class Request(msgspec.Struct, frozen=True, gc=False):
-    """What the shell asks of the core for one client. `token` names the waiting connection; the reply carries it."""
+    """A client request as the driver passes it to the core. The reply carries the same `token`."""
 
     token: int
     ask: RequestPayload
@@ -338,15 +346,21 @@ class Request(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Answer(msgspec.Struct, frozen=True, gc=False):
-    """The state machine's output for one applied entry, or a read's value. Kept in the session table for repeats.
+    """The state machine's result for one entry or one read. The session table caches it for retries.
 
-    `code` is "ok", or the reason why the operation, though applied, changed nothing: "cas-mismatch", "key-not-found",
-    "wrong-type", "answer-too-large", "unknown-session", "sequence-passed", "sequence-reused".
+    `code` is "ok", or the reason why the operation changed nothing: "cas-mismatch", "key-not-found", "wrong-type",
+    "answer-too-large", "unknown-session", "sequence-passed" or "sequence-reused".
 
-    `value` of a read is the value, of an append the new length, of a registration the session's id, of a cas-mismatch the
-    actual value; of a batch [[code, value], ...] of its operations; of a transaction [whether its conditions held, the same
-    of the operations that were chosen], and where one of those could not be done its place among them, from 0; of a scan
-    [[[key, value], ...], whether there are more].
+    `value` depends on the request:
+
+    - read: the value
+    - append: the new length of the list
+    - register: the session id
+    - compare-and-set with "cas-mismatch": the actual value
+    - batch: `[[code, value], ...]`, with one pair per operation
+    - transaction: `[whether the conditions held, [[code, value], ...]]`, or the position of the operation that failed,
+      counted from 0
+    - scan: `[[[key, value], ...], whether there are more keys]`
     """
 
     code: str
@@ -355,42 +369,44 @@ class Answer(msgspec.Struct, frozen=True, gc=False):
 
 
 SavedSession = tuple[Count, str, Value, Count, Count]
-"""A session in a snapshot: its sequence, the code ("": none yet), value and index of the answer to that request, and the
-fingerprint of the request."""
+"""A session in a snapshot: (sequence, answer code, answer value, answer index, request fingerprint).
+
+The code is "" if the session has no answer yet.
+"""
 
 
 @final
 class NotLeader(msgspec.Struct, frozen=True, gc=False):
-    """This node does not lead. `leader` is the one it follows, "" where it knows none. The request certainly did nothing."""
+    """This node is not the leader, so the request had no effect. `leader` is "" if the node knows of none."""
 
     leader: str
 
 
 @final
 class Busy(msgspec.Struct, frozen=True, gc=False):
-    """Too much is uncommitted already; the request was not taken in and certainly did nothing."""
+    """The leader has too many uncommitted bytes, so it rejected the request, which had no effect."""
 
 
 @final
 class Overwritten(msgspec.Struct, frozen=True, gc=False):
-    """Another leader's entry was committed at the index that held this request's: it certainly did not and will not happen."""
+    """Another leader's entry was committed at the request's index, so the request will never take effect."""
 
 
 @final
 class Unconfirmed(msgspec.Struct, frozen=True, gc=False):
-    """A read that could not be confirmed before this node lost its leadership or its leader. A read changes nothing."""
+    """The node stepped down or lost its leader before it could confirm a read. A read has no side effects."""
 
 
 @final
 class Transferred(msgspec.Struct, frozen=True, gc=False):
-    """The office was handed over: `leader` has it now."""
+    """The leadership transfer succeeded, and `leader` is the new leader."""
 
     leader: str
 
 
 @final
 class NotTransferred(msgspec.Struct, frozen=True, gc=False):
-    """It was not. `definite`: the attempt was never made; otherwise whoever was to lead may still stand."""
+    """The leadership transfer failed. If `definite`, it never started; otherwise the target may still campaign."""
 
     why: str
     definite: bool
@@ -398,10 +414,11 @@ class NotTransferred(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Unchanged(msgspec.Struct, frozen=True, gc=False):
-    """A change of the membership that was refused, or given up; not `definite`: the next leader may complete it.
+    """A membership change was rejected or aborted. Unless `definite` is true, the next leader may still complete it.
 
-    `code`: "term-not-committed" (nothing of this leader's term is committed yet), "change-under-way", "transfer-under-way", "not-caught-up",
-    "leader-changed"; and of a change that makes no sense "no-voters", "unknown-member", "nothing-changes", "named-twice".
+    `code` is "term-not-committed" (the leader has not committed an entry of its term yet), "change-under-way",
+    "transfer-under-way", "not-caught-up" or "leader-changed". For an invalid change it is "no-voters",
+    "unknown-member", "nothing-changes" or "named-twice".
     """
 
     code: str
@@ -411,12 +428,12 @@ class Unchanged(msgspec.Struct, frozen=True, gc=False):
 Outcome = Answer | NotLeader | Busy | Overwritten | Unconfirmed | Transferred | NotTransferred | Unchanged
 
 
-# --- events: what the driver tells the core ---------------------------------------------------------------------------
+# --- events: from the driver to the core ------------------------------------------------------------------------------
 
 
 @final
 class Arrived(msgspec.Struct, frozen=True, gc=False):
-    """Everything that one turn of the driver's loop brought, in order of arrival (batching: thesis 10.2.1)."""
+    """Everything that arrived in one iteration of the driver's loop, in order (batching: thesis 10.2.1)."""
 
     messages: tuple[Message, ...] = ()
     requests: tuple[Request, ...] = ()
@@ -424,7 +441,7 @@ class Arrived(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Ticked(msgspec.Struct, frozen=True, gc=False):
-    """The time `core.deadline` has come (or passed)."""
+    """The time `core.deadline` has been reached."""
 
 
 @final
@@ -436,26 +453,26 @@ class Persisted(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class ConnectionLost(msgspec.Struct, frozen=True, gc=False):
-    """What was sent to this peer since its last reply may be lost: fall back to probing (thesis 10.2.1)."""
+    """Messages to this peer since its last reply may be lost, so a leader falls back to probing (thesis 10.2.1)."""
 
     peer: str
 
 
 @final
 class Forgotten(msgspec.Struct, frozen=True, gc=False):
-    """The clients behind these tokens are gone (timeout or closed connection): nobody waits for the replies any more."""
+    """The clients with these tokens have timed out or disconnected, and no longer wait for their replies."""
 
     tokens: tuple[int, ...]
 
 
 @final
 class SnapshotWanted(msgspec.Struct, frozen=True, gc=False):
-    """Somebody asks for a snapshot now, whatever has been applied since the last one."""
+    """An operator requests a snapshot now, however little has been applied since the last one."""
 
 
 @final
 class SnapshotReady(msgspec.Struct, frozen=True, gc=False):
-    """A snapshot is durable: one that was taken here, or one that came from the leader, with its content."""
+    """A snapshot is durable. `data` and `sessions` are set if it came from the leader, and None if it is local."""
 
     snapshot: Snapshot
     data: dict[str, Value] | None = None
@@ -464,7 +481,7 @@ class SnapshotReady(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Loaded(msgspec.Struct, frozen=True, gc=False):
-    """A snapshot with its content, as a restart finds it."""
+    """A snapshot and its content, as read from the disk at startup."""
 
     snapshot: Snapshot
     data: dict[str, Value]
@@ -473,7 +490,7 @@ class Loaded(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class SnapshotSpoilt(msgspec.Struct, frozen=True, gc=False):
-    """What came of a snapshot from the leader is none: the parts do not make up what was announced."""
+    """The parts received from the leader do not form the announced snapshot."""
 
     id: str
 
@@ -481,37 +498,38 @@ class SnapshotSpoilt(msgspec.Struct, frozen=True, gc=False):
 Event = Arrived | Ticked | Persisted | ConnectionLost | Forgotten | SnapshotWanted | SnapshotReady | SnapshotSpoilt
 
 
-# --- effects: what the core asks of the driver ----------------------------------------------------------------------------
+# --- effects: from the core to the driver -----------------------------------------------------------------------------
 
 
 @final
 class HardState(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """What figure 2 calls persistent state, without the log."""
+    """The persistent state of figure 2, without the log."""
 
     term: int
-    vote: str  # "" = none in this term
+    vote: str  # "" if the node has not voted in this term.
 
 
 @final
 class Persist(msgspec.Struct, frozen=True, gc=False):
-    """Make durable, as one record: the hard state, then entries from index `first` on (cutting what stood there before).
+    """Makes the hard state and `entries` durable in one record. The entries replace the log from index `first` on.
 
-    Numbers rise by one from 1 in each life of a node. `first` = 0: no entries and nothing to cut. `first` > 0 with no
-    entries: cut only. `anew`: a snapshot, which is durable, stands for all before `first`; nothing else is left of the log.
+    `number` counts from 1 after each start of the node. If `first` is 0, the log does not change. If `first` is set and
+    there are no entries, the log is only truncated. `anew` means that a durable snapshot replaces the whole log before
+    `first`.
     """
 
     number: int
     hard_state: HardState
     first: int = 0
     entries: tuple[Entry, ...] = ()
-    before: Base = NO_LOG  # the entry before `first`, if that is not 0
+    before: Base = NO_LOG  # The entry before `first`, unless `first` is 0.
     anew: bool = False
-    compacted: int = 0  # a snapshot that is durable stands for the entries up to there: they may go from the disk
+    compacted: int = 0  # A durable snapshot includes the entries up to this index, so they may be deleted.
 
 
 @final
 class Send(msgspec.Struct, frozen=True, gc=False):
-    """A message to a peer. It may leave once all persists up to `after` are durable (0: at once)."""
+    """Sends a message to a peer once all persists up to `after` are durable. With 0, it is sent immediately."""
 
     to: str
     message: Message
@@ -520,7 +538,7 @@ class Send(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Reply(msgspec.Struct, frozen=True, gc=False):
-    """The outcome for the client behind `token`. It may leave once all persists up to `after` are durable (0: at once)."""
+    """Sends an outcome to the client with `token` once all persists up to `after` are durable, or at once with 0."""
 
     token: int
     outcome: Outcome
@@ -529,7 +547,7 @@ class Reply(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class SaveSnapshot(msgspec.Struct, frozen=True, gc=False):
-    """Write a snapshot of this content, and say so by SnapshotReady once it is durable. Nothing waits for it meanwhile."""
+    """Writes a snapshot of this content in the background. The driver reports `SnapshotReady` once it is durable."""
 
     last: Base
     configured: tuple[int, Configuration]
@@ -539,7 +557,7 @@ class SaveSnapshot(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class KeepSnapshot(msgspec.Struct, frozen=True, gc=False):
-    """Write a snapshot that came from the leader, if its parts are what was announced: SnapshotReady, else SnapshotSpoilt."""
+    """Verifies and writes a snapshot from the leader. The driver reports `SnapshotReady` or `SnapshotSpoilt`."""
 
     snapshot: Snapshot
     frames: tuple[bytes, ...]
@@ -547,7 +565,7 @@ class KeepSnapshot(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Note(msgspec.Struct, frozen=True, gc=False):
-    """A protocol event for the node's event log: who leads, who voted, what was appended, cut, committed."""
+    """A protocol event for the node's event log, such as an election, a vote, an append, a truncation or a commit."""
 
     kind: str
     fields: dict[str, Any]
@@ -556,42 +574,49 @@ class Note(msgspec.Struct, frozen=True, gc=False):
 Effect = Persist | Send | Reply | SaveSnapshot | KeepSnapshot | Note
 
 
-# --- limits: everything tunable, an input so that a seed or a planted bug can draw it ----------------------------------------
+# --- limits -----------------------------------------------------------------------------------------------------------
 
 
 @final
 class Limits(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
-    """All times in nanoseconds, all sizes in entries or bytes.
+    """All tunable parameters of a node. They are an input, so that a seed or a planted bug can choose them.
 
-    Defaults are those of the design: election 300-600 ms, heartbeat 60 ms.
+    Times are in nanoseconds, and sizes in entries or bytes. The default election timeout is 300-600 ms, and the default
+    heartbeat interval is 60 ms.
     """
 
     election_min: int = 300_000_000
     election_max: int = 600_000_000
     heartbeat: int = 60_000_000
-    check_quorum: int = 600_000_000  # a leader that no majority, or its disk, answered for so long resigns; 0 = never
-    pre_vote: bool = True  # thesis 9.6
-    sticky: bool = True  # votes are withheld while a leader is heard (thesis 4.2.3)
-    # Reads by lease (thesis 6.4.1): by how many millionths any node's clock may run slower than another's. 0: no such reads. Clocks that
-    # differ by more, or stand still while a machine sleeps, let a leader that was replaced answer from an old state.
+    # A leader steps down if a majority or its disk has not responded for this long. 0 disables the check.
+    check_quorum: int = 600_000_000
+    pre_vote: bool = True  # Thesis 9.6.
+    sticky: bool = True  # Withhold votes while a leader is alive (thesis 4.2.3).
+    # Enables lease reads (thesis 6.4.1) if not 0: the most by which one node's clock may run slower than another's, in
+    # parts per million. If clocks drift more, or stop while a machine is suspended, a deposed leader can serve stale
+    # reads.
     lease_drift: int = 0
-    # A broken connection to the leader starts pre-votes once to three times so much later; 0: it does not.
+    # A follower starts a pre-vote one to three times this long after its connection to the leader breaks. 0 disables
+    # this.
     hint: int = 0
     entries_per_message: int = 256
-    bytes_per_message: int = 1024 * 1024  # of entries, but one entry always goes; well below the limit of a frame
-    window: int = 64  # AppendEntries in flight to one peer in replicate state
-    uncommitted_bytes: int = 16 * 1024 * 1024  # more than this uncommitted at the leader: Busy
-    catch_up: int = 5_000_000_000  # a node that is to vote and says nothing for so long is not waited for
-    sessions: int = 100_000  # the session used longest ago goes when there are more (a rule every replica shares)
-    # So many applied since the last snapshot: the next one is taken; 0 = only when asked for.
+    # A message always holds at least one entry. This is well below the frame size limit.
+    bytes_per_message: int = 1024 * 1024
+    window: int = 64  # The most AppendEntries in flight to a follower that is not being probed.
+    uncommitted_bytes: int = 16 * 1024 * 1024  # Above this, the leader replies `Busy`.
+    # The leader stops waiting for a node that is catching up after this long without a reply.
+    catch_up: int = 5_000_000_000
+    sessions: int = 100_000  # Above this, every replica evicts the least recently used session.
+    # A snapshot is taken after this many applied entries. With 0, snapshots are taken only on request.
     snapshot_entries: int = 100_000
-    snapshot_bytes: int = 64 * 1024 * 1024  # the same by the size of the entries
-    kept_entries: int = 10_000  # that stay in the log behind a snapshot, so that a slow follower needs none
-    kept_bytes: int = 16 * 1024 * 1024  # the same by their size; the smaller one counts
-    # A restart applies its whole log. In parts of this size a leader does not miss a heartbeat meanwhile.
+    snapshot_bytes: int = 64 * 1024 * 1024  # The same, measured by the size of the entries.
+    kept_entries: int = 10_000  # Compaction keeps this many entries, so that a slow follower needs no snapshot.
+    kept_bytes: int = 16 * 1024 * 1024  # The same, measured by size. The stricter limit applies.
+    # A step applies at most this many entries, so a leader that replays its log after a restart misses no heartbeat.
     apply_entries: int = 10_000
-    apply_bytes: int = 2 * 1024 * 1024  # the same for entries that do a lot, such as batches; one entry always
-    snapshot_part: int = 256 * 1024  # a part of a snapshot, as it is written and sent, has about so many bytes
-    snapshot_window: int = 16  # parts in flight to one follower
-    segment_bytes: int = 64 * 1024 * 1024  # a segment of the log on disk that is longer gets a successor
-    request_timeout: int = 2_000_000_000  # the shell answers "unknown" after so long
+    # The same by size, for large entries such as batches. A step always applies at least one entry.
+    apply_bytes: int = 2 * 1024 * 1024
+    snapshot_part: int = 256 * 1024  # The approximate size of a snapshot part, on disk and on the wire.
+    snapshot_window: int = 16  # The most snapshot parts in flight to one follower.
+    segment_bytes: int = 64 * 1024 * 1024  # A new log segment is started when the current one exceeds this size.
+    request_timeout: int = 2_000_000_000  # The server reports an unknown outcome after this long.

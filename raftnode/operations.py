@@ -1,7 +1,7 @@
-"""What a client does about one operation: its sessions, its requests, and what the answers mean. No sockets live here.
+"""Implements the client's operations without any I/O: sessions, requests, and the interpretation of responses.
 
-Each operation is a plan (`attempts.py`) that `client.py` carries out over a blocking or an asynchronous connection. The names and
-arguments of the methods are those of both clients.
+Each operation is a generator (a `Plan`; see `attempts.py`) that `client.py` drives over a blocking or an asynchronous
+connection. Both clients expose the methods of `Operations` with the same names and arguments.
 """
 
 from __future__ import annotations
@@ -43,29 +43,33 @@ from .bodies import (
 )
 from .client_addresses import ClientAddresses
 
-ATTEMPT = 2_500_000_000  # ns: a little more than a node takes to say that it does not know
-LEAST = 50_000_000  # ns: for an operation
-# Answers of the state machine: they hold for all attempts under the same key.
-_APPLIED = frozenset({"cas-mismatch", "wrong-type", "key-not-found", "answer-too-large"})
+ATTEMPT_TIMEOUT_NS = 2_500_000_000  # Slightly longer than a node takes to report an unknown outcome.
+MIN_DEADLINE_NS = 50_000_000
+# These errors come from the state machine, so they hold for all attempts with the same idempotency key.
+_STATE_MACHINE_ERRORS = frozenset({"cas-mismatch", "wrong-type", "key-not-found", "answer-too-large"})
 _encode = msgspec.json.Encoder().encode
 
 T = TypeVar("T")
 
 
 class KvError(Exception):
-    """An operation that did not succeed.
+    """An operation did not succeed.
 
-    `definite`: it certainly did not and will not happen. Otherwise it may have happened, or happen yet.
+    If `definite` is true, the operation did not and will not take effect. Otherwise it may have taken effect, or may
+    still do so.
     """
 
     def __init__(self, code: str, message: str, *, definite: bool) -> None:
-        super().__init__(f"{code}: {message} ({'it did not happen' if definite else 'it may have happened'})")
+        if definite:
+            super().__init__(f"{code}: {message} (it did not happen)")
+        else:
+            super().__init__(f"{code}: {message} (it may have happened)")
         self.code = code
         self.definite = definite
 
 
 class CasMismatchError(KvError):
-    """The value was not the expected one; `actual` is what it was (None also where there was none)."""
+    """A compare-and-set found an unexpected value. `actual` is that value, or None if the key did not exist."""
 
     def __init__(self, message: str, actual: Any) -> None:
         super().__init__("cas-mismatch", message, definite=True)
@@ -73,24 +77,24 @@ class CasMismatchError(KvError):
 
 
 class _SessionLostError(Exception):
-    """The cluster does not know our session (any more), and the operation under way was never sent before."""
+    """The cluster does not know the session, and no earlier attempt of the operation can have taken effect."""
 
 
 class Attempt(msgspec.Struct, frozen=True):
-    """One request of an operation and what came of it, for those who look on."""
+    """One HTTP request of an operation and its result, as passed to the `on_attempt` callback."""
 
     node: str
     method: str
     path: str
-    status: int  # of HTTP; 0: no answer
-    code: str  # of the error; "": none
+    status: int  # The HTTP status, or 0 if there was no response.
+    code: str  # The error code, or "" on success.
     message: str
-    trace: tuple[Step, ...]  # as the node told it
+    trace: tuple[Step, ...]  # The steps that the node reported.
 
 
 @dataclass(slots=True)
-class _Session:
-    """A session of ours. One request is open in it at a time: the cluster keeps its last answer only (thesis 6.3)."""
+class _ClientSession:
+    """A client session. It has one request open at a time, because the cluster caches only one answer (thesis 6.3)."""
 
     name: str
     sequence: int = 0
@@ -106,40 +110,44 @@ class Operations(Asker):
         clock: Callable[[], int],
         on_attempt: Callable[[Attempt], None] | None,
     ) -> None:
-        """See `client.Client`. `clock` counts nanoseconds."""
+        """See `client.Client` for the arguments. `clock` returns nanoseconds."""
         if not endpoints:
             raise ValueError("a client needs the address of at least one node")
         self.addresses = ClientAddresses(endpoints)
         super().__init__(self.addresses, clock)
-        self._time = max(round(deadline_seconds * 1e9), LEAST)
+        self._deadline_ns = max(round(deadline_seconds * 1e9), MIN_DEADLINE_NS)
         self._on_attempt = on_attempt
-        self._idle: list[_Session] = []  # sessions with no request open; the one used last is at the end
+        self._idle_sessions: list[_ClientSession] = []  # Sessions without an open request, most recently used last.
 
     def get(self, key: str, *, stale: bool = False) -> Plan[Found | None]:
-        """The value at a key, None if there is none. Linearizable unless `stale`."""
+        """Reads a key, and returns None if it does not exist. The read is linearizable unless `stale` is set."""
         try:
-            return (yield from self._operate(Found, "GET", _at(key), query=_consistency(stale=stale), safe=True))
+            return (
+                yield from self._request(
+                    Found, "GET", _key_path(key), query=_consistency_query(stale=stale), is_harmless=True
+                )
+            )
         except KvError as error:
             if error.code == "key-not-found":
                 return None
             raise
 
     def put(self, key: str, value: Any) -> Plan[int]:
-        """Writes a value; the log index of the write."""
-        return (yield from self._write(Written, "PUT", _at(key), {"value": value})).index
+        """Writes a value, and returns the log index of the write."""
+        return (yield from self._write(Written, "PUT", _key_path(key), {"value": value})).index
 
     def delete(self, key: str) -> Plan[bool]:
-        """Removes a key; whether it was there."""
-        return (yield from self._write(Deleted, "DELETE", _at(key))).existed
+        """Deletes a key, and returns whether it existed."""
+        return (yield from self._write(Deleted, "DELETE", _key_path(key))).existed
 
     def cas(self, key: str, expect: Any, value: Any) -> Plan[int]:
-        """Writes `value` if the value is `expect`; the log index. Raises CasMismatchError if it is not."""
+        """Writes `value` if the key holds `expect`, and returns the log index. Otherwise raises CasMismatchError."""
         body = {"expect": expect, "value": value}
-        return (yield from self._write(Written, "POST", _at(key) + "/cas", body)).index
+        return (yield from self._write(Written, "POST", _key_path(key) + "/cas", body)).index
 
     def append(self, key: str, element: Any) -> Plan[int]:
-        """Appends to the list at a key; its new length. KvError "wrong-type" if there is no list."""
-        return (yield from self._write(Appended, "POST", _at(key) + "/append", {"element": element})).length
+        """Appends to a list, and returns its new length. Raises KvError "wrong-type" if the value is not a list."""
+        return (yield from self._write(Appended, "POST", _key_path(key) + "/append", {"element": element})).length
 
     def txn(
         self,
@@ -147,155 +155,194 @@ class Operations(Asker):
         then: Sequence[TxnOperation] = (),
         otherwise: Sequence[TxnOperation] = (),
     ) -> Plan[TxnDone]:
-        """Does `then` if all conditions hold, else `otherwise`; all of it, or nothing where an operation cannot be done."""
+        """Runs `then` if all conditions hold, and `otherwise` if not. If an operation fails, none takes effect."""
         return self._write(TxnDone, "POST", "/txn", TxnBody(tuple(compare), tuple(then), tuple(otherwise)))
 
     def batch(self, operations: Sequence[BatchOperation]) -> Plan[tuple[Result, ...]]:
-        """Does operations one after the other with nothing between them; what came of each."""
+        """Runs operations in order, with no other operation in between, and returns the result of each."""
         return (yield from self._write(BatchDone, "POST", "/batch", BatchBody(tuple(operations)))).results
 
     def scan(self, prefix: str = "", *, after: str = "", limit: int = 100, stale: bool = False) -> Plan[Page]:
-        """A page of the keys with this prefix and their values, behind `after`. Linearizable by itself unless `stale`."""
-        query = {"prefix": prefix, "after": after, "limit": str(limit), **_consistency(stale=stale)}
-        return self._operate(Page, "GET", "/kv", query=query, safe=True)
+        """Returns a page of the items with this prefix after the key `after`. A page is linearizable unless `stale`."""
+        query = {"prefix": prefix, "after": after, "limit": str(limit), **_consistency_query(stale=stale)}
+        return self._request(Page, "GET", "/kv", query=query, is_harmless=True)
 
     def transfer(self, target: str = "") -> Plan[str]:
-        """Has the leader hand its leadership over, to `target` or to the node that has most of the log; who leads then."""
-        return (yield from self._operate(Leads, "POST", "/leader/transfer", TransferBody(target))).leader
+        """Transfers leadership to `target`, or to the most up-to-date follower, and returns the new leader."""
+        return (yield from self._request(Leads, "POST", "/leader/transfer", TransferBody(target))).leader
 
     def change(
         self, voters: Sequence[NodeBody] = (), learners: Sequence[NodeBody] = (), remove: Sequence[str] = ()
     ) -> Plan[None]:
-        """Has these nodes vote, learn and go, all in one change; others stay as they are. Returns once it is so."""
+        """Adds voters and learners and removes nodes in one membership change, and waits until it is complete."""
         body = ChangeBody(tuple(voters), tuple(learners), tuple(remove))
         try:
-            yield from self._operate(Written, "POST", "/members", body)
+            yield from self._request(Written, "POST", "/members", body)
         except KvError as error:
-            if error.code == "nothing-changes":  # it is so, perhaps since an attempt whose answer was lost
+            if error.code == "nothing-changes":  # Perhaps an attempt whose response was lost made the change.
                 return
-            # Such an attempt may have removed them, too. Whether it did is seen by the rest: a change happens as a whole.
-            lost = error.code == "unknown-member" and not error.definite
-            if not lost or not (yield from self._is_so(body)):
+            # Such an attempt may also have removed the members that are now unknown. A change is atomic, so the current
+            # members show whether it did.
+            may_have_applied = error.code == "unknown-member" and not error.definite
+            if not may_have_applied or not (yield from self._has_change_applied(body)):
                 raise
 
     def members(self, node: str) -> Plan[Members]:
-        """The configuration that one node goes by."""
-        return self._ask_one(Members, node, "/members")
+        """Returns the configuration that is active on one node."""
+        return self._request_node(Members, node, "/members")
 
     def snapshot(self, node: str) -> Plan[int]:
-        """Has one node take a snapshot of what it has applied, up to the index that is returned."""
-        return (yield from self._ask_one(SnapshotBegun, node, "/snapshot", "POST")).applied
+        """Makes one node take a snapshot, and returns the last index that the snapshot includes."""
+        return (yield from self._request_node(SnapshotBegun, node, "/snapshot", "POST")).applied
 
     def status(self, node: str) -> Plan[Status]:
-        """What one node says about itself."""
-        return self._ask_one(Status, node, "/status")
+        """Returns the status of one node."""
+        return self._request_node(Status, node, "/status")
 
     def ready(self, node: str) -> Plan[Readiness]:
-        """Whether one node can serve, and if not, why."""
-        return self._ask_one(Readiness, node, "/ready")
+        """Returns whether one node can serve requests, and the reasons if it cannot."""
+        return self._request_node(Readiness, node, "/ready")
 
     def log(self, node: str, *, first: int = 0, limit: int = 100) -> Plan[LogPage]:
-        """A part of one node's own log, from index `first` on; 0: its end."""
-        query = urlencode({"from": first, "limit": limit} if first else {"limit": limit})
-        return self._ask_one(LogPage, node, f"/log?{query}")
+        """Returns a page of one node's log from index `first` on, or the end of the log if `first` is 0."""
+        query = {"limit": limit}
+        if first:
+            query = {"from": first, **query}
+        return self._request_node(LogPage, node, f"/log?{urlencode(query)}")
 
-    def heard(self, request: HttpRequest, got: Got) -> Plan[None]:
-        """Tells who looks on, and finds out where the nodes are now. Whatever comes of that, the answer counts."""
-        self.addresses.record_attempt(got)
+    def heard(self, request: HttpRequest, response: Got) -> Plan[None]:
+        """Reports an attempt to `on_attempt`, and refreshes the node addresses if the membership has changed.
+
+        A failed refresh does not affect the operation.
+        """
+        self.addresses.record_attempt(response)
         if self._on_attempt is not None:
-            trace = msgspec.convert(got.body.get("trace", ()), tuple[Step, ...])
+            trace = msgspec.convert(response.body.get("trace", ()), tuple[Step, ...])
             path = request.path.partition("?")[0]
-            self._on_attempt(Attempt(got.node, request.method, path, got.status, got.error, _message(got), trace))
-        if self.addresses.is_newer_configuration(got.members):
+            message = _error_message(response)
+            attempt = Attempt(response.node, request.method, path, response.status, response.error, message, trace)
+            self._on_attempt(attempt)
+        if self.addresses.is_newer_configuration(response.members):
             with suppress(KvError):
-                self.addresses.update_members((yield from self.members(got.node)))
+                self.addresses.update_members((yield from self.members(response.node)))
 
-    def _ask_one(self, kind: type[T], node: str, path: str, method: str = "GET") -> Plan[T]:
-        """Asks a certain node about itself, once."""
-        got = yield Try(node, HttpRequest(method, path), ATTEMPT)
-        assert got is not None, "a request has an outcome"
-        if got.status in {0, 400}:
-            raise KvError(got.error if got.status else "unreachable", f"{node}: {_message(got)}", definite=True)
-        return _decoded(kind, got)
+    def _request_node(self, body_type: type[T], node: str, path: str, method: str = "GET") -> Plan[T]:
+        """Sends one request to a specific node, without retries."""
+        response = yield Try(node, HttpRequest(method, path), ATTEMPT_TIMEOUT_NS)
+        assert response is not None, "a request has an outcome"
+        if response.status == 0:
+            raise KvError("unreachable", f"{node}: {_error_message(response)}", definite=True)
+        if response.status == 400:
+            raise KvError(response.error, f"{node}: {_error_message(response)}", definite=True)
+        return _decode_body(body_type, response)
 
-    def _write(self, kind: type[T], method: str, path: str, body: Any = None) -> Plan[T]:
+    def _write(self, body_type: type[T], method: str, path: str, body: Any = None) -> Plan[T]:
+        """Sends a write within a session, so that retries are safe. An expired session is replaced once."""
         for _ in range(2):
-            session = self._idle.pop() if self._idle else (yield from self._open())
+            if self._idle_sessions:
+                session = self._idle_sessions.pop()
+            else:
+                session = yield from self._open_session()
             session.sequence += 1
             key = f"{session.name}:{session.sequence}"
             try:
-                result = yield from self._operate(kind, method, path, body, key=key)
+                result = yield from self._request(body_type, method, path, body, key=key)
             except _SessionLostError:
-                continue  # it expired before this sequence number was ever sent, so nothing was done under it
+                continue  # The session expired before this sequence number was used, so nothing was applied.
             except BaseException:
-                # Should this request still come, it comes too late: its sequence has passed by then.
-                self._idle.append(session)
+                # The session can be reused. If this request arrives after the next one, the cluster rejects its old
+                # sequence number.
+                self._idle_sessions.append(session)
                 raise
-            self._idle.append(session)
+            self._idle_sessions.append(session)
             return result
         raise KvError("unknown-session", "each new session is unknown to the next node that is asked", definite=True)
 
-    def _open(self) -> Plan[_Session]:
-        # A session opened twice is one unused session more, and they expire.
-        return _Session((yield from self._operate(Opened, "POST", "/sessions", safe=True)).session)
+    def _open_session(self) -> Plan[_ClientSession]:
+        # A retry is harmless: at worst it opens an extra session, which expires eventually.
+        return _ClientSession((yield from self._request(Opened, "POST", "/sessions", is_harmless=True)).session)
 
-    def _operate(
+    def _request(
         self,
-        kind: type[T],
+        body_type: type[T],
         method: str,
         path: str,
         body: Any = None,
         *,
         query: Mapping[str, str] | None = None,
         key: str = "",
-        safe: bool = False,
+        is_harmless: bool = False,
     ) -> Plan[T]:
-        """Sends one operation until it is answered. `safe`: an attempt whose fate is unknown did no harm."""
-        traced = {"trace": "true"} if self._on_attempt is not None and path != "/sessions" else {}
-        asked = urlencode({**(query or {}), **traced})
-        content = None if body is None else _encode(body)
-        request = HttpRequest(method, path + ("?" + asked if asked else ""), content, key)
-        first = self.nodes.leader or self.nodes.order[0]
-        *before, last = yield from self.attempts(request, first, ATTEMPT, self.clock() + self._time)
-        # The next operation begins where this one has ended, unless nobody answers there.
-        self.nodes.leader = last.node if last.status else self.nodes.after(last.node)
+        """Sends an operation, with retries, until a node gives a final response or the deadline passes.
+
+        `key` is the idempotency key. `is_harmless` means that an attempt with an unknown outcome can be disregarded.
+        """
+        parameters = dict(query or {})
+        if self._on_attempt is not None and path != "/sessions":
+            parameters["trace"] = "true"
+        if parameters:
+            path += "?" + urlencode(parameters)
+        content = None
+        if body is not None:
+            content = _encode(body)
+        request = HttpRequest(method, path, content, key)
+        first_node = self.nodes.leader or self.nodes.order[0]
+        deadline = self.clock() + self._deadline_ns
+        *earlier, last = yield from self.attempts(request, first_node, ATTEMPT_TIMEOUT_NS, deadline)
+
+        # The next operation starts at the same node, unless that node did not respond.
+        if last.status:
+            self.nodes.leader = last.node
+        else:
+            self.nodes.leader = self.nodes.after(last.node)
+
         if last.status == 200:
-            return _decoded(kind, last)
-        message = f"{last.node}: {_message(last)}"
+            return _decode_body(body_type, last)
+        message = f"{last.node}: {_error_message(last)}"
         if last.error == "cas-mismatch":
             raise CasMismatchError(message, last.body.get("actual"))
-        known = safe or all(each.harmless for each in before)
-        if last.error == "unknown-session" and known:
+        earlier_had_no_effect = is_harmless or all(response.harmless for response in earlier)
+        if last.error == "unknown-session" and earlier_had_no_effect:
             raise _SessionLostError
-        definite = last.error in _APPLIED or (known and (safe or last.harmless))
-        raise KvError("broken" if last.error == "unreadable" else last.error, message, definite=definite)
+        last_had_no_effect = is_harmless or last.harmless
+        definite = last.error in _STATE_MACHINE_ERRORS or (earlier_had_no_effect and last_had_no_effect)
+        code = last.error
+        if code == "unreadable":
+            code = "broken"
+        raise KvError(code, message, definite=definite)
 
-    def _is_so(self, body: ChangeBody) -> Plan[bool]:
-        """Whether the node that we asked last goes by members as a change wants them; False where it does not say."""
+    def _has_change_applied(self, body: ChangeBody) -> Plan[bool]:
+        """Checks whether the last contacted node has the members that `body` requests. False if it does not respond."""
         try:
-            present = yield from self.members(self.nodes.leader)
+            current = yield from self.members(self.nodes.leader)
         except KvError:
             return False
-        votes = {member.id: member.vote for member in present.members}
-        wanted = {node.id: True for node in body.voters} | {node.id: False for node in body.learners}
-        return wanted.items() <= votes.items() and votes.keys().isdisjoint(body.remove)
+        votes = {member.id: member.vote for member in current.members}
+        requested = {node.id: True for node in body.voters} | {node.id: False for node in body.learners}
+        return requested.items() <= votes.items() and votes.keys().isdisjoint(body.remove)
 
 
-def _consistency(*, stale: bool) -> dict[str, str]:
-    return {"consistency": "stale"} if stale else {}
+def _consistency_query(*, stale: bool) -> dict[str, str]:
+    if stale:
+        return {"consistency": "stale"}
+    return {}
 
 
-def _at(key: str) -> str:
-    # Clients of HTTP take a path's parts "." and ".." away (RFC 3986, 5.2.4), but not where they are written so.
-    return f"/kv/{key.replace('.', '%2E') if key in {'.', '..'} else quote(key, safe='')}"
+def _key_path(key: str) -> str:
+    if key in {".", ".."}:
+        # HTTP clients remove these path segments (RFC 3986, 5.2.4) unless they are percent-encoded.
+        return "/kv/" + key.replace(".", "%2E")
+    return "/kv/" + quote(key, safe="")
 
 
-def _message(got: Got) -> str:
-    return str(got.body.get("message", ""))
+def _error_message(response: Got) -> str:
+    return str(response.body.get("message", ""))
 
 
-def _decoded(kind: type[T], got: Got) -> T:
+def _decode_body(body_type: type[T], response: Got) -> T:
     try:
-        return msgspec.convert(got.body, kind)
+        return msgspec.convert(response.body, body_type)
     except msgspec.ValidationError as error:
-        raise KvError("not-understood", f"{got.node} answered {got.status}: {error}", definite=False) from error
+        raise KvError(
+            "not-understood", f"{response.node} answered {response.status}: {error}", definite=False
+        ) from error

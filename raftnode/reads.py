@@ -1,185 +1,211 @@
-"""Linearizable reads by ReadIndex or by lease, at the leader and at followers (thesis 6.4).
+"""Serves linearizable reads with ReadIndex or leases, on leaders and on followers (thesis 6.4).
 
-A read waits for three things: an entry of the leader's own term is committed (so that the leader knows what is), a round
-of heartbeats sent after the read arrived is acknowledged by a majority (so that there was no other leader), and the state machine
-has caught up with the read's index.
+A read waits for three conditions:
 
-**Leases** (`lease_drift`, off by default; thesis 6.4.1) replace the round. Each heartbeat is then a round of its own. After a quorum has
-answered one, the leader reads without another for as long as all of that quorum withhold their votes, less the drift and a twentieth,
-counted from when the round was *sent*. Each voter says in its answers how long that is: its own `election_min`, by its own clock, even if
-it no longer knows the leader, and also after a restart, which forgets when it last heard from one and may change its options. A voter
-without `lease_drift`, or of release 9a751d1, promises nothing and helps nobody to a lease. A leader that has told another node to stand
-for election has no lease for the rest of its term, because that message may still arrive. Lease reads depend on clock drift: with clocks
-beyond the bound, or on a machine that sleeps (its clock stops), an old leader can answer with a stale value.
+1. An entry of the leader's term is committed, so the leader's commit index is up to date.
+2. A majority has acknowledged a heartbeat round that was sent after the read arrived, so there was no newer leader.
+3. The state machine has applied the log up to the read's index.
+
+**Leases** (`Limits.lease_drift`, off by default; thesis 6.4.1) replace the second condition. Every heartbeat then
+starts a new round. Once a quorum has acknowledged a round, the leader serves reads without further rounds for as long
+as the whole quorum withholds its votes. That time is counted from when the round was *sent*, and is shortened by the
+allowed clock drift and by a margin of one twentieth.
+
+Each voter reports in its replies how long it withholds its vote: its own `election_min`, measured on its own clock. It
+keeps this promise even if it no longer knows the leader, and even after a restart, which forgets the last contact with
+a leader and may change the node's options. A voter without `lease_drift`, or of release 9a751d1, promises nothing and
+does not count towards a lease. A leader that has sent TimeoutNow has no lease for the rest of its term, because that
+message may still arrive.
+
+Lease reads depend on bounded clock drift. If clocks exceed the bound, or a machine is suspended so that its clock
+stops, a deposed leader can return a stale value.
 """
 
 from __future__ import annotations
 
-from .machine import PAGE_BYTES, execute_query, size_of
+from .machine import PAGE_BYTES, execute_query, json_size
 from .messages import NotLeader, Query, Read, ReadIndex, ReadIndexReply, Request, Scan, Unconfirmed
-from .replica import LEADER, Core, ReadWait, promise, reply, send
-from .rules import QUESTION, REFUSAL, reached
+from .replica import LEADER, Core, PendingRead, persist_to_await, reply, send
+from .rules import QUESTION, REFUSAL, quorum_value
 
-REFUSED = -1
+REJECTED_INDEX = -1
+"""The index in a ReadIndexReply that rejects the request."""
+
 SCANS_PER_STEP = 8
-"""A page of a scan may take some milliseconds: after so many, or reads of as many bytes, the others wait for the next step, and
-heartbeats go out between."""
+"""Limits a step to this many scan pages, or to reads of the same total size.
+
+One page can take several milliseconds. The remaining reads wait for the next step, so heartbeats can go out in between.
+"""
 
 
-# --- questions ------------------------------------------------------------------------------------------------------------
+# --- accepting reads --------------------------------------------------------------------------------------------------
 
 
-def ask(core: Core, requests: list[Request], now: int) -> None:
-    """Takes in the reads that one step brought: they share one round, or one question to the leader."""
-    fresh = []
+def request_reads(core: Core, requests: list[Request], now: int) -> None:
+    """Accepts all reads of one step. They share one heartbeat round, or one ReadIndex request to the leader."""
+    linearizable = []
     for request in requests:
         query = request.ask
         assert type(query) is Read or type(query) is Scan, "only reads come here"
         if query.stale:
-            core.ready_reads.append((query.since if type(query) is Read else 0, request.token, query))
+            min_index = 0
+            if type(query) is Read:
+                min_index = query.since
+            core.ready_reads.append((min_index, request.token, query))
         elif not core.leader:
             reply(core, request.token, NotLeader(""))
         else:
-            fresh.append((request.token, query))
-    if not fresh:
+            linearizable.append((request.token, query))
+    if not linearizable:
         return
-    if core.role == LEADER and _has_lease(core, now):
-        core.ready_reads += [(_index(core), token, query) for token, query in fresh]
-        return
-    if core.role == LEADER:
-        _new_round(core)
-        index = _index(core)
-        core.read_waits += [ReadWait(index, core.round, token, query) for token, query in fresh]
-        return
-    core.last_ticket += 1
-    core.tickets[core.last_ticket] = fresh
-    send(core, core.leader, ReadIndex(core.term, core.id, core.last_ticket), promise(core, QUESTION))
+    if core.role != LEADER:
+        core.last_ticket += 1
+        core.tickets[core.last_ticket] = linearizable
+        send(core, core.leader, ReadIndex(core.term, core.id, core.last_ticket), persist_to_await(core, QUESTION))
+    elif _has_lease(core, now):
+        core.ready_reads += [(_read_index(core), token, query) for token, query in linearizable]
+    else:
+        _start_round(core)
+        index = _read_index(core)
+        core.read_waits += [PendingRead(index, core.round, token, query) for token, query in linearizable]
 
 
-def on_question(core: Core, message: ReadIndex, now: int) -> None:
-    """A follower asks for an index. The caller has seen to a higher term."""
+def on_read_index(core: Core, message: ReadIndex, now: int) -> None:
+    """Handles a follower's request for a read index. The caller has already adopted a higher term."""
     if core.role != LEADER or message.term != core.term:
-        _refuse(core, message.follower, message.ticket)
+        _reject_read_index(core, message.follower, message.ticket)
         return
     if _has_lease(core, now):
-        send(core, message.follower, ReadIndexReply(core.term, message.ticket, _index(core)), core.vote_number)
+        response = ReadIndexReply(core.term, message.ticket, _read_index(core))
+        send(core, message.follower, response, core.candidacy_persist)
         return
-    _new_round(core)
-    core.read_waits.append(ReadWait(_index(core), core.round, follower=message.follower, ticket=message.ticket))
+    _start_round(core)
+    core.read_waits.append(PendingRead(_read_index(core), core.round, follower=message.follower, ticket=message.ticket))
 
 
-def on_index(core: Core, message: ReadIndexReply) -> None:
-    """The leader's answer: the reads of that ticket may be answered once this node has applied up to the index."""
-    asked = core.tickets.pop(message.ticket, [])
-    if message.index == REFUSED:
-        _unconfirmed(core, asked)
+def on_read_index_reply(core: Core, message: ReadIndexReply) -> None:
+    """Handles the leader's reply: the reads of that ticket can be served once this node has applied up to the index."""
+    reads = core.tickets.pop(message.ticket, [])
+    if message.index == REJECTED_INDEX:
+        _fail_reads(core, reads)
     else:
-        core.ready_reads += [(message.index, token, query) for token, query in asked]
+        core.ready_reads += [(message.index, token, query) for token, query in reads]
 
 
-def _new_round(core: Core) -> None:
-    """The reads of one step share a round that nobody was sent before they came."""
+def _start_round(core: Core) -> None:
+    """Ensures that the current round has not been sent to any follower yet, so that it can confirm new reads."""
     if any(progress.round_sent == core.round for progress in core.progress.values()):
         core.round += 1
-    core.news = True
+    core.needs_broadcast = True
 
 
 def _has_lease(core: Core, now: int) -> bool:
-    gives_way = core.told_to_stand or core.handover is not None
-    return core.limits.lease_drift > 0 and core.rules.may_read_by_lease(now, core.lease_end, gives_way)
+    is_transferring = core.told_to_stand or core.handover is not None
+    return core.limits.lease_drift > 0 and core.rules.may_read_by_lease(now, core.lease_end, is_transferring)
 
 
 def renew_lease(core: Core, now: int) -> None:
-    """A majority may have acknowledged a later round, and promised to withhold its votes for a while (thesis 6.4.1)."""
-    rules, own, drift = core.rules, core.limits.election_min, core.limits.lease_drift
-    while core.rounds:
-        round_, sent_at = core.rounds[0]
-        promised = {
-            peer: rules.waits_for(progress.patience, own)
+    """Extends the lease for each round that a quorum has acknowledged with a promise not to vote (thesis 6.4.1)."""
+    rules = core.rules
+    leader_hold_ns = core.limits.election_min
+    while core.unacked_rounds:
+        round_, sent_at = core.unacked_rounds[0]
+        holds_ns = {
+            peer: rules.voter_hold(progress.vote_hold_ns, leader_hold_ns)
             for peer, progress in core.progress.items()
             if progress.round_acked >= round_
         }
-        patience = reached(rules.quorum, core.halves, {**promised, core.id: own})
-        if not patience:
+        holds_ns[core.id] = leader_hold_ns
+        quorum_hold_ns = quorum_value(rules.quorum, core.voter_sets, holds_ns)
+        if not quorum_hold_ns:
             return
-        core.rounds.popleft()
-        core.lease_end = max(core.lease_end, rules.lease_end(rules.lease_start(sent_at, now), patience, drift))
+        core.unacked_rounds.popleft()
+        lease_end = rules.lease_end(rules.lease_start(sent_at, now), quorum_hold_ns, core.limits.lease_drift)
+        core.lease_end = max(core.lease_end, lease_end)
 
 
-def _index(core: Core) -> int:
+def _read_index(core: Core) -> int:
     return core.rules.read_index(core.commit, core.first_of_term)
 
 
-# --- answers --------------------------------------------------------------------------------------------------------------
+# --- serving reads ----------------------------------------------------------------------------------------------------
 
 
-def settle(core: Core) -> None:
-    """Answers every read that is confirmed and whose index is applied, but not too much in one step."""
+def serve_reads(core: Core) -> None:
+    """Replies to the confirmed reads whose index is applied, up to the limit for one step."""
     if core.read_waits:
-        rounds = {peer: progress.round_acked for peer, progress in core.progress.items()}
-        rounds[core.id] = core.round
-        core.read_waits = [wait for wait in core.read_waits if not _confirmed(core, wait, rounds)]
+        acked_rounds = {peer: progress.round_acked for peer, progress in core.progress.items()}
+        acked_rounds[core.id] = core.round
+        core.read_waits = [read for read in core.read_waits if not _try_confirm(core, read, acked_rounds)]
     if core.ready_reads:
-        late, room = [], SCANS_PER_STEP * PAGE_BYTES
+        postponed = []
+        budget_bytes = SCANS_PER_STEP * PAGE_BYTES
         for index, token, query in core.ready_reads:
-            if room <= 0 or not core.rules.read_ready(core.applied, index):
-                late.append((index, token, query))
+            if budget_bytes <= 0 or not core.rules.is_read_ready(core.applied, index):
+                postponed.append((index, token, query))
                 continue
-            answer = execute_query(core.state.data, query, core.applied)  # its index says up to where
+            answer = execute_query(core.state.data, query, core.applied)
             reply(core, token, answer)
-            room -= PAGE_BYTES if type(query) is Scan else size_of(answer.value)
-        core.ready_reads = late
-        core.behind = core.behind or (room <= 0 and bool(late))
+            if type(query) is Scan:
+                budget_bytes -= PAGE_BYTES
+            else:
+                budget_bytes -= json_size(answer.value)
+        core.ready_reads = postponed
+        if budget_bytes <= 0 and postponed:
+            core.behind = True
 
 
-def _confirmed(core: Core, wait: ReadWait, rounds: dict[str, int]) -> bool:
-    """Whether the round of a read has confirmed it: it only waits for its index then, here or at the follower that has it."""
-    if not core.rules.read_confirmed(core.rules.quorum, core.halves, rounds, wait.round):
+def _try_confirm(core: Core, read: PendingRead, acked_rounds: dict[str, int]) -> bool:
+    """Releases a read if a quorum has acknowledged its round, and returns whether it did.
+
+    A released read only waits for its index to be applied, either here or on the follower that requested it.
+    """
+    if not core.rules.is_read_confirmed(core.rules.quorum, core.voter_sets, acked_rounds, read.round):
         return False
-    if wait.query is None:
-        send(core, wait.follower, ReadIndexReply(core.term, wait.ticket, wait.index), core.vote_number)
+    if read.query is None:
+        send(core, read.follower, ReadIndexReply(core.term, read.ticket, read.index), core.candidacy_persist)
     else:
-        core.ready_reads.append((wait.index, wait.token, wait.query))
+        core.ready_reads.append((read.index, read.token, read.query))
     return True
 
 
-# --- what ends a wait ---------------------------------------------------------------------------------------------------
+# --- cancelling reads -------------------------------------------------------------------------------------------------
 
 
-def forget(core: Core, tokens: tuple[int, ...]) -> None:
-    """Nobody waits behind these tokens any more."""
-    gone = set(tokens)
-    core.read_waits = [wait for wait in core.read_waits if wait.token not in gone or wait.follower]
-    core.ready_reads = [wait for wait in core.ready_reads if wait[1] not in gone]
-    for ticket, asked in list(core.tickets.items()):
-        left = [each for each in asked if each[0] not in gone]
-        if left:
-            core.tickets[ticket] = left
+def forget_clients(core: Core, tokens: tuple[int, ...]) -> None:
+    """Drops the reads of clients that no longer wait."""
+    forgotten = set(tokens)
+    core.read_waits = [read for read in core.read_waits if read.token not in forgotten or read.follower]
+    core.ready_reads = [(index, token, query) for index, token, query in core.ready_reads if token not in forgotten]
+    for ticket, reads in list(core.tickets.items()):
+        remaining = [(token, query) for token, query in reads if token not in forgotten]
+        if remaining:
+            core.tickets[ticket] = remaining
         else:
             del core.tickets[ticket]
 
 
-def leave_office(core: Core) -> None:
-    """A leader that is none any more confirms nothing; a read did nothing, so saying no is safe."""
-    for wait in core.read_waits:
-        if wait.follower:
-            _refuse(core, wait.follower, wait.ticket)
+def on_step_down(core: Core) -> None:
+    """Fails the reads that this node can no longer confirm. That is safe, because a read has no side effects."""
+    for read in core.read_waits:
+        if read.follower:
+            _reject_read_index(core, read.follower, read.ticket)
         else:
-            reply(core, wait.token, Unconfirmed())
+            reply(core, read.token, Unconfirmed())
     core.read_waits = []
 
 
-def leader_lost(core: Core) -> None:
-    """Questions to a leader that is gone will not be answered: say so at once instead of letting clients wait."""
-    for asked in core.tickets.values():
-        _unconfirmed(core, asked)
+def on_leader_lost(core: Core) -> None:
+    """Fails the reads that wait for a ReadIndexReply from the lost leader, so that their clients can retry at once."""
+    for reads in core.tickets.values():
+        _fail_reads(core, reads)
     core.tickets = {}
 
 
-def _refuse(core: Core, follower: str, ticket: int) -> None:
-    send(core, follower, ReadIndexReply(core.term, ticket, REFUSED), promise(core, REFUSAL))
+def _reject_read_index(core: Core, follower: str, ticket: int) -> None:
+    send(core, follower, ReadIndexReply(core.term, ticket, REJECTED_INDEX), persist_to_await(core, REFUSAL))
 
 
-def _unconfirmed(core: Core, asked: list[tuple[int, Query]]) -> None:
-    for token, _ in asked:
+def _fail_reads(core: Core, reads: list[tuple[int, Query]]) -> None:
+    for token, _ in reads:
         reply(core, token, Unconfirmed())

@@ -1,6 +1,16 @@
-"""The state of one Raft node, each field with its invariant, and the few steps that all modules of the core share.
+"""Defines the state of one Raft node, and the helpers that all modules of the core use to change it.
 
-Nothing here decides anything: decisions are in `rules.py`, behaviour in `elections.py`, `replication.py`, `reads.py`.
+This module makes no decisions. Safety decisions are in `rules.py`; the protocol's behavior is in `elections.py`,
+`replication.py`, `reads.py` and their siblings.
+
+The core uses a few terms of its own:
+
+- A *persist* is one numbered `Persist` effect: an order to the driver to write to stable storage.
+- A *note* is an event for the node's event log.
+- A *token* identifies a client request that waits for its reply.
+- A *round* is a counter that requests carry and replies echo, so that a reply can be matched to its request.
+- An *incarnation* is a number that identifies a data directory. It changes when a node loses its disk.
+- A *vote hold* is the time for which a node promises not to vote after it has heard from a leader. Leases rely on it.
 """
 
 from __future__ import annotations
@@ -11,7 +21,15 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Any
 
-from .configuration import ORIGIN, SETTINGS, IndexedConfiguration, everyone, incarnations, settled, voting
+from .configuration import (
+    ORIGIN,
+    SETTINGS,
+    IndexedConfiguration,
+    all_voters,
+    cluster_settings,
+    everyone,
+    incarnations,
+)
 from .log import Log
 from .machine import Machine, State
 from .messages import (
@@ -33,86 +51,104 @@ from .messages import (
     Send,
     Snapshot,
 )
-from .rules import Halves, Rules
+from .rules import Rules, VoterSets
 
-FOLLOWER, PRE_CANDIDATE, CANDIDATE, LEADER = "follower", "pre-candidate", "candidate", "leader"
-NEVER = 1 << 62  # nanoseconds: a deadline that does not come
-TELL_EVERY = 100_000_000  # nanoseconds
-LIFE = 1 << 32  # rounds and tickets of a life start at a multiple of this, so that no other life has the same
+FOLLOWER = "follower"
+PRE_CANDIDATE = "pre-candidate"
+CANDIDATE = "candidate"
+LEADER = "leader"
+
+NEVER = 1 << 62
+"""A deadline, in nanoseconds, that is never reached."""
+
+DURABLE_NOTE_INTERVAL_NS = 100_000_000
+
+LIFE = 1 << 32
+"""After its n-th start, a node counts rounds and read tickets from `n * LIFE`, so a restart never reuses a number."""
 
 
 @dataclass(slots=True)
 class FollowerProgress:
-    """What a leader knows of one follower."""
+    """The leader's view of one follower."""
 
-    match: int = 0  # invariant: the follower has the leader's log durably up to here
-    next: int = 1  # the first index to send next; invariant: next > match
-    probing: bool = True  # one message at a time, until the follower says where it stands (thesis 10.2.1)
-    waiting: bool = False  # a probe is under way; `next` moves with its answer only
-    in_flight: deque[int] = field(default_factory=deque)  # last index of each message sent and not acknowledged
-    commit_told: int = 0
+    match: int = 0  # Invariant: the follower has stored the leader's log durably up to this index.
+    next: int = 1  # The index of the next entry to send. Invariant: next > match.
+    probing: bool = True  # Send one message at a time until the follower accepts one (thesis 10.2.1).
+    probe_sent: bool = False  # A probe is in flight. Only the reply to the probe moves `next`.
+    in_flight: deque[int] = field(default_factory=deque)  # The last index of each unacknowledged message.
+    commit_sent: int = 0
     round_sent: int = 0
-    round_acked: int = 0  # the latest round that the follower answered in this term
-    patience: int = 0  # ns: for how long after that round it gives no vote, as it said
-    contact: int = 0  # ns: when it last answered
-    incarnation: int = 0  # of the data directory that all of this is known of; 0: it has not said
-    snapshot: Snapshot | None = None  # that it is being sent: what it needs next is gone from the log
-    offset: int = 0  # the part of that which it wants next; as many as there are: not known
-    sent: int = 0  # the parts from `offset` up to here are under way; one more than there are: so is the question which it wants
-    part_round: int = 0  # once it has answered this round it has got, or lost, what was under way
-    doubted: int = 0  # the round that asks it once more, as it refuses an entry that it has acknowledged; 0: none
-    lost: int = 0  # it lacked what it had acknowledged up to here; 0 once it has that again
-    kept_from: int = 0  # the log is kept from behind this index until it has that; 0: not for its sake
+    round_acked: int = 0  # The latest round that the follower has acknowledged in this term.
+    vote_hold_ns: int = 0  # The vote hold that the follower promised with `round_acked`.
+    contact_at: int = 0  # The time of the follower's last reply, in nanoseconds.
+    incarnation: int = 0  # The data directory that this record describes, or 0 if the follower has not reported one.
+
+    # The snapshot that is being sent, because the entries that the follower needs have been compacted.
+    snapshot: Snapshot | None = None
+    offset: int = 0  # The snapshot part that the follower expects next, or `snapshot.frames` if that is unknown.
+    # The parts in `range(offset, next_part)` are in flight. `snapshot.frames + 1` means that a query for the follower's
+    # offset is in flight.
+    next_part: int = 0
+    part_round: int = 0  # Once the follower acknowledges this round, the parts in flight have arrived or are lost.
+    retain_log_from: int = 0  # If not 0, the entries after this index are not compacted until the follower has them.
+
+    # If the follower rejects an entry that it has acknowledged, the leader asks again in this round. Otherwise 0.
+    recheck_round: int = 0
+    # If the follower has lost acknowledged entries, the last index that it had acknowledged; 0 once it has them again.
+    lost_index: int = 0
 
 
 @dataclass(slots=True)
-class ReadWait:
-    """A read at the leader that waits for its round: a client's (`token`) or a follower's (`follower`, `ticket`)."""
+class PendingRead:
+    """A read that waits at the leader until a quorum has acknowledged its heartbeat round.
+
+    A read from a client has `token` and `query`. A ReadIndex request from a follower has `follower` and `ticket`.
+    """
 
     index: int
     round: int
     token: int = 0
-    query: Query | None = None  # None: a follower's
+    query: Query | None = None
     follower: str = ""
     ticket: int = 0
 
 
 @dataclass(slots=True)
-class Handover:
-    """A leader's attempt to hand its office over (thesis 3.10), and who waits for what comes of it."""
+class LeadershipTransfer:
+    """A leadership transfer in progress (thesis 3.10), with the requests that wait for its result."""
 
     target: str
-    term: int  # of the office
-    until: int  # ns: given up then
-    askers: list[int] = field(default_factory=list)  # tokens of those who asked for it
-    parked: list[tuple[Request, Command]] = field(default_factory=list)  # commands that came meanwhile
-    parked_bytes: int = 0
+    term: int  # The term of the leader that started the transfer.
+    deadline: int  # The time at which the transfer is aborted, in nanoseconds.
+    tokens: list[int] = field(default_factory=list)  # The clients that requested the transfer.
+    deferred: list[tuple[Request, Command]] = field(default_factory=list)  # Commands that arrived in the meantime.
+    deferred_bytes: int = 0
 
 
 @dataclass(slots=True)
-class Catching:
-    """How a node that is to vote catches up, in rounds of replication (thesis 4.2.1)."""
+class CatchUp:
+    """Tracks the rounds of replication in which a future voter catches up (thesis 4.2.1). Times are nanoseconds."""
 
-    end: int  # the round is over when the node has the log up to here
-    began: int  # ns
-    heard_at: int  # ns
-    rounds: int = 0  # that are over
-    caught_up: bool = False
+    end_index: int  # The current round ends when the node has the log up to this index.
+    round_started_at: int
+    contact_at: int
+    completed_rounds: int = 0
+    is_caught_up: bool = False
 
 
 @dataclass(slots=True)
-class Changing:
-    """A change of the membership that this leader has begun."""
+class MembershipChange:
+    """A membership change that this leader has started."""
 
     target: Configuration
-    token: int  # of the client that waits for it; 0: none does
-    catching: dict[str, Catching]
-    joined: bool = False  # C_old,new is in the log: everybody has caught up
+    token: int  # The client that waits for the result, or 0 if there is none.
+    new_voters: dict[str, CatchUp]
+    entered_joint: bool = False  # All new voters have caught up, and C_old,new is in the log.
 
 
 @dataclass(slots=True)
-class Incoming:
-    """A snapshot that comes from a leader. Invariant: `digest` is that of the parts so far."""
+class IncomingSnapshot:
+    """A snapshot that is being received from a leader. Invariant: `digest` covers exactly the `parts` so far."""
 
     snapshot: Snapshot
     digest: blake2b
@@ -121,114 +157,121 @@ class Incoming:
 
 @dataclass(slots=True)
 class Core:
-    """One node's Raft state. Times are nanoseconds of the driver's clock."""
+    """The Raft state of one node. Times are nanoseconds on the driver's clock.
+
+    The simulator also runs earlier revisions of this package and inspects their cores, so the fields that `harness/`
+    reads must keep their names.
+    """
 
     id: str
     limits: Limits
     rules: Rules
     machine: Machine
-    draw_timeout: Callable[[int, int], int]  # (term, attempt) -> ns: the one random thing, an input
-    incarnation: int = 0  # of this node's data directory; 0: it has none that is told
-    patience: int = 0  # ns: for so long after it has heard a leader it gives no vote, as it says; 0: it says nothing
+    draw_timeout: Callable[[int, int], int]  # Maps (term, attempt) to an election timeout. The only source of chance.
+    incarnation: int = 0  # Identifies this node's data directory, or 0 if the node reports none.
+    vote_hold_ns: int = 0  # The vote hold that this node promises to leaders, or 0 if it promises none.
 
-    # The membership, by `take_up`. `configurations` has those in the log, each with its index, behind the one before them.
+    # Membership. `configurations` holds the base configuration, followed by the later ones in the log.
+    # `activate_configuration` derives the fields below from it.
     configurations: list[IndexedConfiguration] = field(default_factory=lambda: [(0, Configuration())])
-    configuration: Configuration = field(default_factory=Configuration)  # in force
-    configured_at: int = 0  # its index
-    halves: Halves = ()  # whose majorities make a quorum
-    voters: tuple[str, ...] = ()  # who votes in any of them
-    peers: tuple[str, ...] = ()  # all others in the configuration, and in those from the last committed one on
-    known: dict[str, int] = field(default_factory=dict)  # node -> incarnation, and the cluster's settings
-    unnamed: bool = False  # the incarnation of some voter is not known, or a setting of the cluster
-    ignored_peers: dict[str, int] = field(
-        default_factory=dict
-    )  # nodes that come with another one, and which: told once
+    configuration: Configuration = field(default_factory=Configuration)  # The active configuration.
+    configured_at: int = 0  # The log index of the active configuration.
+    voter_sets: VoterSets = ()  # A quorum needs a majority of each of these sets.
+    voters: tuple[str, ...] = ()  # The union of `voter_sets`.
+    peers: tuple[str, ...] = ()  # All other nodes in the last committed configuration and in later ones.
+    known: dict[str, int] = field(default_factory=dict)  # The incarnation of each node, and the cluster's settings.
+    has_unrecorded_ids: bool = False  # The configuration may lack a voter's incarnation or a cluster setting.
+    # The wrong incarnation that each ignored peer has presented, so that it is logged only once.
+    ignored_peers: dict[str, int] = field(default_factory=dict)
 
-    # Persistent (figure 2): what `Persist` effects carry.
+    # Persistent state (figure 2), which `Persist` effects write to disk.
     term: int = 0
     vote: str = ""
     log: Log = field(default_factory=Log)
 
-    # Volatile, all nodes.
+    # Volatile state on all nodes.
     role: str = FOLLOWER
     leader: str = ""
-    commit: int = 0  # invariant: never falls
-    applied: int = 0  # invariant: never falls; at most `commit`
-    state: State = field(default_factory=State)  # what entries 1..applied make
-    behind: bool = False  # more is to be applied, or scanned, than one step was to: the driver owes another one at once
+    commit: int = 0  # Invariant: never decreases.
+    applied: int = 0  # Invariant: never decreases, and never exceeds `commit`.
+    state: State = field(default_factory=State)  # The result of applying the entries 1..applied.
+    behind: bool = False  # The last step left entries or reads for later, so the driver must step again at once.
     started: bool = False
-    deadline: int = 0  # when the driver owes the core a Ticked(): at once before the first step and while `behind`
-    attempt: int = 0  # how many elections this life has stood for
-    timeout: int = 0  # ns: the election timeout drawn for this attempt
+    deadline: int = 0  # When the driver must send `Ticked`. It is 0 before the first step and while `behind`.
+    election_attempt: int = 0  # The number of election timeouts drawn since this node started.
+    election_timeout_ns: int = 0
     election_at: int = 0
-    heard_at: int = -NEVER  # when a leader of this term was last heard
-    promised: int = 0  # ns: for how long, at most, an earlier life has promised to give no vote
-    bound_until: int = -NEVER  # that is over then
-    round: int = 0  # of the candidate's attempt, or of the leader's heartbeats; never falls
-    votes: dict[str, int] = field(default_factory=dict)  # who granted this attempt, and how often that was heard
+    heard_at: int = -NEVER  # When this node last heard from a leader of this term.
+    startup_vote_hold_ns: int = 0  # The longest vote hold that this node may have promised before it restarted.
+    bound_until: int = -NEVER  # When that vote hold ends. The node neither votes nor campaigns before.
+    round: int = 0  # The candidate's election attempt, or the leader's heartbeat round. Never decreases.
+    votes: dict[str, int] = field(default_factory=dict)  # How many grants each voter has sent in this attempt.
 
-    # Persists. Invariant: persisted <= issued; `dirty`: this step will end with the next one.
+    # Persists are numbered from 1. Invariant: persisted <= issued.
     issued: int = 0
     persisted: int = 0
-    dirty: bool = False
-    dirty_from: int = 0  # first index that changed, 0: none
-    unsynced: deque[tuple[int, int, int]] = field(default_factory=deque)  # under way: (number, last index, ns since)
-    durable: int = 0  # this node's own log is durable up to here; invariant: at most its last index
-    sworn: int = 0  # the persist of a term or vote of which it has not been told that it is durable; 0: none
-    tell_at: int = 0  # ns: what is durable is told again from then on
-    vote_number: int = 0  # the persist of this term's own candidacy
-    anew: bool = False  # this step's persist begins the log anew, behind a snapshot
-    compacted: int = 0  # what may go from the disk with this step's persist, up to this index; 0: nothing
+    dirty: bool = False  # The current step has changed persistent state, and will end with persist `issued + 1`.
+    dirty_from: int = 0  # The first log index that the current step has changed, or 0.
+    # The persists in progress, as (number, last log index, time of issue).
+    unsynced: deque[tuple[int, int, int]] = field(default_factory=deque)
+    durable: int = 0  # The local log is durable up to this index. Invariant: durable <= log.last_index.
+    hard_state_persist: int = 0  # The persist of a new term or vote that no "durable" note has reported yet, or 0.
+    durable_note_at: int = 0  # When the next periodic "durable" note is due.
+    candidacy_persist: int = 0  # The persist that holds this node's vote for itself in this term.
+    log_was_reset: bool = False  # The current step has discarded the whole log in favor of a snapshot.
+    compacted_to: int = 0  # The current step's persist may delete entries up to this index from the disk.
 
     # Snapshots.
-    snapshot: Snapshot | None = None  # the newest one that is durable
-    taken: int = 0  # the last index of the newest one, durable or not
-    saving_index: int = 0  # the last index of the one that is being written; 0: none
-    wanted: bool = False  # somebody has asked for one
-    incoming: Incoming | None = None  # from the leader; never behind `commit`
-    storing_snapshot_id: str = ""  # the id of the one from a leader that is being written; "": none
+    snapshot: Snapshot | None = None  # The newest durable snapshot.
+    newest_snapshot_index: int = 0  # The last index of the newest snapshot, durable or not.
+    saving_index: int = 0  # The last index of the local snapshot that is being written, or 0.
+    snapshot_requested: bool = False
+    incoming: IncomingSnapshot | None = None  # Invariant: it includes entries beyond `commit`.
+    storing_snapshot_id: str = ""  # The id of the received snapshot that is being written, or "".
 
-    # Leaders only.
+    # Volatile state on leaders.
     progress: dict[str, FollowerProgress] = field(default_factory=dict)
-    first_of_term: int = 0  # index of this term's no-op
+    first_of_term: int = 0  # The index of this term's no-op entry.
     heartbeat_at: int = 0
     leader_since: int = 0
-    last_quorum: int = 0  # when a majority, and the own disk, had last answered, as far as that was looked at
-    quorum_at: int = 0  # when that must be looked at again: nothing can be overdue before
-    moved: bool = False  # what is held somewhere has changed since `advance` looked at it
-    news: bool = False  # there may be something to tell a follower since `broadcast` did so
-    read_waits: list[ReadWait] = field(default_factory=list)
-    # Not acknowledged by a majority: (round, ns when sent).
-    rounds: deque[tuple[int, int]] = field(default_factory=deque)
-    lease_end: int = -NEVER  # ns: reads need no round before; only with `Limits.lease_drift`
-    told_to_stand: bool = False  # TimeoutNow has left in this term: no lease counts any more
-    handover: Handover | None = None  # while it is under way; outlasts the office until the next leader is known
-    changing: Changing | None = None
+    quorum_contact_at: int = 0  # When both a quorum and the local disk had last responded, as of the last check.
+    quorum_check_at: int = 0  # When `check_quorum` must run again. The leader cannot time out earlier.
+    match_changed: bool = False  # A match index has changed since `advance_commit` last ran.
+    needs_broadcast: bool = False  # There may be something new to send since `broadcast` last ran.
+    read_waits: list[PendingRead] = field(default_factory=list)
+    # The heartbeat rounds that no quorum has acknowledged yet, as (round, time sent). Used only for leases.
+    unacked_rounds: deque[tuple[int, int]] = field(default_factory=deque)
+    lease_end: int = -NEVER  # Until then, reads need no heartbeat round. Used only with `Limits.lease_drift`.
+    told_to_stand: bool = False  # This leader has sent TimeoutNow in this term, which voids all of its leases.
+    handover: LeadershipTransfer | None = None  # Stays set after stepping down, until the next leader is known.
+    changing: MembershipChange | None = None
 
-    # Clients that wait here, whatever this node's role is by now.
-    waiters: dict[int, list[tuple[int, int]]] = field(default_factory=dict)  # index -> (token, term)
-    waiting_at: dict[int, int] = field(default_factory=dict)  # token -> index
-    tickets: dict[int, list[tuple[int, Query]]] = field(default_factory=dict)  # asked of the leader: (token, query)
+    # Client requests that wait at this node, whatever its role is by now.
+    waiters: dict[int, list[tuple[int, int]]] = field(default_factory=dict)  # log index -> [(token, term)]
+    waiting_at: dict[int, int] = field(default_factory=dict)  # token -> log index
+    # Reads for which this follower has sent ReadIndex to the leader: ticket -> [(token, query)].
+    tickets: dict[int, list[tuple[int, Query]]] = field(default_factory=dict)
     last_ticket: int = 0
-    ready_reads: list[tuple[int, int, Query]] = field(default_factory=list)  # confirmed: (index, token, query)
+    # Confirmed reads that wait until their index is applied, as (index, token, query).
+    ready_reads: list[tuple[int, int, Query]] = field(default_factory=list)
 
-    # What people have to see to (`problems.py`).
-    problems: dict[str, str] = field(default_factory=dict)  # of which node, and what
-    removed_at: int = 0  # the entry that made others the members while this node was away; 0: none that it was told of
+    # Problems that need an operator; see `problems.py`.
+    problems: dict[str, str] = field(default_factory=dict)  # node id -> description
+    removed_at: int = 0  # The index of the entry that removed this node while it was unreachable, or 0.
 
-    # What this step has come to so far.
+    # The output of the current step so far.
     effects: list[Effect] = field(default_factory=list)
-    appended_from: int = 0
-    committed_before: int = 0
+    appended_from: int = 0  # The first index that the current step has appended, or 0.
+    noted_commit: int = 0  # The commit index as of the last "committed" note.
 
 
-def promise(core: Core, kind: str) -> int:
-    """The persist that a promise of this kind rests on if it leaves now."""
+def persist_to_await(core: Core, kind: str) -> int:
+    """Returns the number of the persist that must be durable before a message of this kind may be sent."""
     return core.rules.required_persist(kind, core.issued, core.dirty)
 
 
-def identity(core: Core) -> tuple[int, int]:
-    """What a leader says of itself: which data directory it has, and which cluster it leads."""
+def leader_identity(core: Core) -> tuple[int, int]:
+    """Returns the `incarnation` and `origin` fields, which identify a leader's data directory and its cluster."""
     return core.incarnation, core.known.get(ORIGIN, 0)
 
 
@@ -237,7 +280,7 @@ def send(core: Core, to: str, message: Message, after: int) -> None:
 
 
 def reply(core: Core, token: int, outcome: Outcome) -> None:
-    """Answers a client. What is committed is durable at a majority: no disk of this node has to be waited for."""
+    """Replies to a client without waiting for the local disk: committed entries are already durable on a majority."""
     core.effects.append(Reply(token, outcome))
 
 
@@ -245,145 +288,184 @@ def emit_note(core: Core, kind: str, **fields: Any) -> None:
     core.effects.append(Note(kind, fields))
 
 
-def log_end(core: Core) -> dict[str, Any]:
-    """The end of the log, as events tell it."""
+def log_end_fields(core: Core) -> dict[str, Any]:
+    """Returns the fields that describe the last log entry in a note."""
     log = core.log
     return {"last": log.last_index, "last_term": log.last_term, "digest": log.digest_at(log.last_index)}
 
 
-def tell_durable(core: Core, now: int) -> None:
-    """Tells what the disk has. Due from time to time, and for each term and vote: a restart must not know less."""
-    if core.sworn > core.persisted:
-        return  # another term or vote is on its way to the disk
-    core.sworn, core.tell_at = 0, now + TELL_EVERY
+def emit_durable_note(core: Core, now: int) -> None:
+    """Logs the state that has reached the disk, so that a checker can verify that a restart loses none of it.
+
+    The note is due periodically, and after every new term or vote.
+    """
+    if core.hard_state_persist > core.persisted:
+        return  # The current term or vote is not durable yet.
+    core.hard_state_persist = 0
+    core.durable_note_at = now + DURABLE_NOTE_INTERVAL_NS
     last = min(core.durable, core.log.last_index)
     emit_note(core, "durable", term=core.term, vote=core.vote, last=last, digest=core.log.digest_at(last))
 
 
 def set_hard_state(core: Core, term: int, vote: str) -> None:
-    core.term, core.vote, core.dirty, core.sworn = term, vote, True, core.issued + 1
+    core.term = term
+    core.vote = vote
+    core.dirty = True
+    core.hard_state_persist = core.issued + 1
 
 
-def append(core: Core, entries: tuple[Entry, ...]) -> None:
-    """Adds entries to the log's end; they become durable with this step's persist."""
+def append_to_log(core: Core, entries: tuple[Entry, ...]) -> None:
+    """Appends entries to the log. They become durable with the current step's persist."""
     first = core.log.last_index + 1
     core.log.append(entries)
-    core.moved = core.news = True
-    _touch(core, first)
-    core.appended_from = core.appended_from or first
-    for place, entry in enumerate(entries, first):
+    core.match_changed = True
+    core.needs_broadcast = True
+    _mark_log_dirty(core, first)
+    if not core.appended_from:
+        core.appended_from = first
+    for index, entry in enumerate(entries, first):
         if type(entry.command) is Configuration:
-            core.configurations.append((place, entry.command))
-            take_up(core)
+            core.configurations.append((index, entry.command))
+            activate_configuration(core)
 
 
 def truncate_log(core: Core, first: int) -> None:
-    """Removes the log from `first` on."""
+    """Removes the entries from index `first` on."""
     emit_note(core, "cut", **{"from": first, "last": core.log.last_index, "term": core.term})
     core.log.cut(first)
-    # Neither what is durable nor what is on its way to the disk vouches for anything at `first` or behind it any more.
-    vouched = core.rules.still_vouched
-    core.durable = vouched(core.durable, first)
-    core.unsynced = deque((number, vouched(last, first), since) for number, last, since in core.unsynced)
+    core.durable = core.rules.durable_after_truncation(core.durable, first)
+    _truncate_unsynced(core, first)
     if core.appended_from >= first:
         core.appended_from = 0
-    _touch(core, first)
+    _mark_log_dirty(core, first)
     if core.configurations[-1][0] >= first:
-        core.configurations = core.rules.configurations_left(core.configurations, first)
-        take_up(core)
+        core.configurations = core.rules.configurations_after_truncation(core.configurations, first)
+        activate_configuration(core)
 
 
-def take_up(core: Core) -> None:
-    """Another configuration may be in force now: who counts follows from it, and with whom this node speaks."""
-    rules, configurations = core.rules, core.configurations
-    core.configured_at, configuration = rules.in_force(configurations, core.commit)
-    if configuration is not core.configuration:
-        core.configuration = configuration
-        core.lease_end = -NEVER  # others vote now, who have not promised to wait
-        if core.removed_at and core.configured_at > core.removed_at:
-            core.removed_at = 0
-            core.problems.pop(core.id, None)
-        here = {core.id, *everyone(configuration)}  # that it was removed itself it is to tell until it is back
-        core.problems = {id_: told for id_, told in core.problems.items() if id_ in here}
-        core.halves = rules.halves(configuration)
-        core.voters, told = voting(configuration), incarnations(configuration)
-        core.known = settled(core.known, configurations) | told
-        core.unnamed = core.incarnation > 0 and any(name not in told for name in (*configuration.voters, *SETTINGS))
-        if core.started:
-            tell_configuration(core)
-    # Who leaves is spoken with until it is known to be committed that it has left.
-    committed = max(place for place, (index, _) in enumerate(configurations) if not index or index <= core.commit)
-    everybody = [id_ for _, each in configurations[committed:] for id_ in everyone(each)]
-    core.peers = tuple(id_ for id_ in dict.fromkeys(everybody) if id_ != core.id)
-    if core.role == LEADER:
-        progress, following = core.progress, core.log.last_index + 1
-        contact = core.last_quorum
-        core.progress = {
-            peer: progress.get(peer) or FollowerProgress(next=following, contact=contact) for peer in core.peers
-        }
-        core.moved = core.news = True
-        core.quorum_at = 0  # others count now: whether a quorum is heard is to be looked at anew
-
-
-def tell_configuration(core: Core) -> None:
-    """Tells which configuration is in force, and by which entry (0: by none)."""
-    now = core.configuration
-    emit_note(
-        core,
-        "configured",
-        index=core.configured_at,
-        term=core.term,
-        voters=now.voters,
-        old=now.old,
-        learners=now.learners,
-    )
-
-
-def begin_log(core: Core, last: Base) -> None:
-    """A snapshot, which is durable, stands for the log up to this entry; nothing that this node had goes on from there."""
-    core.log.begin_behind(last)
+def reset_log(core: Core, last: Base) -> None:
+    """Discards the whole log in favor of a durable snapshot whose last included entry is `last`."""
+    core.log.reset(last)
     core.durable = last.index
-    vouched = core.rules.still_vouched
-    core.unsynced = deque((number, vouched(old, last.index + 1), since) for number, old, since in core.unsynced)
+    _truncate_unsynced(core, last.index + 1)
     core.appended_from = 0
-    core.anew, core.dirty, core.dirty_from = True, True, last.index + 1
+    core.log_was_reset = True
+    core.dirty = True
+    core.dirty_from = last.index + 1
 
 
-def _touch(core: Core, first: int) -> None:
+def _truncate_unsynced(core: Core, first: int) -> None:
+    """Stops the persists in progress from counting for indexes from `first` on, which will hold other entries."""
+    clamp = core.rules.durable_after_truncation
+    core.unsynced = deque((number, clamp(last, first), issued_at) for number, last, issued_at in core.unsynced)
+
+
+def _mark_log_dirty(core: Core, first: int) -> None:
     core.dirty = True
     if not core.dirty_from or first < core.dirty_from:
         core.dirty_from = first
 
 
-def conclude(core: Core, now: int) -> None:
-    """Ends a step that changed something: the persist of it comes first, what it came to last."""
-    log, effects = core.log, core.effects
+def activate_configuration(core: Core) -> None:
+    """Recomputes the active configuration, the voters and the peers after `configurations` or `commit` has changed."""
+    core.configured_at, configuration = core.rules.active_configuration(core.configurations, core.commit)
+    if configuration is not core.configuration:
+        _switch_configuration(core, configuration)
+    core.peers = _find_peers(core)
+    if core.role == LEADER:
+        next_index = core.log.last_index + 1
+        core.progress = {
+            peer: core.progress.get(peer) or FollowerProgress(next=next_index, contact_at=core.quorum_contact_at)
+            for peer in core.peers
+        }
+        core.match_changed = True
+        core.needs_broadcast = True
+        core.quorum_check_at = 0  # The quorum may consist of other nodes now, so check it again.
+
+
+def _switch_configuration(core: Core, configuration: Configuration) -> None:
+    core.configuration = configuration
+    core.lease_end = -NEVER  # New voters have not promised to withhold their votes.
+    if core.removed_at and core.configured_at > core.removed_at:
+        core.removed_at = 0
+        core.problems.pop(core.id, None)
+    # Drop the problems of former members. A removed node keeps reporting its own removal until it is added again.
+    members = {core.id, *everyone(configuration)}
+    core.problems = {node_id: problem for node_id, problem in core.problems.items() if node_id in members}
+    core.voter_sets = core.rules.voter_sets(configuration)
+    core.voters = all_voters(configuration)
+    recorded = incarnations(configuration)
+    core.known = cluster_settings(core.known, core.configurations) | recorded
+    required = (*configuration.voters, *SETTINGS)
+    core.has_unrecorded_ids = core.incarnation > 0 and any(name not in recorded for name in required)
+    if core.started:
+        emit_configuration_note(core)
+
+
+def _find_peers(core: Core) -> tuple[str, ...]:
+    """Returns the nodes to communicate with. A departing node stays a peer until its removal is committed."""
+    last_committed = max(
+        position for position, (index, _) in enumerate(core.configurations) if not index or index <= core.commit
+    )
+    node_ids: list[str] = []
+    for _, configuration in core.configurations[last_committed:]:
+        node_ids += everyone(configuration)
+    return tuple(node_id for node_id in dict.fromkeys(node_ids) if node_id != core.id)
+
+
+def emit_configuration_note(core: Core) -> None:
+    """Logs the active configuration and its index, which is 0 for the node's initial configuration."""
+    configuration = core.configuration
+    emit_note(
+        core,
+        "configured",
+        index=core.configured_at,
+        term=core.term,
+        voters=configuration.voters,
+        old=configuration.old,
+        learners=configuration.learners,
+    )
+
+
+def finish_step(core: Core, now: int) -> None:
+    """Ends a step that changed the state: puts its persist before all other effects, and its summary notes last."""
+    log = core.log
+    effects = core.effects
     last = log.last_index
     if core.appended_from:
         fields = {"first": core.appended_from, "last": last, "term": log.last_term, "digest": log.digest_at(last)}
         effects.append(Note("appended", fields))
         core.appended_from = 0
-    if core.commit != core.committed_before:
-        index = core.commit if core.commit < last else last
-        told = {"index": core.commit, "term": log.term_at(index), "digest": log.digest_at(index), "in": core.term}
-        effects.append(Note("committed", told))
-        core.committed_before = core.commit
+    if core.commit != core.noted_commit:
+        index = core.commit
+        if index > last:
+            index = last
+        fields = {"index": core.commit, "term": log.term_at(index), "digest": log.digest_at(index), "in": core.term}
+        effects.append(Note("committed", fields))
+        core.noted_commit = core.commit
     if core.dirty:
         core.issued += 1
         first = core.dirty_from
-        entries, before = (log.entries_from(first), log.at(first - 1)) if first else ((), NO_LOG)
+        if first:
+            entries = log.entries_from(first)
+            before = log.at(first - 1)
+        else:
+            entries = ()
+            before = NO_LOG
         state = HardState(core.term, core.vote)
-        effects.insert(0, Persist(core.issued, state, first, entries, before, core.anew, core.compacted))
+        effects.insert(0, Persist(core.issued, state, first, entries, before, core.log_was_reset, core.compacted_to))
         core.unsynced.append((core.issued, last, now))
-        core.dirty, core.dirty_from, core.anew, core.compacted = False, 0, False, 0
+        core.dirty = False
+        core.dirty_from = 0
+        core.log_was_reset = False
+        core.compacted_to = 0
 
 
-def wait_for_leader(core: Core, now: int) -> None:
-    """A leader was heard, or a vote given, or an election begun: the next election is a timeout away."""
-    core.election_at = max(now + core.timeout, core.bound_until)
+def reset_election_timer(core: Core, now: int) -> None:
+    core.election_at = max(now + core.election_timeout_ns, core.bound_until)
 
 
-def draw_timeout(core: Core) -> None:
-    """A new election timeout, so that nodes that stood at the same time will not do so again (paper section 5.2)."""
-    core.timeout = core.draw_timeout(core.term, core.attempt)
-    core.attempt += 1
+def randomize_election_timeout(core: Core) -> None:
+    """Draws a new election timeout, so that a split vote is unlikely to repeat (paper section 5.2)."""
+    core.election_timeout_ns = core.draw_timeout(core.term, core.election_attempt)
+    core.election_attempt += 1

@@ -1,11 +1,11 @@
-"""Replication: proposals into the log, AppendEntries out and in, backing up, commit and apply (paper 5.3, 5.4.2).
+"""Implements log replication: proposals, AppendEntries, backtracking, committing and applying (paper 5.3, 5.4.2).
 
-Entries leave for followers while the leader's own disk still writes them. The leader's copy counts only when it is durable, which
-makes the parallel write safe (thesis 10.2.1).
+The leader sends entries to its followers while its own disk is still writing them. This is safe because the leader's
+copy counts towards a quorum only once it is durable (thesis 10.2.1).
 
-Clients keep waiting when their leader is deposed, because the next leader may still commit their entries. If the entry committed at
-that index is theirs, they get its result. If it belongs to another leader, they fail definitely (`overwritten`). If neither happens
-in time, the outcome is unknown.
+Clients keep waiting when their leader is deposed, because the next leader may still commit their entries. If a client's
+entry is committed at its index, the client gets the result. If another leader's entry is committed there, the request
+fails definitely (`Overwritten`). If neither happens in time, the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -29,354 +29,429 @@ from .messages import (
     Request,
     Send,
 )
-from .replica import LEADER, Core, FollowerProgress, append, identity, promise, reply, send, truncate_log
+from .replica import (
+    LEADER,
+    Core,
+    FollowerProgress,
+    append_to_log,
+    leader_identity,
+    persist_to_await,
+    reply,
+    send,
+    truncate_log,
+)
 from .rules import ACKNOWLEDGEMENT, REFUSAL
 
-MOST_ROUNDS = 1_000  # whose time is remembered while nobody answers
-MOST_ANSWERED = 4 * 1024 * 1024
-"""Bytes of values that commands may answer before a step ends: some milliseconds. What is left is applied in the next one."""
-NO_ROUND = 0
-"""The round of a message that only tells of a commit. A leader's own rounds begin at 1.
+MAX_UNACKED_ROUNDS = 1_000
+"""The leader remembers the send time of at most this many unacknowledged heartbeat rounds."""
 
-Nobody waits for an answer to it: what the follower has was acknowledged with its entries, or will be with the next
-heartbeat, which also asks for a sign of life. That is a fifth of all messages of a write.
+MAX_ANSWER_BYTES_PER_STEP = 4 * 1024 * 1024
+"""A step stops applying entries once their results exceed this size, which takes a few milliseconds to produce."""
+
+NO_ROUND = 0
+"""The round of an AppendEntries message that only announces a new commit index. Real rounds start at 1.
+
+A follower does not acknowledge such a message, which saves a fifth of all messages of a write. The leader does not need
+the reply: the follower acknowledges its entries when it receives them, or with the next heartbeat, which also shows
+that the follower is alive.
 """
 
-Built: TypeAlias = dict[tuple[int, int, int], AppendEntries]
-"""The messages that one broadcast has made so far, by first index, most entries and round."""
+MessageCache: TypeAlias = dict[tuple[int, int, int], AppendEntries]
+"""The messages that one broadcast has built so far, keyed by (first index, maximum number of entries, round)."""
 
 
-# --- clients ----------------------------------------------------------------------------------------------------------------
+# --- client requests --------------------------------------------------------------------------------------------------
 
 
 def propose(core: Core, request: Request, command: Command) -> None:
-    """Takes a client's command into the log, or says at once why not."""
+    """Appends a client's command to the log, or rejects it immediately."""
     if core.role != LEADER:
         reply(core, request.token, NotLeader(core.leader))
         return
     if core.log.bytes_after(core.commit) > core.limits.uncommitted_bytes:
         reply(core, request.token, Busy())
         return
-    admitted = _known(core, request.identity) or core.rules.admit(command, core.state.data.get)
+    admitted = _find_cached_answer(core, request.identity) or core.rules.admit(command, core.state.data.get)
     if type(admitted) is Answer:
         reply(core, request.token, admitted)
         return
-    append(core, core.rules.entries_of(Entry(core.term, admitted, request.identity)))
+    append_to_log(core, core.rules.entries_for_command(Entry(core.term, admitted, request.identity)))
     index = core.log.last_index
     core.waiters.setdefault(index, []).append((request.token, core.term))
     core.waiting_at[request.token] = index
 
 
-def _known(core: Core, identity: Identity | None) -> Answer | None:
-    """What the session table says of a request before it is in the log."""
+def _find_cached_answer(core: Core, identity: Identity | None) -> Answer | None:
+    """Consults the session table about a request that is not in the log yet.
+
+    The correct state machine always returns None here. Planted bugs replace the two functions that this one calls.
+    """
     if identity is None:
         return None
-    session = core.machine.look(core.state.sessions, identity.session)
-    return core.machine.recall(session, identity.sequence, True) if session is not None else None
+    session = core.machine.peek_session(core.state.sessions, identity.session)
+    if session is None:
+        return None
+    return core.machine.cached_answer(session, identity.sequence, True)
 
 
-def forget(core: Core, tokens: tuple[int, ...]) -> None:
-    """Nobody waits behind these tokens any more."""
+def forget_clients(core: Core, tokens: tuple[int, ...]) -> None:
+    """Drops the waiters of clients that no longer wait. Their entries stay in the log."""
     for token in tokens:
         index = core.waiting_at.pop(token, None)
         if index is not None:
-            left = [waiter for waiter in core.waiters[index] if waiter[0] != token]
-            if left:
-                core.waiters[index] = left
+            remaining = [waiter for waiter in core.waiters[index] if waiter[0] != token]
+            if remaining:
+                core.waiters[index] = remaining
             else:
                 del core.waiters[index]
 
 
-def leave_office(core: Core) -> None:
-    """What only a leader keeps. Clients that wait for an index go on waiting: nobody knows yet what becomes of it."""
+def on_step_down(core: Core) -> None:
+    """Discards the followers' progress. Clients keep waiting, because their entries may still be committed."""
     core.progress = {}
-    fate = core.rules.fate_when_deposed()
-    if fate is not None:
+    outcome = core.rules.outcome_on_step_down()
+    if outcome is not None:
         for token in core.waiting_at:
-            reply(core, token, fate)
-        core.waiters, core.waiting_at = {}, {}
+            reply(core, token, outcome)
+        core.waiters = {}
+        core.waiting_at = {}
 
 
-# --- the follower's side ----------------------------------------------------------------------------------------------
+# --- follower ---------------------------------------------------------------------------------------------------------
 
 
-def on_entries(core: Core, message: AppendEntries) -> None:
-    """Appends what follows a shared entry; cuts only what clashes: a late message must not remove what came after it."""
-    if message.prev_index < core.log.base:
-        _on_known(core, message)
+def on_append_entries(core: Core, message: AppendEntries) -> None:
+    """Appends the leader's entries if the previous entry matches, and advances the commit index (figure 2)."""
+    rules = core.rules
+    log = core.log
+    prev_index = message.prev_index
+    if prev_index < log.base:
+        _skip_compacted_entries(core, message)
         return
-    rules, log, prev = core.rules, core.log, message.prev_index
     if message.lost > log.last_index:
         problems.report_lost_entries(core, core.id, log.last_index, message.lost)
-    own_term = log.last_term if prev == log.last_index else log.term_at(prev)
-    if not rules.prev_matches(own_term, message.prev_term):
-        _refuse(core, message)
+    local_term: int | None = log.last_term
+    if prev_index != log.last_index:
+        local_term = log.term_at(prev_index)
+    if not rules.prev_matches(local_term, message.prev_term):
+        _reject_entries(core, message)
         return
     if message.entries:
-        _take_in(core, prev + 1, message.entries)
-    match = rules.acknowledged(prev, len(message.entries), log.last_index)
+        _merge_entries(core, prev_index + 1, message.entries)
+    match = rules.acknowledged_index(prev_index, len(message.entries), log.last_index)
     commit = rules.follower_commit(message.commit, match, log.last_index)
     if commit > core.commit:
         core.commit = commit
     if message.round != NO_ROUND:
-        _acknowledge(core, message, match)
+        _acknowledge_entries(core, message, match)
 
 
-def _on_known(core: Core, message: AppendEntries) -> None:
-    """Entries that a snapshot stands for here: they are committed, so the leader has the same ones. What follows counts."""
+def _skip_compacted_entries(core: Core, message: AppendEntries) -> None:
+    """Handles a message that starts inside this node's snapshot.
+
+    The entries in the snapshot are committed, so they equal the leader's. Only the rest of the message matters.
+    """
     log = core.log
-    known = log.base - message.prev_index
-    if len(message.entries) > known:
-        last = log.at(log.base)
-        rest = msgspec.structs.replace(
-            message, prev_index=last.index, prev_term=last.term, entries=message.entries[known:]
-        )
-        on_entries(core, rest)
+    skipped = log.base - message.prev_index
+    if len(message.entries) > skipped:
+        base = log.at(log.base)
+        entries = message.entries[skipped:]
+        rest = msgspec.structs.replace(message, prev_index=base.index, prev_term=base.term, entries=entries)
+        on_append_entries(core, rest)
     elif message.round != NO_ROUND:
-        _acknowledge(core, message, message.prev_index + len(message.entries))
+        _acknowledge_entries(core, message, message.prev_index + len(message.entries))
 
 
-def _take_in(core: Core, index: int, entries: tuple[Entry, ...]) -> None:
-    """Appends entries that stand from `index` on, but those that are there already; what clashes makes room."""
-    rules, log = core.rules, core.log
-    for place, entry in enumerate(entries):
-        own_term = log.term_at(index + place)
-        if own_term is None:
-            append(core, entries[place:])
+def _merge_entries(core: Core, first: int, entries: tuple[Entry, ...]) -> None:
+    """Stores `entries` from index `first` on, and skips those that the log already has.
+
+    The log is truncated only at a conflict. Otherwise a delayed message would remove entries that arrived after it.
+    """
+    rules = core.rules
+    log = core.log
+    for offset, entry in enumerate(entries):
+        index = first + offset
+        local_term = log.term_at(index)
+        if local_term is None:
+            append_to_log(core, entries[offset:])
             return
-        if rules.clashes(own_term, entry.term):
-            fresh = rules.replacement(entries[place:], log.entries_from(index + place))
-            truncate_log(core, index + place)
-            append(core, fresh)
+        if rules.is_conflict(local_term, entry.term):
+            new_suffix = rules.entries_after_conflict(entries[offset:], log.entries_from(index))
+            truncate_log(core, index)
+            append_to_log(core, new_suffix)
             return
 
 
-def _acknowledge(core: Core, message: AppendEntries, match: int) -> None:
-    """One acknowledgement for all messages of a leader that came in one step: the last says what the others say."""
+def _acknowledge_entries(core: Core, message: AppendEntries, match: int) -> None:
+    """Sends a successful AppendReply. Consecutive acknowledgements within a step are merged into one."""
     round_ = message.round
-    last = core.effects[-1] if core.effects else None
-    if type(last) is Send and last.to == message.leader and type(last.message) is AppendReply:
-        earlier = last.message
-        if earlier.success and earlier.term == message.term:
-            core.effects.pop()
-            match, round_ = max(match, earlier.match), max(round_, earlier.round)
-    # The term is the message's: who obeys an order acknowledges it to the one who gave it.
-    answer = AppendReply(message.term, core.id, True, match, 0, 0, round_, core.incarnation, core.patience)
-    core.effects.append(
-        Send(message.leader, answer, core.rules.required_persist(ACKNOWLEDGEMENT, core.issued, core.dirty))
+    if core.effects:
+        last_effect = core.effects[-1]
+        if type(last_effect) is Send and last_effect.to == message.leader and type(last_effect.message) is AppendReply:
+            previous = last_effect.message
+            if previous.success and previous.term == message.term:
+                core.effects.pop()
+                match = max(match, previous.match)
+                round_ = max(round_, previous.round)
+    # The reply carries the message's term, so that it counts for the leader whose entries were accepted.
+    response = AppendReply(message.term, core.id, True, match, 0, 0, round_, core.incarnation, core.vote_hold_ns)
+    persist = core.rules.required_persist(ACKNOWLEDGEMENT, core.issued, core.dirty)
+    core.effects.append(Send(message.leader, response, persist))
+
+
+def _reject_entries(core: Core, message: AppendEntries) -> None:
+    """Sends a rejection with a hint that lets the leader skip a whole term (end of section 5.3)."""
+    log = core.log
+    prev_index = message.prev_index
+    conflict_term = log.term_at(prev_index)
+    conflict_start = 0
+    if conflict_term:
+        conflict_start = log.first_of_term_at(prev_index)
+    hint = core.rules.conflict_hint(conflict_term, conflict_start, log.last_index)
+    response = AppendReply(
+        message.term, core.id, False, prev_index, *hint, message.round, core.incarnation, core.vote_hold_ns
     )
+    send(core, message.leader, response, persist_to_await(core, REFUSAL))
 
 
-def _refuse(core: Core, message: AppendEntries) -> None:
-    """Says no, with a hint that lets the leader skip a whole term (end of section 5.3)."""
-    log, prev = core.log, message.prev_index
-    clash = log.term_at(prev)
-    hint = core.rules.conflict_hint(clash, log.first_of_term_at(prev) if clash else 0, log.last_index)
-    answer = AppendReply(message.term, core.id, False, prev, *hint, message.round, core.incarnation, core.patience)
-    send(core, message.leader, answer, promise(core, REFUSAL))
+# --- leader -----------------------------------------------------------------------------------------------------------
 
 
-# --- the leader's side ------------------------------------------------------------------------------------------------
-
-
-def on_reply(core: Core, now: int, message: AppendReply) -> None:
-    """Learns how far a follower is. The caller has seen that the term is current and that this node leads."""
+def on_append_reply(core: Core, now: int, message: AppendReply) -> None:
+    """Updates a follower's progress. The caller has checked that this node is the leader of the reply's term."""
     progress = core.progress.get(message.follower)
     if progress is None:
-        return  # it has left the cluster
+        return  # The follower has left the cluster.
     if message.incarnation != progress.incarnation:
-        progress = _other_incarnation(core, progress, message)
-    progress.contact = now
+        progress = _on_new_incarnation(core, progress, message)
+    progress.contact_at = now
     if message.round > progress.round_acked:
-        progress.round_acked, progress.patience = message.round, message.patience
+        progress.round_acked = message.round
+        progress.vote_hold_ns = message.patience
         if progress.snapshot is not None and message.round >= progress.part_round:
-            progress.sent, core.news = progress.offset, True  # what it has not got by now is lost
+            # Snapshot parts that have not arrived by now are lost, so send them again.
+            progress.next_part = progress.offset
+            core.needs_broadcast = True
     if not message.success:
         if progress.snapshot is None:
-            _back_up(core, progress, message)
+            _on_rejection(core, progress, message)
         return
     if progress.probing:
-        progress.probing = progress.waiting = False
-        core.news = True
-    progress.doubted = 0
-    if message.match >= progress.lost:
-        progress.lost = 0
+        progress.probing = progress.probe_sent = False
+        core.needs_broadcast = True
+    progress.recheck_round = 0
+    if message.match >= progress.lost_index:
+        progress.lost_index = 0
     if message.match > progress.match:
-        # No right follower claims more than there is; the match of a wrong one must not reach beyond the log.
+        # Only a buggy follower acknowledges more than the leader has. Its match index must still stay within the log.
         progress.match = match = min(message.match, core.log.last_index)
         progress.next = max(progress.next, match + 1)
         if progress.next > core.log.base:
-            progress.snapshot = None  # it has what it needs, wherever that came from
+            progress.snapshot = None  # The follower no longer needs a snapshot.
         while progress.in_flight and progress.in_flight[0] <= match:
             progress.in_flight.popleft()
-        core.moved = core.moved or match > core.commit  # what is committed stays so, whoever else has it
-    core.news = core.news or progress.next <= core.log.last_index
+        if match > core.commit:  # Further copies of committed entries cannot advance the commit index.
+            core.match_changed = True
+    if progress.next <= core.log.last_index:
+        core.needs_broadcast = True
 
 
-def _other_incarnation(core: Core, progress: FollowerProgress, message: AppendReply) -> FollowerProgress:
-    """The first answer, or another disk under the name of a learner: of that one nothing is known."""
+def _on_new_incarnation(core: Core, progress: FollowerProgress, message: AppendReply) -> FollowerProgress:
+    """Records the incarnation from a follower's first reply. If a learner has a new disk, its progress starts over."""
     if progress.incarnation:
         progress = core.progress[message.follower] = FollowerProgress(next=progress.next)
     progress.incarnation = message.incarnation
-    core.unnamed = core.incarnation > 0
+    core.has_unrecorded_ids = core.incarnation > 0
     return progress
 
 
-def _back_up(core: Core, progress: FollowerProgress, message: AppendReply) -> None:
-    """Finds an earlier place to try. A refusal of what is known to match by now, or of an earlier probe, is stale."""
-    refused = message.match
-    if refused and refused == progress.match and message.hint_index:
-        _doubt(core, progress, message)
+def _on_rejection(core: Core, progress: FollowerProgress, message: AppendReply) -> None:
+    """Moves the follower's next index back, unless the rejection is stale."""
+    rejected = message.match
+    if not message.hint_index:
+        return  # The follower rejected the message's term, and did not look at its log.
+    if rejected and rejected == progress.match:
+        _check_for_lost_entries(core, progress, message)
         return
-    if not message.hint_index or refused <= progress.match or (progress.probing and refused != progress.next - 1):
+    is_for_earlier_probe = progress.probing and rejected != progress.next - 1
+    if rejected <= progress.match or is_for_earlier_probe:
         return
-    # Behind the leader's own last entry of the clashing term, if it has one before; else at the follower's first of it.
-    shared = core.log.last_of_term(message.hint_term) if message.hint_term else None
-    hint = shared + 1 if shared is not None and shared < refused else message.hint_index
-    _probe(core, progress, core.rules.back_up(progress.match, refused, hint))
+    # Continue after the leader's last entry of the conflicting term, if it has one before the rejected index. Otherwise
+    # continue at the follower's first entry of that term.
+    hint = message.hint_index
+    if message.hint_term:
+        last_shared = core.log.last_of_term(message.hint_term)
+        if last_shared is not None and last_shared < rejected:
+            hint = last_shared + 1
+    _start_probing(core, progress, core.rules.next_after_rejection(progress.match, rejected, hint))
 
 
-def _doubt(core: Core, progress: FollowerProgress, message: AppendReply) -> None:
-    """A follower refuses the last entry that it has acknowledged. If it does so in a later round, too, this is no old refusal."""
-    if not progress.doubted:
+def _check_for_lost_entries(core: Core, progress: FollowerProgress, message: AppendReply) -> None:
+    """Handles a follower that rejects the last entry that it has acknowledged.
+
+    The rejection may just be a delayed message, so the leader asks again in a new round. If the follower rejects the
+    entry in that round too, it has lost data.
+    """
+    if not progress.recheck_round:
         core.round += 1
-        progress.doubted = core.round
-        _probe(core, progress, progress.match + 1)
-    elif message.round >= progress.doubted:
+        progress.recheck_round = core.round
+        _start_probing(core, progress, progress.match + 1)
+    elif message.round >= progress.recheck_round:
         last = message.hint_index - 1
         problems.report_lost_entries(core, message.follower, last, progress.match)
-        progress.lost, progress.match, progress.doubted = progress.match, 0, 0
-        _probe(core, progress, last + 1)
+        progress.lost_index = progress.match
+        progress.match = 0
+        progress.recheck_round = 0
+        _start_probing(core, progress, last + 1)
 
 
-def _probe(core: Core, progress: FollowerProgress, following: int) -> None:
-    """Asks, one message at a time, whether the follower has what is before the index `following`."""
-    progress.next = following
-    progress.probing, progress.waiting = True, False
+def _start_probing(core: Core, progress: FollowerProgress, next_index: int) -> None:
+    """Switches to sending one message at a time, to find out whether the follower has the entry before `next_index`."""
+    progress.next = next_index
+    progress.probing = True
+    progress.probe_sent = False
     progress.in_flight.clear()
-    core.news = True
+    core.needs_broadcast = True
 
 
-def on_lost(core: Core, peer: str) -> None:
-    """What was in flight may be lost: probe from what is known to match."""
+def on_connection_lost(core: Core, peer: str) -> None:
+    """Probes again from the peer's match index, because the messages in flight may be lost."""
     progress = core.progress.get(peer)
     if progress is not None:
-        _probe(core, progress, progress.match + 1)
-        progress.sent = progress.offset
+        _start_probing(core, progress, progress.match + 1)
+        progress.next_part = progress.offset
 
 
-def own_log_durable(core: Core) -> None:
-    """The disk has the log up to what it was at the last persist, unless that was cut since (see `cut`)."""
+def advance_durable(core: Core) -> None:
+    """Advances `core.durable` over the completed persists. `truncate_log` has already excluded truncated entries."""
     while core.unsynced and core.unsynced[0][0] <= core.persisted:
         _, last, _ = core.unsynced.popleft()
         if last > core.durable:
             core.durable = last
-            core.moved = True
+            core.match_changed = True
 
 
-def advance(core: Core) -> None:
-    """Commits what a majority holds durably, if it is of this term (section 5.4.2)."""
-    core.moved = False
+def advance_commit(core: Core) -> None:
+    """Commits the last entry that a quorum has stored durably, if it belongs to the current term (section 5.4.2)."""
+    core.match_changed = False
     rules = core.rules
     matches = {peer: progress.match for peer, progress in core.progress.items()}
-    matches[core.id] = rules.own_match(core.durable, core.log.last_index)
-    index = rules.held_by(rules.quorum, core.halves, matches, core.id)
+    matches[core.id] = rules.leader_match(core.durable, core.log.last_index)
+    index = rules.quorum_index(rules.quorum, core.voter_sets, matches, core.id)
     if index > core.commit and rules.may_commit(core.log.term_at(index), core.term):
         core.commit = index
-        core.news = True
+        core.needs_broadcast = True
 
 
 def apply_entries(core: Core) -> None:
-    """Applies what may be applied, in order, and answers the clients that wait for it."""
+    """Applies committed entries in order, up to the limits for one step, and replies to the clients that wait."""
     last = core.log.last_index
-    limit = core.rules.may_apply_to(core.commit, last)
-    if limit > last:
-        limit = last  # what is committed may not have come yet
-    if core.applied >= limit:
+    target = core.rules.may_apply_to(core.commit, last)
+    if target > last:
+        target = last  # Committed entries may not have arrived yet.
+    if core.applied >= target:
         core.behind = False
         return
-    log, state, machine, limits, waiters = core.log, core.state, core.machine, core.limits, core.waiters
-    end = log.last_within(core.applied, min(limit, core.applied + limits.apply_entries), limits.apply_bytes)
-    answered = state.data.response_bytes + MOST_ANSWERED
-    for index in core.rules.to_apply(core.applied, end):
+    log = core.log
+    state = core.state
+    machine = core.machine
+    limits = core.limits
+    waiters = core.waiters
+    end = log.last_within(core.applied, min(target, core.applied + limits.apply_entries), limits.apply_bytes)
+    max_response_bytes = state.data.response_bytes + MAX_ANSWER_BYTES_PER_STEP
+    for index in core.rules.indexes_to_apply(core.applied, end):
         entry = log.entry(index)
         answer = apply(machine, state, entry, index, limits.sessions)
         if index in waiters:
             for token, term in waiters.pop(index):
                 del core.waiting_at[token]
-                reply(core, token, answer if core.rules.same_entry(term, entry.term) else Overwritten())
-        if state.data.response_bytes > answered:
+                if core.rules.same_entry(term, entry.term):
+                    reply(core, token, answer)
+                else:
+                    reply(core, token, Overwritten())
+        if state.data.response_bytes > max_response_bytes:
             end = index
             break
     core.applied = end
-    core.behind = end < limit
+    core.behind = end < target
 
 
 def broadcast(core: Core, now: int) -> None:
-    """Sends each follower what is new for it: entries, the commit index, a round for waiting reads, or a heartbeat."""
-    beat = now >= core.heartbeat_at
-    if beat:
-        core.heartbeat_at = now + core.limits.heartbeat
-        core.round += snapshots.look_after(core, now)
-    elif not core.news:
+    """Sends each follower what it lacks: entries, the commit index, a round for waiting reads, or a heartbeat."""
+    limits = core.limits
+    heartbeat_due = now >= core.heartbeat_at
+    if heartbeat_due:
+        core.heartbeat_at = now + limits.heartbeat
+        snapshots.abort_stalled_transfers(core, now)
+        if snapshots.is_sending_snapshot(core):
+            core.round += 1  # The reply to a new round reveals which snapshot parts were lost.
+    elif not core.needs_broadcast:
         return
-    if core.limits.lease_drift and core.limits.sticky:
-        _date_round(core, now, beat=beat)
-    core.news = False
-    last, limits = core.log.last_index, core.limits
-    built: Built = {}
+    if limits.lease_drift and limits.sticky:
+        _record_round_time(core, now, is_heartbeat=heartbeat_due)
+    core.needs_broadcast = False
+    last = core.log.last_index
+    cache: MessageCache = {}
     for peer, progress in core.progress.items():
-        more = True
+        has_more = True
         if progress.next <= core.log.base:
-            # Heartbeats go on; what they ask it refuses, and the round of that counts.
+            # Heartbeats continue during a snapshot transfer. The follower rejects them, but its rejections still
+            # acknowledge their rounds.
             snapshots.send_parts(core, peer, progress, now)
-            more = beat or progress.round_sent < core.round
-        while more:
-            more = False
+            has_more = heartbeat_due or progress.round_sent < core.round
+        while has_more:
+            has_more = False
             if progress.next <= core.log.base:
-                message = _message(core, built, core.log.base + 1, 0)
-            elif progress.probing and not progress.waiting:
-                progress.waiting = True
-                message = _message(core, built, progress.next, limits.entries_per_message)
+                message = _build_message(core, cache, core.log.base + 1, 0, core.round)
+            elif progress.probing and not progress.probe_sent:
+                progress.probe_sent = True
+                message = _build_message(core, cache, progress.next, limits.entries_per_message, core.round)
             elif not progress.probing and progress.next <= last and len(progress.in_flight) < limits.window:
-                message = _message(core, built, progress.next, limits.entries_per_message)
+                message = _build_message(core, cache, progress.next, limits.entries_per_message, core.round)
                 progress.next += len(message.entries)
                 progress.in_flight.append(progress.next - 1)
-                more = progress.next <= last and len(progress.in_flight) < limits.window
-            elif beat or progress.round_sent < core.round:
-                message = _message(core, built, progress.next, 0)
+                has_more = progress.next <= last and len(progress.in_flight) < limits.window
+            elif heartbeat_due or progress.round_sent < core.round:
+                message = _build_message(core, cache, progress.next, 0, core.round)
             elif (
-                progress.commit_told < core.commit and progress.commit_told < progress.next - 1 and not progress.probing
+                progress.commit_sent < core.commit and progress.commit_sent < progress.next - 1 and not progress.probing
             ):
-                message = _message(core, built, progress.next, 0, NO_ROUND)
+                message = _build_message(core, cache, progress.next, 0, NO_ROUND)
             else:
                 break
-            if progress.lost:
-                message = msgspec.structs.replace(message, lost=progress.lost)
-            # The entries need no disk of ours, but the term in the message does: it is that of a durable candidacy.
-            core.effects.append(Send(peer, message, core.vote_number))
-            progress.commit_told = core.commit
+            if progress.lost_index:
+                message = msgspec.structs.replace(message, lost=progress.lost_index)
+            # The entries need not be on the leader's disk yet, but the message's term must be.
+            core.effects.append(Send(peer, message, core.candidacy_persist))
+            progress.commit_sent = core.commit
             if message.round:
                 progress.round_sent = message.round
 
 
-def _date_round(core: Core, now: int, *, beat: bool) -> None:
-    """Remembers when a round was first sent, which is now at the earliest. With leases each heartbeat is a round of its own."""
-    core.round += beat
-    if not core.rounds or core.rounds[-1][0] != core.round:
-        if len(core.rounds) == MOST_ROUNDS:
-            core.rounds.popleft()
-        core.rounds.append((core.round, now))
+def _record_round_time(core: Core, now: int, *, is_heartbeat: bool) -> None:
+    """Records the earliest time at which the current round can have been sent, which is when its lease starts."""
+    if is_heartbeat:
+        core.round += 1  # With leases, every heartbeat starts a new round.
+    if not core.unacked_rounds or core.unacked_rounds[-1][0] != core.round:
+        if len(core.unacked_rounds) == MAX_UNACKED_ROUNDS:
+            core.unacked_rounds.popleft()
+        core.unacked_rounds.append((core.round, now))
 
 
-def _message(core: Core, built: Built, first: int, most: int, round_: int | None = None) -> AppendEntries:
-    """What tells of at most so many entries from index `first` on: the same message for all followers that are so far."""
-    round_ = core.round if round_ is None else round_
-    message = built.get((first, most, round_))
-    if message is None:
-        log = core.log
-        entries = log.entries_from(first, most, core.limits.bytes_per_message) if most else ()
-        before = log.last_term if first > log.last_index else log.term_at(first - 1) or 0
-        message = AppendEntries(core.term, core.id, first - 1, before, entries, core.commit, round_, *identity(core))
-        built[first, most, round_] = message
+def _build_message(core: Core, cache: MessageCache, first: int, max_entries: int, round_: int) -> AppendEntries:
+    """Returns AppendEntries with up to `max_entries` from index `first` on. Followers at the same index share it."""
+    message = cache.get((first, max_entries, round_))
+    if message is not None:
+        return message
+    log = core.log
+    entries: tuple[Entry, ...] = ()
+    if max_entries:
+        entries = log.entries_from(first, max_entries, core.limits.bytes_per_message)
+    prev_term = log.last_term
+    if first <= log.last_index:
+        prev_term = log.term_at(first - 1) or 0
+    message = AppendEntries(
+        core.term, core.id, first - 1, prev_term, entries, core.commit, round_, *leader_identity(core)
+    )
+    cache[first, max_entries, round_] = message
     return message

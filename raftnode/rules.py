@@ -1,8 +1,13 @@
-"""Safety decisions of Raft as pure functions, one record of them. No state lives here.
+"""Defines Raft's safety decisions as pure functions, and collects them in the `Rules` record.
 
-A planted bug replaces one field of `Rules`; nothing else in the core decides what is safe. Sections are those of the
-paper ("In Search of an Understandable Consensus Algorithm", extended version) unless the thesis is named.
+No other part of the core decides what is safe, so a planted bug only has to replace one field of `Rules`. Some
+functions ignore a parameter, because only a planted bug needs it. All times are in nanoseconds.
+
+Section and figure numbers refer to "In Search of an Understandable Consensus Algorithm" (extended version), unless they
+name Ongaro's thesis.
 """
+
+# ruff: noqa: FBT001 - the fields of `Rules` are typed as `Callable`, which allows only positional arguments
 
 from __future__ import annotations
 
@@ -14,429 +19,509 @@ from .configuration import IndexedConfiguration
 from .messages import Answer, Command, Configuration, Entry, Outcome, Value
 
 Quorum: TypeAlias = Callable[[int], int]
-Halves: TypeAlias = tuple[tuple[str, ...], ...]
-"""Groups of nodes: a quorum is a majority of each. One, or two while the configuration is joint; none where it is empty."""
+VoterSets: TypeAlias = tuple[tuple[str, ...], ...]
+"""A quorum needs a majority of each set. A configuration has one set, two if it is joint, or none if it is empty."""
 
-# --- quorums and membership -----------------------------------------------------------------------------------------------
+MILLION = 1_000_000
+
+LEASE_MARGIN_DIVISOR = 20
+"""A lease is shortened by one twentieth of the election timeout, because the driver reads its clock with a delay."""
+
+# The kinds of messages that `required_persist` distinguishes.
+VOTE = "vote"
+ACKNOWLEDGEMENT = "acknowledgement"
+REFUSAL = "refusal"
+QUESTION = "question"  # RequestVote and ReadIndex.
+
+# --- quorums and membership -------------------------------------------------------------------------------------------
 
 
-def halves(configuration: Configuration) -> Halves:
-    """Whose majorities are needed: of the voters, and of the old voters too while it is joint; learners count nowhere (thesis 4.3)."""
-    return tuple(half for half in (configuration.voters, configuration.old) if half)
+def voter_sets(configuration: Configuration) -> VoterSets:
+    """Returns the voters, and the old voters of a joint configuration. Learners never count (thesis 4.3)."""
+    return tuple(voters for voters in (configuration.voters, configuration.old) if voters)
 
 
-def reached(quorum: Quorum, halves: Halves, values: Mapping[str, int]) -> int:
-    """The highest value that a quorum has reached: what a majority of each half has, whatever is counted (thesis 4.3).
+def quorum_value(quorum: Quorum, voter_sets: VoterSets, values: Mapping[str, int]) -> int:
+    """Returns the highest value that a majority of every voter set has reached, or 0 without voters (thesis 4.3).
 
-    Matches, votes, rounds and times of contact go through here. 0 where nobody votes.
+    All quorums are counted here: match indexes, votes, heartbeat rounds and times of contact.
     """
-    found = [sorted([values.get(voter, 0) for voter in half])[-quorum(len(half))] for half in halves]
-    return min(found, default=0)
+    majority_values = []
+    for voters in voter_sets:
+        ascending = sorted([values.get(voter, 0) for voter in voters])
+        majority_values.append(ascending[-quorum(len(voters))])
+    return min(majority_values, default=0)
 
 
-def in_force(configurations: Sequence[IndexedConfiguration], _commit: int) -> IndexedConfiguration:
-    """The last configuration in the log is in force, committed or not (thesis 4.1)."""
+def active_configuration(configurations: Sequence[IndexedConfiguration], _commit: int) -> IndexedConfiguration:
+    """Returns the last configuration in the log, which applies whether or not it is committed (thesis 4.1)."""
     return configurations[-1]
 
 
-def configurations_left(configurations: list[IndexedConfiguration], cut_from: int) -> list[IndexedConfiguration]:
-    """After a cut of the log the configuration before is in force again (thesis 4.1). The first one is never cut: it is applied."""
-    return [each for place, each in enumerate(configurations) if not place or each[0] < cut_from]
+def configurations_after_truncation(
+    configurations: list[IndexedConfiguration], truncated_from: int
+) -> list[IndexedConfiguration]:
+    """Drops the configurations whose entries were truncated, so that the previous one applies again (thesis 4.1).
+
+    The first configuration always stays, because it has already been applied.
+    """
+    later = [(index, configuration) for index, configuration in configurations[1:] if index < truncated_from]
+    return configurations[:1] + later
 
 
-def change_refused(commit: int, first_of_term: int, configured_at: int, under_way: bool) -> str:  # noqa: FBT001 - a record of functions
-    """Why no change may begin now, "" if one may: one at a time, and not before this term has committed (thesis 4.1).
+def change_rejection(commit: int, first_of_term: int, configured_at: int, in_progress: bool) -> str | None:
+    """Returns the error code that rejects a new membership change, or None if the change may start.
 
-    The second is Ongaro's correction of 2015 (raft-dev, "bug in single-server membership changes").
+    Only one change may be in progress at a time (thesis 4.1). The leader must also have committed an entry of its own
+    term, which is Ongaro's correction of 2015 (raft-dev, "bug in single-server membership changes").
     """
     if commit < first_of_term:
         return "term-not-committed"
-    return "change-under-way" if under_way or configured_at > commit else ""
+    if in_progress or configured_at > commit:
+        return "change-under-way"
+    return None
 
 
-def caught_up(began: int, now: int, election_min: int) -> bool:
-    """A round of catching up that took less than an election timeout (ns) leaves so little that it can vote (thesis 4.2.1)."""
-    return now - began < election_min
+def is_caught_up(round_started_at: int, now: int, election_min: int) -> bool:
+    """Checks whether a new voter finished a round of replication within an election timeout (thesis 4.2.1).
 
-
-def may_stand(id_: str, configurations: Sequence[IndexedConfiguration], commit: int) -> bool:
-    """Who votes in some configuration from the last one on that it knows to be committed.
-
-    A node that is leaving may still be needed until it is known to have left (thesis 4.2.2); one that has left, a learner
-    and one that joins would only disturb.
+    After such a short round the node lacks so few entries that it can start to vote.
     """
-    since = max((place for place, (index, _) in enumerate(configurations) if index <= commit), default=0)
-    return any(id_ in each.voters or id_ in each.old for _, each in configurations[since:])
+    return now - round_started_at < election_min
 
 
-def retires(id_: str, configuration: Configuration, configured_at: int, commit: int) -> bool:
-    """A leader that has no vote in the configuration in force resigns once that is committed, not before (thesis 4.2.2)."""
-    return id_ not in configuration.voters and id_ not in configuration.old and configured_at <= commit
+def may_campaign(node_id: str, configurations: Sequence[IndexedConfiguration], commit: int) -> bool:
+    """Checks whether the node is a voter in the last committed configuration or in a later one.
 
-
-def same_incarnation(known: int, told: int) -> bool:
-    """Who lost its disk has lost its votes and acknowledgements, and must not vote under its old name (paper figure 2).
-
-    The configuration names each voter's data directory; 0: it does not, and anyone may be meant.
+    A departing node may be needed until its removal is committed (thesis 4.2.2). A removed node, a learner or a node
+    that waits to join would only disrupt the cluster.
     """
-    return known in {0, told}
+    last_committed = max((position for position, (index, _) in enumerate(configurations) if index <= commit), default=0)
+    return any(
+        node_id in configuration.voters or node_id in configuration.old
+        for _, configuration in configurations[last_committed:]
+    )
 
 
-def may_lead(known: int, told: int, own_origin: int, origin: int) -> bool:
-    """Whom a node follows: not one that has lost its disk, for those who elected it may have lost theirs (paper figure 2).
+def must_step_down(node_id: str, configuration: Configuration, configured_at: int, commit: int) -> bool:
+    """Checks whether a committed configuration has removed the leader from the voters (thesis 4.2.2)."""
+    return node_id not in configuration.voters and node_id not in configuration.old and configured_at <= commit
 
-    Unless it leads this very cluster: then it was taken in anew, and this node's log does not say so yet. A leader that this node
-    has never heard of (`known` 0) is a newer member, unless its cluster is certainly another one. One of release 9a751d1 does
-    not say who it is (`told` 0).
+
+def is_same_incarnation(known: int, reported: int) -> bool:
+    """Checks whether a peer still has the data directory that the configuration records for it.
+
+    A node that has lost its disk has forgotten its votes and acknowledgements, so it must not vote under its old name
+    (figure 2). If the configuration records no incarnation (`known` is 0), any incarnation is accepted.
     """
-    if told in {0, known}:
+    return known in {0, reported}
+
+
+def may_follow(known: int, reported: int, local_origin: int, origin: int) -> bool:
+    """Decides whether to follow a leader, given its known and reported incarnations and the origins of both clusters.
+
+    - A leader of release 9a751d1 reports no incarnation (0), and is always followed.
+    - A leader with a new incarnation has lost its disk, and so may the nodes that elected it (figure 2). It is followed
+      only if it certainly leads this very cluster. In that case it was added again by an entry that this node lacks.
+    - An unknown leader (`known` is 0) is assumed to be a new member, unless it certainly leads another cluster.
+    """
+    if reported in {0, known}:
         return True
-    return own_origin == origin != 0 if known else own_origin in {0, origin}
+    if known:
+        return local_origin == origin != 0
+    return local_origin in {0, origin}
 
 
-MILLION = 1_000_000
-LEASE_MARGIN = 20  # a lease is shorter by this part of the election timeout: a driver takes time to look at its clock
-
-# --- elections ------------------------------------------------------------------------------------------------------------
+# --- elections --------------------------------------------------------------------------------------------------------
 
 
 def majority(voters: int) -> int:
-    """More than half of the voters, so that any two majorities share one (section 5.2)."""
+    """Returns the size of a majority. Any two majorities share a voter (section 5.2)."""
     return voters // 2 + 1
 
 
-def log_is_current(last_term: int, last_index: int, own_term: int, own_index: int) -> bool:
-    """A candidate's log must be at least as up to date as the voter's: last term first, then length (section 5.4.1)."""
-    return (last_term, last_index) >= (own_term, own_index)
+def is_log_up_to_date(last_term: int, last_index: int, local_term: int, local_index: int) -> bool:
+    """Checks that a candidate's log is at least as up to date as the voter's: by last term, then by length (5.4.1)."""
+    return (last_term, last_index) >= (local_term, local_index)
 
 
 def may_vote(vote: str, candidate: str) -> bool:
-    """At most one candidate gets this node's vote in a term (section 5.2)."""
+    """Allows a vote for at most one candidate per term (section 5.2)."""
     return vote in {"", candidate}
 
 
-def vote_kept(vote: str, own_term: int, term: int) -> str:
-    """The vote of a node that goes on in `term`: none in a higher one, the same in its own (figure 2, section 5.2)."""
-    return "" if term > own_term else vote
+def vote_for_term(vote: str, local_term: int, term: int) -> str:
+    """Returns a node's vote after it moves to `term`. Only a higher term clears the vote (figure 2, section 5.2)."""
+    if term > local_term:
+        return ""
+    return vote
 
 
-def hears_leader(heard_at: int, now: int, election_min: int, _pre: bool) -> bool:  # noqa: FBT001 - a record of functions
-    """A leader heard within the minimum election timeout (ns) is alive: votes and pre-votes are withheld (thesis 4.2.3, 9.6)."""
+def hears_leader(heard_at: int, now: int, election_min: int, _pre: bool) -> bool:
+    """Checks whether a leader was heard within the minimum election timeout (thesis 4.2.3, 9.6).
+
+    Such a leader counts as alive, so the node withholds both votes and pre-votes.
+    """
     return now - heard_at < election_min
 
 
-def same_attempt(reply_round: int, own_round: int) -> bool:
-    """A grant counts for the attempt that asked for it: the voter may have heard a leader since (thesis 9.6)."""
-    return reply_round == own_round
+def same_attempt(reply_round: int, current_round: int) -> bool:
+    """Counts a grant only for the attempt that requested it: the voter may have heard a leader since (thesis 9.6)."""
+    return reply_round == current_round
 
 
-def votes_granted(quorum: Quorum, halves: Halves, grants: Mapping[str, int]) -> bool:
-    """Whether these grants, by voter, are a quorum: a node has one vote, however often it is heard (section 5.2)."""
-    return reached(quorum, halves, dict.fromkeys(grants, 1)) == 1
+def has_vote_quorum(quorum: Quorum, voter_sets: VoterSets, grants: Mapping[str, int]) -> bool:
+    """Checks whether the voters in `grants` form a quorum. Duplicate grants from one voter count once (section 5.2)."""
+    return quorum_value(quorum, voter_sets, dict.fromkeys(grants, 1)) == 1
 
 
-def keeps_office(last_contact: int, now: int, limit: int) -> bool:
-    """A leader that heard no majority for `limit` ns resigns, so that its clients look elsewhere (thesis 6.2)."""
+def may_remain_leader(last_contact: int, now: int, limit: int) -> bool:
+    """Makes a leader step down after `limit` without a quorum, so that its clients look elsewhere (thesis 6.2)."""
     return limit == 0 or now - last_contact < limit
 
 
 def last_contact(heard_at: int, disk_at: int) -> int:
-    """When a leader could last commit: a majority and its own disk had answered (thesis 6.2; hashicorp/raft#503). Ns."""
+    """Returns the last time at which the leader was able to commit (thesis 6.2; hashicorp/raft#503).
+
+    That requires responses from both a majority and the leader's own disk.
+    """
     return min(heard_at, disk_at)
 
 
-def may_take_over(match: int, last_index: int) -> bool:
-    """Only a follower that has the leader's whole log is told to stand: it would lose, or its voters wait (thesis 3.10)."""
+def may_send_timeout_now(match: int, last_index: int) -> bool:
+    """Allows a leadership transfer only to a follower that has the leader's whole log (thesis 3.10).
+
+    Any other follower would lose the election or keep its voters waiting.
+    """
     return match == last_index
 
 
-def may_stand_at_once(leader_term: int, own_term: int, follows: bool) -> bool:  # noqa: FBT001 - a record of functions
-    """A follower stands without asking around for the leader that it follows in this very term (thesis 3.10)."""
-    return leader_term == own_term and follows
+def accepts_timeout_now(leader_term: int, local_term: int, is_from_leader: bool) -> bool:
+    """Accepts TimeoutNow only from the leader that the node follows in its current term (thesis 3.10)."""
+    return leader_term == local_term and is_from_leader
 
 
-def reply_deposes(reply_term: int, own_term: int) -> bool:
-    """A reply with a higher term makes the receiver a follower (section 5.1)."""
-    return reply_term > own_term
+def reply_forces_step_down(reply_term: int, local_term: int) -> bool:
+    """Makes the receiver of a reply with a higher term a follower (section 5.1)."""
+    return reply_term > local_term
 
 
-# --- promises -------------------------------------------------------------------------------------------------------------
+# --- durability -------------------------------------------------------------------------------------------------------
 
 
-VOTE, ACKNOWLEDGEMENT, REFUSAL, QUESTION = "vote", "acknowledgement", "refusal", "question"  # kinds of promises
+def required_persist(_kind: str, issued: int, dirty: bool) -> int:
+    """Returns the persist that must be durable before a message is sent (figure 2).
 
-
-def required_persist(_kind: str, issued: int, dirty: bool) -> int:  # noqa: FBT001 - a record of functions
-    """The persist that a message waits for: this step's if it changed anything, else the last one issued (figure 2).
-
-    Whatever it says, its term may be new, and what it repeats may still be on its way to the disk.
+    That is the current step's persist if the step changed anything, and otherwise the last one issued. Every kind of
+    message waits: its term may be new, and it may repeat an acknowledgement whose entries are still being written.
     """
-    return issued + 1 if dirty else issued
+    if dirty:
+        return issued + 1
+    return issued
 
 
-def still_vouched(last: int, cut_from: int) -> int:
-    """What a persist, under way or done, vouches for after a cut: nothing of what was cut, nor of what takes its place."""
-    return min(last, cut_from - 1)
+def durable_after_truncation(last: int, truncated_from: int) -> int:
+    """Returns the last index for which a persist, finished or not, still counts after the log was truncated.
+
+    The persist says nothing about the entries that replace the truncated ones.
+    """
+    return min(last, truncated_from - 1)
 
 
-# --- replication ----------------------------------------------------------------------------------------------------------
+# --- replication ------------------------------------------------------------------------------------------------------
 
 
-def obeys(leader_term: int, own_term: int) -> bool:
-    """AppendEntries of a smaller term is rejected (figure 2, AppendEntries, receiver 1)."""
-    return leader_term >= own_term
+def accepts_leader_term(leader_term: int, local_term: int) -> bool:
+    """Rejects AppendEntries with a stale term (figure 2, AppendEntries, receiver 1)."""
+    return leader_term >= local_term
 
 
-def agrees(own_term: int | None, leader_term: int) -> bool:
-    """A leader has every entry that is committed (figure 3, leader completeness). None: a snapshot stands for it here."""
-    return own_term in {None, leader_term}
+def matches_committed(local_term: int | None, leader_term: int) -> bool:
+    """Checks that the leader has an entry that this node has committed (figure 3, leader completeness).
+
+    `local_term` is None if the entry has been compacted, so that it cannot be compared.
+    """
+    return local_term in {None, leader_term}
 
 
-def prev_matches(own_term_at_prev: int | None, prev_term: int) -> bool:
-    """Entries are appended only behind an entry that the logs share (figure 2, AppendEntries, receiver 2)."""
-    return own_term_at_prev == prev_term
+def prev_matches(local_prev_term: int | None, prev_term: int) -> bool:
+    """Accepts entries only after an entry that both logs share (figure 2, AppendEntries, receiver 2)."""
+    return local_prev_term == prev_term
 
 
-def clashes(own_term: int, entry_term: int) -> bool:
-    """Only an entry that conflicts with a new one is cut, and all that follow it (figure 2, AppendEntries, receiver 3)."""
-    return own_term != entry_term
+def is_conflict(local_term: int, entry_term: int) -> bool:
+    """Truncates the log only at an entry that conflicts with a new one (figure 2, AppendEntries, receiver 3)."""
+    return local_term != entry_term
 
 
-def replacement(entries: tuple[Entry, ...], _tail: tuple[Entry, ...]) -> tuple[Entry, ...]:
-    """What stands from a clash on: the leader's entries alone; all that followed is gone (figure 2, AppendEntries, receiver 3)."""
+def entries_after_conflict(entries: tuple[Entry, ...], _tail: tuple[Entry, ...]) -> tuple[Entry, ...]:
+    """Returns the log from a conflict on: only the leader's entries remain (figure 2, AppendEntries, receiver 3)."""
     return entries
 
 
-def acknowledged(prev_index: int, entries: int, _last_index: int) -> int:
-    """A follower vouches for what the message let it check, never for a tail of its own behind that (section 5.3)."""
+def acknowledged_index(prev_index: int, entries: int, _last_index: int) -> int:
+    """Acknowledges only the entries that the message covers, never later ones in the follower's log (section 5.3)."""
     return prev_index + entries
 
 
-def follower_commit(leader_commit: int, checked: int, last_index: int) -> int:
-    """A follower commits what it checked, not what else it has (figure 2, AppendEntries, receiver 5: last *new* entry)."""
-    known = leader_commit if leader_commit < checked else checked
-    return known if known < last_index else last_index
-
-
-def conflict_hint(own_term: int | None, first_of_term: int, last_index: int) -> tuple[int, int]:
-    """What a refusal tells of the follower's log at prev: where the clashing term begins there and that term (section 5.3).
-
-    Where its log is too short: the index behind its last one, and no term.
-    """
-    return (first_of_term, own_term) if own_term else (last_index + 1, 0)
-
-
-def back_up(match: int, refused: int, hint: int) -> int:
-    """The next index to try: earlier than the refused prev, as far as the hint says, never at or below the match."""
-    return max(match + 1, min(hint, refused))
-
-
-def reply_counts(reply_term: int, own_term: int) -> bool:
-    """What a follower said in an earlier term, to this leader or another one, says nothing of its log now (section 5.1)."""
-    return reply_term >= own_term
-
-
-def own_match(durable: int, _last_index: int) -> int:
-    """The leader's own copy counts from when it is durable (thesis 10.2.1)."""
-    return durable
-
-
-def held_by(quorum: Quorum, halves: Halves, matches: Mapping[str, int], _own: str) -> int:
-    """The highest index that a quorum holds: followers as they acknowledged, the leader once and where it votes (5.3, thesis 4.2.2)."""
-    return reached(quorum, halves, matches)
-
-
-def may_commit(entry_term: int | None, own_term: int) -> bool:
-    """A leader counts replicas only of entries of its own term (section 5.4.2, figure 8)."""
-    return entry_term == own_term
-
-
-def may_apply_to(commit: int, _last_index: int) -> int:
-    """The last index that may be applied: what is committed (figure 2, all servers)."""
+def follower_commit(leader_commit: int, verified_index: int, last_index: int) -> int:
+    """Limits a follower's commit index to the last *new* entry of the message (figure 2, AppendEntries, receiver 5)."""
+    # This runs for every AppendEntries, and comparisons are much faster than `min`.
+    commit = leader_commit
+    if verified_index < commit:
+        commit = verified_index
+    if last_index < commit:
+        commit = last_index
     return commit
 
 
-def to_apply(applied: int, end: int) -> Sequence[int]:
-    """The indexes to apply now: each of them once and in order, so that all nodes make the same of them (section 5.3)."""
-    return range(applied + 1, end + 1)
+def conflict_hint(local_term: int | None, first_of_term: int, last_index: int) -> tuple[int, int]:
+    """Returns the hint in a rejection: the first index of the conflicting term, and that term (section 5.3).
+
+    If the follower's log is too short, the hint is the index after its last entry, and term 0.
+    """
+    if local_term:
+        return first_of_term, local_term
+    return last_index + 1, 0
 
 
-# --- snapshots ------------------------------------------------------------------------------------------------------------
+def next_after_rejection(match: int, rejected: int, hint: int) -> int:
+    """Returns the next index to send after a rejection: back as far as the hint suggests, but always above `match`."""
+    return max(match + 1, min(hint, rejected))
 
 
-def snapshot_due(entries: int, size: int, most_entries: int, most_bytes: int) -> bool:
-    """A snapshot is taken when the log behind the last one has grown so far: not too often, not too late (thesis 5.1.2)."""
-    return most_entries > 0 and (entries >= most_entries or size >= most_bytes)
+def reply_counts(reply_term: int, local_term: int) -> bool:
+    """Ignores replies from earlier terms, which say nothing about the follower's current log (section 5.1)."""
+    return reply_term >= local_term
 
 
-def may_compact_to(durable: int, _taken: int) -> int:
-    """The log goes up to the last entry of a snapshot that is durable, not of one that is only being written (section 7)."""
+def leader_match(durable: int, _last_index: int) -> int:
+    """Counts the leader's own copy of an entry only once it is durable (thesis 10.2.1)."""
     return durable
 
 
-def installs(last_included: int, commit: int) -> bool:
-    """A snapshot is of use if it says more than this node knows; one that is late would take it back (figure 13, step 5)."""
+def quorum_index(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], _leader: str) -> int:
+    """Returns the highest index that a quorum has stored (section 5.3).
+
+    The leader counts once, and only in a voter set that contains it (thesis 4.2.2).
+    """
+    return quorum_value(quorum, voter_sets, matches)
+
+
+def may_commit(entry_term: int | None, local_term: int) -> bool:
+    """Lets a leader commit by counting replicas only for entries of its own term (section 5.4.2, figure 8)."""
+    return entry_term == local_term
+
+
+def may_apply_to(commit: int, _last_index: int) -> int:
+    """Returns the last index that may be applied, which is the commit index (figure 2, all servers)."""
+    return commit
+
+
+def indexes_to_apply(applied: int, end: int) -> Sequence[int]:
+    """Returns each unapplied index up to `end` once and in order, so that all nodes reach the same state (5.3)."""
+    return range(applied + 1, end + 1)
+
+
+# --- snapshots --------------------------------------------------------------------------------------------------------
+
+
+def is_snapshot_due(entries: int, size: int, max_entries: int, max_bytes: int) -> bool:
+    """Checks whether the log has grown enough since the last snapshot (thesis 5.1.2). `max_entries` 0 means never."""
+    return max_entries > 0 and (entries >= max_entries or size >= max_bytes)
+
+
+def may_compact_to(durable: int, _newest: int) -> int:
+    """Allows compaction only up to a durable snapshot, and not up to one that is still being written (section 7)."""
+    return durable
+
+
+def should_install(last_included: int, commit: int) -> bool:
+    """Installs a snapshot only if it is ahead of the commit index. An older one would undo entries (figure 13, 5)."""
     return last_included > commit
 
 
-def suffix_stays(own_term: int | None, snapshot_term: int) -> bool:
-    """What follows stays if the entry at the snapshot's last index is the same; else the log goes (figure 13, steps 6, 7)."""
-    return own_term == snapshot_term
+def keeps_log_suffix(local_term: int | None, snapshot_term: int) -> bool:
+    """Keeps the log only if it contains the snapshot's last included entry (figure 13, steps 6 and 7)."""
+    return local_term == snapshot_term
 
 
-def same_snapshot(one: str, other: str) -> bool:
-    """Parts belong together, and are what was announced, if the snapshot's digest says so (figure 13, offset; thesis 5.1)."""
+def is_same_snapshot(one: str, other: str) -> bool:
+    """Compares digests, to check that parts belong to one snapshot and arrived intact (figure 13; thesis 5.1)."""
     return one == other
 
 
-def configured_by(configurations: Sequence[IndexedConfiguration], last_included: int) -> IndexedConfiguration:
-    """A snapshot holds the configuration in force at its last included index, that of joining nodes for one (section 7)."""
-    return [each for each in configurations if not each[0] or each[0] <= last_included][-1]
+def snapshot_configuration(configurations: Sequence[IndexedConfiguration], last_included: int) -> IndexedConfiguration:
+    """Returns the configuration at a snapshot's last included index, which a joining node needs (section 7)."""
+    included = [
+        (index, configuration) for index, configuration in configurations if not index or index <= last_included
+    ]
+    return included[-1]
 
 
-def applied_by(last_included: int) -> int:
-    """What a snapshot contains is applied: the next entry is the one behind it (figure 13, step 8)."""
+def applied_after_restore(last_included: int) -> int:
+    """Returns the applied index after loading a snapshot: all included entries count as applied (figure 13, step 8)."""
     return last_included
 
 
-# --- clients --------------------------------------------------------------------------------------------------------------
+# --- clients ----------------------------------------------------------------------------------------------------------
 
 
-def admit(command: Command, _present: Callable[[str], Value]) -> Command | Answer:
-    """What enters the log: the command as it came. Data is looked at when it is applied, never before."""
+def admit(command: Command, _get_value: Callable[[str], Value]) -> Command | Answer:
+    """Lets a command into the log unchanged. It is evaluated against the data when it is applied, and never before."""
     return command
 
 
-def entries_of(entry: Entry) -> tuple[Entry, ...]:
-    """What enters the log for a command: one entry, so that nothing comes between its parts, not even a crash (section 5.3)."""
+def entries_for_command(entry: Entry) -> tuple[Entry, ...]:
+    """Stores a command as a single entry, so that not even a crash can separate its parts (section 5.3)."""
     return (entry,)
 
 
-def fate_when_deposed() -> Outcome | None:
-    """What a leader that resigns tells those whose entries wait: nothing yet, the next one may commit them (section 5.4.2)."""
+def outcome_on_step_down() -> Outcome | None:
+    """Returns no outcome for the waiting clients of a deposed leader: the next one may commit their entries (5.4.2)."""
     return None
 
 
 def same_entry(waiter_term: int, entry_term: int) -> bool:
-    """The entry that was applied is the one that the client waits for: index and term, not the index alone."""
+    """Checks that an applied entry is the one that a client waits for. The index alone does not identify an entry."""
     return waiter_term == entry_term
 
 
 def read_index(commit: int, first_of_term: int) -> int:
-    """All that was answered before a read came lies at or below this index (thesis 6.4, steps 1 and 2).
+    """Returns an index that covers every write that completed before the read arrived (thesis 6.4, steps 1 and 2).
 
-    What earlier leaders committed lies before this term's first entry, which the new leader may not yet know to be so.
+    A new leader may not know yet which entries earlier leaders have committed, but all of them precede the first entry
+    of its term.
     """
     return max(commit, first_of_term)
 
 
 def lease_start(sent_at: int, _acknowledged_at: int) -> int:
-    """A lease counts from when its round was sent: its voters may have heard it at once (thesis 6.4.1). Ns."""
+    """Starts a lease when its round was sent, because the voters may have received it immediately (thesis 6.4.1)."""
     return sent_at
 
 
-def patience(election_min: int, sticky: bool, drift: int) -> int:  # noqa: FBT001 - a record of functions
-    """For how long a voter promises to withhold its vote: only with leases does it keep to that over a restart as well. Ns."""
-    return election_min if sticky and drift else 0
+def patience(election_min: int, sticky: bool, drift: int) -> int:
+    """Returns how long a voter promises to withhold its vote after it has heard from a leader.
+
+    Only a node with leases enabled keeps this promise across a restart, so other nodes promise nothing.
+    """
+    if sticky and drift:
+        return election_min
+    return 0
 
 
-def waits_for(told: int, _own: int) -> int:
-    """A voter waits as long as it says: another node's election timeout may be shorter than the leader's own (thesis 6.4.1). Ns."""
-    return told
+def voter_hold(reported: int, _leader_hold: int) -> int:
+    """Trusts only the vote hold that a voter reports: its timeout may be shorter than the leader's (thesis 6.4.1)."""
+    return reported
 
 
-def lease_end(start: int, patience: int, drift: int) -> int:
-    """For so long no voter grants a vote by its own clock, nor by the leader's, which may be `drift` millionths slower (thesis 6.4.1)."""
-    return start + patience * (MILLION - drift) // MILLION - patience // LEASE_MARGIN
+def lease_end(start: int, vote_hold: int, drift: int) -> int:
+    """Returns the time on the leader's clock before which no voter grants a vote (thesis 6.4.1).
+
+    The leader's clock may run slower than a voter's by `drift` parts per million.
+    """
+    return start + vote_hold * (MILLION - drift) // MILLION - vote_hold // LEASE_MARGIN_DIVISOR
 
 
-def may_read_by_lease(now: int, end: int, gives_way: bool) -> bool:  # noqa: FBT001 - a record of functions
-    """A leader reads by its lease while that runs, unless it has another one elected: votes are not withheld then (thesis 6.4.1, 3.10)."""
-    return now < end and not gives_way
+def may_read_by_lease(now: int, end: int, is_transferring: bool) -> bool:
+    """Allows a read during the lease, except after a transfer, for which voters vote at once (thesis 6.4.1, 3.10)."""
+    return now < end and not is_transferring
 
 
-def bound_at_start(promised: int) -> int:
-    """A voter that has forgotten when it heard a leader takes the start for it: that leader may have a lease (thesis 6.4.1). Ns."""
+def startup_vote_hold(promised: int) -> int:
+    """Returns how long a restarted node withholds its vote (thesis 6.4.1).
+
+    The node has forgotten when it last heard from a leader, which may still hold a lease. It therefore assumes that the
+    last contact was at the moment of the restart.
+    """
     return promised
 
 
-def read_confirmed(quorum: Quorum, halves: Halves, rounds: Mapping[str, int], wanted: int) -> bool:
-    """A quorum acknowledged a round sent after the read came, so nobody else led when it came (thesis 6.4, step 3)."""
-    return reached(quorum, halves, rounds) >= wanted
+def is_read_confirmed(quorum: Quorum, voter_sets: VoterSets, rounds: Mapping[str, int], required_round: int) -> bool:
+    """Checks that a quorum has acknowledged a round that was sent after the read arrived (thesis 6.4, step 3).
+
+    This proves that there was no newer leader when the read arrived.
+    """
+    return quorum_value(quorum, voter_sets, rounds) >= required_round
 
 
-def read_ready(applied: int, index: int) -> bool:
-    """A follower's state machine has caught up with the index that its leader gave (thesis 6.4, step 4)."""
+def is_read_ready(applied: int, index: int) -> bool:
+    """Checks that the state machine has applied the log up to the read's index (thesis 6.4, step 4)."""
     return applied >= index
 
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """The decisions by name; see the functions above."""
+    """The safety decisions of a node. Each field defaults to the correct function, which documents it."""
 
     quorum: Quorum = majority
-    halves: Callable[[Configuration], Halves] = halves
-    in_force: Callable[[Sequence[IndexedConfiguration], int], IndexedConfiguration] = in_force
-    configurations_left: Callable[[list[IndexedConfiguration], int], list[IndexedConfiguration]] = configurations_left
-    change_refused: Callable[[int, int, int, bool], str] = change_refused
-    caught_up: Callable[[int, int, int], bool] = caught_up
-    may_stand: Callable[[str, Sequence[IndexedConfiguration], int], bool] = may_stand
-    retires: Callable[[str, Configuration, int, int], bool] = retires
-    same_incarnation: Callable[[int, int], bool] = same_incarnation
-    may_lead: Callable[[int, int, int, int], bool] = may_lead
+    voter_sets: Callable[[Configuration], VoterSets] = voter_sets
+    active_configuration: Callable[[Sequence[IndexedConfiguration], int], IndexedConfiguration] = active_configuration
+    configurations_after_truncation: Callable[[list[IndexedConfiguration], int], list[IndexedConfiguration]] = (
+        configurations_after_truncation
+    )
+    change_rejection: Callable[[int, int, int, bool], str | None] = change_rejection
+    is_caught_up: Callable[[int, int, int], bool] = is_caught_up
+    may_campaign: Callable[[str, Sequence[IndexedConfiguration], int], bool] = may_campaign
+    must_step_down: Callable[[str, Configuration, int, int], bool] = must_step_down
+    is_same_incarnation: Callable[[int, int], bool] = is_same_incarnation
+    may_follow: Callable[[int, int, int, int], bool] = may_follow
 
-    log_is_current: Callable[[int, int, int, int], bool] = log_is_current
+    is_log_up_to_date: Callable[[int, int, int, int], bool] = is_log_up_to_date
     may_vote: Callable[[str, str], bool] = may_vote
-    vote_kept: Callable[[str, int, int], str] = vote_kept
+    vote_for_term: Callable[[str, int, int], str] = vote_for_term
     hears_leader: Callable[[int, int, int, bool], bool] = hears_leader
     same_attempt: Callable[[int, int], bool] = same_attempt
-    votes_granted: Callable[[Quorum, Halves, Mapping[str, int]], bool] = votes_granted
-    keeps_office: Callable[[int, int, int], bool] = keeps_office
+    has_vote_quorum: Callable[[Quorum, VoterSets, Mapping[str, int]], bool] = has_vote_quorum
+    may_remain_leader: Callable[[int, int, int], bool] = may_remain_leader
     last_contact: Callable[[int, int], int] = last_contact
-    may_take_over: Callable[[int, int], bool] = may_take_over
-    may_stand_at_once: Callable[[int, int, bool], bool] = may_stand_at_once
-    reply_deposes: Callable[[int, int], bool] = reply_deposes
+    may_send_timeout_now: Callable[[int, int], bool] = may_send_timeout_now
+    accepts_timeout_now: Callable[[int, int, bool], bool] = accepts_timeout_now
+    reply_forces_step_down: Callable[[int, int], bool] = reply_forces_step_down
 
     required_persist: Callable[[str, int, bool], int] = required_persist
-    still_vouched: Callable[[int, int], int] = still_vouched
+    durable_after_truncation: Callable[[int, int], int] = durable_after_truncation
 
-    obeys: Callable[[int, int], bool] = obeys
-    agrees: Callable[[int | None, int], bool] = agrees
+    accepts_leader_term: Callable[[int, int], bool] = accepts_leader_term
+    matches_committed: Callable[[int | None, int], bool] = matches_committed
     prev_matches: Callable[[int | None, int], bool] = prev_matches
-    clashes: Callable[[int, int], bool] = clashes
-    replacement: Callable[[tuple[Entry, ...], tuple[Entry, ...]], tuple[Entry, ...]] = replacement
-    acknowledged: Callable[[int, int, int], int] = acknowledged
+    is_conflict: Callable[[int, int], bool] = is_conflict
+    entries_after_conflict: Callable[[tuple[Entry, ...], tuple[Entry, ...]], tuple[Entry, ...]] = entries_after_conflict
+    acknowledged_index: Callable[[int, int, int], int] = acknowledged_index
     follower_commit: Callable[[int, int, int], int] = follower_commit
     conflict_hint: Callable[[int | None, int, int], tuple[int, int]] = conflict_hint
-    back_up: Callable[[int, int, int], int] = back_up
+    next_after_rejection: Callable[[int, int, int], int] = next_after_rejection
     reply_counts: Callable[[int, int], bool] = reply_counts
-    own_match: Callable[[int, int], int] = own_match
-    held_by: Callable[[Quorum, Halves, Mapping[str, int], str], int] = held_by
+    leader_match: Callable[[int, int], int] = leader_match
+    quorum_index: Callable[[Quorum, VoterSets, Mapping[str, int], str], int] = quorum_index
     may_commit: Callable[[int | None, int], bool] = may_commit
     may_apply_to: Callable[[int, int], int] = may_apply_to
-    to_apply: Callable[[int, int], Sequence[int]] = to_apply
+    indexes_to_apply: Callable[[int, int], Sequence[int]] = indexes_to_apply
 
-    snapshot_due: Callable[[int, int, int, int], bool] = snapshot_due
+    is_snapshot_due: Callable[[int, int, int, int], bool] = is_snapshot_due
     may_compact_to: Callable[[int, int], int] = may_compact_to
-    installs: Callable[[int, int], bool] = installs
-    suffix_stays: Callable[[int | None, int], bool] = suffix_stays
-    same_snapshot: Callable[[str, str], bool] = same_snapshot
-    configured_by: Callable[[Sequence[IndexedConfiguration], int], IndexedConfiguration] = configured_by
-    applied_by: Callable[[int], int] = applied_by
+    should_install: Callable[[int, int], bool] = should_install
+    keeps_log_suffix: Callable[[int | None, int], bool] = keeps_log_suffix
+    is_same_snapshot: Callable[[str, str], bool] = is_same_snapshot
+    snapshot_configuration: Callable[[Sequence[IndexedConfiguration], int], IndexedConfiguration] = (
+        snapshot_configuration
+    )
+    applied_after_restore: Callable[[int], int] = applied_after_restore
 
     admit: Callable[[Command, Callable[[str], Value]], Command | Answer] = admit
-    entries_of: Callable[[Entry], tuple[Entry, ...]] = entries_of
-    fate_when_deposed: Callable[[], Outcome | None] = fate_when_deposed
+    entries_for_command: Callable[[Entry], tuple[Entry, ...]] = entries_for_command
+    outcome_on_step_down: Callable[[], Outcome | None] = outcome_on_step_down
     same_entry: Callable[[int, int], bool] = same_entry
     read_index: Callable[[int, int], int] = read_index
     lease_start: Callable[[int, int], int] = lease_start
     patience: Callable[[int, bool, int], int] = patience
-    waits_for: Callable[[int, int], int] = waits_for
+    voter_hold: Callable[[int, int], int] = voter_hold
     lease_end: Callable[[int, int, int], int] = lease_end
     may_read_by_lease: Callable[[int, int, bool], bool] = may_read_by_lease
-    bound_at_start: Callable[[int], int] = bound_at_start
-    read_confirmed: Callable[[Quorum, Halves, Mapping[str, int], int], bool] = read_confirmed
-    read_ready: Callable[[int, int], bool] = read_ready
+    startup_vote_hold: Callable[[int], int] = startup_vote_hold
+    is_read_confirmed: Callable[[Quorum, VoterSets, Mapping[str, int], int], bool] = is_read_confirmed
+    is_read_ready: Callable[[int, int], bool] = is_read_ready
 
 
 RAFT = Rules()

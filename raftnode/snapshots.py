@@ -1,70 +1,83 @@
-"""Snapshots: when one is taken, what the log loses for it, and how a follower that lags too far gets one (paper 7, thesis 5).
+"""Takes snapshots, compacts the log, and sends snapshots to followers that lag too far (paper 7, thesis 5).
 
-The state is copied in a step, shallowly, since values are never changed in place. It is encoded and written outside the step
-(SaveSnapshot) while the node keeps serving. When the snapshot is durable the log before it is dropped, except for a tail for slow
-followers. A follower that needs dropped entries is sent the snapshot in parts, several at a time. It takes them in order and names the
-one that it wants next, so a transfer continues where it broke off, also at another leader that has the same snapshot. The driver puts
-each part into its message: the core holds no file. Meanwhile the log is kept from the snapshot on, and no newer one takes its place, so
-that a follower catches up if it only takes data faster than clients write it. If a follower crashes between installing a snapshot and
-cutting its log, its restart finds both and applies the rule of figure 13 again.
+A step takes a shallow copy of the state, which is enough because values are never modified in place. The driver encodes
+and writes the copy (`SaveSnapshot`) while the node keeps serving. Once the snapshot is durable, the entries that it
+includes are dropped from the log, except for a tail for slow followers.
+
+A follower that needs dropped entries receives the snapshot in parts, several at a time. It accepts parts in order and
+reports the one that it expects next. An interrupted transfer therefore resumes where it stopped, even under another
+leader that has the same snapshot. The core has no access to files, so the driver fills in the data of each part.
+
+During a transfer, the leader keeps the entries after the snapshot and postpones newer snapshots. The follower therefore
+catches up as long as it receives data faster than clients write it.
+
+If a follower crashes after it has stored a snapshot but before it has discarded its log, it finds both at restart and
+applies the rule of figure 13 again.
 """
 
 from __future__ import annotations
 
-from .messages import (
-    InstallReply,
-    InstallSnapshot,
-    KeepSnapshot,
-    SaveSnapshot,
-    Send,
-    Snapshot,
-    SnapshotReady,
+from .messages import InstallReply, InstallSnapshot, KeepSnapshot, SaveSnapshot, Send, Snapshot, SnapshotReady
+from .replica import (
+    FOLLOWER,
+    Core,
+    FollowerProgress,
+    IncomingSnapshot,
+    activate_configuration,
+    emit_note,
+    leader_identity,
+    persist_to_await,
+    reset_log,
+    send,
 )
-from .replica import FOLLOWER, Core, FollowerProgress, Incoming, begin_log, emit_note, identity, promise, send, take_up
 from .rules import ACKNOWLEDGEMENT
 from .snapshot_content import start_snapshot_digest
 
-PUT_OFF = 4  # times as much may be applied as usual, besides the size of the last snapshot, before a transfer of that is given up
+TRANSFER_GRACE_FACTOR = 4
+"""While a snapshot is being sent, the log may grow to this multiple of its usual limit, plus the snapshot's size."""
 
 
-# --- taking one -----------------------------------------------------------------------------------------------------------
+# --- taking snapshots and compacting the log --------------------------------------------------------------------------
 
 
-def consider(core: Core) -> None:
-    """Takes a snapshot if one is due. Called when more has been applied, or one is asked for."""
-    _compact(core)
-    if core.incoming is not None and not core.rules.installs(core.incoming.snapshot.last.index, core.commit):
-        core.incoming = None  # what it says has come otherwise
-    entries = core.applied - core.taken
-    if core.saving_index or core.storing_snapshot_id or entries <= 0:
-        core.wanted = core.wanted and entries > 0
+def maybe_take_snapshot(core: Core) -> None:
+    """Compacts the log and takes a snapshot if one is due. Runs after entries were applied, and on request."""
+    _compact_log(core)
+    if core.incoming is not None and not core.rules.should_install(core.incoming.snapshot.last.index, core.commit):
+        core.incoming = None  # The entries that it includes have arrived through the log in the meantime.
+    new_entries = core.applied - core.newest_snapshot_index
+    if new_entries <= 0:
+        core.snapshot_requested = False
         return
-    limits, size = core.limits, core.log.bytes_after(core.taken)
-    due = core.rules.snapshot_due(entries, size, limits.snapshot_entries, limits.snapshot_bytes)
-    if due and any(progress.snapshot is not None for progress in core.progress.values()):
-        # One that is being sent has to stay until it is, or a follower would never come to the end of one.
-        due = core.rules.snapshot_due(entries, size, *_most_for_a_follower(core))
-    if due or core.wanted:
-        _take(core)
+    if core.saving_index or core.storing_snapshot_id:
+        return
+    limits = core.limits
+    new_bytes = core.log.bytes_after(core.newest_snapshot_index)
+    is_due = core.rules.is_snapshot_due(new_entries, new_bytes, limits.snapshot_entries, limits.snapshot_bytes)
+    if is_due and is_sending_snapshot(core):
+        # A new snapshot would replace the one that is being sent, and a slow follower might never receive a whole one.
+        is_due = core.rules.is_snapshot_due(new_entries, new_bytes, *_limits_during_transfer(core))
+    if is_due or core.snapshot_requested:
+        _take_snapshot(core)
 
 
-def _take(core: Core) -> None:
+def _take_snapshot(core: Core) -> None:
     last = core.log.at(core.applied)
-    core.saving_index = core.taken = last.index
-    core.wanted = False
+    core.saving_index = core.newest_snapshot_index = last.index
+    core.snapshot_requested = False
     emit_note(core, "snapshot-begun", index=last.index, term=last.term)
-    sessions = core.machine.saved_sessions(core.state.sessions)
-    configured = core.rules.configured_by(core.configurations, last.index)
-    # Not dict(...): once a key has been removed, that puts one key after the other, ten times as slowly.
+    sessions = core.machine.save_sessions(core.state.sessions)
+    configured = core.rules.snapshot_configuration(core.configurations, last.index)
+    # Once a key has been deleted, `dict(data)` inserts the keys one by one, which is ten times slower than `dict.copy`.
     core.effects.append(SaveSnapshot(last, configured, dict.copy(core.state.data), sessions))
 
 
-def on_ready(core: Core, event: SnapshotReady) -> None:
-    """A snapshot is durable: this node's own, or the one that its leader has sent."""
+def on_snapshot_ready(core: Core, event: SnapshotReady) -> None:
+    """Handles a snapshot that has become durable, whether this node took it or received it from the leader."""
     snapshot = event.snapshot
     last = snapshot.last
-    kind = "snapshot-taken"
     if event.data is None:
+        kind = "snapshot-taken"
         core.saving_index = 0
     else:
         kind = "snapshot-kept"
@@ -72,180 +85,219 @@ def on_ready(core: Core, event: SnapshotReady) -> None:
     if core.snapshot is None or last.index >= core.snapshot.last.index:
         core.snapshot = snapshot
         for progress in core.progress.values():
-            progress.snapshot = None  # the one that was being sent has gone from the disk
-        core.news = True
+            progress.snapshot = None  # The snapshot that was being sent is no longer on the disk.
+        core.needs_broadcast = True
     emit_note(
         core, kind, index=last.index, term=last.term, digest=last.digest.hex(), size=snapshot.size, id=snapshot.id
     )
     if event.data is not None and event.sessions is not None:
-        if core.rules.installs(last.index, core.commit):
-            _install(core, event)
+        if core.rules.should_install(last.index, core.commit):
+            _install_snapshot(core, event)
         core.incoming = None
         if core.role == FOLLOWER and core.leader:
-            _answer(core, core.leader, snapshot, snapshot.frames, done=True)
-    consider(core)
+            _send_install_reply(core, core.leader, snapshot, snapshot.frames, done=True)
+    maybe_take_snapshot(core)
 
 
-def _compact(core: Core) -> None:
-    """Removes what a durable snapshot stands for from the log, but for a tail (the limits), which serves slow followers."""
-    durable = core.snapshot.last.index if core.snapshot is not None else 0
-    # One that came from the leader may stand for entries that are committed here, and not applied yet.
-    index = min(core.rules.may_compact_to(durable, core.taken), core.applied)
-    log, limits = core.log, core.limits
+def _compact_log(core: Core) -> None:
+    """Drops the entries that the durable snapshot includes, except for a tail that serves slow followers."""
+    durable_index = 0
+    if core.snapshot is not None:
+        durable_index = core.snapshot.last.index
+    # A snapshot from the leader may include entries that this node has committed but still has to apply.
+    index = min(core.rules.may_compact_to(durable_index, core.newest_snapshot_index), core.applied)
+    log = core.log
+    limits = core.limits
     if index <= log.base:
         return
     if index - limits.kept_entries <= log.base and log.bytes_after(log.base) <= limits.kept_bytes:
         return
-    base = min(index, max(index - limits.kept_entries, log.first_with_at_most(limits.kept_bytes)))
-    if base > log.base and not _is_needed(core, base):
-        log.compact(base)
-        while len(core.configurations) > 1 and core.configurations[1][0] <= base:
-            del core.configurations[0]  # no cut reaches back so far
-        core.durable = max(core.durable, base)  # by the snapshot, whatever of the log is still on its way to the disk
-        core.compacted, core.dirty, core.news = base, True, True
-        emit_note(core, "compacted", index=base, last=log.last_index)
-
-
-def _is_needed(core: Core, base: int) -> bool:
-    """Whether a follower that was sent a snapshot still needs entries before `base`, and the log is not too long for its sake."""
-    most_entries, most_bytes = _most_for_a_follower(core)
-    log = core.log
-    fits = log.bytes_after(log.base) <= most_bytes and log.last_index - log.base <= (most_entries or log.last_index)
-    for progress in core.progress.values():
-        if progress.kept_from and not (fits and max(progress.kept_from, progress.match) < base):
-            progress.kept_from = 0
-    return any(progress.kept_from for progress in core.progress.values())
-
-
-def _most_for_a_follower(core: Core) -> tuple[int, int]:
-    """How many entries, and bytes of them, may come while a follower gets the snapshot: at least as much as that has."""
-    limits = core.limits
-    size = core.snapshot.size if core.snapshot is not None else 0
-    times = PUT_OFF + size // max(limits.snapshot_bytes, 1)
-    return times * limits.snapshot_entries, times * limits.snapshot_bytes
-
-
-# --- the follower's side ----------------------------------------------------------------------------------------------------
-
-
-def on_part(core: Core, message: InstallSnapshot) -> None:
-    """A part of a snapshot, or the question how far this node is. The caller has seen to term and leader (figure 13)."""
-    snapshot, rules = message.snapshot, core.rules
-    if not rules.installs(snapshot.last.index, core.commit):
-        _answer(core, message.leader, snapshot, snapshot.frames, done=True)
+    base = min(index, max(index - limits.kept_entries, log.earliest_base_within(limits.kept_bytes)))
+    if base <= log.base:
         return
-    held = core.incoming
-    if held is None or not rules.same_snapshot(held.snapshot.id, snapshot.id):
-        held = core.incoming = Incoming(snapshot, start_snapshot_digest(snapshot.last, snapshot.configured))
-    if message.offset == len(held.parts) < held.snapshot.frames:
-        held.parts.append(message.data)
-        held.digest.update(message.data)
-    if len(held.parts) == held.snapshot.frames and not core.storing_snapshot_id:
-        _complete(core, held)
-    _answer(core, message.leader, snapshot, len(held.parts), done=False)
+    _release_retained_entries(core, base)
+    if any(progress.retain_log_from for progress in core.progress.values()):
+        return
+    log.compact(base)
+    while len(core.configurations) > 1 and core.configurations[1][0] <= base:
+        del core.configurations[0]  # No truncation can reach back far enough to reactivate it.
+    core.durable = max(core.durable, base)  # The snapshot has these entries, even if their persist is unfinished.
+    core.compacted_to = base
+    core.dirty = True
+    core.needs_broadcast = True
+    emit_note(core, "compacted", index=base, last=log.last_index)
 
 
-def _complete(core: Core, held: Incoming) -> None:
-    """All parts are there: if they are what was announced, they go to the disk."""
-    if core.rules.same_snapshot(held.digest.hexdigest(), held.snapshot.id):
-        core.storing_snapshot_id = held.snapshot.id
-        core.effects.append(KeepSnapshot(held.snapshot, tuple(held.parts)))
+def _release_retained_entries(core: Core, base: int) -> None:
+    """Stops retaining entries for followers that need none up to `base`, or for all if the log has grown too long."""
+    max_entries, max_bytes = _limits_during_transfer(core)
+    log = core.log
+    has_too_many_entries = max_entries > 0 and log.last_index - log.base > max_entries
+    is_too_long = has_too_many_entries or log.bytes_after(log.base) > max_bytes
+    for progress in core.progress.values():
+        if is_too_long or max(progress.retain_log_from, progress.match) >= base:
+            progress.retain_log_from = 0
+
+
+def _limits_during_transfer(core: Core) -> tuple[int, int]:
+    """Returns how many entries and bytes may accumulate during a transfer: at least as much as the snapshot's size."""
+    limits = core.limits
+    factor = TRANSFER_GRACE_FACTOR
+    if core.snapshot is not None:
+        factor += core.snapshot.size // max(limits.snapshot_bytes, 1)
+    return factor * limits.snapshot_entries, factor * limits.snapshot_bytes
+
+
+# --- follower ---------------------------------------------------------------------------------------------------------
+
+
+def on_install_snapshot(core: Core, message: InstallSnapshot) -> None:
+    """Handles a snapshot part, or a query for the next expected part (figure 13). The caller has checked the term."""
+    snapshot = message.snapshot
+    if not core.rules.should_install(snapshot.last.index, core.commit):
+        _send_install_reply(core, message.leader, snapshot, snapshot.frames, done=True)
+        return
+    incoming = core.incoming
+    if incoming is None or not core.rules.is_same_snapshot(incoming.snapshot.id, snapshot.id):
+        incoming = core.incoming = _start_receiving(snapshot)
+    if message.offset == len(incoming.parts) < incoming.snapshot.frames:
+        incoming.parts.append(message.data)
+        incoming.digest.update(message.data)
+    if len(incoming.parts) == incoming.snapshot.frames and not core.storing_snapshot_id:
+        _verify_and_store(core, incoming)
+    _send_install_reply(core, message.leader, snapshot, len(incoming.parts), done=False)
+
+
+def _start_receiving(snapshot: Snapshot) -> IncomingSnapshot:
+    return IncomingSnapshot(snapshot, start_snapshot_digest(snapshot.last, snapshot.configured))
+
+
+def _verify_and_store(core: Core, incoming: IncomingSnapshot) -> None:
+    """Asks the driver to store a completely received snapshot if its digest matches its id."""
+    if core.rules.is_same_snapshot(incoming.digest.hexdigest(), incoming.snapshot.id):
+        core.storing_snapshot_id = incoming.snapshot.id
+        core.effects.append(KeepSnapshot(incoming.snapshot, tuple(incoming.parts)))
     else:
-        spoilt(core)
+        on_snapshot_corrupt(core)
 
 
-def spoilt(core: Core) -> None:
-    """What came was not what was announced: it has to come again."""
+def on_snapshot_corrupt(core: Core) -> None:
+    """Discards the received parts of a corrupt snapshot, so that the transfer starts over."""
     core.storing_snapshot_id = ""
     if core.incoming is not None:
-        emit_note(core, "snapshot-spoilt", index=core.incoming.snapshot.last.index, id=core.incoming.snapshot.id)
-        core.incoming = Incoming(
-            core.incoming.snapshot,
-            start_snapshot_digest(core.incoming.snapshot.last, core.incoming.snapshot.configured),
-        )
+        snapshot = core.incoming.snapshot
+        emit_note(core, "snapshot-spoilt", index=snapshot.last.index, id=snapshot.id)
+        core.incoming = _start_receiving(snapshot)
 
 
-def _install(core: Core, event: SnapshotReady) -> None:
-    """The snapshot takes the place of the state, and of the log, unless that goes on from it (figure 13, steps 6 to 8)."""
+def _install_snapshot(core: Core, event: SnapshotReady) -> None:
+    """Replaces the state, and discards the log unless it contains the snapshot's last entry (figure 13, steps 6-8)."""
     last = event.snapshot.last
-    own_term = core.log.term_at(last.index)
-    stays, clashes = core.rules.suffix_stays(own_term, last.term), own_term not in {None, last.term}
-    told = {"index": last.index, "term": last.term, "digest": last.digest.hex(), "stays": stays, "clashes": clashes}
-    emit_note(core, "snapshot-installed", **told)
-    if not stays:
-        begin_log(core, last)
-    core.state = core.machine.restored(core.state, event.data or {}, event.sessions or {})
-    core.commit = core.applied = core.committed_before = last.index
-    configured = event.snapshot.configured
-    behind = [each for each in core.configurations if each[0] > last.index] if stays else []
-    core.configurations = [configured, *behind]
-    take_up(core)
-    core.taken = max(core.taken, last.index)
+    local_term = core.log.term_at(last.index)
+    keeps_log = core.rules.keeps_log_suffix(local_term, last.term)
+    has_conflict = local_term not in {None, last.term}
+    emit_note(
+        core,
+        "snapshot-installed",
+        index=last.index,
+        term=last.term,
+        digest=last.digest.hex(),
+        stays=keeps_log,
+        clashes=has_conflict,
+    )
+    configurations = [event.snapshot.configured]
+    if keeps_log:
+        configurations += [(index, configuration) for index, configuration in core.configurations if index > last.index]
+    else:
+        reset_log(core, last)
+    core.state = core.machine.restore_state(core.state, event.data or {}, event.sessions or {})
+    core.commit = core.applied = core.noted_commit = last.index
+    core.configurations = configurations
+    activate_configuration(core)
+    core.newest_snapshot_index = max(core.newest_snapshot_index, last.index)
 
 
-def _answer(core: Core, leader: str, snapshot: Snapshot, offset: int, *, done: bool) -> None:
-    """Which part is wanted next; done: what it stands for is durable once this may leave."""
-    match = snapshot.last.index if done else 0
+def _send_install_reply(core: Core, leader: str, snapshot: Snapshot, offset: int, *, done: bool) -> None:
+    """Reports the next expected part. With `done`, also acknowledges that the included entries are durable."""
+    match = 0
+    if done:
+        match = snapshot.last.index
     reply = InstallReply(core.term, core.id, snapshot.id, offset, done, match, core.incarnation)
-    send(core, leader, reply, promise(core, ACKNOWLEDGEMENT))
+    send(core, leader, reply, persist_to_await(core, ACKNOWLEDGEMENT))
 
 
-# --- the leader's side ----------------------------------------------------------------------------------------------------
+# --- leader -----------------------------------------------------------------------------------------------------------
 
 
-def on_answer(core: Core, now: int, message: InstallReply) -> None:
-    """Learns how far a follower is with its snapshot. The caller has seen that the term is current and that this node leads."""
+def on_install_reply(core: Core, now: int, message: InstallReply) -> None:
+    """Updates the progress of a transfer. The caller has checked that this node is the leader of the reply's term."""
     progress = core.progress.get(message.follower)
     if progress is None or progress.incarnation != message.incarnation:
-        return  # it has left, or is another one under its name, of which its next answer to a heartbeat tells
-    progress.contact = now
+        return  # The follower has left the cluster, or it has a new disk, which its next AppendReply will report.
+    progress.contact_at = now
     snapshot = progress.snapshot
-    if snapshot is None or not core.rules.same_snapshot(message.id, snapshot.id):
+    if snapshot is None or not core.rules.is_same_snapshot(message.id, snapshot.id):
         return
     if message.done:
-        core.news = True
-        caught_up(core, progress, min(message.match, core.log.last_index))
-    elif message.offset == snapshot.frames:  # it is writing, and is asked again later
-        progress.offset, progress.sent, progress.part_round = message.offset, message.offset + 1, core.round + 1
+        core.needs_broadcast = True
+        _finish_transfer(core, progress, min(message.match, core.log.last_index))
+    elif message.offset == snapshot.frames:
+        # The follower has all parts and is writing them. Query it again after the next round.
+        progress.offset = message.offset
+        progress.next_part = message.offset + 1
+        progress.part_round = core.round + 1
     elif message.offset != progress.offset and message.offset < snapshot.frames:
-        # A restart forgets what has come: then it wants an earlier one again.
-        progress.sent = max(progress.sent, message.offset) if message.offset > progress.offset else message.offset
-        progress.offset, core.news = message.offset, True
+        if message.offset > progress.offset:
+            progress.next_part = max(progress.next_part, message.offset)
+        else:
+            progress.next_part = message.offset  # A follower that restarts loses its parts and asks for earlier ones.
+        progress.offset = message.offset
+        core.needs_broadcast = True
 
 
-def caught_up(core: Core, progress: FollowerProgress, match: int) -> None:
-    """A follower has what its snapshot stands for: entries follow."""
+def _finish_transfer(core: Core, progress: FollowerProgress, match: int) -> None:
+    """Resumes normal replication to a follower that has the entries up to `match`."""
     progress.snapshot = None
-    progress.probing = progress.waiting = False
+    progress.probing = progress.probe_sent = False
     if match > progress.match:
         progress.match = match
-        core.moved = True
+        core.match_changed = True
     progress.next = max(progress.next, match + 1)
 
 
-def look_after(core: Core, now: int) -> bool:
-    """Whether a follower is being sent a snapshot. One that has said nothing for long is not waited for any more."""
+def abort_stalled_transfers(core: Core, now: int) -> None:
+    """Stops sending snapshots to unresponsive followers, and stops retaining entries for them."""
     for progress in core.progress.values():
-        if now - progress.contact > core.limits.catch_up:
-            progress.snapshot, progress.kept_from = None, 0
+        if now - progress.contact_at > core.limits.catch_up:
+            progress.snapshot = None
+            progress.retain_log_from = 0
+
+
+def is_sending_snapshot(core: Core) -> bool:
     return any(progress.snapshot is not None for progress in core.progress.values())
 
 
 def send_parts(core: Core, peer: str, progress: FollowerProgress, now: int) -> None:
-    """Sends the parts that a follower wants next, as many as may be under way; lost ones go again.
+    """Sends the next snapshot parts to a follower, as many as the window allows, including parts that were lost.
 
-    The first question is how far it is: it may have got parts of the same snapshot from another leader.
+    A transfer starts with a query for the follower's offset, because another leader may have sent it some parts of the
+    same snapshot.
     """
     if progress.snapshot is None:
-        if core.snapshot is None or now - progress.contact > core.limits.catch_up:
+        if core.snapshot is None or now - progress.contact_at > core.limits.catch_up:
             return
-        progress.snapshot, progress.kept_from = core.snapshot, core.snapshot.last.index
+        progress.snapshot = core.snapshot
+        progress.retain_log_from = core.snapshot.last.index
         progress.in_flight.clear()
-        progress.offset = progress.sent = core.snapshot.frames
+        progress.offset = progress.next_part = core.snapshot.frames
     frames = progress.snapshot.frames
-    end = min(progress.offset + core.limits.snapshot_window, frames) if progress.offset < frames else frames + 1
-    for part in range(progress.sent, end):
-        message = InstallSnapshot(core.term, core.id, progress.snapshot, part, b"", *identity(core))
-        core.effects.append(Send(peer, message, core.vote_number))
-    if progress.sent < end:
-        progress.sent, progress.part_round = end, core.round + 1
+    if progress.offset < frames:
+        end = min(progress.offset + core.limits.snapshot_window, frames)
+    else:
+        end = frames + 1  # The part with the number `frames` is the query.
+    for part in range(progress.next_part, end):
+        message = InstallSnapshot(core.term, core.id, progress.snapshot, part, b"", *leader_identity(core))
+        core.effects.append(Send(peer, message, core.candidacy_persist))
+    if progress.next_part < end:
+        progress.next_part = end
+        progress.part_round = core.round + 1

@@ -1,6 +1,6 @@
-"""Planted bugs in what a node applies, answers to clients, or keeps on disk. See `bugs.py`."""
+"""Defines the planted bugs in the state machine, client handling, snapshots and storage. See `bugs.py`."""
 
-# ruff: noqa: FBT001 - wrong functions have the signatures of the right ones
+# ruff: noqa: FBT001 - buggy functions have the signatures of the correct ones
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from collections.abc import Callable, Mapping, Sequence
 from msgspec import structs
 
 from .answers import HONEST, Asked, HttpAnswer, error_response
-from .bug import LONG_OFFICE, ONE_BY_ONE, SECOND, breaks, caught_by, planted, seen_in
+from .bug import SECOND, SLOW_REPLICATION, SLOW_STEP_DOWN, breaks, caught_by, planted, seen_in
 from .configuration import IndexedConfiguration
 from .files import Files
-from .machine import KEY_VALUE, Session, State, holds, recall, restored, same
+from .machine import KEY_VALUE, Session, State, cached_answer, evaluate_condition, json_equal, restore_state
 from .messages import (
     Answer,
     Cas,
@@ -30,13 +30,13 @@ from .messages import (
     Txn,
     Value,
 )
-from .rules import RAFT, Halves, Quorum, reached
+from .rules import RAFT, Quorum, VoterSets, quorum_value
 from .storage import DURABLE
 
-# A snapshot every few entries, and little left of the log behind it: who lags gets one.
-COMPACTING = Limits(snapshot_entries=20, kept_entries=2)
+# A snapshot is taken every few entries and little of the log is kept, so a lagging follower soon needs a snapshot.
+FREQUENT_SNAPSHOTS = Limits(snapshot_entries=20, kept_entries=2)
 
-# --- applying ----------------------------------------------------------------------------------------------------------------
+# --- applying ---------------------------------------------------------------------------------------------------------
 
 
 @breaks("only committed entries are applied (paper 5.3, figure 2)")
@@ -44,51 +44,51 @@ COMPACTING = Limits(snapshot_entries=20, kept_entries=2)
 @seen_in('"aborted reads" in Jepsen\'s analysis of Redis-Raft 1b3fbf6')
 @planted(34, RAFT.may_apply_to, bare=True)
 def applies_on_append(_commit: int, last: int) -> int:
-    """What is in the log is applied, and answered, before it is committed."""
+    """Applies entries, and replies to their clients, before they are committed."""
     return last
 
 
 @breaks("every committed entry is applied, in the order of the log (paper 5.3, figure 3)")
 @caught_by("same-state: several entries are committed at once")
 @seen_in("RedisLabs/raft ef59632 (similar)")
-@planted(35, RAFT.to_apply)
+@planted(35, RAFT.indexes_to_apply)
 def apply_skips_one(applied: int, end: int) -> Sequence[int]:
-    """The last entry of a batch is left for the next one, which begins behind it."""
+    """Leaves the last entry of a batch for the next batch, which starts after that entry."""
     return range(applied + 1, max(end, applied + 2))
 
 
 @breaks("all nodes apply the same entries in the same order (paper 5.3, figure 3)")
 @caught_by("same-state: one node commits several entries at once, another one by one")
 @seen_in("rqlite/rqlite#536, etcd-io/etcd#14571")
-@planted(36, RAFT.to_apply)
+@planted(36, RAFT.indexes_to_apply)
 def nondeterministic_apply(applied: int, end: int) -> Sequence[int]:
-    """What is committed together is applied in no order that others share; here the last goes first."""
+    """Applies entries that are committed together in reverse, so the order differs between nodes."""
     return range(end, applied, -1)
 
 
 @breaks("a repeated request is applied once, and gets the first answer again (paper 8, thesis 6.3)")
 @caught_by("append: an answer is lost, the client repeats its request, and the element is in the list twice")
 @seen_in("ktoso/akka-raft#64")
-@planted(37, KEY_VALUE.recall, LONG_OFFICE, bare=True)
+@planted(37, KEY_VALUE.cached_answer, SLOW_STEP_DOWN, bare=True)
 def no_dedup(_session: Session, _sequence: int, _proposed: bool) -> Answer | None:
-    """A repeat is applied again."""
+    """Applies a retried request again."""
     return None
 
 
 @breaks("a repeated request is recognized when it is applied, in the order of the log (thesis 6.3)")
 @caught_by("exactly-once, append: a client repeats a request at a new leader that has not applied the first copy yet")
-@planted(38, KEY_VALUE.recall)
+@planted(38, KEY_VALUE.cached_answer)
 def dedup_at_propose(session: Session, sequence: int, proposed: bool) -> Answer | None:
-    """The table is asked when a request enters the log, and not when it is applied: two copies may be in the log by then."""
-    return recall(session, sequence, not proposed)
+    """Detects retries when they are proposed, and not when they are applied, so two copies can enter the log."""
+    return cached_answer(session, sequence, not proposed)
 
 
 @breaks("which session expires depends only on the log, not on what one node has seen (thesis 6.3)")
 @caught_by("same-state, exactly-once: a client sends a request while another client opens a session")
 @seen_in("atomix/atomix#982: there, each node expired sessions by its own clock; here, by counting uses")
-@planted(40, KEY_VALUE.look, Limits(sessions=4))
+@planted(40, KEY_VALUE.peek_session, Limits(sessions=4))
 def session_expiry_by_own_use(sessions: dict[str, Session], name: str) -> Session | None:
-    """The table is a cache of those used last, and to look into it is a use; but only the leader looks before it applies."""
+    """Treats a lookup as a use in the LRU session table, although only the leader looks sessions up in advance."""
     session = sessions.pop(name, None)
     if session is not None:
         sessions[name] = session
@@ -98,10 +98,10 @@ def session_expiry_by_own_use(sessions: dict[str, Session], name: str) -> Sessio
 @breaks("which sessions expire depends only on the log, not on the options of one node (thesis 6.3)")
 @caught_by("same-state: one node was started with a lower limit of sessions than the others")
 @seen_in("a former bug of the built-in Raft store")
-@planted(0, KEY_VALUE.most_sessions)
-def sessions_by_own_limit(_told: int, own: int) -> int:
-    """How many sessions there may be is an option of each node."""
-    return own
+@planted(0, KEY_VALUE.session_limit)
+def sessions_by_own_limit(_entry_limit: int, local_limit: int) -> int:
+    """Takes the session limit from each node's own options."""
+    return local_limit
 
 
 @breaks("a client whose session has expired is refused, because its request may have been applied before (thesis 6.3)")
@@ -109,13 +109,13 @@ def sessions_by_own_limit(_told: int, own: int) -> int:
     "exactly-once, append: there are more clients than the session table can hold, and one repeats a request late"
 )
 @seen_in("apache/iggy#3934")
-@planted(41, KEY_VALUE.readmit, Limits(sessions=4))
+@planted(41, KEY_VALUE.recreate_session, Limits(sessions=4))
 def evicted_fence() -> Session | None:
-    """A client that the table has forgotten is taken for a new one, and its repeat is applied again."""
+    """Treats a client whose session has expired as a new client, so its retry is applied again."""
     return Session()
 
 
-# --- clients -----------------------------------------------------------------------------------------------------------------
+# --- clients ----------------------------------------------------------------------------------------------------------
 
 
 @breaks(
@@ -123,58 +123,60 @@ def evicted_fence() -> Session | None:
 )
 @caught_by("register and append: a leader that is cut off returns values that have been overwritten on the other side")
 @seen_in("hashicorp/raft#359, jgroups-extras/jgroups-raft#208")
-@planted(26, RAFT.read_confirmed, LONG_OFFICE, bare=True)
-def read_without_quorum(_quorum: Quorum, _halves: Halves, _rounds: Mapping[str, int], _wanted: int) -> bool:
-    """The leader answers from its own state without asking whether it still leads."""
+@planted(26, RAFT.is_read_confirmed, SLOW_STEP_DOWN, bare=True)
+def read_without_quorum(_quorum: Quorum, _halves: VoterSets, _rounds: Mapping[str, int], _required_round: int) -> bool:
+    """Serves reads from the leader's state without confirming that it is still the leader."""
     return True
 
 
 @breaks("a leader answers reads only after an entry of its own term is committed (thesis 6.4, step 1)")
 @caught_by("read-safety: a client reads right after an election")
 @seen_in("etcd-io/etcd#7331, RedisLabs/redisraft#22, tikv/tikv#9239")
-@planted(27, RAFT.read_index, ONE_BY_ONE)
+@planted(27, RAFT.read_index, SLOW_REPLICATION)
 def read_before_noop(commit: int, _first_of_term: int) -> int:
-    """A new leader reads at the commit index that it knows, which may lie before what was answered already."""
+    """Reads at a new leader's commit index, which may precede writes that have already completed."""
     return commit
 
 
 @breaks("a read is confirmed only by heartbeats that were sent after it arrived (thesis 6.4, step 3)")
 @caught_by("read-safety: replies to older heartbeats arrive after another leader was elected")
 @seen_in("etcd-io/etcd#20418, #21399, etcd-io/raft#397")
-@planted(28, RAFT.read_confirmed, LONG_OFFICE)
-def read_round_reused(quorum: Quorum, halves: Halves, rounds: Mapping[str, int], wanted: int) -> bool:
-    """Answers to heartbeats that left before the read came confirm it."""
-    return reached(quorum, halves, rounds) >= wanted - 1
+@planted(28, RAFT.is_read_confirmed, SLOW_STEP_DOWN)
+def read_round_reused(quorum: Quorum, voter_sets: VoterSets, rounds: Mapping[str, int], required_round: int) -> bool:
+    """Confirms a read with replies to heartbeats that were sent before the read arrived."""
+    return quorum_value(quorum, voter_sets, rounds) >= required_round - 1
 
 
 @breaks("a follower answers only after it has applied the log up to the read's index (thesis 6.4, step 4)")
 @caught_by("register and append: a follower that lags behind returns an old value")
 @seen_in("tikv/tikv#6340 (similar)")
-@planted(29, RAFT.read_ready, ONE_BY_ONE, bare=True)
+@planted(29, RAFT.is_read_ready, SLOW_REPLICATION, bare=True)
 def follower_read_no_wait(_applied: int, _index: int) -> bool:
-    """The follower knows the read's index and answers before it has applied so much."""
+    """Serves a read on a follower before it has applied the log up to the read's index."""
     return True
 
 
 @breaks("a client gets the result of its own entry, which is identified by index *and* term (thesis 6.3)")
 @caught_by(
-    "append: a deposed leader acknowledges writes when other entries are committed at their indexes, and the writes are lost"
+    "append: a deposed leader acknowledges writes when other entries are committed at their indexes, and the writes "
+    "are lost"
 )
 @seen_in("redpanda-data/redpanda#3003")
-@planted(42, RAFT.same_entry, LONG_OFFICE, bare=True)
+@planted(42, RAFT.same_entry, SLOW_STEP_DOWN, bare=True)
 def reply_by_index(_waiter_term: int, _entry_term: int) -> bool:
-    """Whatever was applied at the index answers the client that waits for the index."""
+    """Replies to a client with the result of whichever entry was applied at its index."""
     return True
 
 
 @breaks(
-    "a write that was not committed in time may still take effect, so its outcome is unknown, not failed (Jepsen's info)"
+    "a write that was not committed in time may still take effect, so its outcome is unknown, not failed (Jepsen's "
+    "info)"
 )
 @caught_by("register and append: a write that was answered as failed is read later")
 @seen_in("sofastack/sofa-jraft#1071")
 @planted(64, HONEST.timed_out, Limits(check_quorum=8 * SECOND, request_timeout=SECOND // 5), bare=True)
 def timeout_says_no(asked: Asked) -> HttpAnswer:
-    """A request that was not committed in time is answered as if it had not happened and never would."""
+    """Reports a request that was not committed in time as a definite failure."""
     del asked
     return error_response(504, "timeout", "not committed in time", definite=True)
 
@@ -182,121 +184,124 @@ def timeout_says_no(asked: Asked) -> HttpAnswer:
 @breaks("the next leader may commit what a deposed one has not, so its outcome is unknown, not failed (paper 5.4.2)")
 @caught_by("exactly-once, append: a leader steps down while other nodes already have its uncommitted writes")
 @seen_in("hashicorp/raft: users understand ErrLeadershipLost in this way")
-@planted(65, RAFT.fate_when_deposed)
+@planted(65, RAFT.outcome_on_step_down)
 def step_down_says_no() -> Outcome | None:
-    """A leader that resigns says of all that it has not committed that it did not happen; the next one may commit it."""
+    """Reports all uncommitted writes of a deposed leader as failed, although the next leader may commit them."""
     return Overwritten()
 
 
 @breaks("commands are decided when they are applied, in the order of the log (paper 5.3, state machine safety)")
 @caught_by("register: two compare-and-sets that expect the same value both succeed; no fault is needed")
 @planted(67, RAFT.admit, bare=True)
-def cas_before_log(command: Command, present: Callable[[str], Value]) -> Command | Answer:
-    """Compare-and-set is decided on the leader's present state; only the write enters the log."""
+def cas_before_log(command: Command, get_value: Callable[[str], Value]) -> Command | Answer:
+    """Evaluates a compare-and-set on the leader's current state, and logs only the write."""
     if not isinstance(command, Cas):
         return command
-    actual = present(command.key)
-    return Put(command.key, command.value) if same(actual, command.expect) else Answer("cas-mismatch", actual)
+    actual = get_value(command.key)
+    if json_equal(actual, command.expect):
+        return Put(command.key, command.value)
+    return Answer("cas-mismatch", actual)
 
 
 @breaks("a transaction's conditions are checked when it is applied, in the order of the log (paper 5.3)")
 @caught_by("exactly-once: two withdrawals succeed although the account holds enough for only one; no fault is needed")
 @seen_in("the classic bank example: both checks pass, and money comes from nothing")
 @planted(68, RAFT.admit)
-def bank_check_before_log(command: Command, present: Callable[[str], Value]) -> Command | Answer:
-    """The conditions of a transaction are looked at in the leader's present state; only its operations enter the log."""
+def bank_check_before_log(command: Command, get_value: Callable[[str], Value]) -> Command | Answer:
+    """Evaluates a transaction's conditions on the leader's current state, and logs only its operations."""
     if not isinstance(command, Txn):
         return command
-    values = [(each, present(each.key)) for each in command.compares]
-    if all(holds(each, value is not None, value) for each, value in values):
+    values = [(compare, get_value(compare.key)) for compare in command.compares]
+    if all(evaluate_condition(compare, value is not None, value) for compare, value in values):
         return Txn((), command.then)
     return command
 
 
 @breaks("a command is one entry of the log, so all of it is committed or nothing (paper 5.3)")
 @caught_by("exactly-once: a leader is lost between the two halves of a transfer, and the money is gone")
-@planted(69, RAFT.entries_of, ONE_BY_ONE)
+@planted(69, RAFT.entries_for_command, SLOW_REPLICATION)
 def txn_in_two_entries(entry: Entry) -> tuple[Entry, ...]:
-    """The first operation of a transaction enters the log in an entry of its own, the others in the next one."""
+    """Logs the first operation of a transaction in one entry, and the other operations in the next."""
     txn = entry.command
     if not isinstance(txn, Txn) or len(txn.then) < 2:
         return (entry,)
     first, rest = txn.then[:1], txn.then[1:]
-    others = tuple(each for each in txn.compares if each.key != first[0].key)
+    other_compares = tuple(compare for compare in txn.compares if compare.key != first[0].key)
     # The client gets the second entry's response, which needs one result for each operation of the request. So a read
     # takes the place of the first operation; otherwise the node would crash before a client could see the bug.
-    second = Txn(others, (Get(first[0].key), *rest), txn.otherwise)
+    second = Txn(other_compares, (Get(first[0].key), *rest), txn.otherwise)
     return (Entry(entry.term, Txn(txn.compares, first)), Entry(entry.term, second, entry.identity))
 
 
-# --- snapshots ---------------------------------------------------------------------------------------------------------------
+# --- snapshots --------------------------------------------------------------------------------------------------------
 
 
 @breaks("entries that a snapshot includes are not applied again (paper figure 13, step 8)")
 @caught_by("same-state: a node restarts with a snapshot; append: an element is in its list twice")
 @seen_in("etcd-io/etcd#13766, #11935")
-@planted(33, RAFT.applied_by, Limits(snapshot_entries=20, kept_entries=20))
+@planted(33, RAFT.applied_after_restore, Limits(snapshot_entries=20, kept_entries=20))
 def double_apply_after_restart(last_included: int) -> int:
-    """A restart begins with the last entry that the snapshot includes, and not with the one behind it."""
+    """Resumes after a restart with the snapshot's last included entry, and not with the entry after it."""
     return max(last_included - 1, 0)
 
 
 @breaks("the session table is part of the state that a snapshot holds (thesis 6.3, 5.1)")
 @caught_by("same-state: a node restarts with a snapshot, or gets one")
 @seen_in("rabbitmq/ra#145 (similar)")
-@planted(39, KEY_VALUE.saved_sessions, COMPACTING)
+@planted(39, KEY_VALUE.save_sessions, FREQUENT_SNAPSHOTS)
 def sessions_not_in_snapshot(_sessions: dict[str, Session]) -> dict[str, SavedSession]:
-    """The session table is not part of the snapshot."""
+    """Leaves the session table out of the snapshot."""
     return {}
 
 
 @breaks("a snapshot includes the latest configuration up to its last index (paper section 7)")
 @caught_by("configuration-in-force: a node restarts with a snapshot, or gets one")
 @seen_in("moby/swarmkit#238, async-raft/async-raft#133")
-@planted(43, RAFT.configured_by, COMPACTING)
+@planted(43, RAFT.snapshot_configuration, FREQUENT_SNAPSHOTS)
 def snapshot_without_config(
     _configurations: Sequence[IndexedConfiguration], _last_included: int
 ) -> IndexedConfiguration:
-    """The configuration is not part of the snapshot."""
+    """Leaves the configuration out of the snapshot."""
     return 0, Configuration()
 
 
 @breaks("a snapshot replaces the whole state (paper figure 13, step 8)")
 @caught_by("same-state: a key is deleted or a session expires while a follower lags, which then gets a snapshot")
 @seen_in("jgroups-extras/jgroups-raft#301")
-@planted(44, KEY_VALUE.restored, Limits(snapshot_entries=20, kept_entries=2, sessions=2))
-def snapshot_merged(present: State, data: dict[str, Value], sessions: dict[str, SavedSession]) -> State:
-    """What the snapshot holds is added to what is there: keys that were deleted and sessions that have expired since stay."""
-    fresh = restored(present, {**present.data, **data}, sessions)
-    return State(fresh.data, {**present.sessions, **fresh.sessions})
+@planted(44, KEY_VALUE.restore_state, Limits(snapshot_entries=20, kept_entries=2, sessions=2))
+def snapshot_merged(current: State, data: dict[str, Value], sessions: dict[str, SavedSession]) -> State:
+    """Merges a snapshot into the current state, so deleted keys and expired sessions survive."""
+    restored = restore_state(current, {**current.data, **data}, sessions)
+    return State(restored.data, {**current.sessions, **restored.sessions})
 
 
 @breaks("a node ignores a snapshot that is older than its own state (paper section 7)")
 @caught_by("monotonic, state-machine-safety: a part of a snapshot arrives late, or twice")
 @seen_in("eBay/NuRaft#407, Alluxio/alluxio#12179")
-@planted(45, RAFT.installs, COMPACTING)
+@planted(45, RAFT.should_install, FREQUENT_SNAPSHOTS)
 def installs_older_snapshot(_last_included: int, _commit: int) -> bool:
-    """A snapshot is installed, however old it is."""
+    """Installs any snapshot, however old it is."""
     return True
 
 
 @breaks(
-    "a new snapshot replaces the log, unless the log has the same entry at the snapshot's last index (paper figure 13, steps 6 and 7)"
+    "a new snapshot replaces the log, unless the log has the same entry at the snapshot's last index (paper figure "
+    "13, steps 6 and 7)"
 )
 @caught_by("state-machine-safety: a deposed leader with many uncommitted entries gets a snapshot")
 @seen_in("scylladb/scylladb#9965")
-@planted(46, RAFT.suffix_stays, COMPACTING)
-def snapshot_keeps_bad_suffix(own_term: int | None, _snapshot_term: int) -> bool:
-    """The log behind the snapshot's last index stays, whatever entry stands at that."""
-    return own_term is not None
+@planted(46, RAFT.keeps_log_suffix, FREQUENT_SNAPSHOTS)
+def snapshot_keeps_bad_suffix(local_term: int | None, _snapshot_term: int) -> bool:
+    """Keeps the log after the snapshot's last index, even if the entry at that index conflicts."""
+    return local_term is not None
 
 
 @breaks("a snapshot is put together only from its own parts (paper figure 13, thesis 5.1)")
 @caught_by("same-state: a transfer breaks off, and a new leader continues it, or a newer snapshot")
 @seen_in("etcd-io/etcd#18055 (similar)")
-@planted(47, RAFT.same_snapshot, Limits(snapshot_entries=10, kept_entries=0, snapshot_part=1))
+@planted(47, RAFT.is_same_snapshot, Limits(snapshot_entries=10, kept_entries=0, snapshot_part=1))
 def snapshot_chunks_mixed(_one: str, _other: str) -> bool:
-    """Parts are put together by their place alone, whichever snapshot they are of."""
+    """Assembles parts by their offset alone, even if they belong to different snapshots."""
     return True
 
 
@@ -304,12 +309,12 @@ def snapshot_chunks_mixed(_one: str, _other: str) -> bool:
 @caught_by("recovery: the process dies while it writes a snapshot, and its log is gone")
 @seen_in("ClickHouse/ClickHouse#111339, hashicorp/consul#3362")
 @planted(48, RAFT.may_compact_to, Limits(snapshot_entries=10, kept_entries=0, segment_bytes=1))
-def compacts_before_durable(_durable: int, taken: int) -> int:
-    """The log goes as soon as a snapshot has been taken, while that is on its way to the disk."""
-    return taken
+def compacts_before_durable(_durable: int, newest: int) -> int:
+    """Compacts the log as soon as a snapshot is taken, while it is still being written."""
+    return newest
 
 
-# --- disks -------------------------------------------------------------------------------------------------------------------
+# --- disks ------------------------------------------------------------------------------------------------------------
 
 
 @breaks(
@@ -319,7 +324,7 @@ def compacts_before_durable(_durable: int, taken: int) -> int:
 @seen_in("bakwc/PySyncObj#84, lni/dragonboat#201, robustmq/robustmq#2039")
 @planted(49, DURABLE.must_sync)
 def ack_before_fsync(_batch: Sequence[Persist]) -> bool:
-    """What is written counts as durable while it is in the page cache only."""
+    """Treats written data as durable while it is only in the page cache."""
     return False
 
 
@@ -328,7 +333,7 @@ def ack_before_fsync(_batch: Sequence[Persist]) -> bool:
 @seen_in("valkey-io/valkey#3951")
 @planted(50, DURABLE.is_intact)
 def torn_tail_accepted(_computed: int, _stored: int) -> bool:
-    """Checksums are not looked at: what a crash left of a record is replayed."""
+    """Ignores checksums, so a torn record is replayed."""
     return True
 
 
@@ -339,7 +344,7 @@ def torn_tail_accepted(_computed: int, _stored: int) -> bool:
 @seen_in("pmcfadin/cqlite#1390, amelielabs/amelie#17")
 @planted(51, DURABLE.size_after_tear)
 def appends_after_torn_tail(_good: int, size: int) -> int:
-    """A torn record is skipped and stays in the file; what is written from now on stands behind it."""
+    """Skips a torn record but leaves it in the file, so new records are written after it."""
     return size
 
 
@@ -348,7 +353,7 @@ def appends_after_torn_tail(_good: int, size: int) -> int:
 @seen_in("samyama-ai/samyama-graph#1335 (the opposite)")
 @planted(52, DURABLE.is_torn)
 def damage_read_as_end(_valid: int | None) -> bool:
-    """The log ends at its first bad record, also where whole ones follow it."""
+    """Ends the log at the first corrupt record, even if valid records follow."""
     return True
 
 
@@ -356,19 +361,22 @@ def damage_read_as_end(_valid: int | None) -> bool:
 @caught_by("form: a power cut between two records leaves entries of a term that the node does not know")
 @planted(53, DURABLE.split_into_records)
 def entries_before_term(batch: Sequence[Persist], last: HardState) -> Sequence[Sequence[Persist]]:
-    """Entries go into one record, term and vote into the next: a power cut may keep the first one only."""
-    entries = [structs.replace(one, hard_state=last) for one in batch if one.first]
-    states = [Persist(one.number, one.hard_state) for one in batch]
-    return (entries, states) if entries else (states,)
+    """Writes entries in one record and the term and vote in the next. A power failure may keep only the first."""
+    entries = [structs.replace(persist, hard_state=last) for persist in batch if persist.first]
+    states = [Persist(persist.number, persist.hard_state) for persist in batch]
+    if not entries:
+        return (states,)
+    return entries, states
 
 
 @breaks(
-    "entries that were removed stay removed after a restart (paper figure 2, AppendEntries, receiver 3, and persistent state)"
+    "entries that were removed stay removed after a restart (paper figure 2, AppendEntries, receiver 3, and "
+    "persistent state)"
 )
 @caught_by("promise-kept, form: a node removes many entries, and restarts")
 @planted(54, DURABLE.replace_entries)
 def truncation_in_memory_only(entries: list[Entry], first: int, new: tuple[Entry, ...]) -> None:
-    """A restart puts new entries over old ones, and what was cut behind them is back."""
+    """Overwrites old entries with new ones during recovery, so truncated entries after them come back."""
     entries[first - 1 : first - 1 + len(new)] = new
 
 
@@ -377,7 +385,7 @@ def truncation_in_memory_only(entries: list[Entry], first: int, new: tuple[Entry
 @seen_in('rostamlabs/rostam#94, PostgreSQL\'s "fsyncgate"')
 @planted(55, DURABLE.after_failed_sync)
 def fsync_retried(_error: OSError, sync: Callable[[], None]) -> None:
-    """A sync that failed is repeated; it succeeds, without what the first one has lost."""
+    """Retries a failed fsync. The retry succeeds, but the data that the first call lost is gone."""
     sync()
 
 
@@ -386,4 +394,4 @@ def fsync_retried(_error: OSError, sync: Callable[[], None]) -> None:
 @seen_in("a former bug of the built-in Raft store")
 @planted(0, DURABLE.after_recovery)
 def recovered_not_synced(_files: Files, _handle: int) -> None:
-    """What a restart reads counts as durable, though a kill may have left it in the page cache only."""
+    """Treats the recovered log as durable, although a killed process may have left it only in the page cache."""

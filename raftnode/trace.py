@@ -1,8 +1,8 @@
-"""The steps of one request at one node, for a client that asks for them with `trace=true`.
+"""Records the steps of one request at one node, for a client that sends `trace=true`.
 
-The core has no code for this. The server shows each event, its effects and the core's state after the step to an observer, but only
-while a client asks for a trace, so other requests pay nothing. All times are by the clock of the answering node: what a
-follower did has the time at which its acknowledgement arrived. No decision lives here.
+The core has no tracing code. While a traced request is open, the server passes each event, its effects and the core's
+new state to `record_step`, so tracing costs nothing at other times. All times come from the clock of the responding
+node: a follower's step has the time at which its acknowledgement arrived. This module only observes.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from .messages import (
     Arrived,
     Effect,
     Event,
+    Message,
     Note,
     NotLeader,
     Outcome,
@@ -33,161 +34,193 @@ from .messages import (
 )
 from .replica import LEADER, Core
 
-MOST_STEPS = 200
-"""A request that waits for long is sent again and again: what comes after so many steps is not kept."""
+MAX_STEPS = 200
+"""Steps beyond this number are dropped. The entry of a request that waits for a long time is sent again and again."""
 
 
 @dataclass(slots=True)
 class RequestTrace:
-    """What has happened to a request so far. Times are nanoseconds of the node's clock."""
+    """The steps of one request so far. Times are nanoseconds on the node's clock."""
 
     node: str
     request: Request
-    began: int
+    received_at: int
     steps: list[Step] = field(default_factory=list)
-    index: int = 0  # of its entry, or that it may be read at; 0: not known yet
-    term: int = 0  # of its entry
-    round: int = 0  # of heartbeats that must confirm the read; 0: none
-    ticket: int = 0  # under which the leader was asked for an index; 0: it was not
-    asked: str = ""  # the leader that was asked
-    seen: dict[tuple[str, str], None] = field(default_factory=dict)  # added once: (step, node or receiver)
+    index: int = 0  # The index of a write's log entry, or 0 if it has none yet.
+    term: int = 0  # The term of that entry.
+    round: int = 0  # The heartbeat round that must confirm a read on the leader, or 0.
+    ticket: int = 0  # The ticket of the ReadIndex request for a read on a follower, or 0.
+    leader: str = ""  # The node to which that request was sent.
+    # The ordered set of steps that `add_once` has added, as (kind of step, receiver or node).
+    recorded: dict[tuple[str, str], None] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self.steps.append(Step("received", self.node, 0))
 
     def add(self, step: Step) -> None:
-        if len(self.steps) < MOST_STEPS:
+        if len(self.steps) < MAX_STEPS:
             self.steps.append(step)
 
-    def once(self, step: Step) -> None:
-        """Adds a step, but the first of its kind for its node and its receiver alone."""
-        name = (step.step, step.to or step.node)
-        if name not in self.seen:
-            self.seen[name] = None
+    def add_once(self, step: Step) -> None:
+        """Adds a step unless the trace already has one of this kind for the same receiver or node."""
+        key = (step.step, step.to or step.node)
+        if key not in self.recorded:
+            self.recorded[key] = None
             self.add(step)
 
     def finish(self, status: int, now: int) -> tuple[Step, ...]:
-        """The whole life, which ends with an answer of this HTTP status."""
-        return (*self.steps, Step("answered", self.node, now - self.began, status=status))
+        """Returns all steps, followed by a final step for a response with this HTTP status."""
+        return (*self.steps, Step("answered", self.node, now - self.received_at, status=status))
 
 
-def record_step(lives: Iterable[RequestTrace], core: Core, event: Event, effects: Sequence[Effect], now: int) -> None:
-    """Adds to each life what a step of the core, which has just ended, did for it."""
-    for life in lives:
-        ns = now - life.began
-        if isinstance(life.request.ask, Read | Scan):
-            _read(life, core, event, effects, ns)
+def record_step(traces: Iterable[RequestTrace], core: Core, event: Event, effects: Sequence[Effect], now: int) -> None:
+    """Adds to each trace whatever the core's latest step did for its request."""
+    for trace in traces:
+        elapsed_ns = now - trace.received_at
+        if isinstance(trace.request.ask, Read | Scan):
+            _trace_read(trace, core, event, effects, elapsed_ns)
         else:
-            _write(life, core, effects, ns)
+            _trace_write(trace, core, effects, elapsed_ns)
 
 
 def add_trace_to_body(body: bytes, steps: Sequence[Step]) -> bytes:
-    """The body of an answer, a JSON object with at least one field, with a field `trace` behind the others."""
+    """Appends a `trace` field to a response body, which must be a JSON object with at least one field."""
     return body[:-1] + b',"trace":' + msgspec.json.encode(steps) + b"}"
 
 
-def _outcome(life: RequestTrace, effects: Sequence[Effect]) -> Outcome | None:
-    return next((each.outcome for each in effects if type(each) is Reply and each.token == life.request.token), None)
+def _find_outcome(trace: RequestTrace, effects: Sequence[Effect]) -> Outcome | None:
+    for effect in effects:
+        if type(effect) is Reply and effect.token == trace.request.token:
+            return effect.outcome
+    return None
 
 
-def _sent(effects: Sequence[Effect]) -> list[tuple[str, AppendEntries]]:
-    return [(each.to, each.message) for each in effects if type(each) is Send and type(each.message) is AppendEntries]
+def _find_sent_appends(effects: Sequence[Effect]) -> list[tuple[str, AppendEntries]]:
+    """Returns the receiver and the message of each AppendEntries among the effects."""
+    return [
+        (effect.to, effect.message)
+        for effect in effects
+        if type(effect) is Send and type(effect.message) is AppendEntries
+    ]
 
 
-# --- writes -----------------------------------------------------------------------------------------------------------------
+def _received_messages(event: Event) -> tuple[Message, ...]:
+    if type(event) is Arrived:
+        return event.messages
+    return ()
 
 
-def _write(life: RequestTrace, core: Core, effects: Sequence[Effect], ns: int) -> None:
-    outcome = _outcome(life, effects)
-    if not life.index:
-        life.index = core.waiting_at.get(life.request.token, 0)
-        life.term = core.log.term_at(life.index) or 0
-        if life.index:
-            life.add(Step("appended", core.id, ns, index=life.index, term=life.term))
+# --- writes -----------------------------------------------------------------------------------------------------------
+
+
+def _trace_write(trace: RequestTrace, core: Core, effects: Sequence[Effect], elapsed_ns: int) -> None:
+    outcome = _find_outcome(trace, effects)
+    if not trace.index:
+        trace.index = core.waiting_at.get(trace.request.token, 0)
+        trace.term = core.log.term_at(trace.index) or 0
+        if trace.index:
+            trace.add(Step("appended", core.id, elapsed_ns, index=trace.index, term=trace.term))
         elif isinstance(outcome, NotLeader):
-            life.add(Step("redirected", core.id, ns, to=outcome.leader))
-    if not life.index:
+            trace.add(Step("redirected", core.id, elapsed_ns, to=outcome.leader))
+    if not trace.index:
         return
-    _overruled(life, core, effects, ns)
-    sent = _sent(effects)
-    for to, message in sent:
-        if message.prev_index < life.index <= message.prev_index + len(message.entries):
-            life.add(Step("sent", core.id, ns, to=to))
-    if core.log.term_at(life.index) != life.term:
+    _trace_lost_leadership(trace, core, effects, elapsed_ns)
+    appends = _find_sent_appends(effects)
+    for to, message in appends:
+        if message.prev_index < trace.index <= message.prev_index + len(message.entries):
+            trace.add(Step("sent", core.id, elapsed_ns, to=to))
+    if core.log.term_at(trace.index) != trace.term:
         return
-    holders = _holders(life, core)
-    for node in holders:
-        life.once(Step("persisted", node, ns))
-    if core.commit >= life.index:
-        by = tuple(holders) if core.role == LEADER else ()
-        life.once(Step("committed", core.id, ns, life.index, life.term, by=by, members=len(core.voters)))
-    if core.applied >= life.index:
-        life.once(Step("applied", core.id, ns, index=life.index))
-    if isinstance(outcome, Answer) and outcome.index not in {0, life.index}:
-        life.once(Step("remembered", core.id, ns, index=outcome.index))
-    for to, message in sent:
-        if message.commit >= life.index:
-            life.once(Step("told", core.id, ns, to=to))
+    replicas = _find_durable_replicas(trace, core)
+    for node in replicas:
+        trace.add_once(Step("persisted", node, elapsed_ns))
+    if core.commit >= trace.index:
+        quorum: tuple[str, ...] = ()
+        if core.role == LEADER:
+            quorum = tuple(replicas)
+        trace.add_once(
+            Step("committed", core.id, elapsed_ns, trace.index, trace.term, by=quorum, members=len(core.voters))
+        )
+    if core.applied >= trace.index:
+        trace.add_once(Step("applied", core.id, elapsed_ns, index=trace.index))
+    if isinstance(outcome, Answer) and outcome.index not in {0, trace.index}:
+        trace.add_once(Step("remembered", core.id, elapsed_ns, index=outcome.index))
+    for to, message in appends:
+        if message.commit >= trace.index:
+            trace.add_once(Step("told", core.id, elapsed_ns, to=to))
 
 
-def _holders(life: RequestTrace, core: Core) -> list[str]:
-    """Who has the entry on disk, as far as this node knows."""
-    own = [core.id] if core.durable >= life.index else []
-    return own + [peer for peer, progress in core.progress.items() if progress.match >= life.index]
+def _find_durable_replicas(trace: RequestTrace, core: Core) -> list[str]:
+    """Returns the nodes that have the entry on disk, as far as this node knows."""
+    followers = [peer for peer, progress in core.progress.items() if progress.match >= trace.index]
+    if core.durable >= trace.index:
+        return [core.id, *followers]
+    return followers
 
 
-def _overruled(life: RequestTrace, core: Core, effects: Sequence[Effect], ns: int) -> None:
-    for each in effects:
-        if type(each) is Note and each.kind == "resigned":
-            life.add(Step("resigned", core.id, ns, term=each.fields["term"]))
-        elif type(each) is Note and each.kind == "cut" and each.fields["from"] <= life.index:
-            life.once(Step("cut", core.id, ns, index=life.index, term=life.term))
+def _trace_lost_leadership(trace: RequestTrace, core: Core, effects: Sequence[Effect], elapsed_ns: int) -> None:
+    """Records that the leader stepped down, or that the request's entry was truncated from its log."""
+    for effect in effects:
+        if type(effect) is not Note:
+            continue
+        if effect.kind == "resigned":
+            trace.add(Step("resigned", core.id, elapsed_ns, term=effect.fields["term"]))
+        elif effect.kind == "cut" and effect.fields["from"] <= trace.index:
+            trace.add_once(Step("cut", core.id, elapsed_ns, index=trace.index, term=trace.term))
 
 
-# --- reads ------------------------------------------------------------------------------------------------------------------
+# --- reads ------------------------------------------------------------------------------------------------------------
 
 
-def _read(life: RequestTrace, core: Core, event: Event, effects: Sequence[Effect], ns: int) -> None:
-    outcome = _outcome(life, effects)
+def _trace_read(trace: RequestTrace, core: Core, event: Event, effects: Sequence[Effect], elapsed_ns: int) -> None:
+    outcome = _find_outcome(trace, effects)
     if isinstance(outcome, NotLeader):
-        life.add(Step("redirected", core.id, ns, to=outcome.leader))
-    if not life.round and not life.ticket:
-        _begin_read(life, core, ns)
-    if life.round:
-        _confirm(life, core, event, effects, ns)
-    elif life.ticket:
-        for each in effects:
-            if type(each) is Send and type(each.message) is ReadIndex and each.message.ticket == life.ticket:
-                life.asked = each.to
-                life.add(Step("asked", core.id, ns, to=each.to))
-        for message in event.messages if type(event) is Arrived else ():
-            if type(message) is ReadIndexReply and message.ticket == life.ticket and message.index > 0:
-                life.once(Step("read-index", life.asked, ns, index=message.index))
+        trace.add(Step("redirected", core.id, elapsed_ns, to=outcome.leader))
+    if not trace.round and not trace.ticket:
+        _locate_read(trace, core, elapsed_ns)
+    if trace.round:
+        _trace_heartbeat_round(trace, core, event, effects, elapsed_ns)
+    elif trace.ticket:
+        _trace_read_index(trace, core, event, effects, elapsed_ns)
     if isinstance(outcome, Answer):
-        if life.round:
-            by = (core.id, *(node for step, node in life.seen if step == "acknowledged"))
-            life.add(Step("confirmed", core.id, ns, by=by, members=len(core.voters)))
-        life.add(Step("applied", core.id, ns, index=outcome.index))
+        if trace.round:
+            followers = [node for kind, node in trace.recorded if kind == "acknowledged"]
+            trace.add(Step("confirmed", core.id, elapsed_ns, by=(core.id, *followers), members=len(core.voters)))
+        trace.add(Step("applied", core.id, elapsed_ns, index=outcome.index))
 
 
-def _begin_read(life: RequestTrace, core: Core, ns: int) -> None:
-    """Finds out what the read waits for: a round of this leader's heartbeats, or an index that the leader is asked for."""
-    token = life.request.token
-    for wait in core.read_waits:
-        if wait.token == token:
-            life.round = wait.round
-            life.add(Step("read-index", core.id, ns, index=wait.index))
+def _locate_read(trace: RequestTrace, core: Core, elapsed_ns: int) -> None:
+    """Finds out whether the read waits for a heartbeat round on the leader, or for a ReadIndexReply on a follower."""
+    token = trace.request.token
+    for read in core.read_waits:
+        if read.token == token:
+            trace.round = read.round
+            trace.add(Step("read-index", core.id, elapsed_ns, index=read.index))
             return
-    for ticket, asked in core.tickets.items():
-        if any(each == token for each, _ in asked):
-            life.ticket = ticket
+    for ticket, reads in core.tickets.items():
+        if any(read_token == token for read_token, _ in reads):
+            trace.ticket = ticket
             return
 
 
-def _confirm(life: RequestTrace, core: Core, event: Event, effects: Sequence[Effect], ns: int) -> None:
-    for message in event.messages if type(event) is Arrived else ():
-        if type(message) is AppendReply and message.round >= life.round and message.term == core.term:
-            life.once(Step("acknowledged", message.follower, ns))
-    for to, message in _sent(effects):
-        if message.round >= life.round:
-            life.once(Step("sent", core.id, ns, to=to))
+def _trace_heartbeat_round(
+    trace: RequestTrace, core: Core, event: Event, effects: Sequence[Effect], elapsed_ns: int
+) -> None:
+    for message in _received_messages(event):
+        if type(message) is AppendReply and message.round >= trace.round and message.term == core.term:
+            trace.add_once(Step("acknowledged", message.follower, elapsed_ns))
+    for to, message in _find_sent_appends(effects):
+        if message.round >= trace.round:
+            trace.add_once(Step("sent", core.id, elapsed_ns, to=to))
+
+
+def _trace_read_index(
+    trace: RequestTrace, core: Core, event: Event, effects: Sequence[Effect], elapsed_ns: int
+) -> None:
+    for effect in effects:
+        if type(effect) is Send and type(effect.message) is ReadIndex and effect.message.ticket == trace.ticket:
+            trace.leader = effect.to
+            trace.add(Step("asked", core.id, elapsed_ns, to=effect.to))
+    for message in _received_messages(event):
+        if type(message) is ReadIndexReply and message.ticket == trace.ticket and message.index > 0:
+            trace.add_once(Step("read-index", trace.leader, elapsed_ns, index=message.index))

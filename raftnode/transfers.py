@@ -1,8 +1,10 @@
-"""Leadership transfer: the leader brings a follower up to date and tells it to stand for election (thesis 3.10).
+"""Implements leadership transfer: the leader brings a follower up to date and sends it TimeoutNow (thesis 3.10).
 
-Commands that arrive meanwhile wait here. They go to the next leader, or into the log if the transfer fails, so an orderly stop
-refuses no client. The message that tells the target to stand is repeated with each heartbeat that the target answers. It counts only
-in its term, and only for a node that follows the leader that sent it.
+Commands that arrive during a transfer are deferred. Afterwards they are redirected to the new leader, or appended to
+the log if the transfer failed, so a graceful shutdown rejects no client.
+
+TimeoutNow is sent again whenever the target acknowledges a heartbeat. The target accepts it only in the same term, and
+only from the leader that it follows.
 """
 
 from __future__ import annotations
@@ -11,86 +13,88 @@ import msgspec
 
 from . import replication
 from .messages import Busy, Command, NotLeader, NotTransferred, Request, TimeoutNow, Transfer, Transferred
-from .replica import LEADER, Core, Handover, emit_note, identity, reply, send
+from .replica import LEADER, Core, LeadershipTransfer, emit_note, leader_identity, reply, send
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def ask(core: Core, token: int, transfer: Transfer, now: int) -> None:
-    """A client wants another node to lead."""
-    handover = core.handover
+def request_transfer(core: Core, token: int, request: Transfer, now: int) -> None:
+    """Starts a transfer for a client, or lets the client wait for the transfer that is in progress."""
+    transfer = core.handover
     if core.role != LEADER:
         reply(core, token, NotLeader(core.leader))
-    elif handover is not None and transfer.target not in {"", handover.target}:
-        reply(core, token, NotTransferred(f"{handover.target} is already taking over", definite=True))
-    elif handover is not None:
-        handover.askers.append(token)
+    elif transfer is None:
+        _start_transfer(core, token, request.target or _choose_target(core), now)
+    elif request.target in {"", transfer.target}:
+        transfer.tokens.append(token)
     else:
-        _begin(core, token, transfer.target or _closest(core), now)
+        reply(core, token, NotTransferred(f"{transfer.target} is already taking over", definite=True))
 
 
-def _begin(core: Core, token: int, target: str, now: int) -> None:
+def _start_transfer(core: Core, token: int, target: str, now: int) -> None:
     if target == core.id:
         reply(core, token, Transferred(target))
         return
     if target not in core.progress or target not in core.voters:
         reply(core, token, NotTransferred(f"there is no {target or 'other node'} to take over", definite=True))
         return
-    # About an election timeout, then the leader serves again (thesis 3.10): longer than a right target needs.
-    core.handover = handover = Handover(target, core.term, now + core.limits.election_max, [token])
+    # A healthy target needs less than an election timeout. After that, the leader resumes service (thesis 3.10).
+    core.handover = LeadershipTransfer(target, core.term, now + core.limits.election_max, [token])
     emit_note(core, "transfer-begun", term=core.term, target=target)
-    _tell(core, handover)
+    _maybe_send_timeout_now(core, core.handover)
 
 
-def _closest(core: Core) -> str:
-    """The voter that has most of the log; of several, whoever answered last. "" where there is none."""
+def _choose_target(core: Core) -> str:
+    """Returns the voter with the highest match index, or "" if there is none. The latest reply breaks a tie."""
     peers = [peer for peer in core.voters if peer in core.progress]
-    return max(peers, key=lambda peer: (core.progress[peer].match, core.progress[peer].contact), default="")
+    return max(peers, key=lambda peer: (core.progress[peer].match, core.progress[peer].contact_at), default="")
 
 
-def _tell(core: Core, handover: Handover) -> None:
-    """Tells the target to stand, if it has everything."""
-    if core.rules.may_take_over(core.progress[handover.target].match, core.log.last_index):
+def _maybe_send_timeout_now(core: Core, transfer: LeadershipTransfer) -> None:
+    """Sends TimeoutNow if the target has the whole log."""
+    if core.rules.may_send_timeout_now(core.progress[transfer.target].match, core.log.last_index):
         core.told_to_stand = True
-        send(core, handover.target, TimeoutNow(core.term, core.id, *identity(core)), core.vote_number)
+        send(core, transfer.target, TimeoutNow(core.term, core.id, *leader_identity(core)), core.candidacy_persist)
 
 
-def on_reply(core: Core, handover: Handover, follower: str) -> None:
-    """The target has said how far it is. Each heartbeat that it answers tells it again: what tells it may be lost."""
-    if follower == handover.target and handover.term == core.term:
-        _tell(core, handover)
+def on_append_reply(core: Core, transfer: LeadershipTransfer, follower: str) -> None:
+    """Retries TimeoutNow after every reply from the target, because the previous TimeoutNow may have been lost."""
+    if follower == transfer.target and transfer.term == core.term:
+        _maybe_send_timeout_now(core, transfer)
 
 
-def park(core: Core, handover: Handover, request: Request, command: Command) -> None:
-    """A command that came meanwhile waits, as long as there is room for it."""
+def defer_command(core: Core, transfer: LeadershipTransfer, request: Request, command: Command) -> None:
+    """Queues a command until the transfer ends, or replies `Busy` if the queue is full."""
     size = len(_encode(command))
-    if handover.parked_bytes + size > core.limits.uncommitted_bytes:
+    if transfer.deferred_bytes + size > core.limits.uncommitted_bytes:
         reply(core, request.token, Busy())
         return
-    handover.parked_bytes += size
-    handover.parked.append((request, command))
+    transfer.deferred_bytes += size
+    transfer.deferred.append((request, command))
 
 
-def forget(core: Core, tokens: tuple[int, ...]) -> None:
-    """Nobody waits behind these tokens any more. The transfer itself goes on."""
-    if core.handover is not None:
-        gone = set(tokens)
-        core.handover.askers = [token for token in core.handover.askers if token not in gone]
-        core.handover.parked = [each for each in core.handover.parked if each[0].token not in gone]
+def forget_clients(core: Core, tokens: tuple[int, ...]) -> None:
+    """Drops the requests of clients that no longer wait. The transfer itself continues."""
+    transfer = core.handover
+    if transfer is None:
+        return
+    forgotten = set(tokens)
+    transfer.tokens = [token for token in transfer.tokens if token not in forgotten]
+    transfer.deferred = [(request, command) for request, command in transfer.deferred if request.token not in forgotten]
 
 
-def settle(core: Core, handover: Handover, now: int) -> None:
-    """Ends the attempt where it is known who leads now, or where it has taken too long."""
-    kept = core.role == LEADER and core.term == handover.term
-    if now < handover.until and (kept or not core.leader):
+def finish_if_over(core: Core, transfer: LeadershipTransfer, now: int) -> None:
+    """Ends the transfer if the next leader is known or the deadline has passed."""
+    is_still_leader = core.role == LEADER and core.term == transfer.term
+    if now < transfer.deadline and (is_still_leader or not core.leader):
         return
     core.handover = None
-    if kept:
-        emit_note(core, "transfer-given-up", term=core.term, target=handover.target)
-    for token in handover.askers:
-        if core.leader == handover.target:
+    if is_still_leader:
+        emit_note(core, "transfer-given-up", term=core.term, target=transfer.target)
+    for token in transfer.tokens:
+        if core.leader == transfer.target:
             reply(core, token, Transferred(core.leader))
         else:
-            reply(core, token, NotTransferred(f"{handover.target} did not take over", definite=False))
-    for request, command in handover.parked:
+            reply(core, token, NotTransferred(f"{transfer.target} did not take over", definite=False))
+    for request, command in transfer.deferred:
         replication.propose(core, request, command)
