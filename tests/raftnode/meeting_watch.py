@@ -1,4 +1,4 @@
-"""The simulator's invariants for clusters that tell of steps and of restarts, but not of first starts."""
+"""Adapts the simulator's invariant checker to clusters that report steps and restarts, but not first starts."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from splitbrain.raftnode.storage import Recovered
 
 
 class LazyInvariantWatch(InvariantWatch):
-    """Gets to know a node when its first step is about to begin."""
+    """Registers a node just before its first step."""
 
     def before(self, host: Watched, event: Event) -> None:
         if host.id not in self.record.nodes:
@@ -19,5 +19,5 @@ class LazyInvariantWatch(InvariantWatch):
             super().restarted(host, recovered)
 
     def wiped(self, host: Watched) -> None:
-        """Whoever comes back under the name has promised nothing."""
+        """Forgets the node, because a node that returns with an empty disk has made no promises."""
         self.record.nodes.pop(host.id, None)

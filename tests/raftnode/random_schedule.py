@@ -1,6 +1,6 @@
-"""One seed, one schedule: lossy, reordering, duplicating links, disks that lag, crashes, and clients that try again.
+"""Runs a cluster under a seeded random schedule: an unreliable network, slow disks, crashes, and retrying clients.
 
-The seed draws the limits, too: small messages and windows reach branches that the defaults hide.
+The seed also chooses the limits, because small messages and windows reach branches that the defaults never do.
 """
 
 from __future__ import annotations
@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
-from typing import Any
 
 import msgspec
 from meeting_watch import LazyInvariantWatch
@@ -42,39 +41,41 @@ from splitbrain.raftnode.replica import LEADER
 from splitbrain.raftnode.rules import RAFT, Rules
 
 KEYS = ("a", "b")
+MAX_REORDER_DISTANCE = 12
+MAX_PACKETS_IN_FLIGHT = 400
 
 
-def draw_limits(random: Random) -> Limits:
-    careful = random.random() < 0.7
+def draw_limits(rng: Random) -> Limits:
+    uses_pre_vote = rng.random() < 0.7
     return Limits(
         election_min=150 * MILLISECOND,
-        election_max=random.choice((200, 300)) * MILLISECOND,
-        heartbeat=random.choice((20, 50)) * MILLISECOND,
-        check_quorum=random.choice((0, 300, 2_000)) * MILLISECOND,
-        pre_vote=careful,
-        sticky=careful and random.random() < 0.8,
-        entries_per_message=random.choice((1, 2, 256)),
-        bytes_per_message=random.choice((1, 60, 1 << 20)),
-        window=random.choice((1, 2, 8)),
-        uncommitted_bytes=random.choice((200, 1 << 20)),
-        sessions=random.choice((1, 2, 100)),
+        election_max=rng.choice((200, 300)) * MILLISECOND,
+        heartbeat=rng.choice((20, 50)) * MILLISECOND,
+        check_quorum=rng.choice((0, 300, 2_000)) * MILLISECOND,
+        pre_vote=uses_pre_vote,
+        sticky=uses_pre_vote and rng.random() < 0.8,
+        entries_per_message=rng.choice((1, 2, 256)),
+        bytes_per_message=rng.choice((1, 60, 1 << 20)),
+        window=rng.choice((1, 2, 8)),
+        uncommitted_bytes=rng.choice((200, 1 << 20)),
+        sessions=rng.choice((1, 2, 100)),
     )
 
 
-def with_snapshots(limits: Limits, random: Random) -> Limits:
-    """Half of the runs compact their logs, at limits that a short run reaches again and again."""
-    if random.random() < 0.5:
+def maybe_enable_snapshots(limits: Limits, rng: Random) -> Limits:
+    """Enables compaction in half of the runs, with limits that a short run reaches many times."""
+    if rng.random() < 0.5:
         return limits
     return msgspec.structs.replace(
         limits,
-        snapshot_entries=random.choice((2, 5, 20)),
-        kept_entries=random.choice((0, 1, 4)),
-        snapshot_part=random.choice((1, 40, 400)),
+        snapshot_entries=rng.choice((2, 5, 20)),
+        kept_entries=rng.choice((0, 1, 4)),
+        snapshot_part=rng.choice((1, 40, 400)),
     )
 
 
 def random_timeouts(seed: int) -> Callable[[str, Limits], Callable[[int, int], int]]:
-    """Timeouts by seed, node, term and attempt."""
+    """Returns election timeouts that depend on the seed, the node, the term and the attempt."""
 
     def for_node(name: str, limits: Limits) -> Callable[[int, int], int]:
         def draw(term: int, attempt: int) -> int:
@@ -85,43 +86,47 @@ def random_timeouts(seed: int) -> Callable[[str, Limits], Callable[[int, int], i
     return for_node
 
 
-class TellingWatch(LazyInvariantWatch):
-    """Holds the nodes' events, by which others judge a cluster that they cannot look into, to what has happened."""
+class NoteCheckingWatch(LazyInvariantWatch):
+    """Also checks that a node's notes match its state, because checks of real clusters rely on the notes alone."""
 
     def before(self, host: Watched, event: Event) -> None:
         super().before(host, event)
-        self.commit, self.last = host.core.commit, host.core.log.last_index
+        self.commit_before = host.core.commit
+        self.last_index_before = host.core.log.last_index
 
     def after(self, host: Watched, event: Event, effects: list[Effect]) -> None:
         super().after(host, event, effects)
-        core, log = host.core, host.core.log
-        told: dict[str, list[dict[str, Any]]] = {"appended": [], "committed": []}
-        for effect in effects:
-            if isinstance(effect, Note) and effect.kind in told:
-                told[effect.kind].append(effect.fields)
-        digest = log.digest_at(core.commit)
-        commits = [{"index": core.commit, "term": log.term_at(core.commit), "digest": digest, "in": core.term}]
-        if isinstance(event, SnapshotReady):
-            commits = []  # a snapshot tells of itself
-        assert told["committed"] == (commits if core.commit > self.commit else []), "one step, one note of its commits"
-        digest = log.digest_at(log.last_index)
-        appends = [(each["last"], each["digest"]) for each in told["appended"]]
-        assert appends in ([(log.last_index, digest)], []), "one step, one note of what it appended"
-        assert appends or log.last_index <= self.last or isinstance(event, SnapshotReady), "what was appended is told"
+        core = host.core
+        log = core.log
+        notes = [effect for effect in effects if isinstance(effect, Note)]
+        is_snapshot = isinstance(event, SnapshotReady)  # A snapshot has its own note.
+
+        commits = [note.fields for note in notes if note.kind == "committed"]
+        expected_commits = []
+        if core.commit > self.commit_before and not is_snapshot:
+            digest = log.digest_at(core.commit)
+            expected_commits = [
+                {"index": core.commit, "term": log.term_at(core.commit), "digest": digest, "in": core.term}
+            ]
+        assert commits == expected_commits, "a step that commits emits exactly one note"
+
+        appends = [(note.fields["last"], note.fields["digest"]) for note in notes if note.kind == "appended"]
+        log_end = (log.last_index, log.digest_at(log.last_index))
+        assert appends in ([log_end], []), "a step emits at most one note, which describes the end of the log"
+        assert appends or log.last_index <= self.last_index_before or is_snapshot, "a step that appends emits a note"
 
 
 @dataclass
 class Client:
-    """Appends numbers of its own to one list, one at a time, by a session; sends again until it knows what happened."""
+    """Appends unique numbers to one list within a session, one at a time, and retries until it knows the outcome."""
 
     name: int
     key: str
     session: str = ""
     sequence: int = 0
-    tokens: list[int] = field(default_factory=list)  # of the attempts of the request under way
-    certain: set[int] = field(default_factory=set)  # elements that must be there exactly once
-    impossible: set[int] = field(default_factory=set)  # elements that must not be there
-    registering: bool = False
+    tokens: list[int] = field(default_factory=list)  # The attempts of the current request.
+    acknowledged: set[int] = field(default_factory=set)  # Must appear exactly once in the list.
+    is_registering: bool = False
 
     @property
     def element(self) -> int:
@@ -130,36 +135,39 @@ class Client:
 
 @dataclass
 class Schedule:
-    """A cluster under a random schedule. Raises BrokenInvariant or AssertionError at the first broken promise."""
+    """A cluster under a random schedule. The first violation raises BrokenInvariant or AssertionError."""
 
-    random: Random
+    rng: Random
     cluster: MemoryCluster
     watch: InvariantWatch
     clients: list[Client]
-    loss: float
-    doubled: float
-    disorder: float
-    moving: bool  # nodes join and leave
+    loss_rate: float
+    duplication_rate: float
+    reorder_rate: float
+    changes_members: bool
 
     def run(self, actions: int) -> None:
+        membership_weight = 0.0
+        if self.changes_members:
+            membership_weight = 1.2
         choices = (
             (self.move_packet, 60),
             (self.pass_time, 12),
-            (self.sync_some, 16),
-            (self.client_acts, 8),
-            (self.read_somewhere, 2),
+            (self.sync_disks, 16),
+            (self.run_client, 8),
+            (self.send_reads, 2),
             (self.crash_or_restart, 0.6),
-            (self.cut_or_heal, 0.6),
+            (self.partition_or_heal, 0.6),
             (self.lose_connection, 0.5),
-            (self.forget_someone, 0.3),
-            (self.hand_over, 0.5),
-            (self.change_members, 1.2 if self.moving else 0),
+            (self.abandon_requests, 0.3),
+            (self.transfer_leadership, 0.5),
+            (self.change_members, membership_weight),
         )
         functions, weights = zip(*choices, strict=True)
-        for action in self.random.choices(functions, weights, k=actions):
+        for action in self.rng.choices(functions, weights, k=actions):
             action()
 
-    def up(self) -> list[str]:
+    def running_nodes(self) -> list[str]:
         return [name for name, node in self.cluster.nodes.items() if node.up]
 
     def move_packet(self) -> None:
@@ -167,121 +175,128 @@ class Schedule:
         if not network:
             self.pass_time()
             return
-        place = self.random.randrange(min(len(network), 12)) if self.random.random() < self.disorder else 0
-        packet = network[place]
-        if self.random.random() >= self.doubled:
-            del network[place]
-        if self.random.random() >= self.loss:
+        position = 0
+        if self.rng.random() < self.reorder_rate:
+            position = self.rng.randrange(min(len(network), MAX_REORDER_DISTANCE))
+        packet = network[position]
+        if self.rng.random() >= self.duplication_rate:
+            del network[position]
+        if self.rng.random() >= self.loss_rate:
             self.cluster.deliver(packet)
-        del network[400:]  # a queue that is full
+        del network[MAX_PACKETS_IN_FLIGHT:]  # Like a full queue.
 
     def pass_time(self) -> None:
         cluster = self.cluster
-        cluster.now += self.random.randrange(10 * MILLISECOND)
-        for name in self.up():
-            if cluster.nodes[name].core.deadline <= cluster.now and self.random.random() < 0.9:
+        cluster.now += self.rng.randrange(10 * MILLISECOND)
+        for name in self.running_nodes():
+            if cluster.nodes[name].core.deadline <= cluster.now and self.rng.random() < 0.9:
                 cluster.tick(name)
 
-    def sync_some(self) -> None:
-        for name in self.up():
-            if self.random.random() < 0.7:
-                self.cluster.sync(name, self.random.choice((1, 2, None)))
+    def sync_disks(self) -> None:
+        for name in self.running_nodes():
+            if self.rng.random() < 0.7:
+                self.cluster.sync(name, self.rng.choice((1, 2, None)))
 
-    def client_acts(self) -> None:
-        client = self.random.choice(self.clients)
-        if client.registering:
+    def run_client(self) -> None:
+        client = self.rng.choice(self.clients)
+        if client.is_registering:
             outcome = self.cluster.replies.get(client.tokens[-1])
-            client.registering = False
+            client.is_registering = False
             if isinstance(outcome, Answer):
-                client.session, client.sequence, client.tokens = outcome.value, 1, []
+                client.session = outcome.value
+                client.sequence = 1
+                client.tokens = []
         if not client.session:
-            client.tokens = [self.cluster.submit(self.likely_leader(), Register())]
-            client.registering = True
+            client.tokens = [self.cluster.submit(self.pick_target_node(), Register())]
+            client.is_registering = True
             return
-        settle(client, self.cluster)
+        process_outcomes(client, self.cluster)
         if client.session:
             identity = Identity(client.session, client.sequence)
-            ask = Append(client.key, client.element)
-            client.tokens.append(self.cluster.submit(self.likely_leader(), ask, identity))
+            command = Append(client.key, client.element)
+            client.tokens.append(self.cluster.submit(self.pick_target_node(), command, identity))
 
-    def likely_leader(self) -> str:
-        names = self.up() or [self.restart_one()]
+    def pick_target_node(self) -> str:
+        """Picks a running node for a request, usually a leader."""
+        names = self.running_nodes() or [self.restart_random_node()]
         leaders = [name for name in names if self.cluster.nodes[name].core.role == LEADER]
-        return self.random.choice(leaders if leaders and self.random.random() < 0.9 else names)
+        if leaders and self.rng.random() < 0.9:
+            return self.rng.choice(leaders)
+        return self.rng.choice(names)
 
-    def read_somewhere(self) -> None:
-        for name in self.up():
-            if self.random.random() < 0.5:
-                self.cluster.submit(name, Read(self.random.choice(KEYS)))
+    def send_reads(self) -> None:
+        for name in self.running_nodes():
+            if self.rng.random() < 0.5:
+                self.cluster.submit(name, Read(self.rng.choice(KEYS)))
 
-    def restart_one(self) -> str:
-        name = self.random.choice(self.cluster.ids)
+    def restart_random_node(self) -> str:
+        name = self.rng.choice(self.cluster.ids)
         self.cluster.restart(name)
         return name
 
     def crash_or_restart(self) -> None:
         down = [name for name in self.cluster.ids if not self.cluster.nodes[name].up]
-        if down and self.random.random() < 0.7:
-            self.cluster.restart(self.random.choice(down))
-        elif self.random.random() < 0.2:
+        if down and self.rng.random() < 0.7:
+            self.cluster.restart(self.rng.choice(down))
+        elif self.rng.random() < 0.2:
             for name in self.cluster.ids:
                 self.cluster.restart(name)
         else:
-            leaders = [name for name in self.up() if self.cluster.nodes[name].core.role == LEADER]
-            self.cluster.crash(self.random.choice(leaders or self.cluster.ids))
+            leaders = [name for name in self.running_nodes() if self.cluster.nodes[name].core.role == LEADER]
+            self.cluster.crash(self.rng.choice(leaders or self.cluster.ids))
 
-    def cut_or_heal(self) -> None:
+    def partition_or_heal(self) -> None:
         cluster = self.cluster
         if cluster.blocked:
             cluster.heal()
             return
-        kind = self.random.choice(("isolate", "one-way", "halves"))
+        kind = self.rng.choice(("isolate", "one-way", "halves"))
         names = list(cluster.ids)
-        self.random.shuffle(names)
+        self.rng.shuffle(names)
         if kind == "isolate":
             cluster.isolate(names[0])
         elif kind == "halves":
             cluster.isolate(*names[: len(names) // 2])
         else:
-            cluster.blocked |= {(names[0], other) for other in names[1:] if self.random.random() < 0.7}
+            cluster.blocked |= {(names[0], other) for other in names[1:] if self.rng.random() < 0.7}
 
     def lose_connection(self) -> None:
         if len(self.cluster.ids) > 1:
-            one, other = self.random.sample(self.cluster.ids, 2)
+            source, peer = self.rng.sample(self.cluster.ids, 2)
             network = self.cluster.network
-            network[:] = [packet for packet in network if (packet.source, packet.to) != (one, other)]
-            if self.cluster.nodes[one].up:
-                self.cluster.step(one, ConnectionLost(other))
+            network[:] = [packet for packet in network if (packet.source, packet.to) != (source, peer)]
+            if self.cluster.nodes[source].up:
+                self.cluster.step(source, ConnectionLost(peer))
 
     def change_members(self) -> None:
-        """Asks for a change, or for two at once, of one node or of several."""
-        for _ in range(self.random.choice((1, 1, 2))):
-            name = self.likely_leader()
+        """Requests one membership change or two at once, each for any number of nodes."""
+        for _ in range(self.rng.choice((1, 1, 2))):
+            name = self.pick_target_node()
             core = self.cluster.nodes[name].core
-            voters = [member for member in self.cluster.ids if self.random.random() < 0.6]
-            learners = [member for member in self.cluster.ids if member not in voters and self.random.random() < 0.3]
-            here = everyone(core.configuration)
-            gone = [member for member in here if member not in voters + learners]
-            if self.random.random() < 0.4:
-                gone, learners = gone[:1], []
-            change = Change(tuple(map(Member, voters)), tuple(map(Member, learners)), tuple(gone))
+            voters = [member for member in self.cluster.ids if self.rng.random() < 0.6]
+            learners = [member for member in self.cluster.ids if member not in voters and self.rng.random() < 0.3]
+            current = everyone(core.configuration)
+            removed = [member for member in current if member not in voters + learners]
+            if self.rng.random() < 0.4:
+                removed = removed[:1]
+                learners = []
+            change = Change(tuple(map(Member, voters)), tuple(map(Member, learners)), tuple(removed))
             self.cluster.submit(name, change)
 
-    def forget_someone(self) -> None:
-        name = self.random.choice(self.cluster.ids)
+    def abandon_requests(self) -> None:
+        name = self.rng.choice(self.cluster.ids)
         core = self.cluster.nodes[name].core
         if self.cluster.nodes[name].up:
-            tokens = tuple(token for token in core.waiting_at if self.random.random() < 0.3)
+            tokens = tuple(token for token in core.waiting_at if self.rng.random() < 0.3)
             self.cluster.step(name, Forgotten(tokens))
 
-    def hand_over(self) -> None:
-        """An operator wants another leader."""
-        heir = self.random.choice(("", *self.cluster.ids))
-        self.cluster.submit(self.likely_leader(), Transfer(heir))
+    def transfer_leadership(self) -> None:
+        target = self.rng.choice(("", *self.cluster.ids))
+        self.cluster.submit(self.pick_target_node(), Transfer(target))
 
 
-def end(schedule: Schedule) -> None:
-    """Heals everything; a leader must come, all must be known to all, and every client's promise be kept."""
+def heal_and_verify(schedule: Schedule) -> None:
+    """Heals all faults, then checks that the nodes converge on one leader and lost no acknowledged write."""
     cluster = schedule.cluster
     cluster.heal()
     cluster.auto_sync = True
@@ -290,10 +305,10 @@ def end(schedule: Schedule) -> None:
             cluster.sync(name)
         else:
             cluster.restart(name)
-    settle_down(cluster)
-    if schedule.moving:
-        stop_those_who_left(cluster)
-        settle_down(cluster)
+    run_until_stable(cluster)
+    if schedule.changes_members:
+        stop_removed_nodes(cluster)
+        run_until_stable(cluster)
     cores = [node.core for node in cluster.nodes.values() if node.up]
     leaders = [core for core in cores if core.role == LEADER]
     assert len(leaders) == 1, "after the heal there is one leader"
@@ -302,43 +317,46 @@ def end(schedule: Schedule) -> None:
     assert {core.applied for core in cores} == {last}, "everybody has everything"
     assert all(core.state == leaders[0].state for core in cores), "same index, same state"
     for client in schedule.clients:
-        if not client.registering:
-            settle(client, cluster)
+        if not client.is_registering:
+            process_outcomes(client, cluster)
     verify_lists(schedule.clients, leaders[0].state.data)
-    token = cluster.submit(schedule.random.choice(schedule.up()), Read("a"))
+    token = cluster.submit(schedule.rng.choice(schedule.running_nodes()), Read("a"))
     cluster.deliver_all()
     assert isinstance(cluster.replies[token], Answer), "a read on any node is answered"
 
 
-def stop_those_who_left(cluster: MemoryCluster) -> None:
-    """As their operator does; some do not know that they have left, and disturb where no pre-vote holds them (thesis 4.2.3)."""
+def stop_removed_nodes(cluster: MemoryCluster) -> None:
+    """Stops the nodes that are no longer members, as an operator would.
+
+    Some of them do not know that they were removed, and would disrupt a cluster without pre-votes (thesis 4.2.3).
+    """
     members = everyone(max((node.core for node in cluster.nodes.values()), key=lambda core: core.commit).configuration)
     for name in cluster.ids:
         if name not in members:
             cluster.crash(name)
 
 
-def settle_down(cluster: MemoryCluster) -> None:
-    """Six election timeouts without a fault; whoever is due first is told first."""
+def run_until_stable(cluster: MemoryCluster) -> None:
+    """Runs for six election timeouts without faults, ticking the nodes in the order of their deadlines."""
     until = cluster.now + 6 * cluster.limits.election_max
-    cluster.deliver_all(most=200_000)
+    cluster.deliver_all(max_packets=200_000)
     while cluster.now < until:
         up = [name for name in cluster.ids if cluster.nodes[name].up]
         cluster.tick(min(up, key=lambda name: cluster.nodes[name].core.deadline))
         cluster.deliver_all()
 
 
-def settle(client: Client, cluster: MemoryCluster) -> None:
-    """What the answers so far say of the request under way; once something is certain the next one is due."""
+def process_outcomes(client: Client, cluster: MemoryCluster) -> None:
+    """Evaluates the outcomes of the client's current request, and moves on to the next one if it is settled."""
     outcomes = [cluster.replies.get(token) for token in client.tokens]
     codes = {outcome.code for outcome in outcomes if isinstance(outcome, Answer)}
     if "ok" in codes:
-        client.certain.add(client.element)
-    elif outcomes and all(isinstance(each, NotLeader | Busy | Overwritten) for each in outcomes):
-        return  # nothing happened: the same request may go again
+        client.acknowledged.add(client.element)
+    elif outcomes and all(isinstance(outcome, NotLeader | Busy | Overwritten) for outcome in outcomes):
+        return  # No attempt took effect, so the client retries the same request.
     elif "unknown-session" in codes:
-        client.session = ""  # what became of the request is not known
-        client.name += len(KEYS) * 10  # elements of the next session are told from those of this one
+        client.session = ""  # The outcome of the request stays unknown.
+        client.name += len(KEYS) * 10  # Keeps the next session's elements distinct from this one's.
         client.tokens = []
         return
     else:
@@ -350,10 +368,10 @@ def settle(client: Client, cluster: MemoryCluster) -> None:
 
 def verify_lists(clients: list[Client], data: dict[str, list[int]]) -> None:
     for client in clients:
-        found = list(data.get(client.key, []))
-        for element in sorted(client.certain):
-            assert found.count(element) == 1, f"exactly once: {element} stands {found.count(element)} times"
-        assert len(found) == len(set(found)), f"a request applied twice: {found}"
+        elements = list(data.get(client.key, []))
+        for element in sorted(client.acknowledged):
+            assert elements.count(element) == 1, f"exactly once: {element} appears {elements.count(element)} times"
+        assert len(elements) == len(set(elements)), f"a request applied twice: {elements}"
 
 
 def run_seed(
@@ -364,35 +382,39 @@ def run_seed(
     machine: Machine = KEY_VALUE,
     keep: Callable[[HardState], HardState] = lambda hard_state: hard_state,
 ) -> Schedule:
-    """Runs one schedule to its end. Raises BrokenInvariant or AssertionError at the first broken promise."""
-    random = Random(seed)
-    watch = TellingWatch()
-    ids = [f"n{number}" for number in range(1, random.choice((1, 2, 3, 3, 3, 4, 5, 5)) + 1)]
+    """Runs one schedule to its end. The first violation raises BrokenInvariant or AssertionError.
+
+    `keep` returns the part of the hard state that survives a restart.
+    """
+    rng = Random(seed)
+    watch = NoteCheckingWatch()
+    ids = [f"n{number}" for number in range(1, rng.choice((1, 2, 3, 3, 3, 4, 5, 5)) + 1)]
     cluster = MemoryCluster(
         ids,
-        with_snapshots(draw_limits(random), Random(f"{seed}/snapshots")),
+        maybe_enable_snapshots(draw_limits(rng), Random(f"{seed}/snapshots")),
         rules=rules,
         machine=machine,
         draw=random_timeouts(seed),
-        keep=keep,
+        recover_hard_state=keep,
         watcher=watch,
     )
     cluster.auto_sync = False
-    harsh = random.random()
+    severity = rng.random()
     schedule = Schedule(
-        random,
+        rng,
         cluster,
         watch,
         [Client(name, KEYS[name % len(KEYS)]) for name in range(1, 4)],
-        loss=harsh * 0.2,
-        doubled=harsh * 0.2,
-        disorder=harsh,
-        moving=Random(f"{seed}/members").random() < 0.4,  # apart: the other schedules stay as they are without it
+        loss_rate=severity * 0.2,
+        duplication_rate=severity * 0.2,
+        reorder_rate=severity,
+        changes_members=Random(f"{seed}/members").random()
+        < 0.4,  # A separate stream, so that this draw does not affect the schedules without membership changes.
     )
-    if schedule.moving:
-        for number in range(random.choice((1, 1, 2))):
+    if schedule.changes_members:
+        for number in range(rng.choice((1, 1, 2))):
             cluster.join(f"n{len(ids) + 1 + number}")
     schedule.run(actions)
-    end(schedule)
+    heal_and_verify(schedule)
     watch.everything()
     return schedule

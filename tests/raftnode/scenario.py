@@ -1,8 +1,8 @@
-"""Scenarios as text: a line that begins with `> ` is a command, what follows it is what the cores did.
+"""Runs scenario files: a line that starts with `> ` is a command, and the lines after it are the resulting output.
 
-A message is written as `prev 3@1` for the entry at index 3 of term 1, `[4@2 put x]` for an entry, `round +1` for the
-first round since its sender started. All commands stand in `COMMANDS`, their arguments in the
-functions' signatures; the names of nodes are those of `cluster`.
+In the output, `3@1` is the entry at index 3 with term 1, `[4@2 put x]` is a list of entries, and `round +1` is the
+first round since the sender started. `COMMANDS` lists all commands, and the signature of each function gives its
+arguments. The `cluster` command creates the nodes n1, n2, and so on.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from typing import Any
 
 import msgspec
 from disk_cluster import DiskCluster
-from judge import Judge
+from invariant_monitor import InvariantMonitor
 from memory_cluster import MILLISECOND, Packet
-from shown import show_log, show_note, show_outcome, show_packet, shown_members
+from scenario_format import format_log, format_members, format_note, format_outcome, format_packet
 
 from splitbrain.raftnode.answers import Asked
 from splitbrain.raftnode.build import CURRENT, Build
@@ -51,141 +51,152 @@ from splitbrain.raftnode.messages import (
 from splitbrain.raftnode.replica import LEADER
 from splitbrain.raftnode.storage import StorageError
 
-NODE_ARGUMENTS = {"node", "peer", "nodes"}  # parameters of commands that must name a node of the cluster
+NODE_ARGUMENTS = {"node", "peer", "nodes"}  # Command parameters that must name a node of the cluster.
 
 
 class ScenarioError(Exception):
-    """A line of a scenario that is no command, or one with wrong arguments."""
+    """A scenario has an unknown command, or a command with invalid arguments."""
 
 
 def run_scenario(text: str, build: Build = CURRENT) -> str:
-    """The same text, with what the cores do now behind each command.
+    """Returns the scenario with the current output after each command.
 
-    What a wrong build breaks, and what it leaves nothing to do for, is part of its text.
+    For a buggy build, the output also contains the violations, and the commands that have become impossible.
     """
     lines: list[str] = []
     scenario = Scenario(build)
-    for place, line in enumerate(text.splitlines(), 1):
+    for line_number, line in enumerate(text.splitlines(), 1):
         if line.startswith(">"):
             try:
                 lines += [line, *scenario.execute(line[1:].split())]
             except ScenarioError as error:
                 if build is CURRENT:
-                    raise ScenarioError(f"line {place}, {line!r}: {error}") from None
+                    raise ScenarioError(f"line {line_number}, {line!r}: {error}") from None
                 lines.append(f"not possible here: {error}")
-            lines += scenario.news()
+            lines += scenario.drain_output()
         elif line.startswith("# ") or not line:
             lines.append(line)
     return "\n".join(lines) + "\n"
 
 
 class Scenario:
-    """A cluster, and the commands that move it. Every invariant is judged on the way."""
+    """A cluster that is driven by commands. All invariants are checked after every step."""
 
     def __init__(self, build: Build = CURRENT) -> None:
         self.build = build
-        self.judge = Judge(strict=build is CURRENT)
-        self.cluster = DiskCluster([], Limits(), build, self.judge)
-        self.asked: dict[int, Query | Command | Change | Transfer] = {}
+        self.monitor = InvariantMonitor(strict=build is CURRENT)
+        self.cluster = DiskCluster([], Limits(), build, self.monitor)
+        self.requests: dict[int, Query | Command | Change | Transfer] = {}
         self.held: list[Packet] = []
-        self.shown_notes = self.shown_answers = self.shown_broken = self.shown_stopped = 0
+        self.printed_notes = self.printed_replies = self.printed_violations = self.printed_stops = 0
 
-    def execute(self, words: list[str]) -> list[str]:
-        """One command; returns what it did, a line each."""
-        if not words or words[0] not in COMMANDS:
+    def execute(self, argv: list[str]) -> list[str]:
+        """Runs one command, and returns its output lines."""
+        if not argv or argv[0] not in COMMANDS:
             raise ScenarioError(f"there is no such command; known are {', '.join(COMMANDS)}")
-        function = COMMANDS[words[0]]
-        self._check(inspect.signature(function), words[1:])
-        return [*(function(self, *words[1:]) or ()), *self.news()]
+        function = COMMANDS[argv[0]]
+        self._check_arguments(inspect.signature(function), argv[1:])
+        return [*(function(self, *argv[1:]) or ()), *self.drain_output()]
 
-    def _check(self, signature: inspect.Signature, arguments: list[str]) -> None:
+    def _check_arguments(self, signature: inspect.Signature, arguments: list[str]) -> None:
         try:
             bound = signature.bind(self, *arguments).arguments
         except TypeError:
-            wanted = ", ".join(name for name in list(signature.parameters)[1:])
-            raise ScenarioError(f"the arguments are: {wanted or 'none'}") from None
+            expected = ", ".join(name for name in list(signature.parameters)[1:])
+            raise ScenarioError(f"the arguments are: {expected or 'none'}") from None
         for name in NODE_ARGUMENTS & bound.keys():
-            for node in [bound[name]] if isinstance(bound[name], str) else bound[name]:
+            nodes = bound[name]
+            if isinstance(nodes, str):
+                nodes = [nodes]
+            for node in nodes:
                 if node not in self.cluster.ids:
                     raise ScenarioError(f"there is no node {node!r}; there are {', '.join(self.cluster.ids) or 'none'}")
 
-    def news(self) -> list[str]:
-        """Protocol events and answers since the last time."""
+    def drain_output(self) -> list[str]:
+        """Returns the lines for the events, replies and violations since the last call."""
         cluster = self.cluster
-        lines = [line for each in cluster.notes[self.shown_notes :] if (line := show_note(*each))]
-        for node, reply in cluster.answered[self.shown_answers :]:
-            lines.append(f"{node} answers #{reply.token}: {show_outcome(reply.outcome)}")
-        lines += [f"broken: {each}" for each in self.judge.broken[self.shown_broken :]]
-        lines += self.judge.stopped[self.shown_stopped :]
-        self.shown_notes, self.shown_answers = len(cluster.notes), len(cluster.answered)
-        self.shown_broken, self.shown_stopped = len(self.judge.broken), len(self.judge.stopped)
+        lines = []
+        for node, note in cluster.notes[self.printed_notes :]:
+            line = format_note(node, note)
+            if line is not None:
+                lines.append(line)
+        for node, reply in cluster.reply_log[self.printed_replies :]:
+            lines.append(f"{node} answers #{reply.token}: {format_outcome(reply.outcome)}")
+        lines += [f"broken: {violation}" for violation in self.monitor.violations[self.printed_violations :]]
+        lines += self.monitor.stop_messages[self.printed_stops :]
+        self.printed_notes = len(cluster.notes)
+        self.printed_replies = len(cluster.reply_log)
+        self.printed_violations = len(self.monitor.violations)
+        self.printed_stops = len(self.monitor.stop_messages)
         return lines
 
 
-# --- the cluster ----------------------------------------------------------------------------------------------------
+# --- the cluster ------------------------------------------------------------------------------------------------------
 
 
-def make(scenario: Scenario, count: str, *limits: str) -> None:
-    """`cluster 3 window=1`: so many nodes, and limits that are not the usual ones."""
-    chosen = _limits(Limits(), limits)
-    scenario.judge = Judge(strict=scenario.build is CURRENT)
-    names = [f"n{each}" for each in range(1, number(count) + 1)]
-    scenario.cluster = DiskCluster(names, chosen, scenario.build, scenario.judge)
-    scenario.shown_notes = scenario.shown_answers = scenario.shown_broken = scenario.shown_stopped = 0
+def create_cluster(scenario: Scenario, count: str, *limits: str) -> None:
+    """`cluster 3 window=1` creates three nodes, and overrides the given limits."""
+    chosen = _parse_limits(Limits(), limits)
+    scenario.monitor = InvariantMonitor(strict=scenario.build is CURRENT)
+    names = [f"n{number}" for number in range(1, parse_number(count) + 1)]
+    scenario.cluster = DiskCluster(names, chosen, scenario.build, scenario.monitor)
+    scenario.printed_notes = scenario.printed_replies = scenario.printed_violations = scenario.printed_stops = 0
     for node in scenario.cluster.ids:
         scenario.cluster.step(node, Ticked())
 
 
-def own_limits(scenario: Scenario, node: str, *limits: str) -> None:
-    """`limits n2 sessions=1`: the node is started anew, with other limits than the cluster was made with."""
-    scenario.cluster.node_limits[node] = _limits(scenario.cluster.limits, limits)
+def restart_with_limits(scenario: Scenario, node: str, *limits: str) -> None:
+    """`limits n2 sessions=1` restarts a node with limits that differ from the cluster's."""
+    scenario.cluster.node_limits[node] = _parse_limits(scenario.cluster.limits, limits)
     scenario.cluster.restart(node)
 
 
-def _limits(usual: Limits, changed: Iterable[str]) -> Limits:
+def _parse_limits(defaults: Limits, overrides: Iterable[str]) -> Limits:
     try:
-        values = dict(limit.split("=") for limit in changed)
-        return msgspec.convert({**msgspec.structs.asdict(usual), **values}, Limits, strict=False)
+        values = dict(limit.split("=") for limit in overrides)
+        return msgspec.convert({**msgspec.structs.asdict(defaults), **values}, Limits, strict=False)
     except (ValueError, msgspec.ValidationError) as error:
         raise ScenarioError(f"limits are NAME=VALUE: {error}") from None
 
 
 def preset(scenario: Scenario, node: str, terms: str, term: str, vote: str = "") -> None:
-    """`preset n1 1,1,4 6`: a node's log by the terms of its entries (`-` = empty), its current term, its vote."""
-    numbers = [number(word) for word in terms.split(",") if word != "-"]
-    scenario.cluster.preset(node, numbers, HardState(number(term), vote))
+    """`preset n1 1,1,4 6` sets a node's log (the terms of its entries, or `-` for none), its term and its vote."""
+    numbers = [parse_number(text) for text in terms.split(",") if text != "-"]
+    scenario.cluster.preset(node, numbers, HardState(parse_number(term), vote))
     scenario.cluster.step(node, Ticked())
 
 
 def join(scenario: Scenario, name: str) -> None:
-    """A new node, with an empty directory: it waits until it is added to the cluster."""
+    """Creates a node with an empty data directory, which waits to be added to the cluster."""
     scenario.cluster.join(name)
     scenario.cluster.step(name, Ticked())
 
 
 def elect(scenario: Scenario, node: str) -> list[str]:
-    """Ticks a node until it leads and everybody knows; `tick` and `deliver` show how that goes."""
+    """Ticks a node until all nodes know it as the leader. Use `tick` and `deliver` to see the individual steps."""
     scenario.cluster.elect(node)
-    return [line for line in scenario.news() if " leads " in line or line.startswith("broken: ")]
+    return [line for line in scenario.drain_output() if " leads " in line or line.startswith("broken: ")]
 
 
-# --- time, disks, crashes -------------------------------------------------------------------------------------------
+# --- time, disks, crashes ---------------------------------------------------------------------------------------------
 
 
 def tick(scenario: Scenario, node: str) -> None:
-    """Lets time pass until the node's deadline, and tells it alone."""
-    _up(scenario, node)
+    """Advances the time to the node's deadline, and ticks only that node."""
+    _require_up(scenario, node)
     scenario.cluster.tick(node)
 
 
 def run(scenario: Scenario, milliseconds: str) -> None:
-    """Lets time pass for all: each node is told of its deadlines, each message arrives at once."""
+    """Lets time pass for all nodes: each one is ticked at its deadlines, and all messages arrive immediately."""
     cluster = scenario.cluster
-    until = cluster.now + number(milliseconds) * MILLISECOND
+    until = cluster.now + parse_number(milliseconds) * MILLISECOND
     cluster.deliver_all()
     for _ in range(10_000):
         up = [node for node in cluster.ids if cluster.nodes[node].up]
-        due, first = min((cluster.nodes[node].clock.when(cluster.nodes[node].core.deadline), node) for node in up)
+        due, first = min(
+            (cluster.nodes[node].clock.to_cluster_time(cluster.nodes[node].core.deadline), node) for node in up
+        )
         if due > until:
             break
         cluster.tick(first)
@@ -196,168 +207,177 @@ def run(scenario: Scenario, milliseconds: str) -> None:
 
 
 def wait(scenario: Scenario, milliseconds: str) -> None:
-    """Lets time pass that nobody is told of."""
-    scenario.cluster.now += number(milliseconds) * MILLISECOND
+    """Advances the time without ticking any node."""
+    scenario.cluster.now += parse_number(milliseconds) * MILLISECOND
 
 
 def snapshot(scenario: Scenario, node: str) -> None:
-    """Asks a node for a snapshot now. It is durable at once, unless the node lags: then by `save`."""
-    _up(scenario, node)
+    """Requests a snapshot. It is durable at once, except on a lagging node, which needs `save`."""
+    _require_up(scenario, node)
     scenario.cluster.step(node, SnapshotWanted())
 
 
 def save(scenario: Scenario, node: str) -> None:
-    """Makes durable the snapshot that a lagging node writes, and nothing else."""
-    _up(scenario, node)
-    if not scenario.cluster.nodes[node].orders:
+    """Completes the snapshot that a lagging node is writing, but none of its other writes."""
+    _require_up(scenario, node)
+    if not scenario.cluster.nodes[node].snapshot_writes:
         raise ScenarioError(f"{node} writes no snapshot")
     scenario.cluster.save(node)
 
 
-def clock(scenario: Scenario, node: str, per_mille: str) -> None:
-    """Lets the node's clock run at so many thousandths of the others' rate."""
-    scenario.cluster.nodes[node].clock.run_at(number(per_mille) * 1_000, scenario.cluster.now)
+def set_clock_rate(scenario: Scenario, node: str, per_mille: str) -> None:
+    """Sets the rate of the node's clock, in thousandths of the cluster's rate."""
+    scenario.cluster.nodes[node].clock.set_rate(parse_number(per_mille) * 1_000, scenario.cluster.now)
 
 
-def lag(scenario: Scenario, node: str) -> None:
-    """From now on what this node writes is durable only by `sync`."""
+def delay_syncs(scenario: Scenario, node: str) -> None:
+    """Makes the node lag: from now on, its writes become durable only through `sync`."""
     scenario.cluster.lagging.add(node)
 
 
 def sync(scenario: Scenario, node: str) -> None:
-    """Makes durable what the node has written."""
-    _up(scenario, node)
+    """Makes the node's pending writes durable."""
+    _require_up(scenario, node)
     if not scenario.cluster.nodes[node].writing:
         raise ScenarioError(f"{node} has nothing to sync")
     scenario.cluster.sync(node)
 
 
 def crash(scenario: Scenario, node: str) -> None:
-    """Kills a node (kill -9): what it had not begun to write is lost, what it wrote is not."""
-    _up(scenario, node)
+    """Kills a node, like kill -9. Writes that it has not started are lost, and the others survive."""
+    _require_up(scenario, node)
     scenario.cluster.crash(node)
 
 
 def crash_in_sync(scenario: Scenario, node: str) -> None:
-    """Kills a node while all that waits is written and not synced yet: it is in the page cache, and not on the disk."""
-    _up(scenario, node)
+    """Kills a node after it has written all pending data to the page cache, but before the fsync completes."""
+    _require_up(scenario, node)
     scenario.cluster.crash_in_sync(node)
 
 
 def cut_power(scenario: Scenario, node: str, seed: str = "0") -> list[str]:
-    """The same, and the machine's power is gone, too: the seed says what is left of writes that were not synced."""
-    damage = asdict(scenario.cluster.cut_power(node, number(seed)))
-    left = ", ".join(f"{count} {kind}" for kind, count in damage.items() if count)
-    return [f"writes not synced: {left or 'none'}"]
+    """Like `crash-in-sync`, but the machine also loses power. The seed decides which unsynced writes survive."""
+    damage = asdict(scenario.cluster.cut_power(node, parse_number(seed)))
+    summary = ", ".join(f"{count} {kind}" for kind, count in damage.items() if count)
+    return [f"writes not synced: {summary or 'none'}"]
 
 
 def fail_sync(scenario: Scenario, node: str) -> None:
-    """The next sync of this node's disk fails."""
+    """Makes the node's next fsync fail."""
     scenario.cluster.disks[node].files.next_sync_fails = True
 
 
-def rot(scenario: Scenario, node: str) -> list[str]:
-    """A bit of this node's disk flips, in a record that others follow."""
+def flip_bit(scenario: Scenario, node: str) -> list[str]:
+    """Flips a bit on the node's disk, in a record that is not the last one."""
     return [f"a bit flips in byte {scenario.cluster.flip_bit(node)}"]
 
 
 def wipe(scenario: Scenario, node: str) -> None:
-    """The node's disk is lost: it comes back under its old name, with an empty directory that says so, as each new one does."""
+    """Restarts the node under its old name with an empty data directory, which has a new incarnation."""
     scenario.cluster.wipe(node)
     scenario.cluster.step(node, Ticked())
 
 
 def restart(scenario: Scenario, node: str) -> list[str]:
-    """A node that does not start although nothing has damaged its disk has lost what it promised."""
+    """Restarts a node. It is a violation if the node does not start, unless its disk was corrupted on purpose."""
     if scenario.cluster.nodes[node].up:
         raise ScenarioError(f"{node} is up: crash it first")
     try:
         scenario.cluster.restart(node)
     except StorageError as error:
         if not scenario.cluster.disks[node].is_corrupted:
-            scenario.judge.claim("starts-again", f"{node} does not start, and its disk did what any may at a power cut")
+            scenario.monitor.report_violation(
+                "starts-again", f"{node} does not start, and its disk did what any may at a power cut"
+            )
         return [f"{node} does not start: {error}"]
     return []
 
 
-def _up(scenario: Scenario, node: str) -> None:
+def _require_up(scenario: Scenario, node: str) -> None:
     if not scenario.cluster.nodes[node].up:
         raise ScenarioError(f"{node} is down")
 
 
-# --- the network ----------------------------------------------------------------------------------------------------
+# --- the network ------------------------------------------------------------------------------------------------------
 
 
 def deliver(scenario: Scenario, node: str = "", peer: str = "") -> list[str]:
-    """What is under way now, in order, but not what that leads to: all, or from one node (to one other) alone."""
+    """Delivers the packets now in flight, but not their replies. `node` and `peer` select sender and receiver."""
     lines = []
-    for packet in _take(scenario, node, peer):
-        arrives = scenario.cluster.nodes[packet.to].up
-        lines.append(show_packet(packet) + ("" if arrives else " (nobody is there)"))
+    for packet in _take_packets(scenario, node, peer):
+        if scenario.cluster.nodes[packet.to].up:
+            lines.append(format_packet(packet))
+        else:
+            lines.append(format_packet(packet) + " (nobody is there)")
         scenario.cluster.deliver(packet)
-        lines += ["  " + line for line in scenario.news()]
+        lines += ["  " + line for line in scenario.drain_output()]
     return lines
 
 
-def lose(scenario: Scenario, node: str, peer: str = "") -> list[str]:
-    """Loses what is under way from one node, to another or to all."""
-    return [f"lost: {show_packet(packet)}" for packet in _take(scenario, node, peer)]
+def drop_packets(scenario: Scenario, node: str, peer: str = "") -> list[str]:
+    """Drops the packets in flight from a node, either to `peer` or to all nodes."""
+    return [f"lost: {format_packet(packet)}" for packet in _take_packets(scenario, node, peer)]
 
 
-def _take(scenario: Scenario, node: str, peer: str) -> list[Packet]:
-    cluster = scenario.cluster
-    between = [
-        packet.source == (node or packet.source) and packet.to == (peer or packet.to) for packet in cluster.network
-    ]
-    if not any(between):
+def _take_packets(scenario: Scenario, node: str, peer: str) -> list[Packet]:
+    """Removes and returns the packets from `node` to `peer`. An empty name matches any node."""
+    matching = []
+    remaining = []
+    for packet in scenario.cluster.network:
+        if node in {"", packet.source} and peer in {"", packet.to}:
+            matching.append(packet)
+        else:
+            remaining.append(packet)
+    if not matching:
         raise ScenarioError("nothing is under way there")
-    taken = [packet for packet, chosen in zip(cluster.network, between, strict=True) if chosen]
-    cluster.network = [packet for packet, chosen in zip(cluster.network, between, strict=True) if not chosen]
-    return taken
+    scenario.cluster.network = remaining
+    return matching
 
 
-def hold(scenario: Scenario, node: str, peer: str, count: str = "") -> list[str]:
-    """What is under way between two nodes, or the first so many messages of it, are late: they wait for `release`."""
-    taken = _take(scenario, node, peer)
-    late = taken[: number(count)] if count else taken
-    scenario.cluster.network += taken[len(late) :]
-    scenario.held += late
-    return [f"late: {show_packet(packet)}" for packet in late]
+def hold_packets(scenario: Scenario, node: str, peer: str, count: str = "") -> list[str]:
+    """Delays the packets in flight from a node to a peer, or only the first `count`, until `release`."""
+    packets = _take_packets(scenario, node, peer)
+    delayed = packets
+    if count:
+        delayed = packets[: parse_number(count)]
+    scenario.cluster.network += packets[len(delayed) :]
+    scenario.held += delayed
+    return [f"late: {format_packet(packet)}" for packet in delayed]
 
 
-def release(scenario: Scenario, node: str, peer: str) -> None:
-    """What was held between two nodes goes on, behind all that is under way by now."""
-    late = [packet for packet in scenario.held if (packet.source, packet.to) == (node, peer)]
-    if not late:
+def release_packets(scenario: Scenario, node: str, peer: str) -> None:
+    """Puts the delayed packets from a node to a peer back in flight, after all other packets."""
+    delayed = [packet for packet in scenario.held if (packet.source, packet.to) == (node, peer)]
+    if not delayed:
         raise ScenarioError("nothing is held there")
-    scenario.held = [packet for packet in scenario.held if packet not in late]
-    scenario.cluster.network += late
+    scenario.held = [packet for packet in scenario.held if packet not in delayed]
+    scenario.cluster.network += delayed
 
 
-def double(scenario: Scenario, node: str, peer: str) -> None:
-    """`double n1 n2`: what is under way between them will arrive twice."""
+def duplicate(scenario: Scenario, node: str, peer: str) -> None:
+    """`double n1 n2` duplicates the packets in flight from n1 to n2."""
     network = scenario.cluster.network
     network += [packet for packet in network if (packet.source, packet.to) == (node, peer)]
 
 
-def connection_lost(scenario: Scenario, node: str, peer: str) -> None:
-    """The node's connection to a peer breaks."""
-    _up(scenario, node)
+def break_connection(scenario: Scenario, node: str, peer: str) -> None:
+    """Reports to the node that its connection to a peer has broken."""
+    _require_up(scenario, node)
     scenario.cluster.step(node, ConnectionLost(peer))
 
 
-def settle(scenario: Scenario) -> None:
-    """Delivers everything, and all that follows from it."""
+def deliver_all(scenario: Scenario) -> None:
+    """Delivers all packets, including the resulting ones, until none is in flight."""
     scenario.cluster.deliver_all()
 
 
 def cut(scenario: Scenario, node: str, peer: str) -> None:
-    """Cuts one direction of a link."""
+    """Blocks one direction of a link."""
     scenario.cluster.cut(node, peer)
 
 
 def isolate(scenario: Scenario, *nodes: str) -> None:
-    """Cuts these nodes off from all others, both ways."""
+    """Partitions these nodes from all others, in both directions."""
     scenario.cluster.isolate(*nodes)
 
 
@@ -366,173 +386,203 @@ def heal(scenario: Scenario) -> None:
 
 
 def show_network(scenario: Scenario) -> list[str]:
-    """What is under way."""
-    return [show_packet(packet) for packet in scenario.cluster.network] or ["nothing"]
+    """Lists the packets in flight."""
+    return [format_packet(packet) for packet in scenario.cluster.network] or ["nothing"]
 
 
-# --- clients --------------------------------------------------------------------------------------------------------
+# --- clients ----------------------------------------------------------------------------------------------------------
 
 
 def put(scenario: Scenario, node: str, key: str, value: str, identity: str = "") -> list[str]:
-    return _ask(scenario, node, Put(key, decoded(value)), identity)
+    return _submit(scenario, node, Put(key, parse_value(value)), identity)
 
 
 def append(scenario: Scenario, node: str, key: str, element: str, identity: str = "") -> list[str]:
-    return _ask(scenario, node, Append(key, decoded(element)), identity)
+    return _submit(scenario, node, Append(key, parse_value(element)), identity)
 
 
 def cas(scenario: Scenario, node: str, key: str, expect: str, value: str, identity: str = "") -> list[str]:
-    return _ask(scenario, node, Cas(key, decoded(expect), decoded(value)), identity)
+    return _submit(scenario, node, Cas(key, parse_value(expect), parse_value(value)), identity)
 
 
 def delete(scenario: Scenario, node: str, key: str, identity: str = "") -> list[str]:
-    return _ask(scenario, node, Delete(key), identity)
+    return _submit(scenario, node, Delete(key), identity)
 
 
 def txn(scenario: Scenario, node: str, compares: str, then: str, otherwise: str = "-", identity: str = "") -> list[str]:
-    """`txn n1 a=1,b?exists a:=2,c+=1,d? e!`: conditions, then what to do if they hold, or else. `-` is nothing."""
-    conditions = tuple(_condition(each) for each in _parts(compares))
-    branches = (tuple(_operation(each) for each in _parts(branch)) for branch in (then, otherwise))
-    return _ask(scenario, node, Txn(conditions, *branches), identity)
+    """`txn n1 a=1,b?exists a:=2,c+=1,d? e!` gives the conditions, then both branches. `-` is an empty list."""
+    conditions = tuple(_parse_condition(text) for text in _split_list(compares))
+    command = Txn(conditions, _parse_operations(then), _parse_operations(otherwise))
+    return _submit(scenario, node, command, identity)
 
 
 def batch(scenario: Scenario, node: str, operations: str, identity: str = "") -> list[str]:
-    """`batch n1 a:=2,c+=1,d?,e!`: put, append, get and delete."""
-    return _ask(scenario, node, Batch(tuple(_operation(each) for each in _parts(operations))), identity)
+    """`batch n1 a:=2,c+=1,d?,e!` submits a put, an append, a get and a delete."""
+    return _submit(scenario, node, Batch(_parse_operations(operations)), identity)
 
 
-def _parts(text: str) -> list[str]:
-    return [] if text == "-" else text.split(",")
+def _split_list(text: str) -> list[str]:
+    if text == "-":
+        return []
+    return text.split(",")
 
 
-def _condition(text: str) -> Compare:
-    found = re.fullmatch(r"(\w+)(\?|[!<>]?=|[<>])(.+)", text)
-    if found is None:
+def _parse_operations(text: str) -> tuple[Operation, ...]:
+    return tuple(_parse_operation(item) for item in _split_list(text))
+
+
+def _parse_condition(text: str) -> Compare:
+    parsed = re.fullmatch(r"(\w+)(\?|[!<>]?=|[<>])(.+)", text)
+    if parsed is None:
         raise ScenarioError(f"{text!r} is no condition, such as a=1, a>=1, a?exists")
-    key, how, value = found.groups()
-    return Compare(key, value) if how == "?" else Compare(key, how, decoded(value))
+    key, operator, value = parsed.groups()
+    if operator == "?":
+        return Compare(key, value)
+    return Compare(key, operator, parse_value(value))
 
 
-def _operation(text: str) -> Operation:
-    found = re.fullmatch(r"(\w+)(\?|!|:=(.+)|\+=(.+))", text)
-    if found is None:
+def _parse_operation(text: str) -> Operation:
+    parsed = re.fullmatch(r"(\w+)(\?|!|:=(.+)|\+=(.+))", text)
+    if parsed is None:
         raise ScenarioError(f"{text!r} is no operation, such as a:=1, a+=1, a?, a!")
-    key, how, value, element = found.groups()
+    key, operator, value, element = parsed.groups()
     if value is not None:
-        return Put(key, decoded(value))
+        return Put(key, parse_value(value))
     if element is not None:
-        return Append(key, decoded(element))
-    return Get(key) if how == "?" else Delete(key)
+        return Append(key, parse_value(element))
+    if operator == "?":
+        return Get(key)
+    return Delete(key)
 
 
 def scan(scenario: Scenario, node: str, prefix: str, limit: str, after: str = "") -> list[str]:
-    """The first so many keys with this prefix (`-`: all), behind `after` if it is given."""
-    return _ask(scenario, node, Scan("" if prefix == "-" else prefix, after, number(limit)), "")
+    """Scans up to `limit` keys with this prefix (`-` for all keys), starting after the key `after`."""
+    if prefix == "-":
+        prefix = ""
+    return _submit(scenario, node, Scan(prefix, after, parse_number(limit)), "")
 
 
 def register(scenario: Scenario, node: str) -> list[str]:
-    return _ask(scenario, node, Register(), "")
+    return _submit(scenario, node, Register(), "")
 
 
 def get(scenario: Scenario, node: str, key: str) -> list[str]:
-    return _ask(scenario, node, Read(key), "")
+    return _submit(scenario, node, Read(key), "")
 
 
 def get_stale(scenario: Scenario, node: str, key: str) -> list[str]:
-    return _ask(scenario, node, Read(key, stale=True), "")
+    return _submit(scenario, node, Read(key, stale=True), "")
 
 
 def transfer(scenario: Scenario, node: str, target: str = "") -> list[str]:
-    """An operator asks a node to hand its office over, perhaps to this one."""
-    return _ask(scenario, node, Transfer(target), "")
+    """Requests a leadership transfer, optionally to a specific node."""
+    return _submit(scenario, node, Transfer(target), "")
 
 
-def change(scenario: Scenario, node: str, *words: str) -> list[str]:
-    """`change n1 +n4 ~n5 -n2`: n4 is to vote, n5 to learn, n2 to go."""
-    voters, learners = (tuple(Member(word[1:]) for word in words if word[0] == mark) for mark in "+~")
-    return _ask(scenario, node, Change(voters, learners, tuple(word[1:] for word in words if word[0] == "-")), "")
+def change(scenario: Scenario, node: str, *members: str) -> list[str]:
+    """`change n1 +n4 ~n5 -n2` asks n1 to make n4 a voter and n5 a learner, and to remove n2."""
+    voters = tuple(Member(member[1:]) for member in members if member.startswith("+"))
+    learners = tuple(Member(member[1:]) for member in members if member.startswith("~"))
+    removed = tuple(member[1:] for member in members if member.startswith("-"))
+    return _submit(scenario, node, Change(voters, learners, removed), "")
 
 
-def _ask(scenario: Scenario, node: str, ask: Query | Command | Change | Transfer, identity: str) -> list[str]:
-    """Identity as `s1:3`, session and sequence."""
-    _up(scenario, node)
-    session, _, sequence = identity.partition(":")
-    token = scenario.cluster.submit(node, ask, Identity(session, number(sequence)) if identity else None)
-    scenario.asked[token] = ask
+def _submit(scenario: Scenario, node: str, payload: Query | Command | Change | Transfer, identity: str) -> list[str]:
+    """Submits a request. `identity` is empty, or a session and a sequence number such as `s1:3`."""
+    _require_up(scenario, node)
+    if identity:
+        session, _, sequence = identity.partition(":")
+        token = scenario.cluster.submit(node, payload, Identity(session, parse_number(sequence)))
+    else:
+        token = scenario.cluster.submit(node, payload)
+    scenario.requests[token] = payload
     return [f"request #{token}"]
 
 
-def expire(scenario: Scenario, node: str, token: str) -> list[str]:
-    """The node's own patience with a request is over: what its client is told."""
-    asked = scenario.asked.get(number(token))
-    if asked is None or number(token) in scenario.cluster.replies:
+def expire_request(scenario: Scenario, node: str, token: str) -> list[str]:
+    """Lets a request time out at its node, and shows the response that the client gets."""
+    payload = scenario.requests.get(parse_number(token))
+    if payload is None or parse_number(token) in scenario.cluster.replies:
         raise ScenarioError(f"nobody waits for #{token}")
-    scenario.cluster.step(node, Forgotten((number(token),)))
-    answer = scenario.build.answers.timed_out(Asked(type(asked).__name__.lower(), asked, None, ""))
-    body = json.loads(answer.body)
-    fate = "certainly did not happen" if body["definite"] else "may have happened, or happen yet"
-    return [f"{node} answers #{token}: {answer.status} {body['code']}, {fate}"]
+    scenario.cluster.step(node, Forgotten((parse_number(token),)))
+    response = scenario.build.answers.timed_out(Asked(type(payload).__name__.lower(), payload, None, ""))
+    body = json.loads(response.body)
+    outcome = "may have happened, or happen yet"
+    if body["definite"]:
+        outcome = "certainly did not happen"
+    return [f"{node} answers #{token}: {response.status} {body['code']}, {outcome}"]
 
 
-# --- liveness ------------------------------------------------------------------------------------------------------
+# --- liveness ---------------------------------------------------------------------------------------------------------
 
 
-def calm(scenario: Scenario, milliseconds: str) -> list[str]:
-    """`run`, and there is no reason for an election: nobody may stand, and no leader lose its office."""
+def expect_no_election(scenario: Scenario, milliseconds: str) -> list[str]:
+    """Like `run`, but reports a violation if the term increases."""
     cores = [node.core for node in scenario.cluster.nodes.values() if node.up]
     before = max(core.term for core in cores)
     run(scenario, milliseconds)
     after = max(core.term for core in cores)
     if after > before:
-        scenario.judge.claim("no-disturbance", f"a leader was heard, and the term rose from {before} to {after}")
+        scenario.monitor.report_violation(
+            "no-disturbance", f"a leader was heard, and the term rose from {before} to {after}"
+        )
         return []
     return [f"term {before} goes on"]
 
 
-def converge(scenario: Scenario, milliseconds: str) -> list[str]:
-    """`run`, and by then all nodes that are up follow one leader and have all that it has committed."""
+def expect_convergence(scenario: Scenario, milliseconds: str) -> list[str]:
+    """Like `run`, but reports a violation unless all running nodes then follow one leader and applied its log."""
     run(scenario, milliseconds)
     cores = [node.core for node in scenario.cluster.nodes.values() if node.up]
     leaders = [core for core in cores if core.role == LEADER]
     states = {core.id: (core.leader, core.log.last_index, core.commit, core.applied) for core in cores}
     last = max(core.log.last_index for core in cores)
     if len(leaders) != 1 or any(state != (leaders[0].id, last, last, last) for state in states.values()):
-        scenario.judge.claim("liveness", f"after {milliseconds} ms: leader, last, commit and applied are {states}")
+        scenario.monitor.report_violation(
+            "liveness", f"after {milliseconds} ms: leader, last, commit and applied are {states}"
+        )
         return []
     return [f"all follow {leaders[0].id} and have {last} entries"]
 
 
-# --- what there is --------------------------------------------------------------------------------------------------
+# --- inspecting the cluster -------------------------------------------------------------------------------------------
 
 
 def show_logs(scenario: Scenario) -> list[str]:
-    """Each node's log, as INDEX@TERM."""
-    return [f"{node}: {show_log(node, scenario.cluster)}" for node in scenario.cluster.ids]
+    """Shows each node's log as INDEX@TERM."""
+    return [f"{node}: {format_log(node, scenario.cluster)}" for node in scenario.cluster.ids]
 
 
 def show_status(scenario: Scenario) -> list[str]:
     lines = []
     for name, node in scenario.cluster.nodes.items():
         core = node.core
-        facts = f"{core.role} term {core.term} vote {core.vote or '-'} leader {core.leader or '-'}"
-        where = f"last {core.log.last_index} durable {core.durable} commit {core.commit} applied {core.applied}"
-        lines.append(f"{name}: {facts} {where}" if node.up else f"{name}: down")
+        election = f"{core.role} term {core.term} vote {core.vote or '-'} leader {core.leader or '-'}"
+        indexes = f"last {core.log.last_index} durable {core.durable} commit {core.commit} applied {core.applied}"
+        if node.up:
+            lines.append(f"{name}: {election} {indexes}")
+        else:
+            lines.append(f"{name}: down")
     return lines
 
 
 def show_members(scenario: Scenario) -> list[str]:
-    """The configuration that each node goes by."""
+    """Shows each node's active configuration."""
     lines = []
     for name, node in scenario.cluster.nodes.items():
-        core = node.core
-        at = f", by entry {core.configured_at}" if core.configured_at else ""
-        shown = shown_members(core.configuration.voters, core.configuration.old, core.configuration.learners)
-        lines.append(f"{name}: {shown}{at}" if node.up else f"{name}: down")
+        configuration = node.core.configuration
+        members = format_members(configuration.voters, configuration.old, configuration.learners)
+        if not node.up:
+            lines.append(f"{name}: down")
+        elif node.core.configured_at:
+            lines.append(f"{name}: {members}, by entry {node.core.configured_at}")
+        else:
+            lines.append(f"{name}: {members}")
     return lines
 
 
 def show_data(scenario: Scenario, key: str) -> list[str]:
-    """What each node's state machine holds at a key."""
+    """Shows the value of a key in each node's state machine."""
     return [
         f"{name}: {json.dumps(node.core.state.data.get(key), default=list)}"
         for name, node in scenario.cluster.nodes.items()
@@ -540,7 +590,7 @@ def show_data(scenario: Scenario, key: str) -> list[str]:
 
 
 COMMANDS: dict[str, Callable[..., list[str] | None]] = {
-    "cluster": make,
+    "cluster": create_cluster,
     "preset": preset,
     "join": join,
     "change": change,
@@ -549,8 +599,8 @@ COMMANDS: dict[str, Callable[..., list[str] | None]] = {
     "tick": tick,
     "run": run,
     "wait": wait,
-    "clock": clock,
-    "lag": lag,
+    "clock": set_clock_rate,
+    "lag": delay_syncs,
     "sync": sync,
     "snapshot": snapshot,
     "save": save,
@@ -558,19 +608,19 @@ COMMANDS: dict[str, Callable[..., list[str] | None]] = {
     "crash-in-sync": crash_in_sync,
     "cut-power": cut_power,
     "fail-sync": fail_sync,
-    "rot": rot,
+    "rot": flip_bit,
     "restart": restart,
     "wipe": wipe,
-    "limits": own_limits,
-    "calm": calm,
-    "converge": converge,
-    "hold": hold,
-    "release": release,
+    "limits": restart_with_limits,
+    "calm": expect_no_election,
+    "converge": expect_convergence,
+    "hold": hold_packets,
+    "release": release_packets,
     "deliver": deliver,
-    "lose": lose,
-    "double": double,
-    "connection-lost": connection_lost,
-    "settle": settle,
+    "lose": drop_packets,
+    "double": duplicate,
+    "connection-lost": break_connection,
+    "settle": deliver_all,
     "cut": cut,
     "isolate": isolate,
     "heal": heal,
@@ -586,26 +636,28 @@ COMMANDS: dict[str, Callable[..., list[str] | None]] = {
     "get": get,
     "get-stale": get_stale,
     "transfer": transfer,
-    "expire": expire,
+    "expire": expire_request,
     "log": show_logs,
     "status": show_status,
     "data": show_data,
 }
 
 
-# --- how things are read and written -----------------------------------------------------------------------------------------
+# --- parsing arguments ------------------------------------------------------------------------------------------------
 
 
-def number(word: str) -> int:
-    if not word.isdigit():
-        raise ScenarioError(f"{word!r} is no whole number")
-    return int(word)
+def parse_number(text: str) -> int:
+    if not text.isdigit():
+        raise ScenarioError(f"{text!r} is no whole number")
+    return int(text)
 
 
-def decoded(word: str) -> Any:
-    """A JSON value; `1200*"x"` is a long one."""
-    count, star, part = word.partition("*")
+def parse_value(text: str) -> Any:
+    """Parses a JSON value. `1200*"x"` repeats a string, to make a long value."""
+    count, star, part = text.partition("*")
     try:
-        return json.loads(part) * number(count) if star and count.isdecimal() else json.loads(word)
+        if star and count.isdecimal():
+            return json.loads(part) * parse_number(count)
+        return json.loads(text)
     except ValueError:
-        raise ScenarioError(f"{word!r} is not JSON") from None
+        raise ScenarioError(f"{text!r} is not JSON") from None

@@ -1,7 +1,8 @@
-"""The core under random schedules: figure 3 of the paper, promises that survive, reads, exactly-once, and life after it.
+"""Checks the core under random schedules: the safety properties, durability, reads, exactly-once writes and recovery.
 
-Figure 3 guarantees "that each of these properties is true at all times"; `harness/simulation/invariants.py` checks them after every step.
-The same seeds must find wrong cores, or they prove nothing about the right one.
+Figure 3 of the paper guarantees "that each of these properties is true at all times", so
+`harness/simulation/invariants.py` checks them after every step. The same seeds must also detect buggy cores, or they
+would prove nothing about the correct one.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import memory_cluster
 import pytest
 from random_schedule import run_seed
 from share import seeds, some
-from wrong_nodes import wrong_functions
+from wrong_nodes import replaced_functions
 
 from splitbrain.harness.simulation.invariants import BrokenInvariant
 from splitbrain.raftnode import core, elections, reads, replication
@@ -24,38 +25,38 @@ SEEDS = 400
 PARTS = 4
 
 
-def run_seeds(**made_wrong: Any) -> None:
+def run_seeds(**overrides: Any) -> None:
     for seed in range(SEEDS):
-        run_seed(seed, **made_wrong)
+        run_seed(seed, **overrides)
 
 
 @pytest.mark.parametrize("part", range(PARTS))
 def test_every_property_holds_after_every_step(part: int) -> None:
-    committed = elections_held = certain = 0
+    committed = elections_held = acknowledged = 0
     for seed in seeds(SEEDS)[part::PARTS]:
         schedule = run_seed(seed)
         committed += len(schedule.watch.record.entries) - 1
         elections_held += len(schedule.watch.record.leaders)
-        certain += sum(len(client.certain) for client in schedule.clients)
-    # Nothing that matters happens in a schedule too harsh.
+        acknowledged += sum(len(client.acknowledged) for client in schedule.clients)
+    # A schedule that is too harsh would pass only because nothing happens in it.
     assert committed > some(200)
     assert elections_held > some(40)
-    assert certain > some(40)
+    assert acknowledged > some(40)
 
 
 @pytest.mark.parametrize("part", range(PARTS))
-def test_a_step_leaves_nothing_undone_that_its_short_cuts_pass_over(part: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A step looks only at what it changed; what it overlooked would wait for the next heartbeat, or for ever."""
+def test_shortcuts_in_step_skip_no_pending_work(part: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A step looks only at what it changed. Work that it overlooks would wait until the next heartbeat, or forever."""
 
     def step(node: Core, event: Event, now: int) -> list[Effect]:
         effects = core.step(node, event, now)
         before = node.commit, node.applied
         if node.role == LEADER:
-            replication.advance(node)
+            replication.advance_commit(node)
         replication.apply_entries(node)
-        reads.settle(node)
+        reads.serve_reads(node)
         if node.role == LEADER:
-            node.news = True
+            node.needs_broadcast = True
             replication.broadcast(node, now)
         assert (node.commit, node.applied, node.effects) == (*before, [])
         return effects
@@ -72,9 +73,9 @@ def test_every_property_holds_in_long_schedules(part: int) -> None:
         run_seed(seed, actions=3_000)
 
 
-# What random schedules find by themselves: most bugs of the core. A few need the simulator, whose faults are richer (and whose nodes
-# may read by leases), or a scenario; those of the disk have nothing wrong to do on the disks here, and some cheat clients only.
-NEEDS_MORE = {
+# Random schedules find most bugs in the core, but not these. Some need a scenario, or the simulator with its richer
+# faults and its lease reads, and some only mislead clients. Storage bugs have no effect on in-memory disks.
+NOT_FOUND_BY_SCHEDULES = {
     "heartbeats-with-dead-disk",
     "vote-compares-length-only",
     "prevote-ignores-live-leader",
@@ -96,22 +97,24 @@ NEEDS_MORE = {
     "lease-by-own-timeout",
     "sessions-by-own-limit",
 }
-NEEDS_MANY = {"step-down-says-no", "stale-persist-counts"}
-"""Found late: the thorough suite goes through their seeds, and each has a scenario of its own."""
+NEEDS_MANY_SEEDS = {"step-down-says-no", "stale-persist-counts"}
+"""These bugs take many seeds to find, so only the thorough suite searches for them. Each also has a scenario."""
 
 
-def of_the_core(name: str) -> bool:
-    functions = wrong_functions(BUGS[name].build)
-    return "storage.hard_state" in functions or not any(place.startswith("storage.") for place in functions)
+def affects_memory_cluster(name: str) -> bool:
+    functions = replaced_functions(BUGS[name].build)
+    return "storage.recover_hard_state" in functions or not any(path.startswith("storage.") for path in functions)
+
+
+def bug_parameter(name: str) -> Any:
+    if name in NEEDS_MANY_SEEDS:
+        return pytest.param(name, marks=[pytest.mark.thorough("raftnode")])
+    return pytest.param(name)
 
 
 @pytest.mark.parametrize(
     "name",
-    [
-        pytest.param(name, marks=[pytest.mark.thorough("raftnode")] if name in NEEDS_MANY else [])
-        for name in BUGS
-        if of_the_core(name) and name not in NEEDS_MORE
-    ],
+    [bug_parameter(name) for name in BUGS if affects_memory_cluster(name) and name not in NOT_FOUND_BY_SCHEDULES],
 )
 def test_a_planted_bug_is_found(name: str) -> None:
     build = BUGS[name].build
@@ -119,8 +122,8 @@ def test_a_planted_bug_is_found(name: str) -> None:
         run_seeds(rules=build.rules, machine=build.machine, keep=build.storage.recover_hard_state)
 
 
-@pytest.mark.parametrize("room", [core, elections, reads, replication])
-def test_a_promise_that_does_not_wait_for_its_persist_is_found(room: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(room, "promise", lambda *_: 0)
+@pytest.mark.parametrize("module", [core, elections, reads, replication])
+def test_message_sent_before_its_persist_is_detected(module: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "persist_to_await", lambda *_: 0)
     with pytest.raises(BrokenInvariant, match="promise-kept"):
         run_seeds()

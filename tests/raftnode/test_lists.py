@@ -1,4 +1,4 @@
-"""Lists that grow by appends, against Python's own."""
+"""Compares `Grown` lists with Python's lists."""
 
 from __future__ import annotations
 
@@ -7,43 +7,45 @@ from typing import Any
 import msgspec
 import pytest
 from hypothesis import given
-from hypothesis import strategies as some
+from hypothesis import strategies as st
 
 from splitbrain.raftnode import lists, snapshot_content
-from splitbrain.raftnode.lists import PIECE, Grown
+from splitbrain.raftnode.lists import CHUNK_LENGTH, Grown
 from splitbrain.raftnode.snapshot_content import decode_parts, encode_parts
 
-ELEMENTS = some.lists(some.none() | some.integers(0, 300) | some.text(max_size=3) | some.lists(some.booleans()))
+ELEMENTS = st.lists(st.none() | st.integers(0, 300) | st.text(max_size=3) | st.lists(st.booleans()))
 encode = msgspec.json.Encoder(enc_hook=list).encode
 
 
-def grown(first: list[Any], behind: list[Any]) -> Grown:
-    found = Grown(first)
-    for element in behind:
-        found = found.append(element)
-    return found
+def grow(head: list[Any], elements: list[Any]) -> Grown:
+    result = Grown(head)
+    for element in elements:
+        result = result.append(element)
+    return result
 
 
 @given(ELEMENTS, ELEMENTS, ELEMENTS)
-def test_a_grown_list_is_the_list_and_two_can_grow_from_one(first: list[Any], one: list[Any], other: list[Any]) -> None:
+def test_grown_list_equals_a_plain_list_and_appends_do_not_affect_each_other(
+    head: list[Any], middle: list[Any], tail: list[Any]
+) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(lists, "PIECE", 3)
-        for shared in (grown(first, one), Grown.from_list(first + one)):
-            longer = [shared]
-            for element in other:
-                longer.append(longer[-1].append(element))
-            assert shared.append("elsewhere") == [*first, *one, "elsewhere"]
-            for count, each in enumerate(longer):
-                expected = first + one + other[:count]
-                assert each == expected
-                assert list(reversed(each)) == expected[::-1]
-                assert (len(each), each.size) == (len(expected), len(encode(expected)))
+        patch.setattr(lists, "CHUNK_LENGTH", 3)
+        for shared in (grow(head, middle), Grown.from_list(head + middle)):
+            versions = [shared]
+            for element in tail:
+                versions.append(versions[-1].append(element))
+            assert shared.append("elsewhere") == [*head, *middle, "elsewhere"]
+            for count, version in enumerate(versions):
+                expected = head + middle + tail[:count]
+                assert version == expected
+                assert list(reversed(version)) == expected[::-1]
+                assert (len(version), version.size) == (len(expected), len(encode(expected)))
 
 
-@pytest.mark.parametrize("length", [0, 15, 16, PIECE, 2 * PIECE + 1, 1 << 16])
-def test_a_snapshot_does_not_show_how_a_list_came_about(length: int, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("length", [0, 15, 16, CHUNK_LENGTH, 2 * CHUNK_LENGTH + 1, 1 << 16])
+def test_grown_and_plain_lists_have_the_same_snapshot_encoding(length: int, monkeypatch: pytest.MonkeyPatch) -> None:
     plain = list(range(length))
-    found = list(encode_parts({"l": Grown.from_list(plain)}, {"s": (1, "ok", [Grown.from_list(plain)], 1, 1)}, 10))
-    assert found == list(encode_parts({"l": plain}, {"s": (1, "ok", [plain], 1, 1)}, 10))
+    parts = list(encode_parts({"l": Grown.from_list(plain)}, {"s": (1, "ok", [Grown.from_list(plain)], 1, 1)}, 10))
+    assert parts == list(encode_parts({"l": plain}, {"s": (1, "ok", [plain], 1, 1)}, 10))
     monkeypatch.setattr(snapshot_content, "MAX_PART_BYTES", 100)
-    assert decode_parts(found)[0] == {"l": plain}
+    assert decode_parts(parts)[0] == {"l": plain}

@@ -1,4 +1,4 @@
-"""The state machine without Raft: transactions, batches, and pages of scans against the plainest version of each."""
+"""Tests the state machine without Raft: conditions, transactions, batches, scans and sessions."""
 
 from __future__ import annotations
 
@@ -7,20 +7,19 @@ from typing import Any
 
 import pytest
 from hypothesis import given, settings
-from hypothesis import strategies as some
+from hypothesis import strategies as st
 
-from splitbrain.raftnode import machine
-from splitbrain.raftnode import sorted_store as data_module
+from splitbrain.raftnode import machine, sorted_store
 from splitbrain.raftnode.machine import (
     KEY_VALUE,
     PAGE_BYTES,
     State,
     apply,
+    evaluate_condition,
     execute_command,
     execute_query,
-    holds,
-    restored,
-    saved_sessions,
+    restore_state,
+    save_sessions,
 )
 from splitbrain.raftnode.messages import (
     Answer,
@@ -41,7 +40,7 @@ from splitbrain.raftnode.messages import (
 )
 from splitbrain.raftnode.sorted_store import SortedStore
 
-# --- conditions -------------------------------------------------------------------------------------------------------------
+# --- conditions -------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -64,36 +63,36 @@ from splitbrain.raftnode.sorted_store import SortedStore
         (Compare("k", "absent"), None, False),
     ],
 )
-def test_a_condition_on_a_value(compare: Compare, value: Any, expected: bool) -> None:  # noqa: FBT001
-    assert holds(compare, True, value) is expected
+def test_condition_on_an_existing_key(compare: Compare, value: Any, expected: bool) -> None:  # noqa: FBT001
+    assert evaluate_condition(compare, True, value) is expected
 
 
 @pytest.mark.parametrize(
-    "how,expected", [("exists", False), ("absent", True), ("=", True), ("!=", False), ("<", False)]
+    "operator,expected", [("exists", False), ("absent", True), ("=", True), ("!=", False), ("<", False)]
 )
-def test_an_absent_key_has_the_value_null(how: str, expected: bool) -> None:  # noqa: FBT001
-    """As in cas."""
-    assert holds(Compare("k", how), False, None) is expected
+def test_an_absent_key_has_the_value_null(operator: str, expected: bool) -> None:  # noqa: FBT001
+    """Compare-and-set treats a missing key in the same way."""
+    assert evaluate_condition(Compare("k", operator), False, None) is expected
 
 
-# --- transactions and batches ------------------------------------------------------------------------------------------------
+# --- transactions and batches -----------------------------------------------------------------------------------------
 
 
-def holding(**items: Any) -> SortedStore:
+def make_store(**items: Any) -> SortedStore:
     return SortedStore(items)
 
 
-def test_a_transaction_does_what_its_conditions_choose() -> None:
-    """`POST /txn` has comparisons, then and else: enough for the bank."""
-    data = holding(a=100)
+def test_transaction_runs_the_branch_that_its_conditions_select() -> None:
+    """Conditions and two branches are enough for a bank transfer."""
+    data = make_store(a=100)
     move = Txn((Compare("a", ">=", 70),), (Put("a", 30), Put("b", 70), Get("b")), (Get("a"),))
     assert execute_command(data, move, 5) == Answer("ok", [True, [["ok", None], ["ok", None], ["ok", 70]]], 5)
     assert execute_command(data, move, 6) == Answer("ok", [False, [["ok", 30]]], 6)
     assert data == {"a": 30, "b": 70}
 
 
-def test_all_conditions_must_hold_and_none_is_no_obstacle() -> None:
-    data = holding(a=1)
+def test_transaction_needs_all_conditions_and_succeeds_without_any() -> None:
+    data = make_store(a=1)
     assert (
         execute_command(data, Txn((Compare("a", "=", 1), Compare("b", "exists")), (), (Put("c", 1),)), 1).value[0]
         is False
@@ -102,23 +101,23 @@ def test_all_conditions_must_hold_and_none_is_no_obstacle() -> None:
     assert data == {"a": 1, "c": 1, "d": 1}
 
 
-def test_a_transaction_that_cannot_be_done_leaves_everything_as_it_was() -> None:
-    data = holding(a=1, l=["x"])
+def test_failed_transaction_is_rolled_back() -> None:
+    data = make_store(a=1, l=["x"])
     steps = (Put("a", 2), Delete("l"), Put("new", 1), Put("a", 3), Append("l", "y"), Append("a", 1))
     assert execute_command(data, Txn((), steps), 5) == Answer("wrong-type", 5, 5)
     assert data == {"a": 1, "l": ["x"]}
     assert execute_query(data, Scan("", "", 9), 5).value == [[["a", 1], ["l", ["x"]]], False]
 
 
-def test_a_batch_does_what_can_be_done() -> None:
-    data = holding(a=1)
+def test_batch_continues_after_a_failed_operation() -> None:
+    data = make_store(a=1)
     steps = (Append("a", 1), Put("b", 2), Cas("b", 1, 3), Cas("b", 2, 3), Get("b"), Delete("b"), Delete("b"), Get("b"))
     codes = [["wrong-type", None], ["ok", None], ["cas-mismatch", 2], ["ok", None], ["ok", 3], ["ok", True]]
     assert execute_command(data, Batch(steps), 5) == Answer("ok", [*codes, ["ok", False], ["key-not-found", None]], 5)
     assert data == {"a": 1}
 
 
-def test_a_repeat_of_a_transaction_is_answered_and_not_done_again() -> None:
+def test_retried_transaction_gets_the_cached_answer() -> None:
     """Thesis 6.3."""
     state = State()
     apply(KEY_VALUE, state, Entry(1, Register()), 1, 9)
@@ -128,134 +127,136 @@ def test_a_repeat_of_a_transaction_is_answered_and_not_done_again() -> None:
     assert state.data == {"l": [1]}
 
 
-@pytest.mark.parametrize("again", [Put("k", 2), Append("k", 1), Batch((Get("k"),)), Txn((), (Put("k", 1),))])
-def test_another_request_under_the_same_sequence_is_told_so(again: Any) -> None:
-    """It is not done, and does not get an answer that is not of its kind; after a restart from a snapshot neither."""
+@pytest.mark.parametrize("other_command", [Put("k", 2), Append("k", 1), Batch((Get("k"),)), Txn((), (Put("k", 1),))])
+def test_other_command_with_the_same_sequence_is_rejected(other_command: Any) -> None:
+    """The command is not applied and does not get the cached answer, even after a restart from a snapshot."""
     state = State()
     apply(KEY_VALUE, state, Entry(1, Register()), 1, 9)
     first = apply(KEY_VALUE, state, Entry(1, Put("k", {"a": 1, "b": 2}), Identity("s1", 1)), 2, 9)
-    for present in (state, restored(State(), dict(state.data), saved_sessions(state.sessions))):
-        assert apply(KEY_VALUE, present, Entry(1, again, Identity("s1", 1)), 3, 9) == Answer("sequence-reused", None, 3)
-        assert apply(KEY_VALUE, present, Entry(1, Put("k", {"b": 2, "a": 1}), Identity("s1", 1)), 4, 9) == first
-        assert present.data == {"k": {"a": 1, "b": 2}}
+    for replica in (state, restore_state(State(), dict(state.data), save_sessions(state.sessions))):
+        assert apply(KEY_VALUE, replica, Entry(1, other_command, Identity("s1", 1)), 3, 9) == Answer(
+            "sequence-reused", None, 3
+        )
+        assert apply(KEY_VALUE, replica, Entry(1, Put("k", {"b": 2, "a": 1}), Identity("s1", 1)), 4, 9) == first
+        assert replica.data == {"k": {"a": 1, "b": 2}}
 
 
-@pytest.mark.parametrize("together", [Batch, partial(Txn, ())])
-def test_a_short_entry_does_not_fill_the_memory(together: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every replica applies it, and again at each restart: so the values are looked at one by one, and no further than the limit."""
+@pytest.mark.parametrize("make_command", [Batch, partial(Txn, ())])
+def test_entry_with_too_large_results_is_rolled_back(make_command: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every replica applies the entry, also at each restart, so results are measured one by one up to the limit."""
     monkeypatch.setattr(machine, "MAX_ANSWER_BYTES", 1000)
-    data = holding(a="x" * 300, b=1)
+    data = make_store(a="x" * 300, b=1)
     reads = (Get("a"),) * 3
-    assert execute_command(data, together((Put("b", 2), *reads)), 5).code == "ok"
+    assert execute_command(data, make_command((Put("b", 2), *reads)), 5).code == "ok"
     assert execute_command(
-        data, together((Put("b", 3), Delete("a"), Put("a", "y" * 300), *reads, Cas("a", 1, 2))), 6
+        data, make_command((Put("b", 3), Delete("a"), Put("a", "y" * 300), *reads, Cas("a", 1, 2))), 6
     ) == Answer("answer-too-large", 6, 6)
     assert data == {"a": "x" * 300, "b": 2}
 
 
-# --- keys in order ----------------------------------------------------------------------------------------------------------
+# --- keys in order ----------------------------------------------------------------------------------------------------
 
 
-KEYS = some.text(some.sampled_from("ab\x7f\u00e9\uffff\U00010000"), min_size=1, max_size=3)
+KEYS = st.text(st.sampled_from("ab\x7f\u00e9\uffff\U00010000"), min_size=1, max_size=3)
 
 
 @settings(deadline=None)
-@given(some.data(), some.integers(1, 4))
-def test_a_scan_finds_what_a_sorted_copy_has(data: some.DataObject, fresh: int) -> None:
-    """Whatever was put and removed before, and however the keys lie in runs."""
+@given(st.data(), st.integers(1, 4))
+def test_scan_matches_a_sorted_dict(data: st.DataObject, max_unsorted: int) -> None:
+    """The result must not depend on earlier puts and removals, or on how the store has split the keys into runs."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(data_module, "MAX_UNSORTED_KEYS", fresh)
-        patch.setattr(data_module, "MAX_MERGED_RUN_KEYS", 4 * fresh)
-        patch.setattr(data_module, "KEYS_PER_PURGE", 4)
-        patch.setattr(data_module, "REMOVALS_PER_PURGE", 1)
-        plain: dict[str, Any] = dict.fromkeys(data.draw(some.lists(KEYS, max_size=6)), 0)
-        ours = SortedStore(plain)
-        for number, (key, removed) in enumerate(data.draw(some.lists(some.tuples(KEYS, some.booleans()), max_size=60))):
+        patch.setattr(sorted_store, "MAX_UNSORTED_KEYS", max_unsorted)
+        patch.setattr(sorted_store, "MAX_MERGED_RUN_KEYS", 4 * max_unsorted)
+        patch.setattr(sorted_store, "KEYS_PER_PURGE", 4)
+        patch.setattr(sorted_store, "REMOVALS_PER_PURGE", 1)
+        plain: dict[str, Any] = dict.fromkeys(data.draw(st.lists(KEYS, max_size=6)), 0)
+        store = SortedStore(plain)
+        for number, (key, removed) in enumerate(data.draw(st.lists(st.tuples(KEYS, st.booleans()), max_size=60))):
             if removed:
-                assert ours.remove(key) == (plain.pop(key, None) is not None)
+                assert store.remove(key) == (plain.pop(key, None) is not None)
             else:
-                ours.put(key, number)
+                store.put(key, number)
                 plain[key] = number
-        prefix, after = data.draw(some.one_of(some.just(""), KEYS)), data.draw(some.one_of(some.just(""), KEYS))
+        prefix, after = data.draw(st.one_of(st.just(""), KEYS)), data.draw(st.one_of(st.just(""), KEYS))
         expected = [[key, plain[key]] for key in sorted(plain) if key.startswith(prefix) and key > after]
-        limit = data.draw(some.integers(1, 5))
-        assert ours == plain
-        assert execute_query(ours, Scan(prefix, after, limit), 7) == Answer(
+        limit = data.draw(st.integers(1, 5))
+        assert store == plain
+        assert execute_query(store, Scan(prefix, after, limit), 7) == Answer(
             "ok", [expected[:limit], len(expected) > limit], 7
         )
 
 
 def test_removed_keys_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(data_module, "MAX_UNSORTED_KEYS", 8)
-    monkeypatch.setattr(data_module, "KEYS_PER_PURGE", 8)
-    monkeypatch.setattr(data_module, "REMOVALS_PER_PURGE", 2)
+    monkeypatch.setattr(sorted_store, "MAX_UNSORTED_KEYS", 8)
+    monkeypatch.setattr(sorted_store, "KEYS_PER_PURGE", 8)
+    monkeypatch.setattr(sorted_store, "REMOVALS_PER_PURGE", 2)
     data = SortedStore()
     for number in range(10_000):
         data.put(f"k{number}", 1)
         data.remove(f"k{number}")
-    kept = sum(map(len, (*data._runs, data._unsorted_keys)))
-    assert kept <= 3 * data_module.MAX_UNSORTED_KEYS
+    stored_keys = sum(map(len, (*data._runs, data._unsorted_keys)))
+    assert stored_keys <= 3 * sorted_store.MAX_UNSORTED_KEYS
 
 
-def test_no_removal_looks_at_all_keys() -> None:
-    """Many removed keys are forgotten a few at a time, and no scan has to pass over many."""
+def test_removal_purges_a_bounded_number_of_tombstones() -> None:
+    """Tombstones are purged a few at a time, and no scan has to skip many of them."""
     data = SortedStore({f"k{number:05}": 1 for number in range(20_000)})
     for key in list(data)[:-1]:
         before = len(data._tombstones)
         assert data.remove(key)
-        assert before - len(data._tombstones) <= data_module.KEYS_PER_PURGE
-        assert len(data._tombstones) <= len(data) // 8 + data_module.MAX_UNSORTED_KEYS
-    assert len(data._tombstones) <= data_module.MAX_UNSORTED_KEYS
+        assert before - len(data._tombstones) <= sorted_store.KEYS_PER_PURGE
+        assert len(data._tombstones) <= len(data) // 8 + sorted_store.MAX_UNSORTED_KEYS
+    assert len(data._tombstones) <= sorted_store.MAX_UNSORTED_KEYS
     assert list(data.keys_from("", behind=False)) == ["k19999"]
 
 
 def test_pages_follow_one_another_without_gap_or_overlap() -> None:
     data = SortedStore({f"k{number:03}": number for number in range(250)} | {"j": 0, "l": 0})
-    seen: list[Any] = []
+    all_items: list[Any] = []
     after, more = "", True
     while more:
         items, more = execute_query(data, Scan("k", after, 100), 1).value
-        seen += items
+        all_items += items
         after = items[-1][0]
-    assert seen == [[f"k{number:03}", number] for number in range(250)]
+    assert all_items == [[f"k{number:03}", number] for number in range(250)]
 
 
-def test_a_page_ends_before_it_is_too_big_but_has_one_item_at_least() -> None:
+def test_page_is_limited_in_size_but_has_at_least_one_item() -> None:
     value = "x" * (PAGE_BYTES * 2 // 3)
-    data = holding(a=value, b=value, c="y" * 2 * PAGE_BYTES, d=1)
+    data = make_store(a=value, b=value, c="y" * 2 * PAGE_BYTES, d=1)
     assert [key for key, _ in execute_query(data, Scan("", "", 10), 1).value[0]] == ["a", "b"]
     items, more = execute_query(data, Scan("", "b", 10), 1).value
     assert ([key for key, _ in items], more) == (["c"], True)
 
 
-def test_a_read_of_a_key() -> None:
-    assert execute_query(holding(a=None), Read("a"), 3) == Answer("ok", None, 3)
-    assert execute_query(holding(), Read("a"), 3) == Answer("key-not-found", None, 3)
+def test_read_distinguishes_null_from_a_missing_key() -> None:
+    assert execute_query(make_store(a=None), Read("a"), 3) == Answer("ok", None, 3)
+    assert execute_query(make_store(), Read("a"), 3) == Answer("key-not-found", None, 3)
 
 
 @pytest.mark.parametrize("operation", [Put("a", 1), Append("l", 1), Delete("a"), Cas("a", 1, 2), Get("a")])
-def test_in_a_batch_an_operation_does_what_it_does_alone(operation: Operation) -> None:
-    alone, among = holding(a=1, l=[0]), holding(a=1, l=[0])
+def test_operation_behaves_the_same_in_a_batch_and_alone(operation: Operation) -> None:
+    alone, in_batch = make_store(a=1, l=[0]), make_store(a=1, l=[0])
     answer = execute_command(alone, operation, 4)
-    assert execute_command(among, Batch((operation,)), 4).value == [[answer.code, answer.value]]
-    assert alone == among
+    assert execute_command(in_batch, Batch((operation,)), 4).value == [[answer.code, answer.value]]
+    assert alone == in_batch
 
 
-def test_sessions_go_when_their_answers_keep_too_much_the_one_used_longest_ago_first(
+def test_least_recently_used_sessions_expire_when_cached_answers_are_too_large(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The table of sessions is replicated and expires by a replicated rule; its memory is bounded."""
-    monkeypatch.setattr(machine, "KEPT_BYTES", 250)
+    """The session table has bounded memory, and all replicas expire sessions by the same rule."""
+    monkeypatch.setattr(machine, "MAX_CACHED_BYTES", 250)
     state = State()
     for index in (1, 2, 3):
         apply(KEY_VALUE, state, Entry(1, Register()), index, 100)
     apply(KEY_VALUE, state, Entry(1, Put("long", "x" * 98)), 4, 100)
     for index, session in enumerate(("s2", "s1", "s3"), 5):
-        refused = apply(KEY_VALUE, state, Entry(1, Cas("long", 0, 1), Identity(session, 1)), index, 100)
-        assert refused.code == "cas-mismatch"
+        answer = apply(KEY_VALUE, state, Entry(1, Cas("long", 0, 1), Identity(session, 1)), index, 100)
+        assert answer.code == "cas-mismatch"
     assert list(state.sessions) == ["s1", "s3"]
     assert state.cached_answer_bytes == 200
-    again = restored(State(), dict(state.data), saved_sessions(state.sessions))
-    assert again == state, "a node that begins with a snapshot goes on in the same way"
+    restored = restore_state(State(), dict(state.data), save_sessions(state.sessions))
+    assert restored == state, "a node that starts from a snapshot has the same state"
     apply(KEY_VALUE, state, Entry(1, Put("k", 1), Identity("s1", 2)), 8, 100)
     assert state.cached_answer_bytes == 100

@@ -1,4 +1,4 @@
-"""Sentences of the paper and the thesis that neither a scenario nor the random schedules prove, one a test."""
+"""Tests statements of the paper and the thesis that neither the scenarios nor the random schedules cover."""
 
 from __future__ import annotations
 
@@ -31,31 +31,31 @@ from splitbrain.raftnode.server import Settings, draw_timeout
 SETTINGS = Settings("n1", "", ("", 0), ("", 0), ("n1",), {}, {}, "c", seed=7)
 
 
-def led_by(name: str, count: int = 3, limits: Limits | None = None) -> MemoryCluster:
+def make_cluster_with_leader(name: str, count: int = 3, limits: Limits | None = None) -> MemoryCluster:
     cluster = MemoryCluster([f"n{number}" for number in range(1, count + 1)], limits or Limits())
     cluster.elect(name)
     return cluster
 
 
 def test_election_timeouts_are_spread_over_their_interval() -> None:
-    """Section 5.2: "election timeouts are chosen randomly from a fixed interval [...]. This spreads out the servers"."""
+    """5.2: "election timeouts are chosen randomly from a fixed interval [...]. This spreads out the servers"."""
     low, high = CURRENT.limits.election_min, CURRENT.limits.election_max
-    drawn = [
+    timeouts = [
         draw_timeout(replace(SETTINGS, id=node), CURRENT, starts, term, attempt)
         for node, starts, term, attempt in itertools.product(("n1", "n2", "n3"), (1, 2), range(20), range(10))
     ]
-    assert all(low <= timeout <= high for timeout in drawn)
-    assert len(set(drawn)) == len(drawn)
+    assert all(low <= timeout <= high for timeout in timeouts)
+    assert len(set(timeouts)) == len(timeouts)
     for tenth in range(10):
         begin = low + (high - low) * tenth // 10
-        share = sum(begin <= timeout < begin + (high - low) / 10 for timeout in drawn) / len(drawn)
-        assert 0.05 < share < 0.15, f"the tenth from {begin} on is drawn as often as others, give or take"
+        share = sum(begin <= timeout < begin + (high - low) / 10 for timeout in timeouts) / len(timeouts)
+        assert 0.05 < share < 0.15, f"the tenth from {begin} on is drawn about as often as the others"
     assert draw_timeout(SETTINGS, CURRENT, 1, 1, 1) == draw_timeout(SETTINGS, CURRENT, 1, 1, 1)
 
 
-def test_all_that_one_turn_brings_is_one_record_and_one_message_to_each_follower() -> None:
-    """Thesis 10.2.1, batching: many requests cost one write of the disk and one message to each follower."""
-    cluster = led_by("n1")
+def test_requests_of_one_step_share_one_persist_and_one_message_per_follower() -> None:
+    """Thesis 10.2.1, batching: many requests cost one disk write and one message to each follower."""
+    cluster = make_cluster_with_leader("n1")
     requests = tuple(Request(token, Append("list", token)) for token in range(1, 65))
     effects = step(cluster.nodes["n1"].core, Arrived(requests=requests), cluster.now)
     (record,) = (effect for effect in effects if isinstance(effect, Persist))
@@ -68,72 +68,71 @@ def test_all_that_one_turn_brings_is_one_record_and_one_message_to_each_follower
         assert effect.after < record.number, "the followers' disks work while the leader's own still does"
 
 
-def test_reads_of_one_turn_share_one_round() -> None:
-    """Thesis 6.4: one round of heartbeats serves all reads that were there when it was sent."""
-    cluster = led_by("n1")
+def test_reads_of_one_step_share_one_round() -> None:
+    """Thesis 6.4: one round of heartbeats confirms all reads that arrived before it was sent."""
+    cluster = make_cluster_with_leader("n1")
     before = cluster.nodes["n1"].core.round
     reads = tuple(Request(token, Read("x")) for token in range(1, 65))
     effects = step(cluster.nodes["n1"].core, Arrived(requests=reads), cluster.now)
     sent = [effect.message for effect in effects if isinstance(effect, Send)]
-    assert [isinstance(each, AppendEntries) and each.round for each in sent] == [before + 1, before + 1]
+    assert [isinstance(message, AppendEntries) and message.round for message in sent] == [before + 1, before + 1]
 
 
-def test_messages_of_one_turn_get_one_acknowledgement() -> None:
-    """The last one says what the others say: by log matching all before it is the leader's, too (section 5.3)."""
-    cluster = led_by("n1", limits=Limits(entries_per_message=1))
+def test_messages_of_one_step_get_one_acknowledgement() -> None:
+    """By log matching, acknowledging the last entry also acknowledges all earlier ones (section 5.3)."""
+    cluster = make_cluster_with_leader("n1", limits=Limits(entries_per_message=1))
     for number in range(5):
         cluster.submit("n1", Append("list", number))
     messages = tuple(packet.message for packet in cluster.network if packet.to == "n2")
     assert len(messages) == 5
     effects = step(cluster.nodes["n2"].core, Arrived(messages), cluster.now)
-    (answer,) = (effect.message for effect in effects if isinstance(effect, Send))
-    assert isinstance(answer, AppendReply)
-    assert answer.match == cluster.nodes["n1"].core.log.last_index
+    (reply,) = (effect.message for effect in effects if isinstance(effect, Send))
+    assert isinstance(reply, AppendReply)
+    assert reply.match == cluster.nodes["n1"].core.log.last_index
     assert sum(isinstance(effect, Persist) for effect in effects) == 1
 
 
-def test_what_was_cut_since_it_was_written_does_not_count_when_the_disk_reports_it() -> None:
-    """A write of entries that are gone by now says nothing about those that stand in their place."""
-    cluster = led_by("n1")
+def test_persist_of_truncated_entries_does_not_make_their_replacements_durable() -> None:
+    cluster = make_cluster_with_leader("n1")
     cluster.isolate("n1")
     cluster.lagging.add("n1")
-    waiting = [cluster.submit("n1", Put("x", 1)), cluster.submit("n1", Put("x", 2))]
-    others = tuple(Entry(2, Put("x", number)) for number in (3, 4))
+    tokens = [cluster.submit("n1", Put("x", 1)), cluster.submit("n1", Put("x", 2))]
+    new_entries = tuple(Entry(2, Put("x", number)) for number in (3, 4))
     cluster.heal()
-    cluster.step("n1", Arrived((AppendEntries(2, "n2", 1, 1, others, 1, 1),)))
+    cluster.step("n1", Arrived((AppendEntries(2, "n2", 1, 1, new_entries, 1, 1),)))
     node = cluster.nodes["n1"]
     assert [(record.first, len(record.entries)) for record in node.writing] == [(2, 1), (3, 1), (2, 2)]
     cluster.sync("n1", 2)
-    assert node.core.durable == 1, "of the log as it is now only what was there before is durable"
+    assert node.core.durable == 1, "only the entry before the truncation is durable"
     assert cluster.network == [], "nothing is acknowledged yet"
     cluster.sync("n1")
     assert node.core.durable == 3
-    (answer,) = cluster.network
-    assert isinstance(answer.message, AppendReply)
-    assert (answer.to, answer.message.match) == ("n2", 3)
-    assert not cluster.replies.keys() & set(waiting), "what became of the requests is known when index 2 is committed"
+    (reply,) = cluster.network
+    assert isinstance(reply.message, AppendReply)
+    assert (reply.to, reply.message.match) == ("n2", 3)
+    assert not cluster.replies.keys() & set(tokens), "the outcomes are unknown until index 2 is committed"
     cluster.step("n1", Arrived((AppendEntries(2, "n2", 3, 2, (), 3, 2),)))
-    assert [cluster.replies[token] for token in waiting] == [Overwritten(), Overwritten()]
+    assert [cluster.replies[token] for token in tokens] == [Overwritten(), Overwritten()]
 
 
-def test_a_tick_that_comes_late_begins_one_election() -> None:
-    """A node that was stopped for a minute has missed many timeouts, and still stands once (section 5.2)."""
-    cluster = led_by("n1")
+def test_late_tick_starts_only_one_election() -> None:
+    """A node that was paused for a minute has missed many timeouts, but campaigns only once (section 5.2)."""
+    cluster = make_cluster_with_leader("n1")
     cluster.isolate("n3")
     cluster.now += 60_000 * MILLISECOND
     core = cluster.nodes["n3"].core
-    attempt = core.attempt
+    attempt = core.election_attempt
     cluster.step("n3", Ticked())
     assert core.role == PRE_CANDIDATE
-    assert core.attempt == attempt + 1
+    assert core.election_attempt == attempt + 1
     cluster.step("n3", Ticked())
-    assert core.attempt == attempt + 1
+    assert core.election_attempt == attempt + 1
     assert core.deadline > cluster.now
 
 
 def test_an_acknowledgement_given_in_an_earlier_term_does_not_count_in_a_later_one() -> None:
-    """Section 5.1: a stale term says nothing. n1 leads terms 1 and 3; what n2 acknowledged in term 1 was cut in term 2."""
-    cluster = led_by("n1", 5)
+    """Section 5.1. n1 leads terms 1 and 3, and the entries that n2 acknowledged in term 1 are truncated in term 2."""
+    cluster = make_cluster_with_leader("n1", 5)
     cluster.isolate("n1", "n2")
     for number in range(3):
         cluster.submit("n1", Put("x", number))
@@ -151,14 +150,14 @@ def test_an_acknowledgement_given_in_an_earlier_term_does_not_count_in_a_later_o
     assert (cluster.nodes["n1"].core.term, cluster.nodes["n1"].core.log.last_index) == (3, 3)
     assert len(cluster.nodes["n2"].entries) == 2
     n2 = cluster.nodes["n1"].core.progress["n2"]
-    before = n2.match, n2.contact
+    before = n2.match, n2.contact_at
     cluster.now += MILLISECOND
     cluster.step("n1", Arrived((late.message,)))
-    assert (n2.match, n2.contact) == before == (0, before[1])
+    assert (n2.match, n2.contact_at) == before == (0, before[1])
 
 
 def test_a_candidates_own_vote_counts_when_it_is_durable() -> None:
-    """Figure 2: votedFor is persistent state. With the only other vote in hand, two of three, it leads one sync later."""
+    """Figure 2: votedFor is persistent state. The candidate needs its own durable vote and one other to win."""
     cluster = MemoryCluster(["n1", "n2", "n3"], Limits(pre_vote=False))
     for name in cluster.ids:
         cluster.step(name, Ticked())
@@ -178,9 +177,9 @@ def test_a_candidates_own_vote_counts_when_it_is_durable() -> None:
     assert core.durable == 1
 
 
-def test_the_log_is_what_a_restart_applies_again() -> None:
-    """Figure 2: commitIndex and lastApplied are volatile; the state machine is what the log makes, sessions and all."""
-    cluster = led_by("n1")
+def test_restart_rebuilds_the_state_from_the_log() -> None:
+    """Figure 2: commitIndex and lastApplied are volatile, so a restart applies the whole log again."""
+    cluster = make_cluster_with_leader("n1")
     for number in range(50):
         cluster.submit("n1", Append("list", number))
         cluster.deliver_all()
@@ -192,6 +191,6 @@ def test_the_log_is_what_a_restart_applies_again() -> None:
     assert all(node.core.state.data == {"list": list(range(50))} for node in cluster.nodes.values())
 
 
-def test_scenarios_have_headings_that_say_what_they_prove() -> None:
+def test_every_scenario_starts_with_a_comment() -> None:
     for path in (Path(__file__).parent / "scenarios").glob("*.txt"):
         assert path.read_text(encoding="utf-8").startswith("# "), path.name

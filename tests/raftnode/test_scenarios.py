@@ -1,4 +1,7 @@
-"""Every scenario gives what its file says. `pytest --rewrite` writes what it gives now: understand the diff, then commit it."""
+"""Checks that every scenario produces the output in its file.
+
+`pytest --rewrite` writes the current output to the files. Review the diff before you commit it.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +25,8 @@ def test_scenario(path: Path, *, rewrite: bool) -> None:
         assert result == text
 
 
-# A scenario proves its sentence only if a node that breaks it does otherwise.
-SHOWN_BY = [
+# A scenario demonstrates a rule only if a node that breaks the rule produces different output.
+SCENARIOS_AND_BUGS = [
     ("split_vote", "vote-twice"),
     ("split_vote", "quorum-half"),
     ("commit_needs_a_majority", "quorum-half"),
@@ -60,14 +63,14 @@ SHOWN_BY = [
 ]
 
 
-@pytest.mark.parametrize("scenario,wrong", SHOWN_BY)
-def test_a_wrong_node_gives_another_text(scenario: str, wrong: str) -> None:
+@pytest.mark.parametrize("scenario,bug", SCENARIOS_AND_BUGS)
+def test_bug_changes_the_output_of_the_scenario(scenario: str, bug: str) -> None:
     text = (FOLDER / f"{scenario}.txt").read_text(encoding="utf-8")
-    assert run_scenario(text, buggy_build(wrong)) != text
+    assert run_scenario(text, buggy_build(bug)) != text
 
 
 @pytest.mark.parametrize(
-    "line,sentence",
+    "line,message",
     [
         ("> delivre n1", "there is no such command; known are cluster, preset, "),
         (">  ", "there is no such command"),
@@ -87,21 +90,22 @@ def test_a_wrong_node_gives_another_text(scenario: str, wrong: str) -> None:
         ("> expire n1 7", "nobody waits for #7"),
     ],
 )
-def test_a_line_that_means_nothing_is_a_failure_that_names_it(line: str, sentence: str) -> None:
-    """A scenario that goes on after a misspelt command would prove something else."""
+def test_invalid_command_fails_with_its_line_number(line: str, message: str) -> None:
+    """A scenario that continued after a misspelled command would test something else than intended."""
     with pytest.raises(ScenarioError) as caught:
         run_scenario(f"# A mistake.\n> cluster 3\n{line}\n")
-    assert str(caught.value).startswith(f"line 3, {line!r}: {sentence}")
+    assert str(caught.value).startswith(f"line 3, {line!r}: {message}")
 
 
-def test_a_node_that_is_down_does_nothing() -> None:
+def test_commands_for_a_crashed_node_fail() -> None:
     for command in ("tick n1", "put n1 x 1", "get n1 x", "connection-lost n1 n2", "crash n1"):
         with pytest.raises(ScenarioError, match="n1 is down"):
             run_scenario(f"> cluster 3\n> crash n1\n> {command}\n")
 
 
 def test_every_command_is_used_by_some_scenario() -> None:
-    used = {
-        line.split()[1] for path in FILES for line in path.read_text(encoding="utf-8").splitlines() if line[:1] == ">"
-    }
+    used = set()
+    for path in FILES:
+        lines = path.read_text(encoding="utf-8").splitlines()
+        used |= {line.split()[1] for line in lines if line.startswith(">")}
     assert used == set(COMMANDS)

@@ -1,4 +1,4 @@
-"""Snapshots that become durable at odd moments: the node has come further meanwhile, or is another one's leader."""
+"""Tests snapshots that become durable late, when the node has already committed more or has become the leader."""
 
 from __future__ import annotations
 
@@ -11,8 +11,11 @@ from splitbrain.raftnode.replica import LEADER
 NODES = ("n1", "n2", "n3")
 
 
-def installing(limits: Limits) -> MemoryCluster:
-    """n3 has all of its leader's snapshot, up to index 7, and still writes it; n2 has all entries, and knows of six as committed."""
+def make_cluster_with_pending_install(limits: Limits) -> MemoryCluster:
+    """Returns a cluster whose leader n1 has crashed after committing index 7.
+
+    n3 has received n1's snapshot up to index 7, and is still writing it. n2 has all entries, but its commit index is 6.
+    """
     cluster = MemoryCluster(NODES, limits, watcher=LazyInvariantWatch())
     cluster.elect("n1")
     cluster.isolate("n3")
@@ -23,12 +26,12 @@ def installing(limits: Limits) -> MemoryCluster:
     cluster.submit("n1", Put("k5", 5))
     cluster.deliver_all(only_to=["n2"])
     cluster.deliver_all(only_to=["n1"])
-    cluster.drop("n1", "n2")  # it would tell of the last commit
+    cluster.drop("n1", "n2")  # This message would announce the last commit.
     cluster.step("n1", SnapshotWanted())
     cluster.lagging.add("n3")
     cluster.heal()
     cluster.cut("n1", "n2")
-    while not any(isinstance(order, KeepSnapshot) for order in cluster.nodes["n3"].orders):
+    while not any(isinstance(write, KeepSnapshot) for write in cluster.nodes["n3"].snapshot_writes):
         cluster.tick("n1")
         cluster.deliver_all(only_to=["n1", "n3"])
         cluster.sync("n3")
@@ -40,8 +43,8 @@ def installing(limits: Limits) -> MemoryCluster:
     return cluster
 
 
-def elect_beside(cluster: MemoryCluster, name: str) -> None:
-    """Elects a node with the vote of n3, whose disk takes votes and entries, but no snapshot yet."""
+def elect_during_install(cluster: MemoryCluster, name: str) -> None:
+    """Elects a node with the vote of n3, whose disk completes votes and entries, but not yet the snapshot."""
     cluster.now += cluster.limits.election_max + cluster.limits.check_quorum
     while cluster.nodes[name].core.role != LEADER:
         if not cluster.network:
@@ -50,10 +53,10 @@ def elect_beside(cluster: MemoryCluster, name: str) -> None:
         cluster.sync("n3")
 
 
-def test_the_log_keeps_what_is_committed_and_not_applied_yet() -> None:
-    """The snapshot stands for it, but the state does not come from there: it would lack what was compacted."""
-    cluster = installing(Limits(kept_entries=0, snapshot_entries=0, apply_entries=1))
-    elect_beside(cluster, "n2")
+def test_compaction_keeps_committed_entries_until_they_are_applied() -> None:
+    """The snapshot includes them but is not installed, so the state would lack any entries that were compacted."""
+    cluster = make_cluster_with_pending_install(Limits(kept_entries=0, snapshot_entries=0, apply_entries=1))
+    elect_during_install(cluster, "n2")
     core = cluster.nodes["n3"].core
     while core.commit < 7:
         cluster.deliver(cluster.network.pop(0))
@@ -64,13 +67,13 @@ def test_the_log_keeps_what_is_committed_and_not_applied_yet() -> None:
     while core.behind:
         cluster.tick("n3")
     assert core.state.data == cluster.nodes["n2"].core.state.data == {f"k{number}": number for number in range(6)}
-    assert core.log.base == 7, "it goes once it is applied"
+    assert core.log.base == 7, "the entries are compacted once they are applied"
 
 
-def test_a_leader_commits_what_the_snapshot_stands_for_that_it_was_sent_as_a_follower() -> None:
-    """Not by counting, so it may be of an earlier term: the invariants have to know that."""
-    cluster = installing(Limits(kept_entries=0, snapshot_entries=0))
-    elect_beside(cluster, "n2")
+def test_leader_commits_the_entries_of_a_snapshot_that_it_received_as_a_follower() -> None:
+    """This commit does not count replicas, so its entry may be of an earlier term. The invariants must allow that."""
+    cluster = make_cluster_with_pending_install(Limits(kept_entries=0, snapshot_entries=0))
+    elect_during_install(cluster, "n2")
     core = cluster.nodes["n3"].core
     while core.log.last_index < 7:
         cluster.deliver(cluster.network.pop(0))
@@ -78,7 +81,7 @@ def test_a_leader_commits_what_the_snapshot_stands_for_that_it_was_sent_as_a_fol
     cluster.crash("n2")
     cluster.network.clear()
     cluster.restart("n1")
-    elect_beside(cluster, "n3")
+    elect_during_install(cluster, "n3")
     assert core.commit == 6
     cluster.save("n3")
     assert core.commit == 7

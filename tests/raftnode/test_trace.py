@@ -1,4 +1,4 @@
-"""The life of a request as its answer tells it: eight steps, each with its node and its time."""
+"""Tests request traces: the steps that a response lists for its request, each with a node and a time."""
 
 from __future__ import annotations
 
@@ -23,23 +23,23 @@ from splitbrain.raftnode.messages import (
     Register,
     Request,
 )
-from splitbrain.raftnode.trace import MOST_STEPS, RequestTrace, add_trace_to_body, record_step
+from splitbrain.raftnode.trace import MAX_STEPS, RequestTrace, add_trace_to_body, record_step
 from tests.raftnode import nodes as real
 
-Told = list[tuple[Any, ...]]
+StepSummaries = list[tuple[Any, ...]]
 
 
 class Tracer(Watcher):
-    """Writes down the lives of the requests that a test asks for, as the shell does."""
+    """Records the traces of selected requests, as the server does."""
 
     def __init__(self) -> None:
-        self.lives: dict[str, list[RequestTrace]] = {}
+        self.traces: dict[str, list[RequestTrace]] = {}
 
     def after(self, node: Node, event: Event, effects: list[Effect]) -> None:
-        record_step(self.lives.get(node.id, ()), node.core, event, effects, node.clock.now())
+        record_step(self.traces.get(node.id, ()), node.core, event, effects, node.clock.now())
 
 
-def traced(ids: tuple[str, ...] = ("n1", "n2", "n3")) -> tuple[MemoryCluster, Tracer]:
+def make_traced_cluster(ids: tuple[str, ...] = ("n1", "n2", "n3")) -> tuple[MemoryCluster, Tracer]:
     tracer = Tracer()
     cluster = MemoryCluster(ids, Limits(), watcher=tracer)
     cluster.elect("n1")
@@ -47,38 +47,41 @@ def traced(ids: tuple[str, ...] = ("n1", "n2", "n3")) -> tuple[MemoryCluster, Tr
     return cluster, tracer
 
 
-def ask(
-    cluster: MemoryCluster, tracer: Tracer, node: str, what: Read | Command, who: Identity | None = None
+def submit_traced(
+    cluster: MemoryCluster, tracer: Tracer, node: str, payload: Read | Command, identity: Identity | None = None
 ) -> RequestTrace:
-    life = RequestTrace(node, Request(cluster.last_token + 1, what, who), cluster.now)
-    tracer.lives.setdefault(node, []).append(life)
-    cluster.submit(node, what, who)
-    return life
+    trace = RequestTrace(node, Request(cluster.last_token + 1, payload, identity), cluster.now)
+    tracer.traces.setdefault(node, []).append(trace)
+    cluster.submit(node, payload, identity)
+    return trace
 
 
-def told(life: RequestTrace) -> Told:
-    """Each step with its node and whatever else it says, but for the time."""
-    shown = []
-    for step in life.steps:
-        facts = [step.to, ",".join(step.by), step.index and f"{step.index}@{step.term}" if step.term else step.index]
-        shown.append((step.step, step.node, *(fact for fact in facts if fact)))
-    return shown
+def summarize_steps(trace: RequestTrace) -> StepSummaries:
+    """Returns each step as a tuple of its kind, its node and its other non-empty fields, without the time."""
+    summaries = []
+    for step in trace.steps:
+        position: int | str = step.index
+        if step.index and step.term:
+            position = f"{step.index}@{step.term}"
+        details = [step.to, ",".join(step.by), position]
+        summaries.append((step.step, step.node, *(detail for detail in details if detail)))
+    return summaries
 
 
-def test_a_write_lives_through_the_steps_of_the_post() -> None:
-    """Post, 14 and 17: append, send, matched, acknowledged by a majority: committed; the leader executes at commit, followers when told."""
-    cluster, tracer = traced()
+def test_write_lives_through_append_replication_commit_and_apply() -> None:
+    """The leader appends and sends the entry, commits and applies it, and then notifies the followers."""
+    cluster, tracer = make_traced_cluster()
     cluster.auto_sync = False
-    life = ask(cluster, tracer, "n1", Put("x", 5))
+    trace = submit_traced(cluster, tracer, "n1", Put("x", 5))
     cluster.now += MILLISECOND
     cluster.sync("n1")
-    assert told(life)[-1] == ("persisted", "n1")
+    assert summarize_steps(trace)[-1] == ("persisted", "n1")
     cluster.now += MILLISECOND
     cluster.auto_sync = True
     cluster.deliver_all(only_to=["n2"])
     cluster.sync("n2")
     cluster.deliver_all(only_to=["n1"])
-    assert told(life) == [
+    assert summarize_steps(trace) == [
         ("received", "n1"),
         ("appended", "n1", "2@1"),
         ("sent", "n1", "n2"),
@@ -90,25 +93,24 @@ def test_a_write_lives_through_the_steps_of_the_post() -> None:
         ("told", "n1", "n2"),
         ("told", "n1", "n3"),
     ]
-    assert [step.ns // MILLISECOND for step in life.steps] == [0, 0, 0, 0, 1, 2, 2, 2, 2, 2]
-    assert life.steps[6].members == 3
-    assert life.finish(200, cluster.now + MILLISECOND)[-1].ns == 3 * MILLISECOND
+    assert [step.ns // MILLISECOND for step in trace.steps] == [0, 0, 0, 0, 1, 2, 2, 2, 2, 2]
+    assert trace.steps[6].members == 3
+    assert trace.finish(200, cluster.now + MILLISECOND)[-1].ns == 3 * MILLISECOND
 
 
-def test_a_write_at_a_follower_says_whom_to_ask() -> None:
-    """Post, 22: "A request to a follower is redirected or refused"."""
-    cluster, tracer = traced()
-    life = ask(cluster, tracer, "n2", Put("x", 5))
-    assert told(life) == [("received", "n2"), ("redirected", "n2", "n1")]
+def test_write_at_a_follower_shows_the_redirect() -> None:
+    cluster, tracer = make_traced_cluster()
+    trace = submit_traced(cluster, tracer, "n2", Put("x", 5))
+    assert summarize_steps(trace) == [("received", "n2"), ("redirected", "n2", "n1")]
 
 
-def test_a_write_whose_leader_is_deposed_tells_that_and_that_it_was_cut() -> None:
-    cluster, tracer = traced()
+def test_write_at_a_deposed_leader_shows_the_step_down_and_the_truncation() -> None:
+    cluster, tracer = make_traced_cluster()
     cluster.isolate("n1")
-    life = ask(cluster, tracer, "n1", Put("x", 5))
+    trace = submit_traced(cluster, tracer, "n1", Put("x", 5))
     cluster.now += 700 * MILLISECOND
     cluster.tick("n1")
-    assert told(life)[-1] == ("resigned", "n1")
+    assert summarize_steps(trace)[-1] == ("resigned", "n1")
     cluster.elect("n2")
     cluster.submit("n2", Put("x", 6))
     cluster.submit("n2", Put("x", 7))
@@ -116,31 +118,31 @@ def test_a_write_whose_leader_is_deposed_tells_that_and_that_it_was_cut() -> Non
     cluster.heal()
     cluster.heartbeat("n2")
     cluster.heartbeat("n2")
-    assert told(life)[-1] == ("cut", "n1", "2@1")
-    assert not {"committed", "applied"} & {step.step for step in life.steps}
+    assert summarize_steps(trace)[-1] == ("cut", "n1", "2@1")
+    assert not {"committed", "applied"} & {step.step for step in trace.steps}
 
 
-def test_a_repeat_is_not_executed_again_but_remembered() -> None:
-    """Post, 23: the client retries; unique ids make the repeat harmless."""
-    cluster, tracer = traced()
+def test_retry_shows_that_its_answer_was_cached() -> None:
+    """The session and the sequence number make the client's retry harmless."""
+    cluster, tracer = make_traced_cluster()
     cluster.submit("n1", Register())
     cluster.deliver_all()
-    first = ask(cluster, tracer, "n1", Put("x", 5), Identity("s2", 1))
+    first = submit_traced(cluster, tracer, "n1", Put("x", 5), Identity("s2", 1))
     cluster.deliver_all()
-    repeat = ask(cluster, tracer, "n1", Put("x", 5), Identity("s2", 1))
+    repeat = submit_traced(cluster, tracer, "n1", Put("x", 5), Identity("s2", 1))
     cluster.deliver_all()
     assert "remembered" not in {step.step for step in first.steps}
-    steps = told(repeat)
+    steps = summarize_steps(repeat)
     assert steps[steps.index(("applied", "n1", 4)) + 1] == ("remembered", "n1", 3)
 
 
 def test_a_read_at_the_leader_is_confirmed_by_a_majority() -> None:
     """Thesis 6.4, steps 1 to 4."""
-    cluster, tracer = traced()
-    life = ask(cluster, tracer, "n1", Read("x"))
+    cluster, tracer = make_traced_cluster()
+    trace = submit_traced(cluster, tracer, "n1", Read("x"))
     cluster.deliver_all(only_to=["n3"])
     cluster.deliver_all(only_to=["n1"])
-    assert told(life) == [
+    assert summarize_steps(trace) == [
         ("received", "n1"),
         ("read-index", "n1", 1),
         ("sent", "n1", "n2"),
@@ -152,10 +154,10 @@ def test_a_read_at_the_leader_is_confirmed_by_a_majority() -> None:
 
 
 def test_a_read_at_a_follower_gets_its_index_from_the_leader() -> None:
-    cluster, tracer = traced()
-    life = ask(cluster, tracer, "n2", Read("x"))
+    cluster, tracer = make_traced_cluster()
+    trace = submit_traced(cluster, tracer, "n2", Read("x"))
     cluster.deliver_all()
-    assert told(life) == [
+    assert summarize_steps(trace) == [
         ("received", "n2"),
         ("asked", "n2", "n1"),
         ("read-index", "n1", 1),
@@ -163,70 +165,72 @@ def test_a_read_at_a_follower_gets_its_index_from_the_leader() -> None:
     ]
 
 
-def test_a_stale_read_asks_nobody() -> None:
-    cluster, tracer = traced()
-    life = ask(cluster, tracer, "n2", Read("x", stale=True))
-    assert told(life) == [("received", "n2"), ("applied", "n2", cluster.nodes["n2"].core.applied)]
+def test_stale_read_contacts_no_other_node() -> None:
+    cluster, tracer = make_traced_cluster()
+    trace = submit_traced(cluster, tracer, "n2", Read("x", stale=True))
+    assert summarize_steps(trace) == [("received", "n2"), ("applied", "n2", cluster.nodes["n2"].core.applied)]
 
 
-def test_a_life_is_bounded() -> None:
-    """A request that waits for a follower that is never there is sent to it for ever."""
-    cluster, tracer = traced()
+def test_trace_has_a_bounded_length() -> None:
+    """An entry for unreachable followers is sent again and again."""
+    cluster, tracer = make_traced_cluster()
     cluster.isolate("n1")
-    life = ask(cluster, tracer, "n1", Put("x", 5))
-    for _ in range(MOST_STEPS):
+    trace = submit_traced(cluster, tracer, "n1", Put("x", 5))
+    for _ in range(MAX_STEPS):
         for peer in ("n2", "n3"):
             cluster.step("n1", ConnectionLost(peer))
-    assert len(life.steps) == MOST_STEPS
+    assert len(trace.steps) == MAX_STEPS
 
 
-def test_a_trace_stands_behind_the_other_fields_of_an_answer() -> None:
-    life = RequestTrace("n1", Request(1, Put("x", 5)), 10)
-    body = msgspec.json.decode(add_trace_to_body(b'{"index":7}', life.finish(200, 30)))
+def test_trace_is_added_after_the_other_fields_of_a_response() -> None:
+    trace = RequestTrace("n1", Request(1, Put("x", 5)), 10)
+    body = msgspec.json.decode(add_trace_to_body(b'{"index":7}', trace.finish(200, 30)))
     steps = [{"step": "received", "node": "n1", "ns": 0}, {"step": "answered", "node": "n1", "ns": 20, "status": 200}]
     assert body == {"index": 7, "trace": steps}
 
 
-# --- real nodes -------------------------------------------------------------------------------------------------------------
+# --- real nodes -------------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")
-def steady(tmp_path_factory: pytest.TempPathFactory) -> Iterator[real.Nodes]:
-    cluster = real.Nodes(Path(tmp_path_factory.mktemp("traced")), 3)
+def real_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[real.LoopbackCluster]:
+    cluster = real.LoopbackCluster(Path(tmp_path_factory.mktemp("traced")), 3)
     with contextlib.closing(cluster):
         cluster.start()
         cluster.request("PUT", "/kv/x", {"value": 1})
-        for node in cluster:  # each has been heard by the leader
-            real.eventually(lambda at=node: real.HTTP.get(at.url + "/kv/x").json().get("value"), "a read at each")  # type: ignore[misc]
+        for node in cluster:  # Wait until every node is connected to the leader.
+            real.wait_for(
+                lambda node=node: real.HTTP.get(node.url + "/kv/x").json().get("value"), "a read on every node"
+            )
         yield cluster
 
 
-def test_the_answer_of_a_real_node_tells_the_life_of_its_request(steady: real.Nodes) -> None:
-    """Each step of the request's life has a monotonic time."""
-    body = steady.request("PUT", "/kv/x?trace=true", {"value": 5}).json()
-    leader = steady.leader().name
+def test_real_node_returns_the_trace_of_a_write(real_cluster: real.LoopbackCluster) -> None:
+    """The times of the steps never decrease."""
+    body = real_cluster.request("PUT", "/kv/x?trace=true", {"value": 5}).json()
+    leader = real_cluster.leader().name
     trace = body["trace"]
     assert trace[0] == {"step": "received", "node": leader, "ns": 0}
     (appended,) = [step for step in trace if step["step"] == "appended"]
     assert appended["index"] == body["index"]
     (committed,) = [step for step in trace if step["step"] == "committed"]
-    held = [step["node"] for step in trace if step["step"] == "persisted"]
-    assert set(committed["by"]) == set(held)
-    assert len(held) >= 2
-    assert {step["to"] for step in trace if step["step"] == "sent"} == {node.name for node in steady} - {leader}
+    replicas = [step["node"] for step in trace if step["step"] == "persisted"]
+    assert set(committed["by"]) == set(replicas)
+    assert len(replicas) >= 2
+    assert {step["to"] for step in trace if step["step"] == "sent"} == {node.name for node in real_cluster} - {leader}
     times = [step["ns"] for step in trace]
     assert times == sorted(times)
     assert trace[-1] == {"step": "answered", "node": leader, "ns": times[-1], "status": 200}
     assert times[-1] > 0
 
 
-def test_reads_and_refusals_tell_theirs_too_and_nobody_else_does(steady: real.Nodes) -> None:
-    steady.request("PUT", "/kv/y", {"value": 5})
-    (follower, *_) = steady.followers()
+def test_real_node_traces_reads_and_redirects_but_only_on_request(real_cluster: real.LoopbackCluster) -> None:
+    real_cluster.request("PUT", "/kv/y", {"value": 5})
+    (follower, *_) = real_cluster.followers()
     read = real.HTTP.get(follower.url + "/kv/y?trace=true&consistency=linearizable").json()
     assert [step["step"] for step in read["trace"]] == ["received", "asked", "read-index", "applied", "answered"]
-    refused = real.HTTP.put(follower.url + "/kv/y?trace=true", json={"value": 6})
-    assert refused.headers["location"].endswith("/kv/y?trace=true")
-    assert [step["step"] for step in refused.json()["trace"]] == ["received", "redirected", "answered"]
+    redirect = real.HTTP.put(follower.url + "/kv/y?trace=true", json={"value": 6})
+    assert redirect.headers["location"].endswith("/kv/y?trace=true")
+    assert [step["step"] for step in redirect.json()["trace"]] == ["received", "redirected", "answered"]
     assert "trace" not in real.HTTP.get(follower.url + "/kv/y").json()
-    assert "trace" not in steady.request("PUT", "/kv/y?trace=false", {"value": 5}).json()
+    assert "trace" not in real_cluster.request("PUT", "/kv/y?trace=false", {"value": 5}).json()

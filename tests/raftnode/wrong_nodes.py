@@ -1,4 +1,4 @@
-"""Nodes with one decision made wrong: the planted bugs, and rules that cost time only and are no planted bug for that."""
+"""Provides builds with one incorrect function: the planted bugs, and rules that are safe but cost time."""
 
 from __future__ import annotations
 
@@ -10,57 +10,63 @@ from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.build import CURRENT, Build
 from splitbrain.raftnode.rules import RAFT
 
+RECORD_NAMES = ("rules", "machine", "storage", "answers")
+
+# These rules violate no safety property, so they are not planted bugs.
 SLOW_RULES: dict[str, dict[str, Callable[..., Any]]] = {
     "votes-while-a-leader-is-heard": {"hears_leader": lambda *_: False},
-    "ignores-the-hint": {"back_up": lambda match, refused, _hint: max(match + 1, refused)},
+    "ignores-the-hint": {"next_after_rejection": lambda match, rejected, _hint: max(match + 1, rejected)},
 }
 
 
-def wrong_functions(build: Build) -> dict[str, Callable[..., Any]]:
-    """What a build has in the place of the right functions, by RECORD.FIELD."""
-    return {
-        f"{record}.{field.name}": getattr(getattr(build, record), field.name)
-        for record in ("rules", "machine", "storage", "answers")
-        for field in fields(getattr(CURRENT, record))
-        if getattr(getattr(build, record), field.name) is not getattr(getattr(CURRENT, record), field.name)
-    }
+def replaced_functions(build: Build) -> dict[str, Callable[..., Any]]:
+    """Returns the functions in which a build differs from the correct one, keyed by RECORD.FIELD."""
+    functions = {}
+    for record_name in RECORD_NAMES:
+        correct_record = getattr(CURRENT, record_name)
+        for field in fields(correct_record):
+            function = getattr(getattr(build, record_name), field.name)
+            if function is not getattr(correct_record, field.name):
+                functions[f"{record_name}.{field.name}"] = function
+    return functions
 
 
-def _wrong_rules() -> dict[str, dict[str, Callable[..., Any]]]:
-    found = {name: wrong_functions(bug.build) for name, bug in BUGS.items()}
-    return {
-        name: {place.removeprefix("rules."): wrong for place, wrong in functions.items()}
-        for name, functions in found.items()
-        if all(place.startswith("rules.") for place in functions)
-    }
+def _buggy_rules() -> dict[str, dict[str, Callable[..., Any]]]:
+    """Returns the replaced fields of `Rules` for each planted bug that replaces nothing else."""
+    rules_by_bug = {}
+    for name, bug in BUGS.items():
+        functions = replaced_functions(bug.build)
+        if all(path.startswith("rules.") for path in functions):
+            rules_by_bug[name] = {path.removeprefix("rules."): function for path, function in functions.items()}
+    return rules_by_bug
 
 
-WRONG_RULES = SLOW_RULES | _wrong_rules()
+BUGGY_RULES = SLOW_RULES | _buggy_rules()
 
 
 def buggy_build(name: str) -> Build:
-    """A planted bug by its name, or the node with one of the rules above."""
+    """Returns the build of a planted bug, or a build with one of `SLOW_RULES`."""
     if name in BUGS:
         return BUGS[name].build
     return replace(CURRENT, name=name, rules=replace(RAFT, **SLOW_RULES[name]))
 
 
-def counting(build: Build) -> tuple[Build, list[str]]:
-    """The same build, and a list that grows whenever its wrong function decides otherwise than the right one would."""
-    taken: list[str] = []
+def record_deviations(build: Build) -> tuple[Build, list[str]]:
+    """Returns an equivalent build, and a list of the calls in which its bug deviates from the correct function."""
+    deviations: list[str] = []
 
-    def beside(name: str, wrong: Callable[..., Any], right: Callable[..., Any]) -> Callable[..., Any]:
+    def wrap(name: str, buggy: Callable[..., Any], correct: Callable[..., Any]) -> Callable[..., Any]:
         def decide(*arguments: Any) -> Any:
-            decision = wrong(*arguments)
-            if decision != right(*arguments):
-                taken.append(f"{name}{arguments!r} gave {decision!r}")
+            decision = buggy(*arguments)
+            if decision != correct(*arguments):
+                deviations.append(f"{name}{arguments!r} gave {decision!r}")
             return decision
 
         return decide
 
-    changed: dict[str, Any] = {record: getattr(build, record) for record in ("rules", "machine", "storage", "answers")}
-    for place, wrong in wrong_functions(build).items():
-        record, _, name = place.partition(".")
-        right = getattr(getattr(CURRENT, record), name)
-        changed[record] = replace(changed[record], **{name: beside(name, wrong, right)})
-    return replace(build, **changed), taken
+    records: dict[str, Any] = {record: getattr(build, record) for record in RECORD_NAMES}
+    for path, buggy in replaced_functions(build).items():
+        record, _, name = path.partition(".")
+        correct = getattr(getattr(CURRENT, record), name)
+        records[record] = replace(records[record], **{name: wrap(name, buggy, correct)})
+    return replace(build, **records), deviations

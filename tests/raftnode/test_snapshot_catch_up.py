@@ -1,4 +1,4 @@
-"""A follower that needs a snapshot catches up while clients write, and one that is gone costs nothing."""
+"""Checks that a follower catches up from a snapshot while clients write, and that a dead follower costs nothing."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ KEYS = 200
 LIMITS = Limits(snapshot_part=1, snapshot_entries=100, kept_entries=10, snapshot_bytes=1 << 20)
 
 
-def behind_a_snapshot(kind: type[MemoryCluster] = MemoryCluster) -> MemoryCluster:
-    """n3 was away while the others wrote all keys, and their logs have begun anew since."""
-    cluster = kind(("n1", "n2", "n3"), LIMITS)
+def make_cluster_with_lagging_follower(cluster_type: type[MemoryCluster] = MemoryCluster) -> MemoryCluster:
+    """Returns a cluster in which n3 is isolated, and the leader has compacted the entries that n3 lacks."""
+    cluster = cluster_type(("n1", "n2", "n3"), LIMITS)
     cluster.elect("n1")
     cluster.isolate("n3")
     for number in range(KEYS):
@@ -23,16 +23,17 @@ def behind_a_snapshot(kind: type[MemoryCluster] = MemoryCluster) -> MemoryCluste
     return cluster
 
 
-def pass_messages(cluster: MemoryCluster) -> None:
-    """Half of a round trip: what is under way arrives, and what that leads to is under way then."""
-    under_way, cluster.network = cluster.network, []
-    for packet in under_way:
+def deliver_in_flight(cluster: MemoryCluster) -> None:
+    """Runs half a round trip: delivers the packets in flight, and leaves their replies in flight."""
+    in_flight = cluster.network
+    cluster.network = []
+    for packet in in_flight:
         cluster.deliver(packet)
 
 
-def test_a_follower_catches_up_though_clients_write_more_than_a_log_keeps_while_it_gets_its_snapshot() -> None:
-    """A snapshot of 200 parts, and 20 writes in each round trip: one part at a time would take 4,000 writes."""
-    cluster = behind_a_snapshot()
+def test_follower_catches_up_although_writes_during_the_transfer_exceed_the_log_limit() -> None:
+    """The snapshot has 200 parts and each round trip has 20 writes, so sending single parts would take 4,000 writes."""
+    cluster = make_cluster_with_lagging_follower()
     cluster.heal()
     leader, follower = cluster.nodes["n1"].core, cluster.nodes["n3"].core
     round_trips = 0
@@ -41,43 +42,43 @@ def test_a_follower_catches_up_though_clients_write_more_than_a_log_keeps_while_
         for number in range(20):
             cluster.submit("n1", Put("busy", number))
         cluster.tick("n1")
-        pass_messages(cluster)
-        pass_messages(cluster)
+        deliver_in_flight(cluster)
+        deliver_in_flight(cluster)
         round_trips += 1
         assert round_trips < 60, "it never catches up"
     kinds = [note.kind for node, note in cluster.notes if node == "n3"]
     assert kinds.count("snapshot-installed") == 1
 
 
-def test_a_follower_that_is_gone_does_not_make_snapshots_rarer() -> None:
-    cluster = behind_a_snapshot()
+def test_unreachable_follower_does_not_delay_snapshots() -> None:
+    cluster = make_cluster_with_lagging_follower()
     for _ in range(cluster.limits.catch_up // cluster.limits.heartbeat + 2):
         cluster.tick("n1")
         cluster.deliver_all()
     core = cluster.nodes["n1"].core
-    before = core.taken
+    before = core.newest_snapshot_index
     for number in range(2 * LIMITS.snapshot_entries):
         cluster.submit("n1", Put("busy", number))
         cluster.deliver_all()
-    assert core.taken == before + 2 * LIMITS.snapshot_entries
+    assert core.newest_snapshot_index == before + 2 * LIMITS.snapshot_entries
     assert core.log.last_index - core.log.base <= LIMITS.snapshot_entries + LIMITS.kept_entries
 
 
-def test_the_log_is_not_kept_for_ever_for_a_follower_that_never_gets_to_the_end() -> None:
-    """It answers heartbeats, but loses all parts."""
+def test_log_stays_bounded_if_a_transfer_never_finishes() -> None:
+    """The follower acknowledges heartbeats, but all snapshot parts are lost."""
 
-    class Lossy(MemoryCluster):
-        def _filled(self, _node: Node, _message: InstallSnapshot) -> None:
+    class PartDroppingCluster(MemoryCluster):
+        def _fill_snapshot_part(self, _node: Node, _message: InstallSnapshot) -> None:
             return None
 
-    cluster = behind_a_snapshot(Lossy)
+    cluster = make_cluster_with_lagging_follower(PartDroppingCluster)
     cluster.heal()
     core = cluster.nodes["n1"].core
-    longest = 0
+    max_log_length = 0
     for number in range(1_000):
         cluster.submit("n1", Put("busy", number))
         cluster.deliver_all()
         if number % 10 == 0:
             cluster.tick("n1")
-        longest = max(longest, core.log.last_index - core.log.base)
-    assert 4 * LIMITS.snapshot_entries < longest <= 6 * LIMITS.snapshot_entries
+        max_log_length = max(max_log_length, core.log.last_index - core.log.base)
+    assert 4 * LIMITS.snapshot_entries < max_log_length <= 6 * LIMITS.snapshot_entries
