@@ -35,6 +35,13 @@ def echoed_result(op: Op) -> Any:
     return op.result
 
 
+def expected_after_conversion(history: History, name: str) -> History:
+    """Applies the one intended change: in Jepsen's formats, a write or cas without a result returns its argument."""
+    if name not in {"edn", "json"}:
+        return history
+    return History(msgspec.structs.replace(op, result=echoed_result(op)) for op in history)
+
+
 def serialize(history: History, name: str) -> bytes:
     write = FORMATS[name].write
     assert write is not None
@@ -96,9 +103,12 @@ def test_round_trip_through_lossless_formats_preserves_operations(events: list[d
     history = History.from_events(events)
     histories_by_format = {name: loads(serialize(history, name), name) for name in LOSSLESS_FORMATS}
     for name, reloaded in histories_by_format.items():
-        assert operation_reprs(reloaded) == operation_reprs(history), name
+        expected = expected_after_conversion(history, name)
+        assert operation_reprs(reloaded) == operation_reprs(expected), name
         for other in LOSSLESS_FORMATS:
-            assert operation_reprs(loads(serialize(reloaded, other), other)) == operation_reprs(history), (name, other)
+            converted_twice = loads(serialize(reloaded, other), other)
+            expected_twice = expected_after_conversion(expected, other)
+            assert operation_reprs(converted_twice) == operation_reprs(expected_twice), (name, other)
 
 
 @pytest.mark.parametrize("name", LOSSLESS_FORMATS)
