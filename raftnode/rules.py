@@ -308,9 +308,9 @@ def quorum_index(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, in
     return quorum_value(quorum, voter_sets, matches)
 
 
-def may_commit(entry_term: int | None, local_term: int) -> bool:
+def may_commit(entry_term: int | None, own_term: int) -> bool:
     """Lets a leader commit by counting replicas only for entries of its own term (section 5.4.2, figure 8)."""
-    return entry_term == local_term
+    return entry_term == own_term
 
 
 def may_apply_to(commit: int, _last_index: int) -> int:
