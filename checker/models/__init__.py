@@ -1,1 +1,1 @@
-"""Sequential models: what one correct machine would answer, one operation after the other."""
+"""Sequential specifications (models) of the data types whose histories the checker can check."""

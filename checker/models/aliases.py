@@ -1,4 +1,4 @@
-"""Histories as a model reads them: functions by their aliases, and operations that stand for several as these."""
+"""Rewrites a history in a model's own functions: resolves aliases and expands composite operations."""
 
 from __future__ import annotations
 
@@ -12,23 +12,24 @@ from .base import Model
 
 
 def normalize_history(history: History, model: Model) -> History:
-    """The history in the words of the model, its warnings those of the reading; the same one if it is in them already.
+    """Returns the history with only the model's functions, or the same object if it uses no others.
 
-    An operation that stands for several (a drain of a queue) becomes as many, one after the other between its events. Where other
-    operations have events there as well, nobody knows which of the parts came before these, so each part may be anywhere in
-    the whole, and that they came one after the other is given up: a weaker claim, of which a warning tells.
+    A composite operation, such as the drain of a queue, is expanded into its parts, which run one after the other
+    between its invocation and its completion. If other operations have events in that interval, the history does not
+    show which parts came before those events. Each part then gets the whole interval, which drops the order among the
+    parts. The returned history has a warning about this weaker check.
     """
     if model.functions.issuperset(history.functions()):
         return history
     operations = [resolve_alias(op, model) for op in history]
-    parts = [model.unfolded(op, operations) if op.f not in model.functions else None for op in operations]
-    if all(part is None for part in parts):
+    expansions = [_expand(op, operations, model) for op in operations]
+    if all(parts is None for parts in expansions):
         return History(operations)
-    return _unfolded(operations, [part and [resolve_alias(each, model) for each in part] for part in parts])
+    return _build_expanded_history(operations, expansions)
 
 
 def normalize_function_name(f: str, model: Model | None) -> str:
-    """Ignores the case of a function's name, as the reader of tables does: `PUT` is `put`, and `getall` is `getAll`."""
+    """Matches a function name without regard to case, as the table reader does: `PUT` is `put`, `getall` `getAll`."""
     if model is None:
         return f.casefold()
     if f in model.functions:
@@ -43,39 +44,62 @@ def resolve_alias(op: Op, model: Model) -> Op:
     """Returns the operation with the model's name for its function, and with the default argument if it has none."""
     if op.f in model.functions or op.f not in model.aliases:
         return op
-    value = model.defaults.get(op.f) if op.value is None else op.value
+    value = op.value
+    if value is None:
+        value = model.defaults.get(op.f)
     return msgspec.structs.replace(op, f=model.aliases[op.f], value=value)
 
 
-def _unfolded(operations: Sequence[Op], parts: Sequence[Sequence[Op] | None]) -> History:
-    """All operations, with room between their events for the parts; indices of events stay what they were."""
-    room = 2 * max(len(part) for part in parts if part is not None) + 2
-    places = sorted({place for op in operations for place in (op.invoked, op.returned) if place is not None})
-    following = dict(pairwise(places))
-    found: list[Op] = []
-    told: list[str] = []
-    for op, part in zip(operations, parts, strict=True):
-        alone = op.returned is not None and following.get(op.invoked) == op.returned
-        if part is not None and len(part) > 1 and op.returned is not None and not alone:
-            told.append(
-                f"the {op.f} of process {op.process} ran concurrently with others, so the order of its parts was not used"
+def _expand(op: Op, operations: Sequence[Op], model: Model) -> list[Op] | None:
+    """Returns the parts of a composite operation, or None for an ordinary operation."""
+    if op.f in model.functions:
+        return None
+    parts = model.unfolded(op, operations)
+    if parts is None:
+        return None
+    return [resolve_alias(part, model) for part in parts]
+
+
+def _build_expanded_history(operations: Sequence[Op], expansions: Sequence[Sequence[Op] | None]) -> History:
+    """Replaces composite operations by their parts. Event positions are scaled up to make room for the parts."""
+    scale = 2 * max(len(parts) for parts in expansions if parts is not None) + 2
+    positions = {op.invoked for op in operations} | {op.returned for op in operations if op.returned is not None}
+    next_position = dict(pairwise(sorted(positions)))
+    expanded: list[Op] = []
+    warnings: list[str] = []
+    for op, parts in zip(operations, expansions, strict=True):
+        start = op.invoked * scale
+        if parts is None:
+            end = None if op.returned is None else op.returned * scale
+            expanded.append(_move_part(op, op, start, end))
+            continue
+        ran_alone = op.returned is not None and next_position.get(op.invoked) == op.returned
+        if len(parts) > 1 and op.returned is not None and not ran_alone:
+            warnings.append(
+                f"the {op.f} of process {op.process} ran concurrently with others, "
+                "so the order of its parts was not used"
             )
-        for place, each in enumerate([op] if part is None else part):
-            begin, end = op.invoked * room, None if op.returned is None else op.returned * room
-            if part is not None and alone:
-                begin, end = begin + 2 * place, begin + 2 * place + 1
-            elif part is not None:
-                # No two begin or end at one place: operations are known by these.
-                begin, end = begin + place, None if end is None else end + place
-            found.append(
-                msgspec.structs.replace(
-                    each,
-                    invoked=begin,
-                    returned=end,
-                    invoke_index=op.invoked if op.invoke_index is None else op.invoke_index,
-                    return_index=op.returned if op.return_index is None else op.return_index,
-                )
-            )
-    unfolded = History(found)
-    unfolded.warnings = told
-    return unfolded
+        # Operations are identified by the positions of their events, so no two parts may share a position.
+        for index, part in enumerate(parts):
+            if ran_alone:
+                expanded.append(_move_part(part, op, start + 2 * index, start + 2 * index + 1))
+            elif op.returned is None:
+                expanded.append(_move_part(part, op, start + index, None))
+            else:
+                expanded.append(_move_part(part, op, start + index, op.returned * scale + index))
+    history = History(expanded)
+    history.warnings = warnings
+    return history
+
+
+def _move_part(part: Op, original: Op, invoked: int, returned: int | None) -> Op:
+    """Returns `part` at new positions. It keeps the event indices of `original`, which messages refer to."""
+    invoke_index = original.invoke_index
+    if invoke_index is None:
+        invoke_index = original.invoked
+    return_index = original.return_index
+    if return_index is None:
+        return_index = original.returned
+    return msgspec.structs.replace(
+        part, invoked=invoked, returned=returned, invoke_index=invoke_index, return_index=return_index
+    )

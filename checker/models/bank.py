@@ -1,7 +1,8 @@
-"""A bank: transfers between accounts, and reads of all balances, whose total never changes.
+"""Jepsen's bank workload: transfers between accounts, and reads of all balances, whose total never changes.
 
-Where transfers are looked at and no initial balances are given, these are unknown, not zero: the history is valid if any balances
-explain it. A lost transfer is still found, and no store is accused because of money that it had from the start.
+If transfers are checked and no initial balances are given, the balances are unknown rather than zero: the history is
+valid if some initial balances explain it. The check still finds a lost transfer, and it does not blame a store for
+money that was there from the start.
 """
 
 from __future__ import annotations
@@ -19,8 +20,12 @@ from ..verdict import INVALID, VALID, Verdict
 from .base import Model, ModelError, State
 
 
-class _Unread(msgspec.Struct, frozen=True):
-    """What transfers did before the first read: of each account, what they moved in all, and the least that it ever was."""
+class _UnknownBalances(msgspec.Struct, frozen=True):
+    """The state before the first read.
+
+    `accounts` has a triple for each account that a transfer touched: its name, the net change of its balance, and the
+    lowest value that this net change has ever had.
+    """
 
     accounts: tuple[tuple[str, int, int], ...]
 
@@ -28,10 +33,10 @@ class _Unread(msgspec.Struct, frozen=True):
 class Bank(Model):
     """Accounts with whole balances: transfer {from, to, amount}, and read, which gives a map of all balances.
 
-    The initial value is a map of balances, or their total. Every read must add up to the total (without one: to the same total), and no
-    balance is below zero unless `negative_balances` allows it: that is all that Jepsen's check asks. A bank that has to be `linearizable`
-    must also explain each read by the transfers, so one that was acknowledged and lost is found; without balances the question is whether
-    there are any from which one bank could have answered so.
+    The initial value is a map of balances, or their total. By default this is Jepsen's check: every read must add up
+    to the total (or, if none is given, to the same total), and no balance may be negative unless `negative_balances`
+    is set. With `linearizable`, the transfers must also explain each read, so a transfer that was acknowledged and
+    then lost is detected. Without initial balances, the history is valid if some initial balances explain it.
     """
 
     functions = frozenset({"read", "transfer"})
@@ -44,33 +49,41 @@ class Bank(Model):
         self.name = name
         self.negative_balances = negative_balances
         self.linearizable = linearizable
-        balances = init if isinstance(init, Mapping) else {}
-        fits = init is None or type(init) is int or isinstance(init, Mapping)
-        if not fits or any(type(balance) is not int for balance in balances.values()):
+        self._total: int | None = None
+        balances: Mapping[Any, int] = {}
+        if type(init) is int:
+            self._total = init
+        elif isinstance(init, Mapping) and all(type(balance) is int for balance in init.values()):
+            balances = init
+        elif init is not None:
             raise ModelError(
                 f"the initial value of model {name} must be a map of balances or their total, not {init!r}"
             )
-        self._total = init if type(init) is int else sum(balances.values()) if balances else None
-        self._known = bool(balances)
-        self._accounts = {_account(account) for account in balances}
-        self.init: State = _state(balances) if self._known else _Unread(())
+        self._has_initial_balances = bool(balances)
+        self._accounts = {_account_name(account) for account in balances}
+        self.init: State = _UnknownBalances(())
+        if balances:
+            self._total = sum(balances.values())
+            self.init = _make_state(balances)
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict | None:
-        """Invalid where a read breaks the rules of balances; else valid, or None where the search goes on from there."""
+        """Checks the balances of each read. If they pass and the bank must be linearizable, the search decides."""
         verdict = Verdict(verdict=VALID, model=self.name, way="totals", operations=len(history))
         reads = [op for op in history if op.f == "read" and op.type == OK]
         total, source = self._expected_total(reads, history)
         for op in reads:
             meter.spend(1)
-            problem = self._strange(op.result)
-            if problem:
-                return _broken(verdict, op, problem)
-            if _total(op) != total:
-                return _broken(verdict, op, f"adds up to {_total(op):,}, but {source} {total:,}")
-        return None if self.linearizable else verdict
+            error = self._find_balance_error(op.result)
+            if error is not None:
+                return _mark_invalid(verdict, op, error)
+            if _read_total(op) != total:
+                return _mark_invalid(verdict, op, f"adds up to {_read_total(op):,}, but {source} {total:,}")
+        if self.linearizable:
+            return None
+        return verdict
 
     def _expected_total(self, reads: Sequence[Op], history: History) -> tuple[int, str]:
-        """Returns the total that all reads should have, and the words that say where it comes from.
+        """Returns the total that all reads should have, and a phrase that names its source.
 
         The verdict does not depend on this choice, but which read is blamed does. The first read sets the total, unless
         no other read agrees with it and it is itself suspect: it lacks accounts, or it may have seen half a transfer.
@@ -78,121 +91,147 @@ class Bank(Model):
         if self._total is not None or not reads:
             return self._total or 0, "the initial balances have"
         first = reads[0]
-        counts = Counter(map(_total, reads))
-        if counts.pop(_total(first)) == 1 and counts:
-            usual, count = counts.most_common(1)[0]
+        counts = Counter(map(_read_total, reads))
+        if counts.pop(_read_total(first)) == 1 and counts:
+            usual_total, count = counts.most_common(1)[0]
             lacks_accounts = len(first.result) < max(len(op.result) for op in reads)
             transfers = (op for op in history if op.f == "transfer" and op.type != FAIL)
             follows_a_transfer = any(op.invoked < (first.returned or 0) for op in transfers)
             if count > 1 and (lacks_accounts or follows_a_transfer):
-                return usual, f"{count:,} later reads have"
+                return usual_total, f"{count:,} later reads have"
             if not first.result:
-                return usual, "a later read has"
-        return _total(first), "the first read had"
+                return usual_total, "a later read has"
+        return _read_total(first), "the first read had"
 
-    def _strange(self, balances: Mapping[Any, Any]) -> str:
-        """What is wrong with the balances of a read, whatever their total; empty if nothing is."""
-        if nothing := sorted(_account(account) for account, each in balances.items() if each is None):
-            return f"names no balance of account {nothing[0]}"
-        if strange := sorted({_account(account) for account in balances} - self._accounts) if self._known else []:
-            return f"names the account {strange[0]}, which the bank does not have"
+    def _find_balance_error(self, balances: Mapping[Any, Any]) -> str | None:
+        """Checks the individual balances of a read for nil, for unknown accounts and for negative amounts."""
+        nil_accounts = [_account_name(account) for account, balance in balances.items() if balance is None]
+        if nil_accounts:
+            return f"names no balance of account {min(nil_accounts)}"
+        if self._has_initial_balances:
+            unknown_accounts = {_account_name(account) for account in balances} - self._accounts
+            if unknown_accounts:
+                return f"names the account {min(unknown_accounts)}, which the bank does not have"
         if self.negative_balances:
-            return ""
-        below = sorted((_account(account), each) for account, each in balances.items() if each < 0)
-        return f"names {below[0][1]:,} on account {below[0][0]}, below zero" if below else ""
+            return None
+        overdrawn = [(_account_name(account), balance) for account, balance in balances.items() if balance < 0]
+        if overdrawn:
+            account, balance = min(overdrawn)
+            return f"names {balance:,} on account {account}, below zero"
+        return None
 
     def prepared(self, history: History) -> Model:
-        """The bank with the balances of a read that was over before any transfer began: nothing can have changed them before."""
-        if self._known:
+        """Takes the initial balances from a read that completed before any transfer was invoked, if there is one."""
+        if self._has_initial_balances:
             return self
-        begun = min((op.invoked for op in history if op.f == "transfer" and op.type != FAIL), default=None)
+        first_transfer = min((op.invoked for op in history if op.f == "transfer" and op.type != FAIL), default=None)
         for op in history:
-            if op.f == "read" and op.type == OK and (begun is None or (op.returned or begun) < begun):
+            if op.f != "read" or op.type != OK:
+                continue
+            if first_transfer is None or (op.returned or first_transfer) < first_transfer:
                 return Bank(op.result, self.name, negative_balances=self.negative_balances, linearizable=True)
         return self
 
     def step(self, state: State, op: Op) -> State | None:
-        """A read gives all balances; a transfer moves money that is there, or any if balances may be below zero."""
-        if isinstance(state, _Unread):
-            return self._unread(state, op)
+        """A read returns all balances. A transfer must not overdraw its source, unless balances may be negative."""
+        if isinstance(state, _UnknownBalances):
+            if op.f == "read":
+                return self._step_first_read(state, op)
+            return self._step_transfer_before_read(state, op)
         if op.f == "read":
-            return state if op.type != OK or state == _state(op.result) else None
-        source, target, amount = (_part(op.value, name) for name in ("from", "to", "amount"))
+            if op.type == OK and state != _make_state(op.result):
+                return None
+            return state
+        source, target, amount = _parse_transfer(op.value)
+        source = _account_name(source)
+        target = _account_name(target)
         balances = dict(state)
-        balances[_account(source)] = balances.get(_account(source), 0) - amount
-        if balances[_account(source)] < 0 and not self.negative_balances:
+        balances[source] = balances.get(source, 0) - amount
+        if balances[source] < 0 and not self.negative_balances:
             return None
-        balances[_account(target)] = balances.get(_account(target), 0) + amount
-        return _state(balances)
+        balances[target] = balances.get(target, 0) + amount
+        return _make_state(balances)
 
-    def _unread(self, state: _Unread, op: Op) -> State | None:
-        """A step before the first read, which tells the balances: those accounts were touched, and had enough.
+    def _step_first_read(self, state: _UnknownBalances, op: Op) -> State | None:
+        """The first read reveals the balances. It must list every touched account, and none may have been overdrawn.
 
-        Let m be the least that the transfers ever left on an account that began with 0, and s what they leave: from b there is never
-        less than b + m, and b + s in the end. So some b will do unless the read gives less than s - m, or the total less than all -m.
+        Let s be the net change of an account and m the lowest net change that it ever had. From an initial balance b,
+        the account never falls below b + m and ends at b + s. So a suitable b exists unless the read returns less than
+        s - m.
         """
-        if op.f == "read":
-            if op.type != OK:
-                return state
-            found = {_account(account): balance for account, balance in op.result.items()}
-            enough = all(
-                account in found and (self.negative_balances or found[account] >= moved - least)
-                for account, moved, least in state.accounts
-            )
-            return _state(found) if enough and self._total in (None, sum(found.values())) else None
-        source, target, amount = (_part(op.value, name) for name in ("from", "to", "amount"))
-        accounts = {account: (moved, least) for account, moved, least in state.accounts}
-        moved, least = accounts.get(_account(source), (0, 0))
-        accounts[_account(source)] = moved - amount, min(least, moved - amount)
-        moved, least = accounts.get(_account(target), (0, 0))
-        accounts[_account(target)] = moved + amount, least
-        needed = -sum(least for _, least in accounts.values())
-        if self._total is not None and needed > self._total and not self.negative_balances:
+        if op.type != OK:
+            return state
+        balances = {_account_name(account): balance for account, balance in op.result.items()}
+        for account, change, lowest_change in state.accounts:
+            if account not in balances:
+                return None
+            if not self.negative_balances and balances[account] < change - lowest_change:
+                return None
+        if self._total not in (None, sum(balances.values())):
             return None
-        return _Unread(tuple(sorted((account, *each) for account, each in accounts.items())))
+        return _make_state(balances)
+
+    def _step_transfer_before_read(self, state: _UnknownBalances, op: Op) -> State | None:
+        """Records a transfer. An account whose lowest net change is m began with at least -m, out of the total."""
+        source, target, amount = _parse_transfer(op.value)
+        source = _account_name(source)
+        target = _account_name(target)
+        accounts = {account: (change, lowest_change) for account, change, lowest_change in state.accounts}
+        change, lowest_change = accounts.get(source, (0, 0))
+        accounts[source] = change - amount, min(lowest_change, change - amount)
+        change, lowest_change = accounts.get(target, (0, 0))
+        accounts[target] = change + amount, lowest_change
+        required_total = -sum(lowest_change for _, lowest_change in accounts.values())
+        if self._total is not None and required_total > self._total and not self.negative_balances:
+            return None
+        return _UnknownBalances(tuple(sorted((account, *changes) for account, changes in accounts.items())))
 
     def readonly(self, op: Op) -> bool:
-        """Reads; while the balances are not known only those without an answer, since the first one tells them."""
-        return op.f == "read" and (self._known or op.type != OK)
+        """Without initial balances, a successful read is not read-only, because the first one reveals the balances."""
+        return op.f == "read" and (self._has_initial_balances or op.type != OK)
 
     def describe(self, state: State) -> str:
-        if isinstance(state, _Unread):
+        if isinstance(state, _UnknownBalances):
             return "balances that no read has told yet"
         return "{" + ", ".join(f"{account}: {balance}" for account, balance in state) + "}"
 
     def refuses(self, op: Op) -> str:
         if op.f == "transfer":
-            parts = [_part(op.value, name) for name in ("from", "to", "amount")]
-            if None in parts or type(parts[2]) is not int:
+            source, target, amount = _parse_transfer(op.value)
+            if source is None or target is None or type(amount) is not int:
                 return f"the value of a transfer must be a map of from, to and a whole amount, this is {op.value!r}"
-        elif op.type == OK and not (
-            isinstance(op.result, Mapping) and all(each is None or type(each) is int for each in op.result.values())
-        ):
+        elif op.type == OK and not _is_balance_map(op.result):
             return f"a read of a bank must give a map of whole balances, this is {op.result!r}"
         return ""
 
 
-def _total(read: Op) -> int:
+def _is_balance_map(result: Any) -> bool:
+    return isinstance(result, Mapping) and all(balance is None or type(balance) is int for balance in result.values())
+
+
+def _read_total(read: Op) -> int:
     return sum(balance or 0 for balance in read.result.values())
 
 
-def _broken(verdict: Verdict, op: Op, what: str) -> Verdict:
+def _mark_invalid(verdict: Verdict, read: Op, error: str) -> Verdict:
     verdict.verdict = INVALID
-    verdict.reason = verdict.explanation = f"Read by process {op.process} {phrases.at_end(op)} {what}"
-    verdict.first_impossible = op.as_dict()
-    verdict.core = [op.as_dict()]
+    verdict.reason = verdict.explanation = f"Read by process {read.process} {phrases.at_end(read)} {error}"
+    verdict.first_impossible = read.as_dict()
+    verdict.core = [read.as_dict()]
     return verdict
 
 
-def _account(name: Any) -> str:
-    """The name of an account as text: a map in JSON has no other keys, while a transfer beside it says 6."""
-    return str(name).removeprefix(":")
+def _account_name(account: Any) -> str:
+    """Converts an account to text. In JSON, a read has the account 6 as the map key "6", and a transfer as a number."""
+    return str(account).removeprefix(":")
 
 
-def _state(balances: Mapping[Any, int]) -> State:
-    return tuple(sorted((_account(account), balance) for account, balance in balances.items()))
+def _make_state(balances: Mapping[Any, int]) -> State:
+    return tuple(sorted((_account_name(account), balance) for account, balance in balances.items()))
 
 
-def _part(value: Any, name: str) -> Any:
-    """A part of a transfer; EDN writes the name as a keyword."""
-    return value.get(name, value.get(f":{name}")) if isinstance(value, Mapping) else None
+def _parse_transfer(value: Any) -> list[Any]:
+    """Returns the source, the target and the amount, with None for a missing one. In EDN, the names are keywords."""
+    if not isinstance(value, Mapping):
+        return [None, None, None]
+    return [value.get(name, value.get(f":{name}")) for name in ("from", "to", "amount")]

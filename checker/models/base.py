@@ -1,11 +1,12 @@
-"""What every model declares: states, steps, and the declarations that make checks faster.
+"""Defines `Model`, the sequential specification that a history is checked against.
 
-A model knows states and operations; it knows nothing of time, concurrent processes, or search. States are
-hashable and never change. To write your own model, subclass `Model` with `init`, `step` and the names of its functions. The
-other declarations only make checks faster, and tests compare each of them with `step`.
+A model deals with states and operations only. It knows nothing about time, concurrency or the search. States are
+hashable and immutable. To write your own model, subclass `Model` and define `init`, `step` and `functions`. The other
+declarations only make checks faster, and the tests compare each of them with `step`.
 
-A failed operation did nothing and says nothing about the state, unless its error names what it saw: a refused cas that names the value,
-a dequeue that found the queue empty. A lock's "busy" does not say who held it, so it is a plain failure.
+A failed operation had no effect and says nothing about the state, unless its error reports an observation: a refused
+cas that names the actual value, or a dequeue that found the queue empty. A lock's "busy" does not name the holder, so
+it is a plain failure.
 """
 
 from __future__ import annotations
@@ -25,21 +26,23 @@ from ..values import Flags, Integers, Shape
 from ..verdict import Verdict
 
 State: TypeAlias = Any
-"""A hashable value that never changes; of which type only its model knows."""
+"""A hashable, immutable value. Only its model knows its type."""
 NOTHING = object()
-"""In an `Effect`: the operation asks for no state, or leaves the state as it is."""
+"""In an `Effect`, means that the operation is legal in every state, or that it leaves the state unchanged."""
+NO_STATE = -1
+"""Stands for `NOTHING` in an `Assignment`."""
 
 
 class Start(enum.Enum):
-    """An initial value that nobody knows: the history is valid if any explains it."""
+    """Marks the initial value as unknown: the history is valid if some initial value explains it."""
 
     UNKNOWN = "unknown"
 
 
 class Effect(NamedTuple):
-    """The assignment form of an operation: it asks for one state (or `NOTHING`) and leaves one (or `NOTHING`).
+    """An operation in assignment form: it requires one state (or `NOTHING`) and produces one (or `NOTHING`).
 
-    read v is (v, NOTHING), write v is (NOTHING, v), cas from a to b is (a, b).
+    A read of v is (v, NOTHING), a write of v is (NOTHING, v), and a cas from a to b is (a, b).
     """
 
     requires: Any
@@ -47,10 +50,10 @@ class Effect(NamedTuple):
 
 
 class Assignment(NamedTuple):
-    """The effects of whole columns of operations, shape (n,): numbers of states, NO_STATE for `NOTHING`.
+    """The effects of n operations as arrays of shape (n,). States are numbered, and `NO_STATE` stands for `NOTHING`.
 
-    `matters` is False for operations that are in no order: failures that observed nothing. `initial` is the number of the
-    initial state, `states` how many numbers there are.
+    `matters` is False for operations that appear in no linearization, such as failures that observed nothing.
+    `initial` is the number of the initial state, and `states` is the count of state numbers.
     """
 
     requires: Integers
@@ -60,111 +63,125 @@ class Assignment(NamedTuple):
     states: int
 
 
-NO_STATE = -1
-
-
 class ModelError(ValueError):
-    """A model, or an initial value for it, that does not exist; the message names those that do."""
+    """Raised for an unknown or faulty model, or for an initial value that does not fit the model."""
 
 
 class Model:
-    """What a model answers. `step` may look at an operation's f, value, type and result, and at what `identity` names.
+    """A sequential specification: defines which responses a single correct machine can give.
 
-    An operation whose type is `info` has no answer: `step` gives the state after it *if* it took effect.
+    `step` may depend on an operation's `f`, `value`, `type` and `result`, and on whatever `identity` returns. An
+    operation of type `info` is indeterminate and has no result: `step` returns the state after it *if* it took effect.
     """
 
     name: str = ""
     functions: frozenset[str] = frozenset()
     options: frozenset[str] = frozenset()
-    fields: frozenset[str] = frozenset()  # the names in `op.fields` and `op.result_fields` that the model uses
-    aliases: ClassVar[Mapping[str, str]] = {}  # other names of functions, as histories of other tools have them
-    unfolds: frozenset[str] = frozenset()  # functions that stand for several operations (`unfolded`)
-    defaults: ClassVar[Mapping[str, Any]] = {}  # for some aliases, the argument of a call that has none
-    meanings: Mapping[str, str] = MappingProxyType({})  # the choices of `--meaning`; see `make_model`
-    any_start: bool = False  # without an initial value any that explains the history will do
-    waits: bool = False  # a history can be valid although it looks invalid before its end
+    """The keyword arguments that `make_model` may pass to the constructor."""
+    fields: frozenset[str] = frozenset()
+    """The names in `op.fields` and `op.result_fields` that the model uses."""
+    aliases: ClassVar[Mapping[str, str]] = {}
+    """Maps the function names that other tools use in their histories to this model's functions."""
+    unfolds: frozenset[str] = frozenset()
+    """The composite functions, which `unfolded` expands into several operations."""
+    defaults: ClassVar[Mapping[str, Any]] = {}
+    """Maps an alias to the argument of a call that has none, such as 1 for `increment`."""
+    meanings: Mapping[str, str] = MappingProxyType({})
+    """The choices made with `--meaning`; see `make_model`."""
+    any_start: bool = False
+    """True if, without an initial value, the model accepts any initial value that explains the history."""
+    waits: bool = False
+    """True if a history can be valid although one of its prefixes looks invalid."""
     init: State = None
 
     def step(self, state: State, op: Op) -> State | None:
-        """The state after the operation, or None if no machine in this state could have answered so."""
+        """Returns the state after the operation, or None if a machine in this state cannot give this response."""
         raise NotImplementedError
 
     def partition(self, op: Op) -> Hashable:
-        """The object that the operation acts on: each is checked by itself (locality: Herlihy & Wing 1990, theorem 1)."""
+        """Returns the object that the operation acts on.
+
+        Each object is checked separately, because linearizability is local (Herlihy & Wing 1990, theorem 1).
+        """
         return op.key
 
     def describe(self, state: State) -> str:
-        """The state in words."""
+        """Formats a state for explanations."""
         return repr(state)
 
     def readonly(self, op: Op) -> bool:
-        """True only if `step(state, op)` is `state` or None for *every* state."""
+        """May return True only if `step(state, op)` is `state` or None for *every* state."""
         return False
 
     def blind(self, op: Op) -> bool:
-        """True only if `step(state, op)` is the same for every state, and never None."""
+        """May return True only if `step(state, op)` is the same for every state, and is never None."""
         return False
 
     def effect(self, op: Op) -> Effect | None:
-        """The operation in assignment form, or None if it has none."""
+        """Returns the operation in assignment form, or None if it has no such form."""
         return None
 
     def assignment(self, columns: Columns) -> Assignment | None:
-        """What `effect` says of each operation, for many at once; None if there is an operation of which it says None.
+        """Computes `effect` for many operations at once. Returns None if `effect` returns None for any of them.
 
-        Whoever overrides `effect` or `observes` overrides this as well, or it is not asked.
+        A subclass that overrides `effect` or `observes` must override this method too, or it will not be called.
         """
         return None
 
     def identity(self, op: Op) -> Hashable:
-        """What else of an operation `step` looks at, such as who holds a lock; None if nothing."""
+        """Returns any other part of the operation that `step` depends on, such as the holder of a lock, or None."""
         return None
 
     def observes(self, op: Op) -> bool:
-        """True if this failed operation still says something about the state, which `step` then judges."""
+        """Returns whether this failed operation still observed the state. If so, it is passed to `step`."""
         return False
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict | None:
-        """The verdict of a model that judges whole histories by itself (transactions); None: its objects are checked one by one."""
+        """Checks the whole history with the model's own algorithm, as the transaction models do.
+
+        Returns None to have each object checked for linearizability instead.
+        """
         return None
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """A model that judges orders of these operations in the same way, with fewer states; or this one."""
+        """Returns a model with fewer states that accepts the same orders of these operations, or this model."""
         return self
 
     def prepared(self, history: History) -> Model:
-        """The model for this very history: where `partition` has to know all operations to tell one object from another."""
+        """Returns the model to use for this history. Override it if `partition` needs to know all operations."""
         return self
 
     def unfolded(self, op: Op, operations: Sequence[Op]) -> Sequence[Op] | None:
-        """The operations that this one stands for, in their order, where it stands for several; None if for itself.
+        """Expands a composite operation into its parts, in order. Returns None if the operation is not composite.
 
-        `operations` are all of the history, by the names of the model.
+        `operations` is the whole history, with aliases resolved.
         """
         return None
 
     def suits(self, history: History) -> bool:
-        """Whether the answers look like this model's; asked only where it was chosen by the functions of the history."""
+        """Returns whether the responses look like this model's. Only called when the model is inferred."""
         return True
 
     def remarks(self, history: History) -> list[str]:
-        """What a reader of the verdict should know, such as an initial value that no operation ever meets."""
+        """Returns warnings to print with the verdict, for example about an initial value that no operation uses."""
         return []
 
     def refuses(self, op: Op) -> str:
-        """What is wrong with the value or the answer of an operation that `step` can't take; empty if nothing is."""
+        """Returns an error message if `step` cannot handle the operation's value or result, else an empty string."""
         return ""
 
     def doubtful(self, columns: Columns) -> Flags | None:
-        """Which operations `refuses` may have something against, at least; None: it has to be asked about all."""
+        """Returns a mask that includes every operation that `refuses` may reject, or None to check all of them."""
         return None
 
 
 class BuiltInModel(Model):
-    """What our own models share: how `make_model` makes them, and what most of them declare alike."""
+    """Base class of most built-in models. It has the constructor that `make_model` calls, and common defaults."""
 
-    expected_init: str = ""  # what an initial value must be
-    fixed_init_reason: str = ""  # how every object begins, if no other initial value is possible
+    expected_init: str = ""
+    """Describes the valid initial values, for error messages."""
+    fixed_init_reason: str = ""
+    """If not empty, the model takes no initial value, and this text explains why."""
 
     def __init__(self, init: Any = None, name: str = "") -> None:
         self.name = name or self.name
@@ -178,17 +195,23 @@ class BuiltInModel(Model):
         self.init = state
 
     def parse_initial_value(self, init: Any) -> State | None:
-        """The state that an initial value means, None if it does not fit."""
-        return freeze(init) if isinstance(init, list | tuple) else None
+        """Converts the user's initial value to a state. Returns None if the value does not fit the model."""
+        if isinstance(init, list | tuple):
+            return freeze(init)
+        return None
 
     def step(self, state: State, op: Op) -> State | None:
-        """By the assignment form: what the operation requires must be there, and what it produces replaces it."""
+        """Applies the operation's `effect`."""
         effect = self.effect(op)
         if effect is None:
-            return None if op.type == FAIL else state
+            if op.type == FAIL:
+                return None
+            return state
         if effect.requires is not NOTHING and effect.requires != state:
             return None
-        return state if effect.produces is NOTHING else effect.produces
+        if effect.produces is NOTHING:
+            return state
+        return effect.produces
 
     def readonly(self, op: Op) -> bool:
         return op.f in {"read", "get"}
@@ -198,53 +221,63 @@ class BuiltInModel(Model):
 
 
 def needs_whole_history(model: type[Model]) -> bool:
-    """Whether the model can tell nothing of one object before it knows the whole history."""
+    """Returns whether the model must see the whole history before it can check any single object."""
     return model.judge is not Model.judge or model.prepared is not Model.prepared
 
 
 def validate_operations(history: Iterable[Op], model: Model) -> None:
-    """Raises `HistoryError` for the first operation that the model does not know or whose value it can't take."""
-    for op in _doubtful(history, model) if isinstance(history, History) else history:
+    """Raises `HistoryError` for the first operation whose function, value or result the model does not accept."""
+    operations = history
+    if isinstance(history, History):
+        operations = _select_suspect_operations(history, model)
+    for op in operations:
         if op.f not in model.functions:
-            known = ", ".join(sorted(model.functions))
-            problem = f"model {model.name} does not know the function {op.f!r}, expected one of {known}"
+            expected = ", ".join(sorted(model.functions))
+            error = f"model {model.name} does not know the function {op.f!r}, expected one of {expected}"
         else:
-            problem = model.refuses(op)
-        if problem:
-            raise HistoryError(f"{op.f} of process {op.process}: {problem}", op.line)
+            error = model.refuses(op)
+        if error:
+            raise HistoryError(f"{op.f} of process {op.process}: {error}", op.line)
 
 
-def _doubtful(history: History, model: Model) -> Iterable[Op]:
-    """The operations that a model might refuse, in order."""
-    if not isinstance(history.operations, ColumnarOperations):
+def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
+    """Returns the operations that the model may reject, in order. For a columnar history it builds no others."""
+    operations = history.operations
+    if not isinstance(operations, ColumnarOperations):
         return history
-    columns, operations = history.columns, history.operations
-    doubtful = np.array([name not in model.functions for name in columns.names], np.bool_)[columns.f]
+    columns = history.columns
+    is_suspect = np.array([name not in model.functions for name in columns.names], np.bool_)[columns.f]
     if type(model).refuses is not Model.refuses:
-        refused = model.doubtful(columns) if is_hook_up_to_date(type(model), "doubtful", {"refuses"}) else None
-        if refused is None:
+        if not is_hook_up_to_date(type(model), "doubtful", {"refuses"}):
             return history
-        doubtful |= refused
-    return (operations[row] for row in np.flatnonzero(doubtful).tolist())
+        may_be_rejected = model.doubtful(columns)
+        if may_be_rejected is None:
+            return history
+        is_suspect |= may_be_rejected
+    return (operations[row] for row in np.flatnonzero(is_suspect).tolist())
 
 
-def is_hook_up_to_date(model: type[Model], name: str, others: set[str]) -> bool:
-    """Whether a declaration was written for what others say: none of them is overridden further down than it."""
-    for each in model.__mro__:
-        if name in vars(each):
-            return each is not Model
-        if vars(each).keys() & others:
+def is_hook_up_to_date(model: type[Model], hook: str, dependencies: set[str]) -> bool:
+    """Returns whether a model overrides `hook`, and no subclass has overridden one of its `dependencies` since.
+
+    A vectorized hook such as `assignment` mirrors methods such as `effect`. If a subclass changes only those methods,
+    the inherited hook no longer agrees with them and must not be used.
+    """
+    for cls in model.__mro__:
+        if hook in vars(cls):
+            return cls is not Model
+        if vars(cls).keys() & dependencies:
             return False
     return False
 
 
 def is_integer(value: Any) -> bool:
-    """Whether this is a whole number: True is none, although Python takes it for 1."""
+    """Returns whether the value is an int. Unlike Python, this does not count True and False."""
     return isinstance(value, int) and not isinstance(value, bool)
 
 
 def show(value: Hashable) -> str:
-    """A frozen value as people write it: strings in quotes, None as nil, maps as {a: 10}, sets as #{1 2}."""
+    """Formats a frozen value for messages: strings in quotes, None as nil, maps as {a: 10}, and sets as #{1 2}."""
     if value is None:
         return "nil"
     if isinstance(value, str):
@@ -259,5 +292,7 @@ def show(value: Hashable) -> str:
 
 
 def _show_key(key: Hashable) -> str:
-    """A key of a map: a name without quotes; "1" and 1 are two keys."""
-    return key if isinstance(key, str) and key.removeprefix(":").isidentifier() else show(key)
+    """Formats a map key. Only identifiers lose their quotes, so that the keys "1" and 1 look different."""
+    if isinstance(key, str) and key.removeprefix(":").isidentifier():
+        return key
+    return show(key)

@@ -1,4 +1,4 @@
-"""Every model by the name that `--model` takes, and the one for a history when none is named: it knows the functions, and the answers fit."""
+"""Lists the built-in models by name, and infers the model of a history from its functions and responses."""
 
 from __future__ import annotations
 
@@ -68,30 +68,30 @@ MODELS: dict[str, type[Model]] = {
     "sequential": Sequential,
     "monotonic": Monotonic,
 }
-"""The models by the names that `--model` takes."""
+"""The models by the names that `--model` takes. `splitbrain list models` prints the first line of their docstrings."""
 
 
 def make_model(name: str, init: Any = None, **options: Any) -> Model:
-    """The model of this name with an initial value (None: nil for a register, else empty), and with options of its own.
+    """Creates the built-in model of this name, with an initial value and model-specific options.
 
-    `Start.UNKNOWN` as the initial value means any: the history is valid if one explains it. The option `meaning`, such
-    as "add=old" or "delete=existed,cas=strict", says what results mean where a history leaves that open.
+    If `init` is None, a register starts as nil and other objects start empty. If it is `Start.UNKNOWN`, the history is
+    valid if some initial value explains it. The option `meaning`, such as "add=old" or "delete=existed,cas=strict",
+    says what results mean if the history leaves that open.
 
-    Raises `ModelError` where there is no such model, naming the nearest known, or where the value does not fit it.
+    Raises `ModelError` if there is no such model or option, or if the initial value does not fit the model.
     """
     if name not in MODELS:
-        near = difflib.get_close_matches(name, MODELS, n=1)
-        hint = f"did you mean {near[0]}? " if near else ""
+        hint = "".join(f"did you mean {match}? " for match in difflib.get_close_matches(name, MODELS, n=1))
         raise ModelError(f"unknown model {name!r}: {hint}known are {', '.join(sorted(MODELS))}")
-    made: Callable[..., Model] = MODELS[name]
+    model_class: Callable[..., Model] = MODELS[name]
     meaning = options.pop("meaning", None)
-    unknown = sorted(options.keys() - MODELS[name].options)
-    if unknown:
-        raise ModelError(f"model {name} has no option {unknown[0]!r}")
+    unknown_options = sorted(options.keys() - MODELS[name].options)
+    if unknown_options:
+        raise ModelError(f"model {name} has no option {unknown_options[0]!r}")
     if init is not Start.UNKNOWN or MODELS[name] in {Transactions, Versioned}:
-        model = made(init, name=name, **options)
+        model = model_class(init, name=name, **options)
     else:
-        model = made(None, name=name, **options)
+        model = model_class(None, name=name, **options)
         if not model.any_start:
             model = UnknownInitModel(model)
     if meaning:
@@ -100,29 +100,29 @@ def make_model(name: str, init: Any = None, **options: Any) -> Model:
 
 
 def _parse_meanings(text: str, model: Model) -> dict[str, str]:
-    known = MEANING_NAMES if isinstance(model, Versioned) else meaning_names(model)
+    allowed = MEANING_NAMES if isinstance(model, Versioned) else meaning_names(model)
     meanings = {}
     for choice in text.split(","):
         subject, _, meaning = choice.strip().partition("=")
         subject = model.aliases.get(subject, subject)
-        if meaning not in known.get(subject, ()):
-            choices = ", ".join(f"{name}={'|'.join(names)}" for name, names in known.items())
+        if meaning not in allowed.get(subject, ()):
+            choices = ", ".join(f"{name}={'|'.join(names)}" for name, names in allowed.items())
             raise ModelError(f"model {model.name} has no --meaning {choice!r}; it has {choices or 'none'}")
         meanings[subject] = meaning
     return meanings
 
 
-_ON_REQUEST = (
+_SECONDARY_MODELS = (
     *("register", "key-value", "set-full", "unordered-queue", "unordered-work-queue", "txn", "long-fork", "monotonic"),
     *("owner-lock", "reentrant-lock", "fencing-lock", "semaphore"),
 )
-"""Models with the functions of a more usual one, or other names of one."""
-_BY_ANSWERS = (
+"""These models have the same functions as a more common model, which is preferred, or are another name for it."""
+_FALLBACK_MODELS = (
     *("total-queue", "sequential", "long-fork", "list-append", "rw-register", "txn"),
     *("comments", "key-value", "fencing-lock", "queue", "monotonic"),
 )
-"""Models that are chosen where the answers do not look like those of the usual one, in this order."""
-_KINDRED = {
+"""These models are tried, in this order, if the responses do not suit the preferred model."""
+_ALTERNATIVES = {
     "grow-only-set": ("set-full",),
     "counter": ("g-counter",),
     "queue": ("unordered-queue",),
@@ -130,86 +130,100 @@ _KINDRED = {
     "stack": ("queue", "unordered-queue"),
     "mutex": ("reentrant-lock", "semaphore"),
     "rw-register": ("long-fork",),
-    "fencing-lock": ("owner-lock",),  # acquires may answer with a lease
+    "fencing-lock": ("owner-lock",),  # An acquire may return a lease instead of a token.
     "comments": ("cas-register",),
 }
-"""Models that a history may as well have been made for, where it was judged by the one that is chosen."""
-_WITHOUT_VERSIONS = ("cas-register", "key-value", "kv")
+"""Maps an inferred model to the other models that the same history may have been recorded for."""
+_UNVERSIONED_MODELS = ("cas-register", "key-value", "kv")
 """The models for a history whose field `version` is only metadata."""
-_FIRST = 1000
-"""So many operations show whether a model can read a history, where no other one knows its functions."""
+_SAMPLE_SIZE = 1000
+"""If only one model has a history's functions, this many operations show whether it accepts the values."""
 
 
 def models_for_functions(functions: Collection[str]) -> list[str]:
-    """The models that know all of these functions, by their own names if there are any, else by their aliases too.
+    """Returns the names of the best models that have all these functions.
 
-    Models that look at whole histories take single reads and writes for transactions: they are named only where no model of
-    single objects fits, and those that a more usual one stands for only where that does not fit.
+    Models that have the functions under these very names beat those that need aliases. Models of single objects beat
+    models of whole histories, which would take plain reads and writes for transactions. Secondary models come last.
     """
-    # `fitting_model` chooses the versioned model by fields and values, not by functions.
+    # `infer_model_name` chooses the versioned model by fields and values, not by functions.
     models = {name: model for name, model in MODELS.items() if model is not Versioned}
-    own = [name for name, model in models.items() if (model.functions | model.unfolds).issuperset(functions)]
-    names = own or [name for name in models if _names(name).issuperset(functions)]
-    single = [name for name in names if not needs_whole_history(MODELS[name])]
-    return [name for name in single or names if name not in _ON_REQUEST] or single or names
+    names = [name for name, model in models.items() if (model.functions | model.unfolds).issuperset(functions)]
+    if not names:
+        names = [name for name in models if _accepted_functions(name).issuperset(functions)]
+    names = [name for name in names if not needs_whole_history(MODELS[name])] or names
+    return [name for name in names if name not in _SECONDARY_MODELS] or names
 
 
 def infer_model_name(history: History) -> str:
-    """The name of the one model that fits the history. Raises `ModelError` where there is none, or more."""
+    """Returns the name of the model that fits the history. Raises `ModelError` unless exactly one model fits."""
     if Versioned().suits(history):
         return Versioned.name
     functions = history.functions()
-    used = ", ".join(functions)
-    names = models_for_functions(functions)
-    if not names:
-        raise ModelError(f"no model knows all functions of this history ({used}): {_advice(functions)}")
+    function_list = ", ".join(functions)
+    candidates = models_for_functions(functions)
+    if not candidates:
+        advice = _advice_for_unknown_functions(functions)
+        raise ModelError(f"no model knows all functions of this history ({function_list}): {advice}")
     history = split_keys_from_values(history)
-    first = history if len(names) > 1 else History(islice(history, _FIRST))
-    suiting = [name for name in names if make_model(name).suits(history)]
-    found = [name for name in suiting if _can_read(name, first)]
-    if len(found) > 1:
+    sample = history
+    if len(candidates) == 1:
+        sample = History(islice(history, _SAMPLE_SIZE))
+    suitable = [name for name in candidates if make_model(name).suits(history)]
+    matches = [name for name in suitable if _accepts_history(name, sample)]
+    if len(matches) > 1:
         raise ModelError(
-            f"several models know the functions of this history ({used}): expected --model with one of {', '.join(found)}"
+            f"several models know the functions of this history ({function_list}): "
+            f"expected --model with one of {', '.join(matches)}"
         )
-    others = [name for name in _BY_ANSWERS if name not in names and _names(name).issuperset(functions)]
-    if not found:
-        found = [*islice((name for name in others if _can_read(name, history) and make_model(name).suits(history)), 1)]
-    if found or len(suiting) == 1:
-        return (found or suiting)[0]  # which says what it can't read
+    if matches:
+        return matches[0]
+    fallbacks = [
+        name for name in _FALLBACK_MODELS if name not in candidates and _accepted_functions(name).issuperset(functions)
+    ]
+    for name in fallbacks:
+        if _accepts_history(name, history) and make_model(name).suits(history):
+            return name
+    if len(suitable) == 1:
+        return suitable[0]  # The check will report the operation that this model rejects.
     raise ModelError(
-        f"model {names[0]} knows the functions of this history ({used}), but the answers do not look like its own: "
-        f"expected --model with one of {', '.join([*names, *others])}"
+        f"model {candidates[0]} knows the functions of this history ({function_list}), "
+        "but the answers do not look like its own: "
+        f"expected --model with one of {', '.join([*candidates, *fallbacks])}"
     )
 
 
-def _advice(functions: Collection[str]) -> str:
-    """Says what to do with a history whose functions no built-in model knows."""
-    own_model = "write a model of your own (docs/models.md) and pass it with --model FILE.py:NAME"
+def _advice_for_unknown_functions(functions: Collection[str]) -> str:
+    write_a_model = "write a model of your own (docs/models.md) and pass it with --model FILE.py:NAME"
     if not {*Counter.defaults, "incrby"}.isdisjoint(functions):
-        unknown = ", ".join(f for f in functions if f not in _names(Counter.name))
+        unknown = ", ".join(f for f in functions if f not in _accepted_functions(Counter.name))
         return (
             f"model counter lacks {unknown}. Record a decrement as an increment by a negative amount, and replace a "
-            f"set at the start with --init. Otherwise {own_model}"
+            f"set at the start with --init. Otherwise {write_a_model}"
         )
-    return f"rename them to the functions of a model in `list models`, or {own_model}"
+    return f"rename them to the functions of a model in `list models`, or {write_a_model}"
 
 
 def alternative_models(name: str, history: History) -> list[str]:
-    """The other models that a history may have been made for which was taken for one of this model; the usual one may be, whatever its answers look like."""
+    """Returns the other models that a history may have been recorded for, given that `name` was inferred for it.
+
+    A model that is preferred for the history's functions counts even if the responses do not look like its own.
+    """
     if name == Versioned.name and versions_may_be_metadata(history):
-        return [other for other in _WITHOUT_VERSIONS if _can_read(other, history)]
-    usual = models_for_functions(history.functions())
-    others = [each for each in _KINDRED.get(name, ()) if each in usual or make_model(each).suits(history)]
-    return [each for each in others if _can_read(each, history)]
+        return [other for other in _UNVERSIONED_MODELS if _accepts_history(other, history)]
+    preferred = models_for_functions(history.functions())
+    others = [other for other in _ALTERNATIVES.get(name, ()) if other in preferred or make_model(other).suits(history)]
+    return [other for other in others if _accepts_history(other, history)]
 
 
-def _names(name: str) -> frozenset[str]:
-    """All functions that a model knows, by any name."""
+def _accepted_functions(name: str) -> frozenset[str]:
+    """Returns a model's functions, including composite functions and aliases."""
     model = MODELS[name]
     return model.functions | model.unfolds | model.aliases.keys()
 
 
-def _can_read(name: str, history: History) -> bool:
+def _accepts_history(name: str, history: History) -> bool:
+    """Returns whether the model can handle the function, the value and the result of every operation."""
     model = make_model(name)
     try:
         validate_operations(normalize_history(history, model), model)

@@ -1,4 +1,4 @@
-"""Tests of what databases show, and in which order: Cockroach's comments and sequential, TiDB's monotonic."""
+"""Checks the order in which writes become visible: CockroachDB's comments and sequential, and TiDB's monotonic."""
 
 from __future__ import annotations
 
@@ -20,94 +20,110 @@ from .transactions import RegisterTransactions
 
 
 class Comments(InvariantModel, GrowOnlySet):
-    """A table of rows: write one, read all; no row is visible without those acknowledged before its write began (Cockroach's comments).
+    """A table of rows: write one, read all; no row is visible without those acknowledged before its write began \
+(Cockroach's comments).
 
-    Reads may be old, unless the table has to be `linearizable`.
+    Reads may be stale, unless `linearizable` is set.
     """
 
-    name, algorithm = "comments", "visible writes"
+    name = "comments"
+    algorithm = "visible writes"
     functions = frozenset({"write", "read"})
     options = frozenset({"linearizable"})
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
-        """A read must hold all that had returned when the last write began that it holds: then it has what any of them asks for."""
+        """Checks that each read contains every write that completed before its latest visible write was invoked.
+
+        Checking the latest visible write is enough, because the earlier ones require a subset of the same rows.
+        """
         writes = [op for op in operations if op.f == "write" and op.type != FAIL]
-        first: dict[Hashable, Op] = {}  # of equal values the first write asks for least
+        first_writes: dict[Hashable, Op] = {}  # Among writes of equal values, the first requires the fewest rows.
         for op in writes:
-            first.setdefault(freeze(op.value), op)
-        done = sorted((op for op in writes if op.type == OK), key=lambda op: op.returned or 0)
-        ends = [op.returned or 0 for op in done]
-        for op in meter.iter_with_budget(completed_reads(operations)):
-            held = set(read_elements(op))
-            seen = held - self.init
-            if strange := [item for item in read_elements(op) if item in seen and item not in first]:
-                return invalid_read(
-                    "unexpected", f"holds {phrases.format_value(strange[0])}, which no write brought", op
-                )
-            last = max((first[item] for item in seen), key=lambda write: write.invoked, default=None)
-            if last is None:
+            first_writes.setdefault(freeze(op.value), op)
+        acknowledged = sorted((op for op in writes if op.type == OK), key=lambda op: op.returned or 0)
+        completions = [op.returned or 0 for op in acknowledged]
+        for read in meter.iter_with_budget(completed_reads(operations)):
+            rows = set(read_elements(read))
+            new_rows = rows - self.init
+            unwritten = [row for row in read_elements(read) if row in new_rows and row not in first_writes]
+            if unwritten:
+                error = f"holds {phrases.format_value(unwritten[0])}, which no write brought"
+                return invalid_read("unexpected", error, read)
+            if not new_rows:
                 continue
-            if last.invoked > (op.returned or 0):
-                return invalid_read(
-                    "unexpected", f"holds {phrases.format_value(last.value)}, whose write began only later", last, op
-                )
-            missing = next(
-                (each for each in done[: bisect_left(ends, last.invoked)] if freeze(each.value) not in held), None
-            )
-            if missing is not None:
-                what = f"holds {phrases.format_value(last.value)} and not {phrases.format_value(missing.value)}, although {phrases.describe_with_end(missing)} was acknowledged before {phrases.describe_with_start(last)}"
-                return invalid_read("reversed", what, missing, last, op)
+            latest = max((first_writes[row] for row in new_rows), key=lambda write: write.invoked)
+            if latest.invoked > (read.returned or 0):
+                error = f"holds {phrases.format_value(latest.value)}, whose write began only later"
+                return invalid_read("unexpected", error, latest, read)
+            for earlier in acknowledged[: bisect_left(completions, latest.invoked)]:
+                if freeze(earlier.value) not in rows:
+                    error = (
+                        f"holds {phrases.format_value(latest.value)} and not {phrases.format_value(earlier.value)}, "
+                        f"although {phrases.describe_with_end(earlier)} was acknowledged "
+                        f"before {phrases.describe_with_start(latest)}"
+                    )
+                    return invalid_read("reversed", error, earlier, latest, read)
         return KeyAnalysis()
 
 
 class Sequential(InvariantModel):
-    """Write k inserts its rows one after the other; read k asks for them from the last to the first (Cockroach's sequential).
+    """Write k inserts its rows one after the other; read k asks for them from the last to the first \
+(Cockroach's sequential).
 
-    Each row is a transaction of its own. Who sees a row must find those that were inserted before it, which are read later. A read
-    answers with [k, rows], nil for a row that is not there, or with the rows alone.
+    Each row is accessed in a separate transaction. Once a read has seen a row, it must also find the rows that were
+    inserted earlier, which it reads later. A read returns [key, rows] or just the rows, with nil for a missing row.
     """
 
-    name, algorithm = "sequential", "rows in order"
+    name = "sequential"
+    algorithm = "rows in order"
     functions = frozenset({"write", "read"})
     fixed_init_reason = "no row is there at the start"
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
-        """Looks for a row that is missing behind one that was there."""
-        for op in meter.iter_with_budget(completed_reads(operations)):
-            rows = rows_of(op)
-            there = next((place for place, row in enumerate(rows or ()) if row is not None), None)
-            if rows is not None and there is not None and None in rows[there:]:
-                gone = rows.index(None, there)
-                what = f"found {phrases.format_value(rows[there])}, and then not the row in place {gone + 1}, which had been inserted before it"
-                return invalid_read("reversed", what, op)
+        """Looks for a read in which a missing row follows a present one."""
+        for read in meter.iter_with_budget(completed_reads(operations)):
+            rows = _parse_rows(read) or []
+            first_present = next((index for index, row in enumerate(rows) if row is not None), None)
+            if first_present is not None and None in rows[first_present:]:
+                missing = rows.index(None, first_present)
+                error = (
+                    f"found {phrases.format_value(rows[first_present])}, and then not the row in place {missing + 1}, "
+                    "which had been inserted before it"
+                )
+                return invalid_read("reversed", error, read)
         return KeyAnalysis()
 
     def suits(self, history: History) -> bool:
-        """Reads answer with the key that was asked for and its rows."""
+        """Returns whether the first successful read returned the requested key and a list of rows."""
         for op in history:
             if op.f == "read" and op.type == OK:
-                pair = op.result if isinstance(op.result, list | tuple) and len(op.result) == 2 else [None, None]
-                return freeze(pair[0]) == freeze(op.value) and isinstance(pair[1], list | tuple)
+                return _is_key_and_rows(op.result) and freeze(op.result[0]) == freeze(op.value)
         return False
 
     def refuses(self, op: Op) -> str:
-        if op.f == "read" and op.type == OK and rows_of(op) is None:
+        if op.f == "read" and op.type == OK and _parse_rows(op) is None:
             return f"a read must answer with [key, rows], this is {op.result!r}"
         return ""
 
 
-def rows_of(op: Op) -> list[Any] | None:
-    """The rows that a read found, the one inserted last first; None where the answer is none of this workload."""
-    found = op.result
-    if isinstance(found, list | tuple) and len(found) == 2 and isinstance(found[1], list | tuple):
-        found = found[1]
-    return list(found) if isinstance(found, list | tuple) else None
+def _is_key_and_rows(result: Any) -> bool:
+    return isinstance(result, list | tuple) and len(result) == 2 and isinstance(result[1], list | tuple)
+
+
+def _parse_rows(read: Op) -> list[Any] | None:
+    """Returns the rows of a read in reverse order of insertion, or None if its result is malformed."""
+    if _is_key_and_rows(read.result):
+        return list(read.result[1])
+    if isinstance(read.result, list | tuple):
+        return list(read.result)
+    return None
 
 
 class Monotonic(RegisterTransactions):
-    """Numbers by key: inc adds 1 to one of them, read asks for several; all see them grow in one order (TiDB's monotonic).
+    """Numbers by key: inc adds 1 to one of them, read asks for several; all see them grow in one order \
+(TiDB's monotonic).
 
-    An answer is a map of keys to numbers, of an inc the number that it left; an empty one says nothing.
+    A result is a map of keys to numbers. An inc returns the new number. An empty map carries no information.
     """
 
     name = "monotonic"
@@ -116,8 +132,11 @@ class Monotonic(RegisterTransactions):
     fixed_init_reason = "the least number that was seen of a key is taken for its first one"
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict:
-        """As transactions of registers, whose versions are ordered by the numbers: an inc reads one and writes the next."""
-        return super().judge(History([*_transactions(history)]), meter)
+        """Checks the history as register transactions: an inc reads one number and writes the next.
+
+        Each number also serves as the revision that orders the versions of its key.
+        """
+        return super().judge(History([*_to_register_transactions(history)]), meter)
 
     def refuses(self, op: Op) -> str:
         if op.type == OK and not (isinstance(op.result, Mapping) and all(map(is_integer, op.result.values()))):
@@ -125,26 +144,62 @@ class Monotonic(RegisterTransactions):
         return ""
 
 
-def _transactions(history: History) -> Iterator[Op]:
-    """The operations as transactions, after unanswered ones that wrote what no answer shows as written."""
-    answered = [op for op in history if op.type == OK]
-    written = {(freeze(key), number) for op in answered if op.f == "txn" for key, number in op.result.items()}
-    seen = {(freeze(key), number - (op.f == "txn")) for op in answered for key, number in op.result.items()}
-    first: dict[Hashable, int] = {}
-    for key, number in seen | written:
-        first[key] = min(number, first.get(key, number))
-    for place, (key, number) in enumerate(sorted(seen - written, key=repr), 1):
-        if number != first[key]:
-            steps: list[Any] = [["w", key, number, number]]
-            yield Op(process=f"unknown {place}", f="txn", value=steps, invoked=-place, invoke_index=0)
-    left = Counter[tuple[Hashable, int]]()
+def _to_register_transactions(history: History) -> Iterator[Op]:
+    """Yields the operations of a monotonic history as transactions.
+
+    A number may be observed although no successful inc returned it. For each such number, other than the initial one,
+    an indeterminate write comes first.
+    """
+    written: set[tuple[Hashable, int]] = set()
+    observed: set[tuple[Hashable, int]] = set()
     for op in history:
-        steps = []
-        for key, number in (op.result if op.type == OK else {}).items():
-            before = number - (op.f == "txn")
-            steps.append(["r", key, None if before == first[freeze(key)] else before, before])
+        if op.type != OK:
+            continue
+        for key, number in op.result.items():
+            observed.add((freeze(key), _number_before(op, number)))
             if op.f == "txn":
-                left[freeze(key), number] += 1
-                times = left[freeze(key), number]  # a second inc that left the same number has lost the first one's
-                steps.append(["w", key, number if times == 1 else [number, times], number])
-        yield msgspec.structs.replace(op, f="txn", value=steps, result=steps if op.type == OK else None)
+                written.add((freeze(key), number))
+    initial: dict[Hashable, int] = {}
+    for key, number in observed | written:
+        initial[key] = min(number, initial.get(key, number))
+    for index, (key, number) in enumerate(sorted(observed - written, key=repr), 1):
+        if number != initial[key]:
+            write = ["w", key, number, number]
+            yield Op(process=f"unknown {index}", f="txn", value=[write], invoked=-index, invoke_index=0)
+    write_counts = Counter[tuple[Hashable, int]]()
+    for op in history:
+        if op.type == OK:
+            mops = _to_micro_operations(op, initial, write_counts)
+            yield msgspec.structs.replace(op, f="txn", value=mops, result=mops)
+        else:
+            yield msgspec.structs.replace(op, f="txn", value=[], result=None)
+
+
+def _to_micro_operations(
+    op: Op, initial: Mapping[Hashable, int], write_counts: Counter[tuple[Hashable, int]]
+) -> list[list[Any]]:
+    """Converts a successful operation to `[function, key, value, revision]` items, and counts its writes."""
+    mops: list[list[Any]] = []
+    for key, number in op.result.items():
+        before = _number_before(op, number)
+        if before == initial[freeze(key)]:
+            mops.append(["r", key, None, before])
+        else:
+            mops.append(["r", key, before, before])
+        if op.f != "txn":
+            continue
+        write_counts[freeze(key), number] += 1
+        count = write_counts[freeze(key), number]
+        if count == 1:
+            mops.append(["w", key, number, number])
+        else:
+            # A second inc that returns the same number is a lost update. Written values must stay unique.
+            mops.append(["w", key, [number, count], number])
+    return mops
+
+
+def _number_before(op: Op, returned_number: int) -> int:
+    """Returns the number that the operation read. An inc returns one more than that."""
+    if op.f == "txn":
+        return returned_number - 1
+    return returned_number

@@ -1,14 +1,16 @@
-"""etcd as its robustness tests record it: revisions, versions, transactions with conditions, leases and compaction.
+"""Models etcd as its robustness tests record it: revisions, versions, transactions, leases and compaction.
 
-The whole store is one object, since all keys share one revision. Requests and answers are the objects of
-`client-N/operations.json`; what is absent there is false, 0 or empty. What etcd's own model says decides here as well:
+The whole store is one object, because all keys share one revision. Requests and responses are the JSON objects of
+`client-N/operations.json`, in which an absent field means false, 0 or empty. The rules are those of etcd's own model:
 
-- a transaction that changed something makes the next revision, however many keys it changed; so does a revoked lease that had keys;
-- a condition compares the version of a key if it names one, else the revision of its last change (0: there is no such key);
-- a put under a lease that does not exist changes nothing; a put without a lease detaches its key from the one it had;
-- a range at the current revision must be answered exactly, with all keys counted and those beyond the limit left out. One of an older
-  revision must give what was there then (etcd's tests check that in a second pass, from the log on disk);
-- defragmentation changes nothing, and neither does the grant of a lease whose number nobody learned.
+- A transaction that changes anything creates one new revision, however many keys it changes. So does revoking a lease
+  that has keys.
+- A condition compares the key's version if it specifies one, and otherwise the revision of the key's last change. A
+  missing key has revision 0.
+- A put with a lease that does not exist changes nothing. A put without a lease detaches its key from any lease.
+- A range at the current revision must be exact: it counts all keys, and omits those beyond the limit. A range at an
+  older revision must return the contents at that revision. (etcd's tests check this in a second pass, from the WAL.)
+- Defragmentation changes nothing, and neither does granting a lease whose ID was not recorded.
 """
 
 from __future__ import annotations
@@ -23,125 +25,149 @@ from ..history import FAIL, INFO, OK, History, HistoryError, Op
 from ..verdict import UNKNOWN, Verdict
 from .base import BuiltInModel, Model, State, show
 
-RANGE, TRANSACTION, GRANT, REVOKE = "range", "transaction", "lease-grant", "lease-revoke"
-COMPACT, DEFRAGMENT = "compact", "defragment"
+RANGE = "range"
+TRANSACTION = "transaction"
+GRANT = "lease-grant"
+REVOKE = "lease-revoke"
+COMPACT = "compact"
+DEFRAGMENT = "defragment"
 FUNCTIONS = frozenset({RANGE, TRANSACTION, GRANT, REVOKE, COMPACT, DEFRAGMENT})
-_COMPACTED = "mvcc: required revision has been compacted"
-_FUTURE = "mvcc: required revision is a future revision"
 TXN_STEP_TYPES = ("delete-operation", "put-operation", "range-operation")
-"""What a transaction consists of."""
-_HASHED_FROM = 20
-"""Values of so many bytes are recorded as their hash."""
+
+_BRANCHES = ("OperationsOnSuccess", "OperationsOnFailure")
+_COMPACTED_ERROR = "mvcc: required revision has been compacted"
+_FUTURE_REVISION_ERROR = "mvcc: required revision is a future revision"
+_FIRST_WRITE_REVISION = 2
+_MIN_HASHED_BYTES = 20
+"""etcd's tests record a value of this size or more as its 32-bit FNV-1a hash."""
+_FNV_OFFSET_BASIS = 0x811C9DC5
+_FNV_PRIME = 0x01000193
 
 
 class EtcdEntry(NamedTuple):
-    """What the store knows of a key: the value, the revision of its last change, how often it was put, and its lease (0: none)."""
+    """The state of one key."""
 
     value: Any
-    changed: int
-    version: int
-    lease: int
+    mod_revision: int
+    version: int  # the number of puts since the key was created
+    lease: int  # 0 if the key has no lease
 
 
-Keys = tuple[tuple[str, EtcdEntry], ...]
+Entries = tuple[tuple[str, EtcdEntry], ...]
+"""Keys with their entries, sorted by key."""
 
 
 class EtcdState(NamedTuple):
-    """The state: the revision, the one up to which the past is gone, keys in their order, leases, and contents at old revisions."""
+    """The state of the whole store."""
 
     revision: int = 1
-    compacted: int = -1
-    keys: Keys = ()
+    compacted: int = -1  # Revisions below this one can no longer be read.
+    keys: Entries = ()
     leases: frozenset[int] = frozenset()
-    past: tuple[tuple[int, Keys], ...] = ()
+    past: tuple[tuple[int, Entries], ...] = ()  # the contents at old revisions
 
 
 class Etcd(BuiltInModel):
-    """An etcd cluster: ranges, transactions, leases and compaction, with the revision of each answer (etcd's robustness tests)."""
+    """An etcd cluster: ranges, transactions, leases and compaction, with the revision of each answer \
+(etcd's robustness tests).
+    """
 
-    name, functions, fixed_init_reason = "etcd", FUNCTIONS, "the store begins empty, at revision 1"
+    name = "etcd"
+    functions = FUNCTIONS
+    fixed_init_reason = "the store begins empty, at revision 1"
     init: State = EtcdState()
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict | None:
-        """Unknown where the store was not empty at the start, which etcd's own tests refuse as well; else the search decides."""
-        least, lost = 0, 0
+        """Returns "unknown" if the store did not start empty, which etcd's tests reject too. Otherwise returns None."""
+        lowest_revision = 0
+        indeterminate_updates = 0
         for op in history:
-            # Of a compaction the revision is -1.
-            revision = max(0, (op.result or {}).get("Revision") or 0) if op.type == OK else 0
-            least = min(least or revision, revision or least)
-            lost += op.type == INFO and not self.readonly(op)
-        if least <= 2 + lost:
+            if op.type == OK:
+                revision = (op.result or {}).get("Revision") or 0
+                if revision > 0:  # A compaction reports the revision -1.
+                    lowest_revision = min(lowest_revision or revision, revision)
+            elif op.type == INFO and not self.readonly(op):
+                indeterminate_updates += 1
+        if lowest_revision <= _FIRST_WRITE_REVISION + indeterminate_updates:
             return None
-        reason = f"the least revision in any answer is {least}: the store was not empty at the start, or operations are missing"
+        reason = (
+            f"the least revision in any answer is {lowest_revision}: "
+            "the store was not empty at the start, or operations are missing"
+        )
         return Verdict(verdict=UNKNOWN, reason=reason, model=self.name, way="revisions", operations=len(history))
 
     def step(self, state: State, op: Op) -> State | None:
-        """What the request does, if it gives this answer."""
+        """Executes the request, and compares the model's response with the recorded one."""
         if op.f == DEFRAGMENT:
             return state
-        after, answer = self.respond(state, op.f, op.value)
-        if op.type != OK:
-            return after
-        return after if answer is not None and _same(op.f, answer, op.result) else None
+        after, expected = self.respond(state, op.f, op.value)
+        if op.type == OK and (expected is None or not _is_same_response(op.f, expected, op.result)):
+            return None
+        return after
 
     def respond(self, state: EtcdState, f: str, request: Mapping[str, Any]) -> tuple[EtcdState, dict[str, Any] | None]:
-        """The store after a request, and what it answers; None where it would have refused."""
+        """Returns the state after a request and the response, which is None if etcd would reject the request."""
         if f == RANGE:
-            return state, _read(state, request)
+            return state, _read_at_revision(state, request)
         if f == TRANSACTION:
-            return self._transact(state, request)
+            return self._apply_transaction(state, request)
         if f == COMPACT:
-            return _compact(state, request.get("Revision") or 0)
+            return _apply_compaction(state, request.get("Revision") or 0)
         lease = request.get("LeaseID") or 0
         if f == GRANT:
-            after = state._replace(leases=state.leases | {lease}) if lease else state
-            return after, {"Revision": state.revision}
-        left = tuple((key, entry) for key, entry in state.keys if not lease or entry.lease != lease)
-        after = self._changed(state, left) if len(left) < len(state.keys) else state
-        return after._replace(leases=state.leases - {lease}), {"Revision": after.revision}
+            if lease:
+                state = state._replace(leases=state.leases | {lease})
+            return state, {"Revision": state.revision}
+        remaining = tuple((key, entry) for key, entry in state.keys if not lease or entry.lease != lease)
+        if len(remaining) < len(state.keys):
+            state = self._commit_revision(state, remaining)
+        return state._replace(leases=state.leases - {lease}), {"Revision": state.revision}
 
-    def _transact(self, state: EtcdState, request: Mapping[str, Any]) -> tuple[EtcdState, dict[str, Any]]:
+    def _apply_transaction(self, state: EtcdState, request: Mapping[str, Any]) -> tuple[EtcdState, dict[str, Any]]:
         keys = dict(state.keys)
-        failed = not all(_holds(keys, condition) for condition in request.get("Conditions") or ())
+        failed = not all(_is_condition_met(keys, condition) for condition in request.get("Conditions") or ())
         results: list[dict[str, Any]] = []
         changed = False
-        for each in request.get("OperationsOnFailure" if failed else "OperationsOnSuccess") or ():
+        for step in request.get("OperationsOnFailure" if failed else "OperationsOnSuccess") or ():
             result: dict[str, Any] = {}
-            if each["Type"] == "range-operation":
-                result = _found(keys, each["Range"])
-            elif each["Type"] == "put-operation":
-                asked = each["Put"]
-                lease = asked.get("LeaseID") or 0
+            if step["Type"] == "range-operation":
+                result = _read_range(keys, step["Range"])
+            elif step["Type"] == "put-operation":
+                put = step["Put"]
+                lease = put.get("LeaseID") or 0
                 if not lease or lease in state.leases:
-                    version = keys[asked["Key"]].version if asked["Key"] in keys else 0
-                    keys[asked["Key"]] = EtcdEntry(
-                        comparable_value(asked["Value"]), state.revision + 1, version + 1, lease
-                    )
+                    version = 1
+                    if put["Key"] in keys:
+                        version += keys[put["Key"]].version
+                    keys[put["Key"]] = EtcdEntry(comparable_value(put["Value"]), state.revision + 1, version, lease)
                     changed = True
-            elif keys.pop(each["Delete"]["Key"], None) is not None:
-                result, changed = {"Deleted": 1}, True
+            elif keys.pop(step["Delete"]["Key"], None) is not None:
+                result = {"Deleted": 1}
+                changed = True
             results.append(result)
-        after = self._changed(state, tuple(sorted(keys.items()))) if changed else state
-        return after, {"Revision": after.revision, "Failure": failed, "Results": results}
+        if changed:
+            state = self._commit_revision(state, tuple(sorted(keys.items())))
+        return state, {"Revision": state.revision, "Failure": failed, "Results": results}
 
-    def _changed(self, state: EtcdState, keys: Keys) -> EtcdState:
-        """The next revision, with these keys."""
-        past = (*state.past, (state.revision, state.keys)) if self._remembers(state.revision) else state.past
+    def _commit_revision(self, state: EtcdState, keys: Entries) -> EtcdState:
+        """Returns the state at the next revision, which contains these keys."""
+        past = state.past
+        if self._may_be_read_later(state.revision):
+            past = (*past, (state.revision, state.keys))
         return state._replace(revision=state.revision + 1, keys=keys, past=past)
 
-    def _remembers(self, revision: int) -> bool:
-        """Whether somebody may ask for the contents of an old revision."""
+    def _may_be_read_later(self, revision: int) -> bool:
+        """Returns whether the state has to keep the contents of this revision for a later range request."""
         return True
 
     def readonly(self, op: Op) -> bool:
         if op.f != TRANSACTION:
             return op.f in {RANGE, DEFRAGMENT}
-        branches = [op.value.get(name) or () for name in ("OperationsOnSuccess", "OperationsOnFailure")]
-        return all(each["Type"] == "range-operation" for branch in branches for each in branch)
+        return all(step["Type"] == "range-operation" for branch in _BRANCHES for step in op.value.get(branch) or ())
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """The same with what the answers tell of each revision."""
-        return _Told(self, operations)
+        """Returns a model that uses the revisions in the responses to prune the search."""
+        return _NarrowedEtcd(self, operations)
 
     def describe(self, state: State) -> str:
         values = ", ".join(f"{key}: {show(entry.value)}" for key, entry in state.keys)
@@ -150,205 +176,236 @@ class Etcd(BuiltInModel):
     def refuses(self, op: Op) -> str:
         if not isinstance(op.value, Mapping) or (op.type == OK and not isinstance(op.result, Mapping)):
             return f"the value and the answer of a {op.f} must be objects as etcd's tests record them"
-        for name in ("OperationsOnSuccess", "OperationsOnFailure"):
-            for each in op.value.get(name) or ():
-                if each["Type"] not in TXN_STEP_TYPES:
-                    return f"unknown type {each['Type']!r}, expected one of {', '.join(TXN_STEP_TYPES)}"
+        for branch in _BRANCHES:
+            for step in op.value.get(branch) or ():
+                if step["Type"] not in TXN_STEP_TYPES:
+                    return f"unknown type {step['Type']!r}, expected one of {', '.join(TXN_STEP_TYPES)}"
         return ""
 
 
-class _Told(Etcd):
-    """The same store, which leaves an order as soon as a revision contradicts an answer, and forgets revisions that nobody reads.
+class _NarrowedEtcd(Etcd):
+    """Rejects an order as soon as a new revision contradicts any response, and forgets revisions that are never read.
 
-    Proof: each revision is made once. So one that an answered change made is no unanswered one's, and what any answer shows as changed at
-    a revision must stand there as soon as it is made.
+    Proof: each revision is created once. So an indeterminate operation cannot have created a revision that an
+    acknowledged update created. And if any response shows that a key was modified at a revision, the key must have that
+    value as soon as the revision is created.
     """
 
     def __init__(self, model: Etcd, operations: Sequence[Op]) -> None:
         super().__init__(name=model.name)
-        self._asked: set[int] = set()
-        self._made: set[int] = set()
-        self._shown: dict[int, dict[str, Any]] = {}
+        self._requested_revisions: set[int] = set()
+        self._acknowledged_revisions: set[int] = set()
+        self._values_by_mod_revision: dict[int, dict[str, Any]] = {}
         for op in operations:
             if op.f == RANGE:
-                self._asked.add(op.value.get("Revision") or 0)
-            if op.type != OK or op.f not in {RANGE, TRANSACTION}:
-                continue
-            results = op.result.get("Results") or ()
-            branch = op.value.get("OperationsOnFailure" if op.result.get("Failure") else "OperationsOnSuccess") or ()
-            puts = any(each["Type"] == "put-operation" and not each["Put"].get("LeaseID") for each in branch)
-            if op.f == TRANSACTION and (puts or any(each.get("Deleted") for each in results)):
-                self._made.add(op.result.get("Revision") or 0)  # this transaction made it, wherever it stands
-            answers = [(op.value, op.result)] if op.f == RANGE else []
-            answers += [(each.get("Range") or {}, result) for each, result in zip(branch, results, strict=False)]
-            for asked, answer in answers:
-                for each in answer.get("KVs") or () if not asked.get("KeysOnly") else ():
-                    self._shown.setdefault(each.get("ModRevision") or 0, {})[each["Key"]] = comparable_value(
-                        each.get("Value")
-                    )
+                self._requested_revisions.add(op.value.get("Revision") or 0)
+            if op.type == OK and op.f in {RANGE, TRANSACTION}:
+                self._record_response(op)
+
+    def _record_response(self, op: Op) -> None:
+        results = op.result.get("Results") or ()
+        steps = op.value.get("OperationsOnFailure" if op.result.get("Failure") else "OperationsOnSuccess") or ()
+        has_put = any(step["Type"] == "put-operation" and not step["Put"].get("LeaseID") for step in steps)
+        if op.f == RANGE:
+            self._record_range(op.value, op.result)
+        elif has_put or any(result.get("Deleted") for result in results):
+            # This transaction created its revision, whatever its position in the order is.
+            self._acknowledged_revisions.add(op.result.get("Revision") or 0)
+        for step, result in zip(steps, results, strict=False):
+            self._record_range(step.get("Range") or {}, result)
+
+    def _record_range(self, request: Mapping[str, Any], response: Mapping[str, Any]) -> None:
+        if request.get("KeysOnly"):
+            return
+        for kv in response.get("KVs") or ():
+            values = self._values_by_mod_revision.setdefault(kv.get("ModRevision") or 0, {})
+            values[kv["Key"]] = comparable_value(kv.get("Value"))
 
     def step(self, state: State, op: Op) -> State | None:
-        """As the model, where no answer contradicts the revision that it makes."""
         after = super().step(state, op)
         if not isinstance(after, EtcdState) or not isinstance(state, EtcdState) or after.revision == state.revision:
             return after
-        if op.type != OK and after.revision in self._made:
+        if op.type != OK and after.revision in self._acknowledged_revisions:
             return None
-        shown = self._shown.get(after.revision)
-        if shown:
+        observed_values = self._values_by_mod_revision.get(after.revision)
+        if observed_values:
             keys = dict(after.keys)
-            for key, value in shown.items():
+            for key, value in observed_values.items():
                 entry = keys.get(key)
-                if entry is None or (entry.value, entry.changed) != (value, after.revision):
+                if entry is None or (entry.value, entry.mod_revision) != (value, after.revision):
                     return None
         return after
 
-    def _remembers(self, revision: int) -> bool:
-        return revision in self._asked
+    def _may_be_read_later(self, revision: int) -> bool:
+        return revision in self._requested_revisions
 
 
-def comparable_value(told: Mapping[str, Any] | None) -> Any:
-    """A value as it is compared: long ones by their hash, which is all that answers have of them."""
-    told = told or {}
-    if told.get("Hash"):
-        return ("hash", told["Hash"])
-    value = told.get("Value") or ""
+def comparable_value(recorded: Mapping[str, Any] | None) -> Any:
+    """Returns a short value itself, and a long one as ("hash", hash), because responses record only its hash."""
+    recorded = recorded or {}
+    if recorded.get("Hash"):
+        return ("hash", recorded["Hash"])
+    value = recorded.get("Value") or ""
     data = value.encode()
-    if len(data) < _HASHED_FROM:
+    if len(data) < _MIN_HASHED_BYTES:
         return value
-    number = 0x811C9DC5  # FNV-1a of 32 bits
+    digest = _FNV_OFFSET_BASIS
     for byte in data:
-        number = (number ^ byte) * 0x01000193 & 0xFFFFFFFF
-    return ("hash", number)
+        digest = (digest ^ byte) * _FNV_PRIME & 0xFFFFFFFF
+    return ("hash", digest)
 
 
-def _holds(keys: Mapping[str, EtcdEntry], condition: Mapping[str, Any]) -> bool:
+def _is_condition_met(keys: Mapping[str, EtcdEntry], condition: Mapping[str, Any]) -> bool:
     entry = keys.get(condition["Key"])
     version = condition.get("ExpectedVersion") or 0
     if version:
         return entry is not None and entry.version == version
-    return (entry.changed if entry else 0) == (condition.get("ExpectedRevision") or 0)
+    expected_revision = condition.get("ExpectedRevision") or 0
+    if entry is None:
+        return expected_revision == 0
+    return entry.mod_revision == expected_revision
 
 
-def _found(keys: Mapping[str, EtcdEntry], asked: Mapping[str, Any]) -> dict[str, Any]:
-    """The answer to a range: one key, or those from the start to before the end (a zero byte: to the last)."""
-    start, end, limit = asked.get("Start") or "", asked.get("End") or "", asked.get("Limit") or 0
-    if not end:
-        names = [start] if start in keys else []
-    else:
-        names = sorted(key for key in keys if start <= key and (key < end or end == "\0"))
-    shown = names[:limit] if limit and end else names
-    hidden = asked.get("KeysOnly")
-    return {
-        "KVs": [
-            {
-                "Key": key,
-                "Value": {} if hidden else {"Hash": value[1]} if isinstance(value, tuple) else {"Value": value},
-                "ModRevision": keys[key].changed,
-                "Version": keys[key].version,
-            }
-            for key, value in ((key, keys[key].value) for key in shown)
-        ],
-        "Count": len(names),
-    }
+def _read_range(keys: Mapping[str, EtcdEntry], request: Mapping[str, Any]) -> dict[str, Any]:
+    """Reads the keys in [Start, End). Without an end it reads one key, and a zero byte as the end means no bound."""
+    start = request.get("Start") or ""
+    end = request.get("End") or ""
+    matches = []
+    if end:
+        matches = sorted(key for key in keys if start <= key and (key < end or end == "\0"))
+    elif start in keys:
+        matches = [start]
+    count = len(matches)
+    if end and request.get("Limit"):
+        matches = matches[: request["Limit"]]
+    keys_only = request.get("KeysOnly")
+    kvs = []
+    for key in matches:
+        entry = keys[key]
+        if keys_only:
+            value = {}
+        elif isinstance(entry.value, tuple):
+            value = {"Hash": entry.value[1]}
+        else:
+            value = {"Value": entry.value}
+        kvs.append({"Key": key, "Value": value, "ModRevision": entry.mod_revision, "Version": entry.version})
+    return {"KVs": kvs, "Count": count}
 
 
-def _read(state: EtcdState, asked: Mapping[str, Any]) -> dict[str, Any] | None:
-    revision = asked.get("Revision") or state.revision
+def _read_at_revision(state: EtcdState, request: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Returns the response to a range request, or None if its revision is compacted or in the future."""
+    revision = request.get("Revision") or state.revision
     if revision == state.revision:
-        return {"Revision": state.revision, **_found(dict(state.keys), asked)}
+        return {"Revision": state.revision, **_read_range(dict(state.keys), request)}
     if revision > state.revision or revision < state.compacted:
         return None
-    return {"Revision": state.revision, **_found(dict(dict(state.past)[revision]), asked)}
+    old_keys = dict(state.past)[revision]
+    return {"Revision": state.revision, **_read_range(dict(old_keys), request)}
 
 
-def _compact(state: EtcdState, revision: int) -> tuple[EtcdState, dict[str, Any]]:
+def _apply_compaction(state: EtcdState, revision: int) -> tuple[EtcdState, dict[str, Any]]:
     if revision <= state.compacted:
-        return state, {"ClientError": _COMPACTED}
+        return state, {"ClientError": _COMPACTED_ERROR}
     if revision > state.revision:
-        return state, {"ClientError": _FUTURE}
+        return state, {"ClientError": _FUTURE_REVISION_ERROR}
     return state._replace(compacted=revision), {}
 
 
-def _same(f: str, answer: Mapping[str, Any], given: Mapping[str, Any]) -> bool:
-    """Whether the answer that the model gives is the one that was given; a revision that was not recorded says nothing."""
-    if (answer.get("ClientError") or "") != (given.get("ClientError") or ""):
+def _is_same_response(f: str, expected: Mapping[str, Any], recorded: Mapping[str, Any]) -> bool:
+    """Compares the model's response with the recorded one. A revision that was not recorded matches any."""
+    if (expected.get("ClientError") or "") != (recorded.get("ClientError") or ""):
         return False
     if f == COMPACT:
         return True
-    revision = given.get("Revision") or 0
-    if revision and revision != answer["Revision"]:
+    revision = recorded.get("Revision") or 0
+    if revision and revision != expected["Revision"]:
         return False
     if f == RANGE:
-        return _same_result(answer, given)
+        return _is_same_result(expected, recorded)
     if f != TRANSACTION:
         return True
-    results, theirs = answer["Results"], given.get("Results") or []
+    recorded_results = recorded.get("Results") or []
     return (
-        answer["Failure"] == bool(given.get("Failure"))
-        and len(results) == len(theirs)
-        and all(map(_same_result, results, theirs))
+        expected["Failure"] == bool(recorded.get("Failure"))
+        and len(expected["Results"]) == len(recorded_results)
+        and all(map(_is_same_result, expected["Results"], recorded_results))
     )
 
 
-def _same_result(answer: Mapping[str, Any], given: Mapping[str, Any]) -> bool:
-    """Of a range its pairs in their order and their number, of a deletion what it deleted."""
-    ours, theirs = answer.get("KVs") or (), given.get("KVs") or ()
+def _is_same_result(expected: Mapping[str, Any], recorded: Mapping[str, Any]) -> bool:
+    """Compares the key-value pairs and the count of a range, or the number of keys that a delete removed."""
+    expected_kvs = expected.get("KVs") or ()
+    recorded_kvs = recorded.get("KVs") or ()
     return (
-        len(ours) == len(theirs)
-        and all(map(_same_pair, ours, theirs))
-        and all((answer.get(name) or 0) == (given.get(name) or 0) for name in ("Count", "Deleted"))
+        len(expected_kvs) == len(recorded_kvs)
+        and all(map(_is_same_kv, expected_kvs, recorded_kvs))
+        and all((expected.get(name) or 0) == (recorded.get(name) or 0) for name in ("Count", "Deleted"))
     )
 
 
-def _same_pair(ours: Mapping[str, Any], theirs: Mapping[str, Any]) -> bool:
-    """A key with its value and revisions; those that were not recorded say nothing."""
+def _is_same_kv(expected: Mapping[str, Any], recorded: Mapping[str, Any]) -> bool:
+    """Compares two key-value pairs. A revision or version that was not recorded matches any."""
     return (
-        ours["Key"] == theirs["Key"]
-        and comparable_value(ours["Value"]) == comparable_value(theirs.get("Value"))
-        and all((theirs.get(name) or ours[name]) == ours[name] for name in ("ModRevision", "Version"))
+        expected["Key"] == recorded["Key"]
+        and comparable_value(expected["Value"]) == comparable_value(recorded.get("Value"))
+        and all(not recorded.get(name) or recorded[name] == expected[name] for name in ("ModRevision", "Version"))
     )
 
 
-def to_register_operations(op: Op, model: str) -> list[Op] | None:
-    """What a request does to one key: nothing where it concerns none, None for what is no request of etcd.
+def to_register_operations(op: Op, model_name: str) -> list[Op] | None:
+    """Translates an etcd request into at most one operation on a register. Returns None for any other function.
 
-    There are no revisions in a model of values, so conditions go unchecked, and ranges and reads of the past are left out. Raises
-    `HistoryError` for what only the model `etcd` can judge.
+    A register has no revisions, so conditions are not checked, and multi-key ranges and reads of old revisions are
+    dropped. Raises `HistoryError` for a request that only the model `etcd` can check.
     """
     if op.f not in FUNCTIONS:
         return None
     if op.f in {COMPACT, DEFRAGMENT, GRANT}:
         return []
+    response = op.result or {}
     if op.f == RANGE:
-        return _read_key(op, op.value, op.result or {})
-    steps = [] if op.f == REVOKE else op.value.get("OperationsOnSuccess") or []
+        return _to_register_read(op, op.value, response)
+    step = _require_single_step(op, model_name)
+    op_type = op.type
+    if op.type == OK and response.get("Failure"):
+        if step["Type"] == "range-operation":
+            return []
+        op_type = FAIL
+    if step["Type"] == "range-operation":
+        return _to_register_read(op, step["Range"], (response.get("Results") or [{}])[0])
+    if step["Type"] == "put-operation":
+        value = _to_register_value(step["Put"]["Value"])
+        return [msgspec.structs.replace(op, f="write", key=step["Put"]["Key"], value=value, type=op_type, result=None)]
+    return [msgspec.structs.replace(op, f="delete", key=step["Delete"]["Key"], value=None, type=op_type, result=None)]
+
+
+def _require_single_step(op: Op, model_name: str) -> Any:
+    """Returns the only step of a transaction. Raises `HistoryError` if a register cannot express the request."""
+    steps: Sequence[Any] = []
+    if op.f != REVOKE:
+        steps = op.value.get("OperationsOnSuccess") or []
     if len(steps) != 1 or (steps[0].get("Put") or {}).get("LeaseID"):
-        what = "leases delete keys" if op.f == REVOKE or steps else "it has several operations"
-        raise HistoryError(f"{op.f}: {what}, which only the model etcd can judge, not {model}", op.line)
+        reason = "it has several operations"
+        if op.f == REVOKE or steps:
+            reason = "leases delete keys"
+        raise HistoryError(f"{op.f}: {reason}, which only the model etcd can judge, not {model_name}", op.line)
     if any(step.get("Type") != "range-operation" for step in op.value.get("OperationsOnFailure") or []):
-        what = "what it does instead where its conditions fail"
-        raise HistoryError(f"{op.f}: {what}, only the model etcd can judge, not {model}", op.line)
-    answer = op.result or {}
-    failed = op.type == OK and bool(answer.get("Failure"))
-    kind = steps[0]["Type"]
-    if kind == "range-operation":
-        return [] if failed else _read_key(op, steps[0]["Range"], (answer.get("Results") or [{}])[0])
-    asked = steps[0]["Put" if kind == "put-operation" else "Delete"]
-    f, value = ("write", _plain(asked["Value"])) if kind == "put-operation" else ("delete", None)
-    return [
-        msgspec.structs.replace(op, f=f, key=asked["Key"], value=value, type=FAIL if failed else op.type, result=None)
-    ]
+        reason = "what it does instead where its conditions fail"
+        raise HistoryError(f"{op.f}: {reason}, only the model etcd can judge, not {model_name}", op.line)
+    return steps[0]
 
 
-def _read_key(op: Op, asked: Mapping[str, Any], answer: Mapping[str, Any]) -> list[Op]:
-    if any(asked.get(name) for name in ("End", "Limit", "KeysOnly", "Revision")):
+def _to_register_read(op: Op, request: Mapping[str, Any], response: Mapping[str, Any]) -> list[Op]:
+    if any(request.get(name) for name in ("End", "Limit", "KeysOnly", "Revision")):
         return []
-    found = answer.get("KVs") or []
-    result = _plain(found[0]["Value"]) if found else None
-    return [msgspec.structs.replace(op, f="read", key=asked["Start"], value=None, result=result)]
+    result = None
+    if response.get("KVs"):
+        result = _to_register_value(response["KVs"][0]["Value"])
+    return [msgspec.structs.replace(op, f="read", key=request["Start"], value=None, result=result)]
 
 
-def _plain(told: Mapping[str, Any]) -> Any:
-    """A value, or its hash where it is a long one: the tests record no more of it."""
-    return {"Hash": told["Hash"]} if told.get("Hash") else told.get("Value", "")
+def _to_register_value(recorded: Mapping[str, Any]) -> Any:
+    """Returns a recorded value, or its hash if only the hash was recorded."""
+    if recorded.get("Hash"):
+        return {"Hash": recorded["Hash"]}
+    return recorded.get("Value", "")

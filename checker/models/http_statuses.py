@@ -10,23 +10,28 @@ from ..history import FAIL, INFO, OK
 
 NOT_FOUND = 404
 REFUSALS = frozenset({409, 412})
+"""Conflict and Precondition Failed."""
 _NOT_MODIFIED = 304
 _TIMEOUTS = frozenset({408, 499})
 USUAL_STATUSES = frozenset({200, 201, 202, 204, *_TIMEOUTS, *(int(code) for code in HTTPStatus if code >= 400)})
-"""Only these are taken for statuses among plain results, which may as well be lengths or revisions."""
-_STATUS = re.compile(r"([2-5]\d\d)(\.0|\s+[A-Za-z].*)?")
+"""A plain numeric result may also be a length or a revision, so only these numbers are taken for statuses."""
+_STATUS_PATTERN = re.compile(r"([2-5]\d\d)(\.0|\s+[A-Za-z].*)?")
 
 
 def status_code(content: Any) -> int | None:
     """Returns the code of a status such as 412 or "412 Precondition Failed", or None for any other content."""
-    match = _STATUS.fullmatch(str(content).strip())
-    return int(match[1]) if match else None
+    match = _STATUS_PATTERN.fullmatch(str(content).strip())
+    if match is None:
+        return None
+    return int(match[1])
 
 
 def outcome_of_status(code: int | None) -> str:
-    """Returns ok, fail or info. After a timeout, a redirect or a server's error, the request may have had its effect."""
+    """Returns ok, fail or info. After a timeout, a redirect or a server error, the request may have taken effect."""
     if code is None or code in _TIMEOUTS:
         return INFO
     if 200 <= code < 300:
         return OK
-    return FAIL if 400 <= code < 500 or code == _NOT_MODIFIED else INFO
+    if 400 <= code < 500 or code == _NOT_MODIFIED:
+        return FAIL
+    return INFO

@@ -1,4 +1,4 @@
-"""Servers without a state that clients could change: generators of unique identifiers, and echoes."""
+"""Models of two simple services: a generator of unique identifiers, and an echo server."""
 
 from __future__ import annotations
 
@@ -15,16 +15,21 @@ from .invariants import InvariantModel, KeyAnalysis, KeyAnomaly
 class UniqueIds(BuiltInModel):
     """A generator of identifiers: no two operations that succeeded got the same one (Jepsen's unique-ids).
 
-    Identifiers that nobody received are not known, so unanswered and failed operations say nothing.
+    Failed and indeterminate operations have no identifier, so they constrain nothing.
     """
 
-    name, functions, init = "unique-ids", frozenset({"generate"}), frozenset[Hashable]()
+    name = "unique-ids"
+    functions = frozenset({"generate"})
+    init = frozenset[Hashable]()
     fixed_init_reason = "no identifier was given before the history"
 
     def step(self, state: State, op: Op) -> State | None:
         if op.type != OK:
             return state
-        return None if freeze(op.result) in state else state | {freeze(op.result)}
+        identifier = freeze(op.result)
+        if identifier in state:
+            return None
+        return state | {identifier}
 
     def readonly(self, op: Op) -> bool:
         return op.type != OK
@@ -33,28 +38,34 @@ class UniqueIds(BuiltInModel):
         return f"{len(state)} identifiers given"
 
     def refuses(self, op: Op) -> str:
-        missing = op.type == OK and op.result is None
-        return "an operation that succeeded needs an identifier as its answer" if missing else ""
+        if op.type == OK and op.result is None:
+            return "an operation that succeeded needs an identifier as its answer"
+        return ""
 
 
 class Echo(InvariantModel):
     """A server that sends back what it got (Maelstrom's echo): as the answer, or in a field `echo` of it."""
 
-    name, algorithm = "echo", "answers"
+    name = "echo"
+    algorithm = "answers"
     functions = frozenset({"echo"})
     fixed_init_reason = "an echo depends on its request alone"
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
-        """Each answer by itself."""
+        """Compares each response with its request."""
         for op in meter.iter_with_budget(operations):
-            if op.type == OK and freeze(op.value) not in _echoes(op.result):
-                asked, answered = phrases.format_value(op.value), phrases.format_value(op.result)
-                sentence = f"Process {op.process} sent {asked} and was answered with {answered} {phrases.at_end(op)}"
-                return KeyAnalysis([KeyAnomaly("unexpected", sentence, [op])])
+            if op.type == OK and freeze(op.value) not in _echo_candidates(op.result):
+                message = (
+                    f"Process {op.process} sent {phrases.format_value(op.value)} "
+                    f"and was answered with {phrases.format_value(op.result)} {phrases.at_end(op)}"
+                )
+                return KeyAnalysis([KeyAnomaly("unexpected", message, [op])])
         return KeyAnalysis()
 
 
-def _echoes(answer: Any) -> list[Hashable]:
-    """What an answer may have sent back."""
-    fields = answer if isinstance(answer, Mapping) else {}
-    return [freeze(each) for each in (answer, *(fields[name] for name in ("echo", ":echo") if name in fields))]
+def _echo_candidates(result: Any) -> list[Hashable]:
+    """Returns the parts of a response that may be the echo: the whole result, and its field `echo`."""
+    candidates = [freeze(result)]
+    if isinstance(result, Mapping):
+        candidates += [freeze(result[name]) for name in ("echo", ":echo") if name in result]
+    return candidates

@@ -1,4 +1,4 @@
-"""Describes one way to read a history whose results or fields can mean several things."""
+"""Defines an interpretation: one reading of a history whose results or fields are ambiguous."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ class MeaningChoice(NamedTuple):
 class Interpretation(NamedTuple):
     """A history and a model that the algorithms can check as they are.
 
-    A fallback is an ordinary reading that checks less than the others. If only a fallback makes the history valid, the
-    user has to choose: accepting it could hide a violation, and rejecting it could accuse a correct store.
+    A fallback is a plausible interpretation that checks less than the others. If only a fallback makes the history
+    valid, the user has to choose: accepting it could hide a violation, and rejecting it could blame a correct store.
 
-    `relaxed` is the same interpretation without the results of updates, or without versions. It allows more, so its violations are
-    violations of this one, and the fast algorithms can find and explain them.
+    `relaxed` is the same interpretation without the results of updates, or without versions. It allows more histories,
+    so any violation of it also violates this one, and the fast algorithms can find and explain such a violation.
     """
 
     history: History

@@ -1,7 +1,7 @@
-"""Models that ask what the answers hold, not whether the operations have an order: the checks of Jepsen's workloads.
+"""Base class for models that check invariants of the responses, as Jepsen's workloads do, instead of linearizability.
 
-Such a model looks at each key as a whole and gives its findings. A finding is forbidden, or it is worth a word and no more: what
-a model lets pass by default is named in the warnings, with the option that forbids it.
+Such a model analyzes all operations of a key together and reports anomalies. An anomaly is either forbidden, which
+makes the history invalid, or allowed. An allowed anomaly becomes a warning that names the option which forbids it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from .base import BuiltInModel, show
 
 
 class KeyAnomaly(NamedTuple):
-    """What is strange: its kind, how often it was found, a sentence on the first case, and the operations that show it."""
+    """One kind of anomaly. `message` and `operations` describe its first occurrence."""
 
     kind: str
     message: str
@@ -27,39 +27,42 @@ class KeyAnomaly(NamedTuple):
 
 
 class KeyAnalysis(NamedTuple):
-    """The findings on one key, and why more could not be decided (empty: all was)."""
+    """The anomalies of one key. `unknown_reason` is set if the key cannot be shown to be valid."""
 
     anomalies: Sequence[KeyAnomaly] = ()
-    unknown_reason: str = ""
+    unknown_reason: str | None = None
 
     @property
     def verdict(self) -> str:
-        """A forbidden finding decides, whatever is not known."""
-        if any(each.forbidden for each in self.anomalies):
+        """A forbidden anomaly makes the key invalid, even if other questions remain open."""
+        if any(anomaly.forbidden for anomaly in self.anomalies):
             return INVALID
-        return UNKNOWN if self.unknown_reason else VALID
+        if self.unknown_reason is not None:
+            return UNKNOWN
+        return VALID
 
 
 def completed_reads(operations: Sequence[Op]) -> list[Op]:
-    """The reads that were answered, in the order of their answers."""
+    """Returns the successful reads in the order of their completions."""
     return sorted((op for op in operations if op.f == "read" and op.type == OK), key=lambda op: op.returned or 0)
 
 
-def invalid_read(kind: str, what: str, *operations: Op) -> KeyAnalysis:
-    """The ruling that the last of these operations, a read, answered wrongly: what it did, as the rest of a sentence."""
+def invalid_read(kind: str, error: str, *operations: Op) -> KeyAnalysis:
+    """Reports the last of `operations` as an invalid read. `error` completes the sentence "The read by ... "."""
     read = operations[-1]
-    return KeyAnalysis(
-        [KeyAnomaly(kind, f"The read by process {read.process} {phrases.at_end(read)} {what}", operations)]
-    )
+    message = f"The read by process {read.process} {phrases.at_end(read)} {error}"
+    return KeyAnalysis([KeyAnomaly(kind, message, operations)])
 
 
 class InvariantModel(BuiltInModel):
-    """A model that rules on each key; with the option `linearizable` the search judges instead, where the model has steps.
+    """A model that checks each key with `analyze_key`.
 
-    `waits` and `any_start` are those of the rulings.
+    A subclass that also has a `step` can offer the option `linearizable`, which runs the search instead. The class
+    attributes `waits` and `any_start` describe `analyze_key`, so that option turns them off.
     """
 
     algorithm = "answers"
+    """The name under which the verdict reports this check."""
 
     def __init__(self, init: Any = None, name: str = "", *, linearizable: bool = False) -> None:
         super().__init__(init, name)
@@ -68,60 +71,69 @@ class InvariantModel(BuiltInModel):
         self.any_start &= not linearizable
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
-        """What the operations of one key show."""
+        """Finds the anomalies in the operations of one key."""
         raise NotImplementedError
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict | None:
-        """The findings of all keys as one verdict; None where an order is asked for."""
+        """Combines the analyses of all keys into one verdict. Returns None if `linearizable` is set."""
         if self.linearizable:
             return None
-        parts: dict[Hashable, list[Op]] = {}
+        by_key: dict[Hashable, list[Op]] = {}
         for op in meter.iter_with_budget(history.operations):
-            parts.setdefault(self.partition(op), []).append(op)
-        rulings = {key: self.analyze_key(operations, meter) for key, operations in parts.items()}
+            by_key.setdefault(self.partition(op), []).append(op)
+        analyses = {key: self.analyze_key(operations, meter) for key, operations in by_key.items()}
         verdict = Verdict(
-            verdict=worst_verdict(ruling.verdict for ruling in rulings.values()),
+            verdict=worst_verdict(analysis.verdict for analysis in analyses.values()),
             model=self.name,
             way=self.algorithm,
             operations=len(history),
-            per_key=[
-                {
-                    "key": key,
-                    "verdict": ruling.verdict,
-                    "operations": len(parts[key]),
-                    "unanswered": sum(1 for op in parts[key] if op.returned is None),
-                    "way": self.algorithm,
-                    "seconds": 0.0,
-                    "reason": ruling.unknown_reason if ruling.verdict == UNKNOWN else "",
-                }
-                for key, ruling in rulings.items()
-            ],
+            per_key=[self._summarize_key(key, by_key[key], analysis) for key, analysis in analyses.items()],
         )
-        _tell(verdict, rulings)
+        _add_anomalies(verdict, analyses)
         return verdict
 
-
-def _tell(verdict: Verdict, rulings: Mapping[Hashable, KeyAnalysis]) -> None:
-    """Puts into the verdict what was found: the first forbidden finding as its explanation, all others as counts and warnings."""
-    first: tuple[int, Hashable, KeyAnomaly] | None = None
-    for key, ruling in rulings.items():
-        for finding in ruling.anomalies:
-            known = verdict.anomalies.setdefault(finding.kind, {"count": 0, "forbidden": finding.forbidden})
-            known["count"] += finding.occurrences
-            if not finding.forbidden:
-                verdict.warnings.append(finding.message + _of_key(key))
-                continue
-            place = max((op.returned or op.invoked for op in finding.operations), default=0)
-            if first is None or place < first[0]:
-                first = place, key, finding
-    if first is not None:
-        _, verdict.key, finding = first
-        verdict.explanation = finding.message + _of_key(verdict.key)
-        verdict.core = [op.as_dict() for op in finding.operations]
-        verdict.first_impossible = verdict.core[-1] if verdict.core else None
-    undecided = [(key, ruling.unknown_reason) for key, ruling in rulings.items() if ruling.verdict == UNKNOWN]
-    verdict.reason = verdict.explanation or (undecided[0][1] + _of_key(undecided[0][0]) if undecided else "")
+    def _summarize_key(self, key: Hashable, operations: Sequence[Op], analysis: KeyAnalysis) -> dict[str, Any]:
+        """Returns the key's entry in `Verdict.per_key`."""
+        return {
+            "key": key,
+            "verdict": analysis.verdict,
+            "operations": len(operations),
+            "unanswered": sum(1 for op in operations if op.returned is None),
+            "way": self.algorithm,
+            "seconds": 0.0,
+            "reason": analysis.unknown_reason if analysis.verdict == UNKNOWN else "",
+        }
 
 
-def _of_key(key: Hashable) -> str:
-    return "" if key is None else f" (key {show(key)})"
+def _add_anomalies(verdict: Verdict, analyses: Mapping[Hashable, KeyAnalysis]) -> None:
+    """Counts all anomalies in the verdict, warns about the allowed ones, and explains the earliest forbidden one."""
+    forbidden: list[tuple[Hashable, KeyAnomaly]] = []
+    for key, analysis in analyses.items():
+        for anomaly in analysis.anomalies:
+            summary = verdict.anomalies.setdefault(anomaly.kind, {"count": 0, "forbidden": anomaly.forbidden})
+            summary["count"] += anomaly.occurrences
+            if anomaly.forbidden:
+                forbidden.append((key, anomaly))
+            else:
+                verdict.warnings.append(anomaly.message + _key_suffix(key))
+    if forbidden:
+        verdict.key, anomaly = min(forbidden, key=lambda pair: _last_event(pair[1]))
+        verdict.reason = verdict.explanation = anomaly.message + _key_suffix(verdict.key)
+        verdict.core = [op.as_dict() for op in anomaly.operations]
+        if verdict.core:
+            verdict.first_impossible = verdict.core[-1]
+        return
+    for key, analysis in analyses.items():
+        if analysis.verdict == UNKNOWN:
+            verdict.reason = f"{analysis.unknown_reason}{_key_suffix(key)}"
+            return
+
+
+def _last_event(anomaly: KeyAnomaly) -> int:
+    return max((op.returned or op.invoked for op in anomaly.operations), default=0)
+
+
+def _key_suffix(key: Hashable) -> str:
+    if key is None:
+        return ""
+    return f" (key {show(key)})"

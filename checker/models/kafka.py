@@ -1,28 +1,30 @@
-"""Kafka's logs: messages are sent to keys (partitions), get offsets there, and are polled in their order (Jepsen's kafka workload).
+"""Checks Jepsen's kafka workload: messages are sent to keys (partitions), get offsets, and are polled in order.
 
-Sends and polls are steps of operations: `["send", key, message]` is answered with `["send", key, [offset, message]]`, `["poll"]` with
-`["poll", {key: [[offset, message], ...]}]`. Each message is sent once. An operation with a key is a single step of that key: it has the
-message alone, or what was polled. Its poll may ask for an offset, and is then answered with all that lies from there on.
+An operation is a list of micro-operations. `["send", key, message]` completes as `["send", key, [offset, message]]`,
+and `["poll"]` as `["poll", {key: [[offset, message], ...]}]`. Each message is sent only once. An operation that has a
+key is a single send or poll on that key, and holds just the message or the polled pairs. Such a poll may seek to an
+offset, and then returns everything from that offset on.
 
-What is wrong has Jepsen's names:
+The anomalies have Jepsen's names:
 
-| kind | what was found |
-|---|---|
-| inconsistent-offsets | two messages at one offset of a key |
-| duplicate | a message at two offsets of a key |
-| unexpected, G1a | a polled message that nobody sent, or whose send had failed |
-| lost-write | a message that was certainly sent and that nobody polled, although a later one of its key was polled; or that polls of the whole log lack |
-| precommitted-read | an operation that polled what it sent itself |
-| int-nonmonotonic-poll, int-poll-skip | an operation that polled a key backwards, or not a message that lies between |
-| nonmonotonic-poll, poll-skip | the same from one operation of a process to its next |
-| int-nonmonotonic-send, nonmonotonic-send | sends of one operation, or of one process, whose offsets do not grow |
-| G1c, G1c-realtime | operations each of which polled what the next one sent, in a circle; the same with the order of time |
+- inconsistent-offsets: one offset of a key holds two messages.
+- duplicate: a message has two offsets in its key.
+- unexpected, G1a: a polled message was never sent, or its send failed.
+- lost-write: a committed message was never polled although a later one of its key was, or it is missing from polls of
+  the whole log.
+- precommitted-read: an operation polled a message that it sent itself.
+- int-nonmonotonic-poll, int-poll-skip: within one operation, the polls of a key went backwards or skipped a message.
+- nonmonotonic-poll, poll-skip: the same between consecutive operations of a process.
+- int-nonmonotonic-send, nonmonotonic-send: the offsets of sends did not increase within an operation, or a process.
+- G1c, G1c-realtime: operations form a cycle in which each polled what the next one sent, without or with real-time
+  edges.
 
-Operations that failed or were never answered tell something, too. What they polled was there, as consumers get committed messages alone. Their
-offsets of what they sent count if somebody polled any message of the same operation: then all of it was committed.
+Failed and indeterminate operations carry information too. The messages that they polled existed, because consumers
+only receive committed messages. The offsets of an indeterminate operation's sends count if any of its messages was
+polled, because then the whole operation committed.
 
-Who subscribes shares keys with others, and may be given them anew at any time; then gaps and steps back in polls are allowed. Messages behind
-the last one that was polled are named and nothing more: nobody read that far.
+A subscribing consumer shares keys with others and can be rebalanced at any time, so in a history with `subscribe`,
+polls may skip and go backwards. Messages after the last polled one only cause a warning: no consumer read that far.
 """
 
 from __future__ import annotations
@@ -41,323 +43,426 @@ from ..values import untyped_text
 from .base import show
 from .invariants import InvariantModel, KeyAnalysis, KeyAnomaly
 
-_STEPS = frozenset({"send", "poll", "txn"})
-_CHOICES = frozenset({"assign", "subscribe"})
+_TRANSACTION_FUNCTIONS = frozenset({"send", "poll", "txn"})
+_ASSIGNMENT_FUNCTIONS = frozenset({"assign", "subscribe"})
+
+_MessageId = tuple[str, Hashable]
+"""The key and the value of a message, which identify it whether or not its offset is known."""
 
 
 class KafkaMessage(NamedTuple):
-    """A message as an operation sent or polled it; without an offset nobody told it."""
+    """A message as one operation sent or polled it. `offset` is None if that operation did not record one."""
 
     key: str
     offset: int | None
     value: Hashable
 
 
-class _Work(NamedTuple):
-    """An operation with what it sent and polled, and whether what it sent is certainly in the logs."""
+class _KafkaTransaction(NamedTuple):
+    """An operation with its messages. `is_committed` is true if the messages that it sent must be in the logs."""
 
     op: Op
     sent: list[KafkaMessage]
     polled: list[KafkaMessage]
-    committed: bool
+    is_committed: bool
 
 
 class Kafka(InvariantModel):
     """Logs with offsets: send messages to keys, poll them in order (Jepsen's kafka workload)."""
 
-    name, algorithm, fixed_init_reason = "kafka", "logs", "every log begins empty"
-    functions = _STEPS | _CHOICES | {"crash", "debug-topic-partitions"}
-    waits = True  # a message may still be polled
+    name = "kafka"
+    algorithm = "logs"
+    fixed_init_reason = "every log begins empty"
+    functions = _TRANSACTION_FUNCTIONS | _ASSIGNMENT_FUNCTIONS | {"crash", "debug-topic-partitions"}
+    waits = True  # A message that looks lost may still be polled.
 
     def partition(self, op: Op) -> Hashable:
-        """All keys are judged together, as an operation may touch several."""
+        """Puts all keys into one object, because an operation may touch several."""
         return None
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
-        """All that the table above names."""
-        work = _worked(meter.iter_with_budget(operations))
-        done = [each for each in work if each.op.type == OK]
-        logs = _Logs(work)
-        shared = any(op.f == "subscribe" for op in operations)
-        findings = [*logs.findings(), *_unread(work, logs), *_circles(work, meter)]
-        findings += _in_order(operations, {each.op.invoked: each for each in done}, logs, shared=shared)
-        merged: dict[str, KeyAnomaly] = {}
-        for each in findings:
-            first = merged.get(each.kind, each)
-            merged[each.kind] = (
-                first if first is each else first._replace(occurrences=first.occurrences + each.occurrences)
-            )
-        return KeyAnalysis(list(merged.values()))
+        """Finds the anomalies that the module's docstring lists, and merges those of the same kind."""
+        transactions = _parse_transactions(meter.iter_with_budget(operations))
+        logs = _LogIndex(transactions)
+        anomalies = [
+            *logs.find_offset_conflicts(),
+            *_find_invalid_polls(transactions),
+            *_find_lost_writes(transactions, logs),
+            *_find_cycles(transactions, meter),
+            *_find_order_anomalies(operations, transactions, logs),
+        ]
+        by_kind: dict[str, KeyAnomaly] = {}
+        for anomaly in anomalies:
+            first = by_kind.get(anomaly.kind)
+            if first is None:
+                by_kind[anomaly.kind] = anomaly
+            else:
+                by_kind[anomaly.kind] = first._replace(occurrences=first.occurrences + anomaly.occurrences)
+        return KeyAnalysis(list(by_kind.values()))
 
     def refuses(self, op: Op) -> str:
-        if op.f in _CHOICES and not isinstance(op.value, list | tuple | set | frozenset | None):
+        if op.f in _ASSIGNMENT_FUNCTIONS and not isinstance(op.value, list | tuple | set | frozenset | None):
             return f"the value of {op.f} must be a list, this is {op.value!r}"
-        if op.f not in _STEPS:
+        if op.f not in _TRANSACTION_FUNCTIONS:
             return ""
-        asked = _steps(op)
-        if not isinstance(asked, list | tuple):
-            return f"the value of a {op.f} must be a list of steps, this is {asked!r}"
-        told = _steps(op, op.value) or ()
-        for step in asked:
-            name = step[0] if isinstance(step, list | tuple) and step and isinstance(step[0], str) else ""
-            if not (
-                (name in {"send", ":send"} and len(step) == 3)
-                or (name in {"poll", ":poll"} and (len(step) == 1 or _are_messages(step[1])))
-            ):
-                return f"a step must be [send, key, message] or [poll, {{key: [[offset, message], ...]}}], this is {step!r}"
-            if op.type == OK and len(step) == 3 and not _has_offset(step[2]) and step not in told:
-                return f"a send must be answered with [send, key, [offset, message]], this is {step!r}"
+        mops = _completed_mops(op)
+        if not isinstance(mops, list | tuple):
+            return f"the value of a {op.f} must be a list of steps, this is {mops!r}"
+        invoked_mops = _as_mops(op, op.value) or ()
+        for mop in mops:
+            if not _is_valid_mop(mop):
+                return (
+                    f"a step must be [send, key, message] or [poll, {{key: [[offset, message], ...]}}], this is {mop!r}"
+                )
+            if op.type == OK and len(mop) == 3 and not _is_offset_pair(mop[2]) and mop not in invoked_mops:
+                return f"a send must be answered with [send, key, [offset, message]], this is {mop!r}"
         return ""
 
 
-def _are_messages(found: Any) -> bool:
-    """Whether a poll gave messages with their offsets, by key."""
-    return found is None or (
-        isinstance(found, Mapping)
-        and all(isinstance(pairs, list | tuple) and all(map(_has_offset, pairs)) for pairs in found.values())
-    )
+def _is_valid_mop(mop: Any) -> bool:
+    if not isinstance(mop, list | tuple) or not mop or not isinstance(mop[0], str):
+        return False
+    if mop[0] in {"send", ":send"}:
+        return len(mop) == 3
+    return mop[0] in {"poll", ":poll"} and (len(mop) == 1 or _is_poll_result(mop[1]))
 
 
-def _has_offset(message: Any) -> bool:
-    """Whether this is a message with its offset, which may be nil."""
-    return isinstance(message, list | tuple) and len(message) == 2 and (message[0] is None or type(message[0]) is int)
+def _is_poll_result(result: Any) -> bool:
+    """Returns whether the result is nil, or maps keys to lists of `[offset, message]`."""
+    if not isinstance(result, Mapping):
+        return result is None
+    return all(isinstance(pairs, list | tuple) and all(map(_is_offset_pair, pairs)) for pairs in result.values())
 
 
-def _steps(op: Op, known: Any = ...) -> Any:
-    """The steps of an operation with what is `known` of their answers: all that is, as a rule."""
-    if known is ...:
-        known = op.result if op.type == OK or isinstance(op.result, list | tuple) else op.value
+def _is_offset_pair(value: Any) -> bool:
+    """Returns whether the value is `[offset, message]`. The offset may be nil."""
+    return isinstance(value, list | tuple) and len(value) == 2 and (value[0] is None or type(value[0]) is int)
+
+
+def _completed_mops(op: Op) -> Any:
+    """Returns the micro-operations of the completion, or those of the invocation if the completion has none."""
+    if op.type == OK or isinstance(op.result, list | tuple):
+        return _as_mops(op, op.result)
+    return _as_mops(op, op.value)
+
+
+def _as_mops(op: Op, payload: Any) -> Any:
+    """Returns the value or result of `op` as micro-operations. That of a keyed send or poll has to be wrapped."""
     if op.key is None or op.f not in {"send", "poll"}:
-        return known
-    return [["send", op.key, known]] if op.f == "send" else [["poll", {op.key: known if op.type == OK else ()}]]
+        return payload
+    if op.f == "send":
+        return [["send", op.key, payload]]
+    if op.type == OK:
+        return [["poll", {op.key: payload}]]
+    return [["poll", {op.key: ()}]]
 
 
-def _sought(op: Op) -> bool:
-    """Whether an operation polled all from an offset on, wherever its process was before."""
+def _is_seeking_poll(op: Op) -> bool:
+    """Returns whether the operation polls everything from a given offset on, whatever its consumer's position was."""
     return op.f == "poll" and op.key is not None and op.value is not None
 
 
-def _worked(operations: Iterable[Op]) -> list[_Work]:
-    """The operations that sent or polled. One without an answer was committed if an answered one polled what it sent."""
-    told = [(op, *_messages(op)) for op in operations if op.f in _STEPS]
-    seen = {each[::2] for op, _, polled in told if op.type == OK for each in polled}
-    return [
-        _Work(op, sent, polled, op.type == OK or (op.type == INFO and any(each[::2] in seen for each in sent)))
-        for op, sent, polled in told
-    ]
+def _message_ids(messages: Iterable[KafkaMessage]) -> set[_MessageId]:
+    return {(key, value) for key, _, value in messages}
 
 
-def _messages(op: Op) -> tuple[list[KafkaMessage], list[KafkaMessage]]:
-    """What an operation sent, and what it polled; keys by what they look like, since names in JSON are strings."""
-    sent, polled = [], []
-    for name, *rest in _steps(op) or ():
+def _parse_transactions(operations: Iterable[Op]) -> list[_KafkaTransaction]:
+    """Parses sends and polls. An indeterminate operation committed if a successful one polled any of its messages."""
+    parsed = [(op, *_parse_messages(op)) for op in operations if op.f in _TRANSACTION_FUNCTIONS]
+    polled_ids = _message_ids(message for op, _, polled in parsed if op.type == OK for message in polled)
+    transactions = []
+    for op, sent, polled in parsed:
+        is_committed = op.type == OK or (op.type == INFO and not polled_ids.isdisjoint(_message_ids(sent)))
+        transactions.append(_KafkaTransaction(op, sent, polled, is_committed))
+    return transactions
+
+
+def _parse_messages(op: Op) -> tuple[list[KafkaMessage], list[KafkaMessage]]:
+    """Returns the sent and the polled messages. Keys become text, because in JSON the keys of a poll are strings."""
+    sent = []
+    polled = []
+    for name, *arguments in _completed_mops(op) or ():
         if name.removeprefix(":") == "send":
-            offset, value = rest[1] if _has_offset(rest[1]) else (None, rest[1])
-            sent.append(KafkaMessage(untyped_text(freeze(rest[0])), offset, freeze(value)))
-        else:
-            for key, pairs in (rest[0] if rest and rest[0] else {}).items():
-                polled += [KafkaMessage(untyped_text(freeze(key)), offset, freeze(value)) for offset, value in pairs]
+            key, value = arguments
+            offset = None
+            if _is_offset_pair(value):
+                offset, value = value
+            sent.append(KafkaMessage(untyped_text(freeze(key)), offset, freeze(value)))
+        elif arguments and arguments[0]:
+            for key, pairs in arguments[0].items():
+                key_text = untyped_text(freeze(key))
+                polled += [KafkaMessage(key_text, offset, freeze(value)) for offset, value in pairs]
     return sent, polled
 
 
-class _Logs:
-    """What answers tell of each log: which messages lie at which offsets."""
+class _LogIndex:
+    """The contents of each log, as far as committed sends and polls reveal them."""
 
-    def __init__(self, work: Iterable[_Work]) -> None:
-        self.at: dict[str, dict[int, dict[Hashable, Op]]] = defaultdict(lambda: defaultdict(dict))
-        self.of: dict[tuple[str, Hashable], set[int]] = defaultdict(set)
-        for op, sent, polled, committed in work:
-            for message in (*(sent if committed else ()), *polled):
-                if message.offset is not None:
-                    self.at[message.key][message.offset].setdefault(message.value, op)
-                    self.of[message.key, message.value].add(message.offset)
-        self.offsets = {key: sorted(log) for key, log in self.at.items()}
+    def __init__(self, transactions: Iterable[_KafkaTransaction]) -> None:
+        # Maps a key, an offset and a value to the first operation that reported this value at this offset.
+        self._witnesses: dict[str, dict[int, dict[Hashable, Op]]] = defaultdict(lambda: defaultdict(dict))
+        self.offsets_by_message: dict[_MessageId, set[int]] = defaultdict(set)
+        for op, sent, polled, is_committed in transactions:
+            if is_committed:
+                self._add_messages(op, sent)
+            self._add_messages(op, polled)
+        self._sorted_offsets = {key: sorted(log) for key, log in self._witnesses.items()}
 
-    def findings(self) -> Iterator[KeyAnomaly]:
-        """Offsets with two messages, and messages with two offsets."""
-        for key, log in self.at.items():
-            for offset in self.offsets[key]:
+    def _add_messages(self, op: Op, messages: Iterable[KafkaMessage]) -> None:
+        for key, offset, value in messages:
+            if offset is not None:
+                self._witnesses[key][offset].setdefault(value, op)
+                self.offsets_by_message[key, value].add(offset)
+
+    def find_offset_conflicts(self) -> Iterator[KeyAnomaly]:
+        """Finds offsets with two messages, and messages with two offsets."""
+        for key, log in self._witnesses.items():
+            for offset in self._sorted_offsets[key]:
                 if len(log[offset]) > 1:
-                    names = " and ".join(show(value) for value in list(log[offset])[:2])
-                    sentence = f"offset {offset} of key {key} holds {names}"
-                    yield KeyAnomaly("inconsistent-offsets", sentence, list(log[offset].values())[:2])
-        for (key, value), offsets in self.of.items():
+                    values = " and ".join(show(value) for value in list(log[offset])[:2])
+                    text = f"offset {offset} of key {key} holds {values}"
+                    yield KeyAnomaly("inconsistent-offsets", text, list(log[offset].values())[:2])
+        for (key, value), offsets in self.offsets_by_message.items():
             if len(offsets) > 1:
                 first, second = sorted(offsets)[:2]
-                sentence = f"message {show(value)} of key {key} lies at the offsets {first} and {second}"
-                yield KeyAnomaly("duplicate", sentence, [self.at[key][each][value] for each in (first, second)])
+                log = self._witnesses[key]
+                text = f"message {show(value)} of key {key} lies at the offsets {first} and {second}"
+                yield KeyAnomaly("duplicate", text, [log[first][value], log[second][value]])
 
-    def place(self, message: KafkaMessage) -> int | None:
-        """Where a message lies: what the operation said, else the one offset that another one told."""
-        known = self.of.get((message.key, message.value), set())
-        return message.offset if message.offset is not None else next(iter(known)) if len(known) == 1 else None
+    def resolve_offset(self, message: KafkaMessage) -> int | None:
+        """Returns the message's own offset, or else the offset that other operations report, if they agree."""
+        if message.offset is not None:
+            return message.offset
+        offsets = self.offsets_by_message.get((message.key, message.value), ())
+        if len(offsets) == 1:
+            return next(iter(offsets))
+        return None
 
-    def between(self, first: KafkaMessage, second: KafkaMessage) -> int | None:
-        """How many offsets further the second message lies, of those where something is; None if that is not known."""
-        one, other = self.place(first), self.place(second)
-        if one is None or other is None:
+    def distance_between(self, first: KafkaMessage, second: KafkaMessage) -> int | None:
+        """Returns how far `second` comes after `first`, or None if an offset is unknown.
+
+        Only offsets that are known to hold a message count, because Kafka's offsets have gaps.
+        """
+        first_offset = self.resolve_offset(first)
+        second_offset = self.resolve_offset(second)
+        if first_offset is None or second_offset is None:
             return None
-        offsets = self.offsets[first.key]
-        return bisect_left(offsets, other) - bisect_left(offsets, one)
+        offsets = self._sorted_offsets[first.key]
+        return bisect_left(offsets, second_offset) - bisect_left(offsets, first_offset)
 
 
-def _unread(work: Sequence[_Work], logs: _Logs) -> Iterator[KeyAnomaly]:
-    """Messages that nobody sent, that were lost, that came too early, and those that nobody got to."""
-    senders: dict[tuple[str, Hashable], Op] = {}
-    for op, sent, _, _ in work:
-        for message in sent:
-            if op.type != FAIL or (message.key, message.value) not in senders:
-                senders[message.key, message.value] = op
-    polled: set[tuple[str, Hashable]] = set()
-    lasting: set[tuple[str, Hashable]] = set()  # what polls of whole logs have, and later ones
-    highest: dict[str, tuple[int, Op]] = {}
-    whole = {untyped_text(op.key): op for op, *_ in work if _sought(op) and op.type == OK}  # the last ones
-    for op, sent, got, _ in work:
-        if own := {each[::2] for each in sent} & {each[::2] for each in got}:
-            key, value = min(own, key=repr)
-            sentence = f"process {op.process} polled message {show(value)} of key {key} in the operation that sent it"
-            yield KeyAnomaly("precommitted-read", sentence, [op])
-        for message in got:
+def _find_invalid_polls(transactions: Sequence[_KafkaTransaction]) -> Iterator[KeyAnomaly]:
+    """Finds polled messages that were never sent, whose send failed, or that the same operation sent."""
+    senders: dict[_MessageId, Op] = {}
+    for op, sent, _, _ in transactions:
+        for key, _, value in sent:
+            if op.type != FAIL or (key, value) not in senders:
+                senders[key, value] = op
+    for op, sent, polled, _ in transactions:
+        precommitted = _message_ids(sent) & _message_ids(polled)
+        if precommitted:
+            key, value = min(precommitted, key=repr)
+            text = f"process {op.process} polled message {show(value)} of key {key} in the operation that sent it"
+            yield KeyAnomaly("precommitted-read", text, [op])
+        for message in polled:
             sender = senders.get((message.key, message.value))
-            what = f"process {op.process} polled message {show(message.value)} of key {message.key} {_when(op)}"
             if sender is None:
-                yield KeyAnomaly("unexpected", f"{what}, which nobody sent", [op])
+                yield KeyAnomaly("unexpected", f"{_describe_poll(op, message)}, which nobody sent", [op])
             elif sender.type == FAIL:
-                yield KeyAnomaly("G1a", f"{what}, whose send by process {sender.process} had failed", [sender, op])
-            polled.add((message.key, message.value))
-            if _sought(op) or (message.key in whole and op.invoked > whole[message.key].invoked):
-                lasting.add((message.key, message.value))
-            places = logs.of.get((message.key, message.value))
-            if op.type == OK and places and min(places) > highest.get(message.key, (-1, op))[0]:
-                highest[message.key] = min(places), op
-    unseen = 0
-    for op, sent, _, committed in work:
-        for message in sent if committed else ():
-            name = message.key, message.value
-            places, last = logs.of.get(name), whole.get(message.key)
-            reached, later = highest.get(message.key, (-1, op))
-            if places and last and name not in lasting and op.returned is not None and op.returned < last.invoked:
-                later, how = last, f"process {last.process} then polled the whole log without it"
-            elif name in polled:
+                text = f"{_describe_poll(op, message)}, whose send by process {sender.process} had failed"
+                yield KeyAnomaly("G1a", text, [sender, op])
+
+
+def _describe_poll(op: Op, message: KafkaMessage) -> str:
+    text = f"process {op.process} polled message {show(message.value)} of key {message.key}"
+    if op.returned is None:
+        return f"{text} in what it began {phrases.at_start(op)}"
+    return f"{text} {phrases.at_end(op)}"
+
+
+class _PollIndex:
+    """Records which messages were polled, and how far each log was read."""
+
+    def __init__(self, transactions: Sequence[_KafkaTransaction], logs: _LogIndex) -> None:
+        self.polled: set[_MessageId] = set()
+        # For each key, the last successful seeking poll, which counts as a read of the whole log.
+        self.last_full_polls = {
+            untyped_text(op.key): op for op, *_ in transactions if _is_seeking_poll(op) and op.type == OK
+        }
+        # The messages in any seeking poll, or in a poll that was invoked after the last one of their key.
+        self.survivors: set[_MessageId] = set()
+        # For each key, the highest offset that a successful operation polled, and that operation.
+        self.highest_offsets: dict[str, tuple[int, Op]] = {}
+        for op, _, polled, _ in transactions:
+            for key, _, value in polled:
+                self.polled.add((key, value))
+                full_poll = self.last_full_polls.get(key)
+                if _is_seeking_poll(op) or (full_poll is not None and op.invoked > full_poll.invoked):
+                    self.survivors.add((key, value))
+                offsets = logs.offsets_by_message.get((key, value))
+                if op.type == OK and offsets and min(offsets) > self.highest_offsets.get(key, (-1, op))[0]:
+                    self.highest_offsets[key] = min(offsets), op
+
+
+def _find_lost_writes(transactions: Sequence[_KafkaTransaction], logs: _LogIndex) -> Iterator[KeyAnomaly]:
+    """Finds committed messages that polls should have returned, and counts those that no poll reached."""
+    polls = _PollIndex(transactions, logs)
+    unseen_count = 0
+    for op, sent, _, is_committed in transactions:
+        if not is_committed:
+            continue
+        for key, _, value in sent:
+            offsets = logs.offsets_by_message.get((key, value))
+            full_poll = polls.last_full_polls.get(key)
+            precedes_full_poll = full_poll is not None and op.returned is not None and op.returned < full_poll.invoked
+            highest_offset, poll = polls.highest_offsets.get(key, (-1, op))
+            if offsets and precedes_full_poll and (key, value) not in polls.survivors:
+                poll = polls.last_full_polls[key]
+                evidence = f"process {poll.process} then polled the whole log without it"
+            elif (key, value) in polls.polled:
                 continue
-            elif places and max(places) <= reached:
-                how = f"nobody polled it, and process {later.process} polled offset {reached}"
+            elif offsets and max(offsets) <= highest_offset:
+                evidence = f"nobody polled it, and process {poll.process} polled offset {highest_offset}"
             else:
-                unseen += 1
+                unseen_count += 1
                 continue
-            sentence = (
-                f"message {show(message.value)} of key {message.key} was lost: its send by process {op.process} {_certain(op)} "
-                f"with offset {max(places)}; {how}"
+            text = (
+                f"message {show(value)} of key {key} was lost: its send by process {op.process} "
+                f"{_describe_commit(op)} with offset {max(offsets)}; {evidence}"
             )
-            yield KeyAnomaly("lost-write", sentence, [op, later])
-    if unseen:
-        what = "1 acknowledged message lies" if unseen == 1 else f"{unseen:,} acknowledged messages lie"
-        sentence = f"{what} behind the last one that was polled: nothing shows whether {'it is' if unseen == 1 else 'they are'} there"
-        yield KeyAnomaly("unseen", sentence, (), unseen, forbidden=False)
+            yield KeyAnomaly("lost-write", text, [op, poll])
+    if unseen_count:
+        yield KeyAnomaly("unseen", _describe_unseen(unseen_count), (), unseen_count, forbidden=False)
 
 
-def _when(op: Op) -> str:
-    """When an operation polled; one that was never answered has a beginning alone."""
-    return f"in what it began {phrases.at_start(op)}" if op.returned is None else phrases.at_end(op)
-
-
-def _certain(op: Op) -> str:
-    """Why what an operation sent must be in the logs."""
+def _describe_commit(op: Op) -> str:
+    """Returns a phrase that explains why the operation's messages must be in the logs."""
     if op.type == OK:
         return f"was acknowledged {phrases.at_end(op)}"
     return "took effect, as another message of the same operation was polled,"
 
 
-def _in_order(
-    operations: Sequence[Op], done: Mapping[int, _Work], logs: _Logs, *, shared: bool
+def _describe_unseen(count: int) -> str:
+    middle = "behind the last one that was polled: nothing shows whether"
+    if count == 1:
+        return f"1 acknowledged message lies {middle} it is there"
+    return f"{count:,} acknowledged messages lie {middle} they are there"
+
+
+def _find_order_anomalies(
+    operations: Sequence[Op], transactions: Sequence[_KafkaTransaction], logs: _LogIndex
 ) -> Iterator[KeyAnomaly]:
-    """Messages of one key that one process sent or polled one after the other: offsets must grow, and polls leave nothing out."""
-    latest: dict[int | str, dict[tuple[str, str], tuple[KafkaMessage, Op]]] = defaultdict(dict)
+    """Checks that each process sends and polls a key at increasing offsets, and that its polls skip no message."""
+    may_rebalance = any(op.f == "subscribe" for op in operations)
+    successful = {transaction.op.invoked: transaction for transaction in transactions if transaction.op.type == OK}
+    # Maps a process, and then ("send" or "poll", key), to the latest such message and its operation.
+    latest_by_process: dict[int | str, dict[tuple[str, str], tuple[KafkaMessage, Op]]] = defaultdict(dict)
     timed_out: set[int | str] = set()
     for op in operations:
-        if op.process in timed_out:  # Nobody knows where that left its consumer, or when its messages were sent.
+        if op.process in timed_out:
+            # After a timeout, the consumer's position is unknown, and so is the time at which its messages were sent.
             timed_out.remove(op.process)
-            latest.pop(op.process, None)
+            latest_by_process.pop(op.process, None)
         if op.returned is None:
             timed_out.add(op.process)
-        if op.f in _CHOICES and op.type != FAIL:
-            kept = {untyped_text(freeze(key)) for key in op.value or ()}
-            latest[op.process] = {place: each for place, each in latest[op.process].items() if place[1] in kept}
-        work = done.get(op.invoked)
-        if work is None:
+        latest = latest_by_process[op.process]
+        if op.f in _ASSIGNMENT_FUNCTIONS and op.type != FAIL:
+            assigned_keys = {untyped_text(freeze(key)) for key in op.value or ()}
+            for action, key in list(latest):
+                if key not in assigned_keys:
+                    del latest[action, key]
+        transaction = successful.get(op.invoked)
+        if transaction is None:
             continue
-        last = latest[op.process]
-        if _sought(op):
-            last.pop(("poll", untyped_text(op.key)), None)
-        for what, messages in (("send", work.sent), ("poll", work.polled)):
+        if _is_seeking_poll(op):
+            latest.pop(("poll", untyped_text(op.key)), None)
+        for action, messages in (("send", transaction.sent), ("poll", transaction.polled)):
+            forbidden = action == "send" or not may_rebalance
             by_key: dict[str, list[KafkaMessage]] = defaultdict(list)
             for message in messages:
                 by_key[message.key].append(message)
-            for key, mine in by_key.items():
-                for first, second in pairwise(mine):
-                    yield from _step("int-", what, (first, op), (second, op), logs, shared=shared)
-                if (what, key) in last:
-                    yield from _step("", what, last[what, key], (mine[0], op), logs, shared=shared)
-                last[what, key] = mine[-1], op
+            for key, key_messages in by_key.items():
+                for first, second in pairwise(key_messages):
+                    yield from _check_consecutive(action, (first, op), (second, op), logs, forbidden=forbidden)
+                previous = latest.get((action, key))
+                if previous is not None:
+                    yield from _check_consecutive(action, previous, (key_messages[0], op), logs, forbidden=forbidden)
+                latest[action, key] = key_messages[-1], op
 
 
-def _step(
-    inside: str,
-    what: str,
-    before: tuple[KafkaMessage, Op],
-    after: tuple[KafkaMessage, Op],
-    logs: _Logs,
-    *,
-    shared: bool,
+def _check_consecutive(
+    action: str, before: tuple[KafkaMessage, Op], after: tuple[KafkaMessage, Op], logs: _LogIndex, *, forbidden: bool
 ) -> Iterator[KeyAnomaly]:
-    """From one message of a process to its next in the same key."""
-    (first, earlier), (second, later) = before, after
-    distance = logs.between(first, second)
-    if distance is None or distance == 1 or (what == "send" and distance > 1):
+    """Checks two messages of one key that a process sent, or polled, one right after the other."""
+    first, first_op = before
+    second, second_op = after
+    distance = logs.distance_between(first, second)
+    if distance is None or distance == 1 or (action == "send" and distance > 1):
         return
-    kind = f"{inside}nonmonotonic-{what}" if distance < 1 else f"{inside}poll-skip"
-    verb = "sent" if what == "send" else "polled"
-    how = "which does not lie behind it" if distance < 1 else f"and left out {distance - 1} between them"
-    sentence = (
-        f"process {later.process} {verb} message {show(first.value)} of key {first.key} (offset {logs.place(first)}) and next "
-        f"{show(second.value)} (offset {logs.place(second)}), {how}"
+    if distance < 1:
+        kind = f"nonmonotonic-{action}"
+        error = "which does not lie behind it"
+    else:
+        kind = "poll-skip"
+        error = f"and left out {distance - 1} between them"
+    verb = "sent" if action == "send" else "polled"
+    text = (
+        f"process {second_op.process} {verb} message {show(first.value)} of key {first.key} "
+        f"(offset {logs.resolve_offset(first)}) and next "
+        f"{show(second.value)} (offset {logs.resolve_offset(second)}), {error}"
     )
-    operations = [later] if earlier is later else [earlier, later]
-    yield KeyAnomaly(kind, sentence, operations, forbidden=what == "send" or not shared)
+    if first_op is second_op:
+        yield KeyAnomaly(f"int-{kind}", text, [second_op], forbidden=forbidden)
+    else:
+        yield KeyAnomaly(kind, text, [first_op, second_op], forbidden=forbidden)
 
 
-def _circles(work: Sequence[_Work], meter: BudgetMeter) -> Iterator[KeyAnomaly]:
-    """Operations that have no order in which each message is sent before it is polled.
+def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) -> Iterator[KeyAnomaly]:
+    """Checks that the operations have an order in which each message is sent before it is polled.
 
-    Each operation takes effect at one moment of its interval, not before those that sent what it polled. So the earliest moments follow from
-    each other; one that lies behind the operation's return is impossible, and operations that wait for each other are a circle.
+    Each operation takes effect at one point in its interval, and not before the operations whose messages it polled.
+    The earliest possible points therefore follow from a topological order. If such a point comes after the operation's
+    completion, that is G1c-realtime. If there is no topological order, that is G1c.
     """
-    senders = {
-        (each.key, each.value): place for place, (op, sent, _, _) in enumerate(work) if op.type != FAIL for each in sent
-    }
-    needs = {
-        place: {senders[each[::2]] for each in polled if each[::2] in senders} - {place}
-        for place, (_, _, polled, _) in enumerate(work)
-    }
-    order = TopologicalSorter(needs)
-    circle: Sequence[int] = ()
+    dependencies = _write_read_dependencies(transactions)
+    sorter = TopologicalSorter(dependencies)
+    cycle: Sequence[int] = ()
     try:
-        order.prepare()
+        sorter.prepare()
     except CycleError as error:
-        circle = error.args[1][:0:-1]
+        cycle = error.args[1][:0:-1]  # reversed, and without the repeated first node
+    # Maps a transaction to its earliest point, and to the transaction whose invocation sets that point.
     earliest: dict[int, tuple[int, int]] = {}
-    while ready := order.get_ready():  # all that is not behind a circle
-        for place in meter.iter_with_budget(ready):
-            op = work[place].op
-            moment, begun = max([(op.invoked, place), *(earliest[sender] for sender in needs[place])])
-            if op.returned is not None and moment > op.returned:
-                cause = work[begun].op
-                sentence = f"process {op.process} polled {phrases.at_end(op)} what depends on an operation that process {cause.process} began only {phrases.at_start(cause)}"
-                yield KeyAnomaly("G1c-realtime", sentence, [cause, op])
-                moment, begun = op.invoked, place  # what depends on this one is judged as if it had been possible
-            earliest[place] = moment, begun
-        order.done(*ready)
-    if circle:
-        names = ", ".join(f"process {work[place].op.process}" for place in circle)
-        sentence = f"{len(circle)} operations each polled what another one of them sent, in a circle ({names})"
-        yield KeyAnomaly("G1c", sentence, [work[place].op for place in circle])
+    while ready := sorter.get_ready():  # This visits every transaction that does not depend on a cycle.
+        for index in meter.iter_with_budget(ready):
+            op = transactions[index].op
+            point, cause_index = max([(op.invoked, index), *(earliest[sender] for sender in dependencies[index])])
+            if op.returned is None or point <= op.returned:
+                earliest[index] = point, cause_index
+                continue
+            cause = transactions[cause_index].op
+            text = (
+                f"process {op.process} polled {phrases.at_end(op)} what depends on an operation "
+                f"that process {cause.process} began only {phrases.at_start(cause)}"
+            )
+            yield KeyAnomaly("G1c-realtime", text, [cause, op])
+            earliest[index] = op.invoked, index  # Do not report the same anomaly again for its dependents.
+        sorter.done(*ready)
+    if cycle:
+        cycle_ops = [transactions[index].op for index in cycle]
+        processes = ", ".join(f"process {op.process}" for op in cycle_ops)
+        text = f"{len(cycle)} operations each polled what another one of them sent, in a circle ({processes})"
+        yield KeyAnomaly("G1c", text, cycle_ops)
+
+
+def _write_read_dependencies(transactions: Sequence[_KafkaTransaction]) -> dict[int, set[int]]:
+    """Maps the index of each transaction to the indices of the other transactions whose messages it polled."""
+    senders: dict[_MessageId, int] = {}
+    for index, (op, sent, _, _) in enumerate(transactions):
+        if op.type != FAIL:
+            for key, _, value in sent:
+                senders[key, value] = index
+    dependencies = {}
+    for index, (_, _, polled, _) in enumerate(transactions):
+        dependencies[index] = {senders[key, value] for key, _, value in polled if (key, value) in senders} - {index}
+    return dependencies

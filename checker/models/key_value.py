@@ -1,4 +1,4 @@
-"""Keys of a key-value store with values of any kind, as the node of Splitbrain has them."""
+"""Models one key of a key-value store whose values can have any type, such as Splitbrain's own node."""
 
 from __future__ import annotations
 
@@ -9,13 +9,14 @@ from ..history import Op, freeze
 from ..values import is_list
 from .base import NOTHING, Effect, Model, State
 from .registers import Register
-from .strings import SeenOnly
+from .strings import ObservedPrefixModel
 
 
 class KeyValue(Register):
-    """One key of a key-value store: get, put, delete, cas and append, which adds an element to a list (absent: an empty one).
+    """One key of a key-value store: get, put, delete, cas and append, which adds an element to a list \
+(absent: an empty one).
 
-    A cas that was refused with error ["cas-mismatch", actual] is an observation of `actual`; an append to what is no list fails.
+    A cas that fails with the error ["cas-mismatch", actual] observes `actual`. An append to a non-list cannot succeed.
     """
 
     name = "key-value"
@@ -25,40 +26,55 @@ class KeyValue(Register):
     def step(self, state: State, op: Op) -> State | None:
         if op.f != "append":
             return super().step(state, op)
-        present = () if state[0] is None else state[0]
-        return ((*present, freeze(op.value)),) if is_list(present) else None
+        current = state[0]
+        if current is None:
+            current = ()
+        if not is_list(current):
+            return None
+        return ((*current, freeze(op.value)),)
 
     def effect(self, op: Op) -> Effect | None:
-        return None if op.f == "append" else super().effect(op)
+        if op.f == "append":
+            return None
+        return super().effect(op)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """The same with all lists that nobody can come to see as one: k concurrent appends have k! lists."""
-        return _SeenValues(self, operations) if any(op.f == "append" for op in operations) else self
+        """Merges all unobservable lists into one state. Without that, k concurrent appends produce k! states."""
+        if any(op.f == "append" for op in operations):
+            return _NarrowedKeyValue(self, operations)
+        return self
 
 
-class _SeenValues(SeenOnly, KeyValue):
-    """The lists that begin what some operation asks for; all others are one state, as they behave alike.
+class _NarrowedKeyValue(ObservedPrefixModel, KeyValue):
+    """Distinguishes only the lists that are a prefix of a list that some operation requires.
 
-    Proof: as for strings (`strings._SeenStrings`); what is no list is kept as it is, since it refuses appends.
+    The proof is the same as for `strings._NarrowedStrings`. Values other than lists are never merged, because they
+    reject appends.
     """
 
     def __init__(self, model: KeyValue, operations: Sequence[Op]) -> None:
         super().__init__(name=model.name)
-        self._seen: set[Hashable] = {()}
-        asked = [effect.requires for op in operations if (effect := model.effect(op)) is not None]
-        for value in (state[0] for state in asked if state is not NOTHING):
-            length = len(value) if is_list(value) else 0
-            while length and value[:length] not in self._seen:  # what a list that is in begins with is in as well
-                self._seen.add(value[:length])
-                length -= 1
-        self.init = self.seen(model.init)
+        self._prefixes: set[Hashable] = {()}
+        for op in operations:
+            effect = model.effect(op)
+            if effect is not None and effect.requires is not NOTHING and is_list(effect.requires[0]):
+                self._add_prefixes(effect.requires[0])
+        self.init = self.narrow_state(model.init)
+
+    def _add_prefixes(self, elements: tuple[Hashable, ...]) -> None:
+        length = len(elements)
+        # Once a prefix is in the set, all shorter ones are too.
+        while length and elements[:length] not in self._prefixes:
+            self._prefixes.add(elements[:length])
+            length -= 1
 
     def effect(self, op: Op) -> Effect | None:
-        """Without lists that nobody sees."""
         effect = super().effect(op)
         if effect is None or effect.produces is NOTHING:
             return effect
-        return Effect(effect.requires, self.seen(effect.produces))
+        return Effect(effect.requires, self.narrow_state(effect.produces))
 
-    def seen(self, state: State) -> State:
-        return self.unseen if is_list(state[0]) and state[0] not in self._seen else state
+    def narrow_state(self, state: State) -> State:
+        if is_list(state[0]) and state[0] not in self._prefixes:
+            return self.unobservable
+        return state

@@ -1,4 +1,4 @@
-"""Lists that grow: append one element, read the whole."""
+"""Models an append-only list."""
 
 from __future__ import annotations
 
@@ -9,12 +9,17 @@ from .base import BuiltInModel, State
 class AppendList(BuiltInModel):
     """A list that grows: append one element, read the whole list (None is the empty list)."""
 
-    name, functions, init, expected_init = "append", frozenset({"append", "read"}), (), "a list"
+    name = "append"
+    functions = frozenset({"append", "read"})
+    init = ()
+    expected_init = "a list"
 
     def step(self, state: State, op: Op) -> State | None:
         if op.f == "append":
             return (*state, freeze(op.value))
-        return state if op.type != OK or state == freeze(op.result or ()) else None
+        if op.type == OK and state != freeze(op.result or ()):
+            return None
+        return state
 
     def refuses(self, op: Op) -> str:
         if op.f == "read" and op.type == OK and not isinstance(op.result, list | tuple | None):

@@ -1,4 +1,4 @@
-"""Locks: with or without a known holder, reentrant ones, locks with fencing tokens that grow, and semaphores."""
+"""Models of locks: a plain mutex, a lock with an owner, a reentrant lock, a fencing lock and a semaphore."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from ..history import OK, History, Op, freeze
 from .base import BuiltInModel, Effect, ModelError, State, is_integer, show
 from .user_model_guard import is_builtin_model
 
-_ACQUIRES = ("lock", "trylock", "try-lock", "try_lock", "try-acquire", "try_acquire", "tryacquire")
+_ACQUIRE_ALIASES = ("lock", "trylock", "try-lock", "try_lock", "try-acquire", "try_acquire", "tryacquire")
 
 
-class _Lock(BuiltInModel):
-    """What is acquired and released; the state () is free."""
+class _LockModel(BuiltInModel):
+    """Base class of the locks. Unless a subclass says otherwise, the state () means that the lock is free."""
 
     functions = frozenset({"acquire", "release"})
-    aliases: ClassVar[Mapping[str, str]] = {**dict.fromkeys(_ACQUIRES, "acquire"), "unlock": "release"}
+    aliases: ClassVar[Mapping[str, str]] = {**dict.fromkeys(_ACQUIRE_ALIASES, "acquire"), "unlock": "release"}
     init: State = ()
 
     def identity(self, op: Op) -> Hashable:
@@ -24,30 +24,39 @@ class _Lock(BuiltInModel):
 
 
 def lock_holder(op: Op) -> Hashable:
-    """Who acquires or releases: the operation's value if it has one, else its process."""
-    return op.process if op.value is None else freeze(op.value)
+    """Returns the client that acquires or releases: the operation's value if it has one, else its process."""
+    if op.value is None:
+        return op.process
+    return freeze(op.value)
 
 
-class Mutex(_Lock):
+class Mutex(_LockModel):
     """A lock that does not know its holder: acquire takes it if it is free, release gives it back if it is held.
 
-    Whose it is does not matter, as in Knossos: a service that lets two hold it answers two acquires with no release between.
+    As in Knossos, the holder does not matter: if two clients hold the lock at once, the history has two successful
+    acquires without a release between them.
     """
 
-    name, init, expected_init = "mutex", "free", '"free" or "held"'
+    name = "mutex"
+    init = "free"
+    expected_init = '"free" or "held"'
 
     def parse_initial_value(self, init: Any) -> State | None:
-        return init if init in ("free", "held") else None
+        if init in ("free", "held"):
+            return init
+        return None
 
     def suits(self, history: History) -> bool:
         """Returns false if acquires return fencing tokens. Other locks return 1 and 0, or the process."""
-        calls = (op for op in history if op.f in {"acquire", *_ACQUIRES} and op.type == OK)
-        taken = [op for op in calls if op.result is not False]
-        numbered = all(op.value is None and is_integer(op.result) for op in taken)
-        return not numbered or all(op.result in {0, 1, op.process} for op in taken)
+        acquires = (op for op in history if op.f in {"acquire", *_ACQUIRE_ALIASES} and op.type == OK)
+        granted = [op for op in acquires if op.result is not False]
+        are_numbers = all(op.value is None and is_integer(op.result) for op in granted)
+        return not are_numbers or all(op.result in {0, 1, op.process} for op in granted)
 
     def effect(self, op: Op) -> Effect:
-        return Effect("free", "held") if op.f == "acquire" else Effect("held", "free")
+        if op.f == "acquire":
+            return Effect("free", "held")
+        return Effect("held", "free")
 
     def identity(self, op: Op) -> Hashable:
         return None
@@ -56,10 +65,10 @@ class Mutex(_Lock):
         return str(state)
 
 
-class OwnerLock(_Lock):
+class OwnerLock(_LockModel):
     """A lock that only its holder can release: the holder is the operation's value if it has one, else its process.
 
-    A refused acquire or release is a failure: nothing is concluded from it.
+    The state is () or (holder,). A failed acquire or release says nothing about the state.
     """
 
     name = "owner-lock"
@@ -69,14 +78,21 @@ class OwnerLock(_Lock):
 
     def effect(self, op: Op) -> Effect | None:
         held = (lock_holder(op),)
-        return Effect((), held) if op.f == "acquire" else Effect(held, ())
+        if op.f == "acquire":
+            return Effect((), held)
+        return Effect(held, ())
 
     def describe(self, state: State) -> str:
-        return f"held by {show(state[0])}" if state else "free"
+        if not state:
+            return "free"
+        return f"held by {show(state[0])}"
 
 
 class ReentrantLock(OwnerLock):
-    """A lock that its holder can acquire again, and must release as often."""
+    """A lock that its holder can acquire again, and must release as often.
+
+    The state is () or (holder, depth).
+    """
 
     name = "reentrant-lock"
 
@@ -84,64 +100,89 @@ class ReentrantLock(OwnerLock):
         return (freeze(init), 1)
 
     def step(self, state: State, op: Op) -> State | None:
-        """One deeper or one less deep, in the hands of the same holder."""
-        by, depth = state or (lock_holder(op), 0)
-        depth += 1 if op.f == "acquire" else -1
-        if by != lock_holder(op) or depth < 0:
+        holder, depth = state or (lock_holder(op), 0)
+        if op.f == "acquire":
+            depth += 1
+        else:
+            depth -= 1
+        if holder != lock_holder(op) or depth < 0:
             return None
-        return (by, depth) if depth else ()
+        if depth == 0:
+            return ()
+        return (holder, depth)
 
     def effect(self, op: Op) -> Effect | None:
-        """None: what it leaves depends on how often it was acquired."""
+        """Returns None, because the next state depends on the current depth."""
         return None
 
     def describe(self, state: State) -> str:
-        return f"held by {show(state[0])}, {state[1]} deep" if state else "free"
+        if not state:
+            return "free"
+        return f"held by {show(state[0])}, {state[1]} deep"
 
 
-class FencingLock(_Lock):
-    """A lock whose acquire answers with a token, a whole number greater than all before; only the holder can release it.
+class FencingLock(_LockModel):
+    """A lock whose acquire answers with a token, a whole number greater than all before; \
+only the holder can release it.
 
-    The holder is the process. The token of an unanswered acquire is unknown: it is at least one more than the last, which
-    is the least that it can have been, and whatever is possible after a greater one is possible after that.
+    The holder is the process. The state is a pair: () or (holder,), and the last token or None.
+
+    The token of an indeterminate acquire is unknown, so the model assumes the lowest possible one, the last token
+    plus 1. This is safe: every continuation that is legal after a higher token is also legal after the lowest.
     """
 
-    name, init, expected_init = "fencing-lock", ((), None), "the last token, a whole number"
+    name = "fencing-lock"
+    init = ((), None)
+    expected_init = "the last token, a whole number"
 
     def parse_initial_value(self, init: Any) -> State | None:
-        return ((), init) if is_integer(init) else None
+        if is_integer(init):
+            return ((), init)
+        return None
 
     def step(self, state: State, op: Op) -> State | None:
-        """Acquire needs a free lock and gives a greater token, release needs it in the hands of who releases."""
-        held, last = state
+        held, last_token = state
         if op.f == "release":
-            return ((), last) if held == (op.process,) else None
-        if held or (op.type == OK and last is not None and op.result <= last):
+            if held != (op.process,):
+                return None
+            return ((), last_token)
+        if held:
             return None
-        token = op.result if op.type == OK else None if last is None else last + 1
-        return ((op.process,), token)
+        if op.type == OK:
+            if last_token is not None and op.result <= last_token:
+                return None
+            return ((op.process,), op.result)
+        if last_token is None:
+            return ((op.process,), None)
+        return ((op.process,), last_token + 1)
 
     def identity(self, op: Op) -> Hashable:
         return op.process
 
     def describe(self, state: State) -> str:
-        held, last = state
-        after = "" if last is None else f", last token {last}"
-        return (f"held by {show(held[0])}" if held else "free") + after
+        held, last_token = state
+        text = "free"
+        if held:
+            text = f"held by {show(held[0])}"
+        if last_token is not None:
+            text += f", last token {last_token}"
+        return text
 
     def refuses(self, op: Op) -> str:
-        # False is a malformed token in a run, which records refusals as failures, and for a user's subclass.
+        # The result false normally means "refused". It is a malformed token in Splitbrain's own runs, which record
+        # refusals as failures, and for a user's subclass, whose results are not interpreted.
         is_refusal = op.result is False and not op.workload and is_builtin_model(self)
         if op.f == "acquire" and op.type == OK and not is_integer(op.result) and not is_refusal:
             return f"an acquire must answer with its token, a whole number, this is {op.result!r}"
         return ""
 
 
-class Semaphore(_Lock):
+class Semaphore(_LockModel):
     """A semaphore: so many permits can be held at once, and only a holder can release one; `init` is their number.
 
-    The holder is the operation's value if it has one, else its process. If the number of permits is not given, any number explains the
-    history, so only releases are checked.
+    The holder is the operation's value if it has one, else its process. The state lists a holder once for each permit
+    that it has. If the number of permits is not given, a large enough number explains all acquires, so only releases
+    are checked.
     """
 
     any_start = True
@@ -153,18 +194,24 @@ class Semaphore(_Lock):
         self.permits: int | None = init
 
     def step(self, state: State, op: Op) -> State | None:
-        """Acquire needs a permit that is free, release one that its holder has. The state has a holder once for each permit."""
-        by = lock_holder(op)
+        holder = lock_holder(op)
         if op.f == "acquire":
-            return None if len(state) == self.permits else tuple(sorted((*state, by), key=repr))
-        place = state.index(by) if by in state else None
-        return None if place is None else state[:place] + state[place + 1 :]
+            if len(state) == self.permits:
+                return None
+            return tuple(sorted((*state, holder), key=repr))
+        if holder not in state:
+            return None
+        index = state.index(holder)
+        return state[:index] + state[index + 1 :]
 
     def remarks(self, history: History) -> list[str]:
-        unchecked = (
+        if self.permits is not None:
+            return []
+        return [
             "the number of permits is not known, so only releases were checked: give it as the initial value (--init)"
-        )
-        return [unchecked] if self.permits is None else []
+        ]
 
     def describe(self, state: State) -> str:
-        return f"{len(state)} permits held by {', '.join(map(show, state))}" if state else "free"
+        if not state:
+            return "free"
+        return f"{len(state)} permits held by {', '.join(map(show, state))}"

@@ -1,10 +1,10 @@
-"""Long forks: two writes that two readers saw in opposite orders."""
+"""Detects long forks, in which two readers observe two writes in opposite orders."""
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter
-from itertools import pairwise
+from itertools import pairwise, product
 
 from ..budget import BudgetMeter
 from ..history import FAIL, OK, History, Op, freeze
@@ -12,118 +12,169 @@ from ..verdict import INVALID, UNKNOWN, VALID, Verdict
 from .base import BuiltInModel, show
 from .micro_operations import READS, WRITES, response_mismatch_error, transaction_format_error
 
+_WriteOrder = dict[tuple[Hashable, Hashable], Op]
+"""Maps (x, y) to the first transaction that saw the write of key x but not that of key y, so that x precedes y."""
+
 
 class LongFork(BuiltInModel):
     """Keys that are written once, and reads of several keys in one transaction.
 
-    A long fork is a pair of keys x and y, a read that saw x and not yet y, and one that saw y and not yet x: parallel snapshot
-    isolation allows it, snapshot isolation forbids it (Sovran et al., SOSP 2011). The same can go round more than two keys. Real time is not asked about. What a transaction
-    reads of a key that it wrote itself says nothing of its snapshot: [write x, read x, read y as nil] beside the same with x
-    and y exchanged is write skew, which snapshot isolation allows.
+    A long fork consists of two keys x and y, a read that saw x but not y, and another that saw y but not x. Parallel
+    snapshot isolation allows this, and snapshot isolation forbids it (Sovran et al., SOSP 2011). The cycle can also
+    span more than two keys. Real-time order is not checked.
+
+    A transaction's read of its own write says nothing about its snapshot. For example, [write x, read x, read y as nil]
+    together with the same transaction for y and x is write skew, which snapshot isolation allows.
     """
 
-    name, functions, fixed_init_reason = "long-fork", frozenset({"read", "write", "txn"}), "every key begins as nil"
+    name = "long-fork"
+    functions = frozenset({"read", "write", "txn"})
+    fixed_init_reason = "every key begins as nil"
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict:
-        """Looks for an order of the writes: exact, since each key is nil until its only write, and that value ever after."""
-        values: dict[Hashable, Hashable] = {}
-        written: dict[Hashable, Op] = {}
-        keys = set()  # of other ones the history may lack the writes
-        for op in history:
-            for function, *version in op.value or ():
-                if function in WRITES:
-                    keys.add(freeze(version[0]))
-                if function in WRITES and (op.type != FAIL or freeze(version) not in written):
-                    written[freeze(version)] = op
-        saw: dict[tuple[Hashable, Hashable], Op] = {}
+        """Looks for an order of the writes that explains all reads.
+
+        The check is exact, because each key is nil until its only write, and has the written value from then on.
+        """
         verdict = Verdict(verdict=VALID, model=self.name, way="pairs of keys", operations=len(history))
+        writers, written_keys = _index_writes(history)
+        observed_values: dict[Hashable, Hashable] = {}
+        write_order: _WriteOrder = {}
         for op in history:
             if op.type != OK:
                 continue
-            read, strange = _snapshot(op)
-            meter.spend(1 + len(read) * len(read))
-            for key, value in read.items():
-                if value is not None and values.setdefault(key, value) != value:
+            snapshot, internal_error = _external_reads(op)
+            meter.spend(1 + len(snapshot) * len(snapshot))
+            for key, value in snapshot.items():
+                if value is not None and observed_values.setdefault(key, value) != value:
                     verdict.verdict = UNKNOWN
-                    verdict.reason = f"malformed workload: key {show(key)} was read as {show(values[key])} and as {show(value)}, so it was written twice"
+                    verdict.reason = (
+                        f"malformed workload: key {show(key)} was read as {show(observed_values[key])} "
+                        f"and as {show(value)}, so it was written twice"
+                    )
                     return verdict
-                sender = written.get((key, value))
-                what = f"Process {op.process} read key {show(key)} as {show(value)}, which"
-                if sender is None and value is not None and key in keys:
-                    return _refuted(verdict, "garbage-read", [op], [], f"{what} nobody wrote")
-                if sender is not None and sender.type == FAIL:
-                    what = f"{what} process {sender.process} had failed to write"
-                    return _refuted(verdict, "G1a", [sender, op], [], what)
-            if strange:
-                what = f"A transaction of process {op.process} {strange}: its reads are of no one snapshot"
-                return _refuted(verdict, "internal", [op], [], what)
-            there = [key for key, value in read.items() if value is not None]
-            missing = [key for key, value in read.items() if value is None]
-            for one in there:
-                for other in missing:
-                    saw.setdefault((one, other), op)
-        for (one, other), op in saw.items():
-            second = saw.get((other, one))
-            if second is not None:
-                x, y = show(one), show(other)
-                what = (
-                    f"Process {op.process} saw the write of key {x} and not yet that of key {y}, process {second.process} saw that of key {y} and "
-                    f"not yet that of key {x}: a long fork, which snapshot isolation forbids"
-                )
-                return _refuted(verdict, "long-fork", [op, second], ["parallel-snapshot-isolation"], what)
-        order: TopologicalSorter[Hashable] = TopologicalSorter()
-        for one, other in saw:
-            order.add(other, one)
-        try:
-            order.prepare()
-        except CycleError as error:
-            steps = list(pairwise(error.args[1]))
-            found = ", ".join(
-                f"process {saw[step].process} that of key {show(step[0])} and not yet that of key {show(step[1])}"
-                for step in steps
-            )
-            what = f"No order of the writes explains what was seen: {found}. That is a long fork of several keys, which snapshot isolation forbids"
-            return _refuted(verdict, "long-fork", [saw[step] for step in steps], ["parallel-snapshot-isolation"], what)
+                writer = writers.get((key, value))
+                # If a key has no write at all, the history may be incomplete, so its value is not held against it.
+                if writer is None and value is not None and key in written_keys:
+                    message = f"{_describe_read(op, key, value)}, which nobody wrote"
+                    return _mark_invalid(verdict, "garbage-read", [op], message)
+                if writer is not None and writer.type == FAIL:
+                    message = f"{_describe_read(op, key, value)}, which process {writer.process} had failed to write"
+                    return _mark_invalid(verdict, "G1a", [writer, op], message)
+            if internal_error is not None:
+                message = f"A transaction of process {op.process} {internal_error}: its reads are of no one snapshot"
+                return _mark_invalid(verdict, "internal", [op], message)
+            present = [key for key, value in snapshot.items() if value is not None]
+            missing = [key for key, value in snapshot.items() if value is None]
+            for pair in product(present, missing):
+                write_order.setdefault(pair, op)
+        fork = _find_two_key_fork(write_order) or _find_longer_fork(write_order)
+        if fork is not None:
+            reads, message = fork
+            return _mark_invalid(verdict, "long-fork", reads, message, may_hold=["parallel-snapshot-isolation"])
         return verdict
 
     def suits(self, history: History) -> bool:
-        """Each transaction reads, or writes one key that no other one writes."""
-        written = set()
+        """Returns whether each transaction either only reads, or is a single write of a key that no other writes."""
+        written_keys = set()
         for op in history:
-            writes = [freeze(key) for function, key, *_ in op.value or () if function in WRITES]
-            if writes and (len(op.value) > 1 or writes[0] in written):
+            keys = [freeze(key) for function, key, *_ in op.value or () if function in WRITES]
+            if keys and (len(op.value) > 1 or keys[0] in written_keys):
                 return False
-            written.update(writes)
-        return bool(written)
+            written_keys.update(keys)
+        return bool(written_keys)
 
     def refuses(self, op: Op) -> str:
         if op.type != OK:
             return transaction_format_error(op.value, READS | WRITES, "r or w")
-        return transaction_format_error(op.result, READS | WRITES, "r or w") or response_mismatch_error(
-            op.value, op.result
-        )
+        format_error = transaction_format_error(op.result, READS | WRITES, "r or w")
+        return format_error or response_mismatch_error(op.value, op.result)
 
 
-def _snapshot(op: Op) -> tuple[dict[Hashable, Hashable], str]:
-    """What a transaction read of others, and where it read a key otherwise than it had read or written it before (empty: nowhere)."""
+def _index_writes(history: History) -> tuple[Mapping[Hashable, Op], set[Hashable]]:
+    """Returns the writer of each (key, value), preferring one that did not fail, and the keys that have a write."""
+    writers: dict[Hashable, Op] = {}
+    written_keys = set()
+    for op in history:
+        for function, *key_and_value in op.value or ():
+            if function not in WRITES:
+                continue
+            written_keys.add(freeze(key_and_value[0]))
+            version = freeze(key_and_value)
+            if op.type != FAIL or version not in writers:
+                writers[version] = op
+    return writers, written_keys
+
+
+def _external_reads(op: Op) -> tuple[dict[Hashable, Hashable], str | None]:
+    """Returns the values that a transaction read from its snapshot, and its first internal inconsistency, if any.
+
+    A read is internally inconsistent if it differs from the transaction's own earlier read or write of that key.
+    """
     snapshot: dict[Hashable, Hashable] = {}
-    own: dict[Hashable, Hashable] = {}
-    for function, key, value in op.result:
-        place, got = freeze(key), freeze(value)
+    writes: dict[Hashable, Hashable] = {}
+    for function, raw_key, raw_value in op.result:
+        key = freeze(raw_key)
+        value = freeze(raw_value)
         if function in WRITES:
-            own[place] = got
+            writes[key] = value
             continue
-        before = own[place] if place in own else snapshot.setdefault(place, got)
-        if got != before:
-            done = "written" if place in own else "read"
-            return snapshot, f"read key {show(place)} as {show(got)} after it had {done} it as {show(before)}"
-    return snapshot, ""
+        if key in writes:
+            expected = writes[key]
+            verb = "written"
+        else:
+            expected = snapshot.setdefault(key, value)
+            verb = "read"
+        if value != expected:
+            return snapshot, f"read key {show(key)} as {show(value)} after it had {verb} it as {show(expected)}"
+    return snapshot, None
 
 
-def _refuted(verdict: Verdict, kind: str, operations: Sequence[Op], may_hold: list[str], explanation: str) -> Verdict:
+def _describe_read(op: Op, key: Hashable, value: Hashable) -> str:
+    return f"Process {op.process} read key {show(key)} as {show(value)}"
+
+
+def _find_two_key_fork(write_order: _WriteOrder) -> tuple[list[Op], str] | None:
+    """Returns two reads that saw two writes in opposite orders, and an explanation."""
+    for (x, y), read in write_order.items():
+        opposite = write_order.get((y, x))
+        if opposite is not None:
+            message = (
+                f"Process {read.process} saw the write of key {show(x)} and not yet that of key {show(y)}, "
+                f"process {opposite.process} saw that of key {show(y)} and not yet that of key {show(x)}: "
+                "a long fork, which snapshot isolation forbids"
+            )
+            return [read, opposite], message
+    return None
+
+
+def _find_longer_fork(write_order: _WriteOrder) -> tuple[list[Op], str] | None:
+    """Returns reads whose orders of the writes form a cycle, and an explanation."""
+    sorter: TopologicalSorter[Hashable] = TopologicalSorter()
+    for earlier, later in write_order:
+        sorter.add(later, earlier)
+    try:
+        sorter.prepare()
+    except CycleError as error:
+        edges = list(pairwise(error.args[1]))
+        observations = ", ".join(
+            f"process {write_order[x, y].process} that of key {show(x)} and not yet that of key {show(y)}"
+            for x, y in edges
+        )
+        message = (
+            f"No order of the writes explains what was seen: {observations}. "
+            "That is a long fork of several keys, which snapshot isolation forbids"
+        )
+        return [write_order[edge] for edge in edges], message
+    return None
+
+
+def _mark_invalid(
+    verdict: Verdict, kind: str, operations: Sequence[Op], explanation: str, may_hold: Sequence[str] = ()
+) -> Verdict:
     verdict.verdict = INVALID
     verdict.core = [op.as_dict() for op in operations]
     verdict.anomalies = {kind: {"count": 1, "forbidden": True}}
-    verdict.consistency = {"not": ["snapshot-isolation"], "may_hold": may_hold}
+    verdict.consistency = {"not": ["snapshot-isolation"], "may_hold": list(may_hold)}
     verdict.explanation = explanation
     return verdict

@@ -23,8 +23,8 @@ from .locks import FencingLock
 from .strings import KeyValueStrings
 from .unknown_initial import UnknownInitModel
 
-_SUCCESS_WORDS = frozenset({"ok", "true", "yes", "success", "succeeded", "done", "acquired", "released", "stored"})
-_REFUSAL_WORDS = frozenset({"false", "no", "fail", "failed", "busy", "refused", "rejected", "denied", "mismatch"})
+_SUCCESS_STRINGS = frozenset({"ok", "true", "yes", "success", "succeeded", "done", "acquired", "released", "stored"})
+_REFUSAL_STRINGS = frozenset({"false", "no", "fail", "failed", "busy", "refused", "rejected", "denied", "mismatch"})
 _HTTP_SUCCESS = frozenset({200, 201, 204})
 _HTTP_REFUSAL = frozenset({409, 412, 423})
 
@@ -34,13 +34,13 @@ def success_flag(result: Any) -> bool | None:
     if isinstance(result, bool):
         return result
     if isinstance(result, str):
-        word = result.removeprefix(":").lower()
-        if word in _SUCCESS_WORDS or word in _REFUSAL_WORDS:
-            return word in _SUCCESS_WORDS
+        text = result.removeprefix(":").lower()
+        if text in _SUCCESS_STRINGS or text in _REFUSAL_STRINGS:
+            return text in _SUCCESS_STRINGS
     return None
 
 
-def _truth(result: Any) -> bool | None:
+def _parse_flag(result: Any) -> bool | None:
     """Like `success_flag`, but also accepts 1 and 0, and HTTP status codes."""
     if not is_integer(result):
         return success_flag(result)
@@ -69,7 +69,12 @@ class ResultSample(NamedTuple):
 
 
 class Meaning:
-    """One meaning of a function's results. This base class ignores them."""
+    """One meaning of a function's results. This base class ignores them.
+
+    `name` is the value that `--meaning` takes, and `clause` completes the sentence "The history is valid if ...".
+    `is_fallback` marks a meaning that checks less than its competitors; see `Interpretation`. Unless `uses_results` is
+    set, the verdict lists the results as ignored. `checks_state` is set if `step` compares them with the state.
+    """
 
     name = "ignored"
     clause = "the results of {f} are ignored"
@@ -82,10 +87,10 @@ class Meaning:
         return False
 
     def can_read(self, sample: ResultSample) -> bool:
-        """Returns whether `step` can take the results. Unlike `fits`, this does not ask whether the meaning is likely."""
+        """Returns whether `step` can handle the results. Unlike `fits`, this also accepts an unlikely meaning."""
         return True
 
-    def checks(self, op: Op) -> bool:
+    def needs_check(self, op: Op) -> bool:
         """Returns whether `step` has to check the result of this successful call."""
         return self.checks_state and op.result is not None
 
@@ -124,7 +129,7 @@ class OpaqueStatus(Meaning):
 
 
 class ConstantStatus(OpaqueStatus):
-    """The same for a counter, whose own values grow as revisions do."""
+    """The results of a counter's adds are a constant status. Growing numbers would be its values, not revisions."""
 
     clause = "the results of {f} are only acknowledgements"
 
@@ -155,23 +160,27 @@ def _are_revisions(calls: Sequence[Op]) -> bool:
 class Success(Meaning):
     """False means that the update was not applied, for whatever reason."""
 
-    name, clause = "success", "{f} returns whether it succeeded, and may fail for any reason"
+    name = "success"
+    clause = "{f} returns whether it succeeded, and may fail for any reason"
     uses_results = True
 
     def fits(self, sample: ResultSample) -> bool:
         return all(success_flag(result) is not None for result in sample.results)
 
     def can_read(self, sample: ResultSample) -> bool:
-        return all(_truth(result) is not None for result in sample.results)
+        return all(_parse_flag(result) is not None for result in sample.results)
 
     def outcome(self, op: Op) -> str:
-        return FAIL if _truth(op.result) is False else OK
+        if _parse_flag(op.result) is False:
+            return FAIL
+        return OK
 
 
 class HttpStatus(Meaning):
     """The results are HTTP statuses, among them errors. Successes may also be null or an acknowledgement."""
 
-    name, clause = "http", "{f} returns an HTTP status"
+    name = "http"
+    clause = "{f} returns an HTTP status"
     uses_results = True
 
     def fits(self, sample: ResultSample) -> bool:
@@ -187,17 +196,21 @@ class HttpStatus(Meaning):
         return all(is_integer(op.result) or success_flag(op.result) for op in calls)
 
     def outcome(self, op: Op) -> str:
-        return outcome_of_status(op.result) if is_integer(op.result) and not is_echo(op) else OK
+        if is_integer(op.result) and not is_echo(op):
+            return outcome_of_status(op.result)
+        return OK
 
 
 def is_echo(op: Op) -> bool:
+    """Returns whether the result just repeats the argument."""
     return op.result is op.value or freeze(op.result) == freeze(op.value)
 
 
 class EchoedArgument(Meaning):
     """An update whose argument looks like a refusal, such as a write of false, returns that argument."""
 
-    name, clause = "echo", "{f} returns its argument or an acknowledgement"
+    name = "echo"
+    clause = "{f} returns its argument or an acknowledgement"
     uses_results = True
 
     def fits(self, sample: ResultSample) -> bool:
@@ -208,14 +221,14 @@ class EchoedArgument(Meaning):
 
 
 class EvidentSuccess(Success):
-    """The flags cannot be echoes."""
+    """The results are success flags that cannot be echoes of the arguments."""
 
     def fits(self, sample: ResultSample) -> bool:
         return super().fits(sample) and not EchoedArgument().fits(sample)
 
 
 class SuccessOrEcho(Success):
-    """Each refusal may as well be an echo."""
+    """The results are success flags, although each refusal could also be an echo of the argument."""
 
     is_fallback = True
 
@@ -227,13 +240,15 @@ class AppliedOrUnknown(Success):
     """False means either that the element was already there or that it was not added."""
 
     def outcome(self, op: Op) -> str:
-        return INFO if _truth(op.result) is False else OK
+        if _parse_flag(op.result) is False:
+            return INFO
+        return OK
 
 
 class DeleteSuccess(Success):
-    """The same for a delete, whose true and false usually say whether the key existed.
+    """A delete returns whether it succeeded, although its flag usually says whether the key existed.
 
-    If each false came when the key may well have been missing, the flags evidently mean that, and this does not fit.
+    If every false result came when the key may have been missing, the usual meaning applies, and this one does not fit.
     """
 
     is_fallback = True
@@ -251,20 +266,20 @@ class DeleteSuccess(Success):
         """Returns whether a delete returned false after a write that no other delete can have undone."""
         deletes = [op for op in updates if op.f == "delete" and self.outcome(op) == OK]
         delete_starts = [op.invoked for op in deletes]
-        latest_delete_ends = [-1, *accumulate((_end(op) for op in deletes), max)]
-        writes = sorted((op for op in updates if op.f != "delete" and self.outcome(op) == OK), key=_end)
-        write_ends = [_end(op) for op in writes]
+        latest_delete_ends = [-1, *accumulate((_end_position(op) for op in deletes), max)]
+        writes = sorted((op for op in updates if op.f != "delete" and self.outcome(op) == OK), key=_end_position)
+        write_ends = [_end_position(op) for op in writes]
         latest_write_starts = [-1, *accumulate((op.invoked for op in writes), max)]
         for op in updates:
             if op.f == "delete" and self.outcome(op) == FAIL:
-                written = latest_write_starts[bisect_left(write_ends, op.invoked)]
-                if written > latest_delete_ends[bisect_left(delete_starts, _end(op))]:
+                write_start = latest_write_starts[bisect_left(write_ends, op.invoked)]
+                if write_start > latest_delete_ends[bisect_left(delete_starts, _end_position(op))]:
                     return True
         return False
 
 
 class AddSuccess(Success):
-    """The same for an add to a set. It fits if an add returned false although nobody else had added the element."""
+    """An add to a set returns whether it succeeded. This fits if a refused element was not added by another call."""
 
     is_fallback = True
 
@@ -276,14 +291,17 @@ class AddSuccess(Success):
         return any((op.key, freeze(op.value)) not in added for op in sample.calls)
 
 
-def _end(op: Op) -> int:
-    return NEVER if op.returned is None else op.returned
+def _end_position(op: Op) -> int:
+    if op.returned is None:
+        return NEVER
+    return op.returned
 
 
 class StrictCondition(Success):
     """A cas or a try-lock returns false only if its condition does not hold."""
 
-    name, clause = "strict", "{f} is refused only when its condition does not hold"
+    name = "strict"
+    clause = "{f} is refused only when its condition does not hold"
     checks_state = True
 
     def fits(self, sample: ResultSample) -> bool:
@@ -292,15 +310,17 @@ class StrictCondition(Success):
             return False  # Numbers and nulls are values.
         if all(map(_is_zero, results)) and not _is_cas_with_only_zeros(sample):
             return False  # Zero alone is the usual return code for success.
-        return all(_truth(result) is not None for result in results)
+        return all(_parse_flag(result) is not None for result in results)
 
-    def checks(self, op: Op) -> bool:
+    def needs_check(self, op: Op) -> bool:
         return self.checks_state and self.outcome(op) == FAIL
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
         if isinstance(model, UnknownInitModel) and not model.is_known(state):
             return state
-        return state if model.step(state, op) is None else None
+        if model.step(state, op) is None:
+            return state
+        return None
 
 
 def _is_zero(result: Any) -> bool:
@@ -308,14 +328,15 @@ def _is_zero(result: Any) -> bool:
 
 
 def _is_cas_with_only_zeros(sample: ResultSample) -> bool:
-    """Returns whether the results may be refusals, values or return codes, which only the states can tell apart."""
+    """Returns whether every cas returned 0. Only the states can show if that is a refusal, a value or a success."""
     return bool(sample.calls) and all(op.f == "cas" and _is_zero(op.result) for op in sample.calls)
 
 
 class UncheckedCondition(StrictCondition):
-    """The same flags, but a refusal may have any reason."""
+    """A cas or a try-lock returns a flag, but it may be refused for any reason."""
 
-    name, clause = Success.name, Success.clause
+    name = Success.name
+    clause = Success.clause
     checks_state = False
 
 
@@ -331,7 +352,8 @@ class RowCount(UncheckedCondition):
 class ContendedCondition(StrictCondition):
     """A cas or a try-lock may also lose against a concurrent update, as in Redlock or in Redis' WATCH."""
 
-    name, clause = "contended", "{f} may also be refused because another update runs at the same time"
+    name = "contended"
+    clause = "{f} may also be refused because another update runs at the same time"
     is_fallback = True
 
     def fits(self, sample: ResultSample) -> bool:
@@ -353,34 +375,39 @@ def contended_refusals(refusals: Sequence[Op], updates: Sequence[Op]) -> list[Op
             ends.setdefault(op.key, []).append(op.returned)
     for positions in (*starts.values(), *ends.values()):
         positions.sort()
-    return [
-        op
-        for op in refusals
-        if bisect_left(starts[op.key], op.returned or 0) - bisect_left(ends[op.key], op.invoked) > 1
-    ]
+    contended = []
+    for op in refusals:
+        # These are the updates that started before this one ended, minus those that ended before it started.
+        overlap_count = bisect_left(starts[op.key], op.returned or 0) - bisect_left(ends[op.key], op.invoked)
+        if overlap_count > 1:  # The refusal itself is one of them.
+            contended.append(op)
+    return contended
 
 
 class NoPermitLeft(StrictCondition):
-    """A semaphore refuses an acquire. Whatever the number of permits is, one at least must be held."""
+    """A semaphore refuses an acquire only if a permit is held. That is true for any number of permits."""
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
         return state or None
 
 
 class ContendedNoPermitLeft(ContendedCondition, NoPermitLeft):
-    """The same if an acquire may also lose against a concurrent update."""
+    """Like `NoPermitLeft`, but an acquire may also lose against a concurrent update."""
 
 
 class NullIsRefusal(StrictCondition):
     """A refusal is null, and a success is not, as with Redis' SET NX."""
 
-    name, clause = "null-refused", "{f} returns null when its condition does not hold"
+    name = "null-refused"
+    clause = "{f} returns null when its condition does not hold"
 
     def fits(self, sample: ResultSample) -> bool:
         return sample.has_null_result and all(map(success_flag, sample.results))
 
     def outcome(self, op: Op) -> str:
-        return FAIL if op.result is None else OK
+        if op.result is None:
+            return FAIL
+        return OK
 
 
 class TokenOrFalse(StrictCondition):
@@ -393,7 +420,9 @@ class TokenOrFalse(StrictCondition):
         return True
 
     def outcome(self, op: Op) -> str:
-        return FAIL if success_flag(op.result) is False else OK
+        if success_flag(op.result) is False:
+            return FAIL
+        return OK
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
         # Without this, a fencing lock would take the refusal for a token that is too small, and so justify it.
@@ -401,13 +430,14 @@ class TokenOrFalse(StrictCondition):
 
 
 class ContendedTokenOrFalse(ContendedCondition, TokenOrFalse):
-    """The same if an acquire may also lose against a concurrent one."""
+    """Like `TokenOrFalse`, but an acquire may also lose against a concurrent update."""
 
 
 class ZeroIsSuccess(Meaning):
-    """An acquire returns 0 as its first token, or as a return code. `uses_results`: the model checks tokens."""
+    """An acquire returns 0 as its first token or as a return code. `uses_results` is set if the model checks tokens."""
 
-    name, clause = "zero-granted", "0 from {f} is a success"
+    name = "zero-granted"
+    clause = "0 from {f} is a success"
 
     def __init__(self, *, uses_results: bool) -> None:
         self.uses_results = uses_results
@@ -419,7 +449,8 @@ class ZeroIsSuccess(Meaning):
 class ZeroIsRefusal(TokenOrFalse):
     """A try-lock returns 0 in place of a token if the lock is held."""
 
-    name, clause = "zero-refused", "{f} returns 0 when the lock is held"
+    name = "zero-refused"
+    clause = "{f} returns 0 when the lock is held"
     is_fallback = True
 
     def __init__(self, *, uses_results: bool) -> None:
@@ -429,37 +460,43 @@ class ZeroIsRefusal(TokenOrFalse):
         return _has_ambiguous_zero(sample)
 
     def outcome(self, op: Op) -> str:
-        return FAIL if _is_zero(op.result) else super().outcome(op)
+        if _is_zero(op.result):
+            return FAIL
+        return super().outcome(op)
 
 
 class ContendedZeroIsRefusal(ContendedCondition, ZeroIsRefusal):
-    """The same if an acquire may also lose against a concurrent one."""
+    """Like `ZeroIsRefusal`, but an acquire may also lose against a concurrent update."""
 
-    name, clause = "zero-contended", "{f} returns 0 when the lock is held or another update runs at the same time"
+    name = "zero-contended"
+    clause = "{f} returns 0 when the lock is held or another update runs at the same time"
 
 
 def _has_ambiguous_zero(sample: ResultSample) -> bool:
     """Returns whether an acquire returned 0, and no other result shows how the lock reports a refusal."""
     results = sample.results
-    if not any(_is_zero(op.result) and not op.workload for op in sample.calls):  # a run records refusals as failures
+    if not any(_is_zero(op.result) and not op.workload for op in sample.calls):  # Runs record refusals as failures.
         return False
     if not all(map(is_integer, results)) or (sample.has_null_result and any(results)):
         return False
     return isinstance(sample.model, FencingLock) or not StrictCondition().fits(sample)
 
 
-def _read(model: Model, state: State | None, op: Op) -> State | None:
-    """Checks that a read in this state would return the result of `op`."""
+def _step_read(model: Model, state: State | None, op: Op) -> State | None:
+    """Applies a read that has the result of `op`. Returns None if no read in this state can return that result."""
     if state is None:
         return None
     read = msgspec.structs.replace(op, f="read" if "read" in model.functions else "get", value=None)
-    return None if model.refuses(read) else model.step(state, read)
+    if model.refuses(read):
+        return None
+    return model.step(state, read)
 
 
 class _ObservedValue(Meaning):
     """The result is the whole value of the object, before or after the update."""
 
-    uses_results = checks_state = True
+    uses_results = True
+    checks_state = True
 
     def __init__(self, *types: type) -> None:
         self._types = types
@@ -470,24 +507,28 @@ class _ObservedValue(Meaning):
             return False
         if str not in self._types:
             return True
-        # A string may be a status as well as a value, so one result at least has to end with an appended piece.
-        pieces = tuple({op.value for op in sample.calls if op.value})
-        return any(result.endswith(pieces) for result in results)
+        # A string may be a status as well as a value, so at least one result has to end with an appended string.
+        suffixes = tuple({op.value for op in sample.calls if op.value})
+        return any(result.endswith(suffixes) for result in results)
 
 
 class NewValue(_ObservedValue):
-    name, clause = "new", "{f} returns the new value"
+    name = "new"
+    clause = "{f} returns the new value"
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        return _read(model, model.step(state, op), op)
+        return _step_read(model, model.step(state, op), op)
 
 
 class OldValue(_ObservedValue):
-    name, clause = "old", "{f} returns the previous value"
+    name = "old"
+    clause = "{f} returns the previous value"
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        before = _read(model, state, op)
-        return None if before is None else model.step(before, op)
+        before = _step_read(model, state, op)
+        if before is None:
+            return None
+        return model.step(before, op)
 
 
 class ReplacedValue(OldValue):
@@ -497,7 +538,7 @@ class ReplacedValue(OldValue):
         """Stores return many other things from a write, so the results must be values that the key can have had."""
         if not sample.has_null_result and _is_one_status_code(sample.results) and not _is_cas_with_only_zeros(sample):
             return False
-        finds_initial_value = any(_read(sample.model, sample.model.init, op) is not None for op in sample.calls)
+        finds_initial_value = any(_step_read(sample.model, sample.model.init, op) is not None for op in sample.calls)
         if not finds_initial_value and sample.calls[0].f != "cas" and OpaqueStatus().fits(sample):
             return False
         appended_keys = {op.key for op in sample.operations if op.f == "append"}
@@ -508,13 +549,13 @@ class ReplacedValue(OldValue):
                 continue
             if op.key in appended_keys and isinstance(op.result, str | list) and success_flag(op.result) is None:
                 continue
-            if _read(sample.model, sample.model.init, op) is None:
+            if _step_read(sample.model, sample.model.init, op) is None:
                 return False
             unwritten.setdefault(op.key, set()).add(freeze(op.result))
         # With an unknown initial value, each key can have had one value that nobody wrote.
         return all(len(values) == 1 for values in unwritten.values())
 
-    def checks(self, op: Op) -> bool:
+    def needs_check(self, op: Op) -> bool:
         return True
 
 
@@ -530,10 +571,12 @@ class ComparedValue(ReplacedValue):
     clause = "{f} returns the value that it found"
 
     def outcome(self, op: Op) -> str:
-        return OK if freeze(op.result) == freeze(op.value[0]) else FAIL
+        if freeze(op.result) == freeze(op.value[0]):
+            return OK
+        return FAIL
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        before = _read(model, state, op)
+        before = _step_read(model, state, op)
         if before is None or self.outcome(op) == FAIL:
             return before
         return model.step(before, op)
@@ -542,22 +585,28 @@ class ComparedValue(ReplacedValue):
 class ValueAfterCas(ReplacedValue):
     """A cas returns the value that it left, whether it changed the value or not."""
 
-    name, clause = "new", "{f} returns the value that it left"
+    name = "new"
+    clause = "{f} returns the value that it left"
 
     def outcome(self, op: Op) -> str:
-        return INFO if freeze(op.result) == freeze(op.value[1]) else FAIL
+        if freeze(op.result) == freeze(op.value[1]):
+            return INFO
+        return FAIL
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
         if isinstance(model, UnknownInitModel) and not model.is_known(state):
-            return _read(model, state, op)
+            return _step_read(model, state, op)
         after = model.step(state, op)
-        return _read(model, state if after is None else after, op)
+        if after is None:
+            after = state  # The comparison failed.
+        return _step_read(model, after, op)
 
 
 class _DerivedValue(Meaning):
     """The result is computed from the state, so the state must be known from the start."""
 
-    uses_results = checks_state = True
+    uses_results = True
+    checks_state = True
 
     def fits(self, sample: ResultSample) -> bool:
         return self.can_read(sample)
@@ -570,72 +619,96 @@ class _DerivedValue(Meaning):
 
 
 class NewLength(_DerivedValue):
-    name, clause = "length", "{f} returns the new length"
+    name = "length"
+    clause = "{f} returns the new length"
 
     def _has_shape(self, result: Any) -> bool:
         return is_integer(result)
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
         after = model.step(state, op)
-        return after if after is not None and op.result in _lengths(model, after) else None
+        if after is not None and op.result in _possible_lengths(model, after):
+            return after
+        return None
 
 
 class Index(NewLength):
-    name, clause = "index", "{f} returns the position at which it appended"
+    name = "index"
+    clause = "{f} returns the position at which it appended"
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        return model.step(state, op) if op.result in _lengths(model, state) else None
+        if op.result in _possible_lengths(model, state):
+            return model.step(state, op)
+        return None
 
 
-def _lengths(model: Model, state: State) -> set[int]:
+def _possible_lengths(model: Model, state: State) -> set[int]:
     """Returns the length of a list, or the lengths of a string in characters and in bytes."""
     if isinstance(state, str):
         return {len(state), len(state.encode())}
     elements = state
-    if "get" in model.functions:  # a key of a key-value store holds its value in a tuple
-        elements = () if state[0] is None else state[0]
-    return {len(elements)} if is_list(elements) else set()
+    if "get" in model.functions:  # The state of a key-value store wraps its value in a tuple.
+        elements = state[0]
+        if elements is None:
+            elements = ()
+    if is_list(elements):
+        return {len(elements)}
+    return set()
 
 
 class Existed(_DerivedValue):
-    name, clause = "existed", "{f} returns whether the key existed"
+    name = "existed"
+    clause = "{f} returns whether the key existed"
 
     def fits(self, sample: ResultSample) -> bool:
         # The models do not distinguish an empty value from a missing key.
-        empty_values = (None, "") if isinstance(sample.model, KeyValueStrings) else (None,)
+        empty_values: list[str | None] = [None]
+        if isinstance(sample.model, KeyValueStrings):
+            empty_values.append("")
         writes = (op for op in sample.operations if op.f in {"write", "put", "cas", "append"})
         if any(_written_value(op) in empty_values for op in writes):
             return False
         return super().fits(sample)
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        return model.step(state, op) if bool(op.result) == _exists(state) else None
+        if bool(op.result) == _key_exists(state):
+            return model.step(state, op)
+        return None
 
 
 class Replaced(Existed):
-    """The same for a write. Most stores acknowledge every write with true or 1, so both results have to occur."""
+    """A write returns whether the key existed.
+
+    Most stores acknowledge every write with true or 1, so this meaning only fits if both results occur.
+    """
 
     def fits(self, sample: ResultSample) -> bool:
         return super().fits(sample) and len(set(sample.results)) == 2
 
 
 class Created(Replaced):
-    name, clause = "created", "{f} returns whether it created the key"
+    name = "created"
+    clause = "{f} returns whether it created the key"
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        return model.step(state, op) if bool(op.result) != _exists(state) else None
+        if bool(op.result) != _key_exists(state):
+            return model.step(state, op)
+        return None
 
 
 class Added(_DerivedValue):
-    name, clause = "added", "{f} returns whether the element was new"
+    name = "added"
+    clause = "{f} returns whether the element was new"
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        return model.step(state, op) if bool(op.result) == (freeze(op.value) not in state) else None
+        if bool(op.result) == (freeze(op.value) not in state):
+            return model.step(state, op)
+        return None
 
 
 def _is_bit(result: Any) -> bool:
     return isinstance(result, int) and result in {0, 1}
 
 
-def _exists(state: State) -> bool:
+def _key_exists(state: State) -> bool:
     return state not in {"", (None,)}

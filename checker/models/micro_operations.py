@@ -1,4 +1,7 @@
-"""Compares what was answered with what was asked: a completion that contradicts its invocation."""
+"""Validates the micro-operations of a transaction, and checks that its completion matches its invocation.
+
+Like `Model.refuses`, which they serve, these functions return an error message, or an empty string if all is well.
+"""
 
 from __future__ import annotations
 
@@ -13,41 +16,51 @@ WRITES = frozenset({"w", ":w", "write", ":write"})
 APPENDS = frozenset({"append", ":append"})
 
 
-def transaction_format_error(asked: Any, known: frozenset[str], names: str, what: str = "a transaction") -> str:
-    """Why this is no list of micro-operations with one of these functions, a key and a value; empty if it is one."""
-    if not isinstance(asked, list | tuple):
-        return f"{what} must be a list of micro-operations, this is {asked!r}"
-    for each in asked:
-        is_triple = isinstance(each, list | tuple) and len(each) == 3 and isinstance(each[0], str)
-        if not is_triple or each[0] not in known:
-            return f"a micro-operation must be [{names}, key, value], this is {each!r}"
+def transaction_format_error(
+    transaction: Any, functions: frozenset[str], function_names: str, subject: str = "a transaction"
+) -> str:
+    """Checks that `transaction` is a list of `[function, key, value]` triples with the given functions.
+
+    `function_names` and `subject` are only used in the message.
+    """
+    if not isinstance(transaction, list | tuple):
+        return f"{subject} must be a list of micro-operations, this is {transaction!r}"
+    for mop in transaction:
+        is_triple = isinstance(mop, list | tuple) and len(mop) == 3 and isinstance(mop[0], str)
+        if not is_triple or mop[0] not in functions:
+            return f"a micro-operation must be [{function_names}, key, value], this is {mop!r}"
     return ""
 
 
-def response_mismatch_error(asked: Any, answered: Any) -> str:
-    """Why this is no answer to that transaction: other micro-operations, or other values written; empty if it may be one.
+def response_mismatch_error(request: Any, response: Any) -> str:
+    """Checks that the response has the same micro-operations as the request, with the same written values.
 
-    What is no list of micro-operations at all is for others to refuse, and where nobody noted what was asked nothing can differ.
+    If either is not a list, there is no mismatch: the request may not have been recorded, and other checks reject a
+    malformed transaction.
     """
-    if not isinstance(asked, list | tuple) or not isinstance(answered, list | tuple):
+    if not isinstance(request, list | tuple) or not isinstance(response, list | tuple):
         return ""
-    if len(asked) == len(answered) and all(map(_fits, asked, answered)):
+    if len(request) == len(response) and all(map(_is_same_mop, request, response)):
         return ""
     return (
-        f"was asked {_short(asked)}, but answered {_short(answered)}: "
-        "the answer of a transaction must hold the micro-operations that were asked, in their order, with the values written"
+        f"was asked {_format_briefly(request)}, but answered {_format_briefly(response)}: "
+        "the answer of a transaction must hold the micro-operations that were asked, in their order, "
+        "with the values written"
     )
 
 
-def _fits(asked: Any, answered: Any) -> bool:
-    if asked == answered:  # so far the cheapest question, and a million transactions are asked it
+def _is_same_mop(requested: Any, completed: Any) -> bool:
+    if requested == completed:  # The cheapest test comes first, because it runs for millions of micro-operations.
         return True
-    if not isinstance(asked, list | tuple) or not isinstance(answered, list | tuple):
+    if not isinstance(requested, list | tuple) or not isinstance(completed, list | tuple):
         return True
-    reads = bool(answered) and isinstance(answered[0], str) and answered[0] in READS
-    count = 2 if reads else 3
-    return tuple(asked[:count]) == tuple(answered[:count]) or freeze(asked[:count]) == freeze(answered[:count])
+    length = 3
+    if completed and isinstance(completed[0], str) and completed[0] in READS:
+        length = 2  # Only the completion of a read has its value.
+    if tuple(requested[:length]) == tuple(completed[:length]):
+        return True
+    return freeze(requested[:length]) == freeze(completed[:length])
 
 
-def _short(value: Any) -> str:
+def _format_briefly(value: Any) -> str:
     return truncate_text(show(freeze(value)))

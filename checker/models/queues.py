@@ -1,4 +1,4 @@
-"""Queues and stacks: elements go in one by one and come out one by one, in order or not."""
+"""Models of queues and stacks, whose elements are inserted and removed one at a time."""
 
 from __future__ import annotations
 
@@ -17,89 +17,101 @@ from .base import BuiltInModel, Model, State, show
 from .invariants import InvariantModel, KeyAnalysis, KeyAnomaly
 
 _EXHAUSTED = (None, "exhausted", ":exhausted")
-"""What Jepsen's clients answer to a drain of which they recorded each dequeue."""
+"""The results of a drain in Jepsen if the client recorded each of its dequeues as a separate operation."""
 EMPTY = "empty"
-"""The error of a taking that was refused since there was nothing to take."""
+"""The error of a dequeue or pop that failed because there was no element."""
 
 
 class QueueMarker(enum.Enum):
-    """What stands among the elements of a state, and is none itself."""
+    """A placeholder among the elements of a state."""
 
-    STUCK = "an element that nobody takes"
-    TAKEN = "one of these, or none"
+    STUCK = "an element that nobody takes"  # See `ElementContainer.narrowed`.
+    TAKEN = "one of these, or none"  # See `UnorderedQueue`.
 
 
 class ElementContainer(BuiltInModel):
-    """What queues and stacks share: the state is the elements in the order in which they would come out.
+    """Base class of queues and stacks. The state lists the elements in the order in which they would be removed.
 
-    Taking answers with an element, or with nothing where it found none. A taking that failed with the error "empty" is an
-    observation of just that; any other failure observed nothing. An unanswered taking takes whatever comes next.
+    A "put" is an enqueue or a push, and a "take" is a dequeue or a pop. A take returns an element, or nil if the
+    container is empty. A take that fails with the error "empty" also observes an empty container; other failures
+    observe nothing. An indeterminate take removes the next element, if it takes effect.
     """
 
     init: tuple[Hashable, ...] = ()
     expected_init = "a list of elements"
     puts: str
+    """The name of the function that inserts an element."""
     takes: str
-    taken: frozenset[Hashable] | None = None  # the elements that some taking answers with, where this is known
+    """The name of the function that removes an element."""
+    taken_elements: frozenset[Hashable] | None = None  # In a narrowed model, the elements that some take returns.
 
     def put(self, state: tuple[Hashable, ...], element: Hashable) -> tuple[Hashable, ...]:
-        """The elements with one more."""
+        """Returns the state with the element inserted."""
         raise NotImplementedError
 
     def step(self, state: State, op: Op) -> State | None:
-        """A put goes to its end; a taking must give what comes next, or nothing where nothing is."""
         assert isinstance(state, tuple)
         if op.f == self.puts:
-            return self.reachable(self.put(state, freeze(op.value)))
+            return self.truncate_unreachable(self.put(state, freeze(op.value)))
         if op.type == INFO:
             return state[1:]
         if self.is_empty_response(op):
-            return None if state else state
-        return state[1:] if state and state[0] == freeze(op.result) else None
+            if state:
+                return None
+            return state
+        if state and state[0] == freeze(op.result):
+            return state[1:]
+        return None
 
     def readonly(self, op: Op) -> bool:
         return self.is_empty_response(op)
 
     def is_empty_response(self, op: Op) -> bool:
-        """Whether a taking says that nothing was there."""
-        return self.observes(op) if op.type == FAIL else op.f == self.takes and op.type == OK and op.result is None
+        """Returns whether the operation is a take that found the container empty."""
+        if op.type == FAIL:
+            return self.observes(op)
+        return op.f == self.takes and op.type == OK and op.result is None
 
     def observes(self, op: Op) -> bool:
-        """A taking that was refused with the error "empty"."""
-        error = op.error[0] if isinstance(op.error, list) and op.error else op.error
-        return op.f == self.takes and isinstance(error, str) and error.removeprefix(":") == EMPTY  # EDN has a keyword
+        """Returns whether a take failed with the error "empty", which is a keyword in EDN."""
+        error = op.error
+        if isinstance(error, list) and error:
+            error = error[0]
+        return op.f == self.takes and isinstance(error, str) and error.removeprefix(":") == EMPTY
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """The same with states that end at the first element which no taking answers with.
+        """Returns a model whose states end at the first element that no take returns.
 
-        Proof: nobody takes that element, so in every order of these operations it stays, and what lies behind it (in a queue) or below
-        it (in a stack) stays as well; whichever it is makes no difference, but that something is there.
+        Proof: in every order of these operations that element stays in the container, and so do the elements after it
+        in a queue, or below it in a stack. All that matters about them is that the container is not empty.
         """
-        takings = [op for op in operations if op.f == self.takes and op.type != FAIL]
-        if any(op.type == INFO for op in takings):
-            return self  # an unanswered taking may have taken any element
-        known = copy.copy(self)
-        known.taken = frozenset(freeze(op.result) for op in takings)
-        known.init = known.reachable(self.init)
-        return known
+        takes = [op for op in operations if op.f == self.takes and op.type != FAIL]
+        if any(op.type == INFO for op in takes):
+            return self  # An indeterminate take may have removed any element.
+        model = copy.copy(self)
+        model.taken_elements = frozenset(freeze(op.result) for op in takes)
+        model.init = model.truncate_unreachable(self.init)
+        return model
 
-    def reachable(self, state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
-        """The state up to the first element that nobody takes."""
-        if self.taken is not None:
-            for place, element in enumerate(state):
-                if element not in self.taken:
-                    return (*state[:place], QueueMarker.STUCK)
+    def truncate_unreachable(self, state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
+        """Replaces the first element that is never taken, and all that follow it, with one marker."""
+        if self.taken_elements is not None:
+            for index, element in enumerate(state):
+                if element not in self.taken_elements:
+                    return (*state[:index], QueueMarker.STUCK)
         return state
 
     def refuses(self, op: Op) -> str:
-        """A put of nothing: nothing is the answer of a taking that found nothing."""
-        return f"{op.f} needs an element" if op.f == self.puts and op.value is None else ""
+        """Rejects nil as an element, because a take returns nil for an empty container."""
+        if op.f == self.puts and op.value is None:
+            return f"{op.f} needs an element"
+        return ""
 
 
 class DrainableQueue(ElementContainer):
-    """What queues share, whatever their order: names, and `drain`, Jepsen's way to end a test.
+    """Base class of ordered and unordered queues.
 
-    A drain stands for one dequeue after the other until one finds nothing.
+    It supports `drain`, with which Jepsen ends a queue test. A drain dequeues until the queue is empty.
     """
 
     functions = frozenset({"enqueue", "dequeue"})
@@ -108,24 +120,29 @@ class DrainableQueue(ElementContainer):
         **dict.fromkeys(("enq", "push", "add", "offer"), "enqueue"),
         **dict.fromkeys(("deq", "pop", "remove", "poll"), "dequeue"),
     }
-    puts, takes = "enqueue", "dequeue"
+    puts = "enqueue"
+    takes = "dequeue"
 
     def unfolded(self, op: Op, operations: Sequence[Op]) -> Sequence[Op] | None:
-        """A drain: a dequeue of each element that it gave, and one that found nothing, else it would have gone on.
+        """Expands a drain into one dequeue for each element that it returned, and a last one that found none.
 
-        An unanswered one may have taken all there ever were.
+        An indeterminate drain may have removed every element that was ever in the queue.
         """
         if op.f != "drain":
             return None
-        taking = msgspec.structs.replace(op, f=self.takes, value=None)
+        dequeue = msgspec.structs.replace(op, f=self.takes, value=None)
         if op.type == INFO:
-            most = sum(1 for each in operations if each.f == self.puts and each.type != FAIL)
-            return [taking] * (most + len(self.init))
-        listed = () if op.result in _EXHAUSTED else op.result
-        if not isinstance(listed, list | tuple):
-            return None  # a queue does not know the function "drain": refused as such
-        found = [*listed, *([None] if op.type == OK else [])]
-        return [msgspec.structs.replace(taking, result=element) for element in found]
+            enqueue_count = sum(1 for other in operations if other.f == self.puts and other.type != FAIL)
+            return [dequeue] * (enqueue_count + len(self.init))
+        if op.result in _EXHAUSTED:
+            results = []
+        elif isinstance(op.result, list | tuple):
+            results = list(op.result)
+        else:
+            return None  # The drain stays in the history, and is then rejected as an unknown function.
+        if op.type == OK:
+            results.append(None)
+        return [msgspec.structs.replace(dequeue, result=result) for result in results]
 
 
 class Queue(DrainableQueue):
@@ -137,145 +154,167 @@ class Queue(DrainableQueue):
         return (*state, element)
 
     def suits(self, history: History) -> bool:
-        """No drains: a test that ends with one asks whether anything was lost, mostly of a queue that promises no order."""
+        """A test that ends with a drain looks for lost elements, usually in a queue that does not promise an order."""
         return "drain" not in history.functions()
 
 
 class Stack(ElementContainer):
     """A stack: push an element, pop the one pushed last (answer nothing, or failure with "empty": there was none)."""
 
-    name, functions = "stack", frozenset({"push", "pop"})
+    name = "stack"
+    functions = frozenset({"push", "pop"})
     aliases: ClassVar[Mapping[str, str]] = {"add": "push", "remove": "pop"}
-    puts, takes = "push", "pop"
+    puts = "push"
+    takes = "pop"
 
     def put(self, state: tuple[Hashable, ...], element: Hashable) -> tuple[Hashable, ...]:
         return (element, *state)
 
 
 class UnorderedQueue(DrainableQueue):
-    """A queue without an order: enqueue an element, dequeue any that is inside (answer nothing, or failure with "empty": there was none).
+    """A queue without an order: enqueue an element, dequeue any that is inside \
+(answer nothing, or failure with "empty": there was none).
 
-    An unanswered dequeue took one of the elements that were inside, or none. Which one is left open until a dequeue finds nothing: the state
-    has a mark behind those elements, and then each mark accounts for one of the elements before it.
+    An indeterminate dequeue removed one of the elements that were in the queue, or none. The model does not choose
+    which. It appends a `TAKEN` marker to the state instead, and each marker can account for one element before it when
+    a later dequeue finds the queue empty.
     """
 
     name = "unordered-queue"
-    answered = False  # whether all dequeues are known to be answered
+    all_dequeues_completed = False  # Only a narrowed model can know that.
 
     def parse_initial_value(self, init: Any) -> State | None:
-        return _tidy(tuple(map(freeze, init))) if isinstance(init, list | tuple) else None
+        if isinstance(init, list | tuple):
+            return _canonical_state(tuple(map(freeze, init)))
+        return None
 
     def step(self, state: State, op: Op) -> State | None:
         assert isinstance(state, tuple)
         if op.f == self.puts:
-            return _tidy((*state, freeze(op.value)))
+            return _canonical_state((*state, freeze(op.value)))
         if op.type == INFO:
-            return _tidy((*state, QueueMarker.TAKEN))
+            return _canonical_state((*state, QueueMarker.TAKEN))
         if self.is_empty_response(op):
-            return () if _may_be_gone(state) else None
+            if _may_be_empty(state):
+                return ()
+            return None
         element = freeze(op.result)
         if element not in state:
             return None
-        # Of equal elements the last one: the others have more marks behind them.
-        place = len(state) - 1 - state[::-1].index(element)
-        return _tidy(state[:place] + state[place + 1 :])
+        # Among equal elements remove the last, because the others have more markers that can account for them.
+        index = len(state) - 1 - state[::-1].index(element)
+        return _canonical_state(state[:index] + state[index + 1 :])
 
     def readonly(self, op: Op) -> bool:
-        """Dequeues that found nothing, but for those that settle what unanswered ones took."""
-        return self.answered and self.is_empty_response(op)
+        """An empty response clears the markers, so it is read-only only if no dequeue is indeterminate."""
+        return self.all_dequeues_completed and self.is_empty_response(op)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """The same, knowing whether there are unanswered dequeues."""
-        known = copy.copy(self)
-        known.answered = not any(op.f == self.takes and op.type == INFO for op in operations)
-        return known
+        """Returns a model that knows whether any dequeue is indeterminate."""
+        model = copy.copy(self)
+        model.all_dequeues_completed = not any(op.f == self.takes and op.type == INFO for op in operations)
+        return model
 
     def describe(self, state: State) -> str:
         assert isinstance(state, tuple)
-        return "{" + " ".join(show(each) for each in state if each is not QueueMarker.TAKEN) + "}"
+        return "{" + " ".join(show(item) for item in state if item is not QueueMarker.TAKEN) + "}"
 
 
-def _tidy(state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
-    """One state for all that behave alike: elements between two marks sorted, and no more marks than elements before them."""
-    found: list[Hashable] = []
+def _canonical_state(state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
+    """Makes equivalent states equal: sorts the elements between markers, and drops markers that have no element."""
+    items: list[Hashable] = []
     group: list[Hashable] = []
-    spare = 0
-    for each in state:
-        if each is not QueueMarker.TAKEN:
-            group.append(each)
-            spare += 1
-        elif spare:
-            found += [*sorted(group, key=repr), each]
+    unclaimed_count = 0
+    for item in state:
+        if item is not QueueMarker.TAKEN:
+            group.append(item)
+            unclaimed_count += 1
+        elif unclaimed_count:
+            items += [*sorted(group, key=repr), item]
             group = []
-            spare -= 1
-    return (*found, *sorted(group, key=repr))
+            unclaimed_count -= 1
+    return (*items, *sorted(group, key=repr))
 
 
-def _may_be_gone(state: Sequence[Hashable]) -> bool:
-    """Whether there is a mark behind each element, one each."""
-    marks = 0
-    for each in reversed(state):
-        marks += 1 if each is QueueMarker.TAKEN else -1
-        if marks < 0:
+def _may_be_empty(state: Sequence[Hashable]) -> bool:
+    """Returns whether each element can be matched with a separate marker that comes after it."""
+    free_markers = 0
+    for item in reversed(state):
+        if item is QueueMarker.TAKEN:
+            free_markers += 1
+        elif free_markers:
+            free_markers -= 1
+        else:
             return False
     return True
 
 
 class TotalQueue(InvariantModel, UnorderedQueue):
-    """A queue that is drained in the end: all that was acknowledged comes out, and nothing else does (Jepsen's total-queue).
+    """A queue that is drained in the end: all that was acknowledged comes out, and nothing else does \
+(Jepsen's total-queue).
 
-    Elements that come out more than once are allowed, as in Jepsen, unless the queue has to be `linearizable`. An element is
-    lost if a drain or a dequeue found nothing after it was acknowledged, and nobody got it; if nothing shows that the queue was empty, or
-    if an unanswered dequeue may have taken the element, the verdict is unknown.
+    As in Jepsen, an element may be dequeued more than once, unless `linearizable` is set. An element is lost if it was
+    never dequeued, although a dequeue or a drain found the queue empty after its enqueue was acknowledged. The verdict
+    is unknown if the queue was never seen empty, or if an indeterminate dequeue may have removed the element.
     """
 
-    name, algorithm, waits = "total-queue", "elements in and out", True
+    name = "total-queue"
+    algorithm = "elements in and out"
+    waits = True
     options = frozenset({"linearizable"})
 
     def suits(self, history: History) -> bool:
-        """It is drained."""
         return "drain" in history.functions()
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
-        """Compares how often each element went in with how often it came out."""
-        puts = [op for op in meter.iter_with_budget(operations) if op.f == self.puts]
-        takes = [op for op in operations if op.f == self.takes and op.type == OK and op.result is not None]
-        tried = Counter([*self.init, *(freeze(op.value) for op in puts if op.type != FAIL)])
-        out = Counter(freeze(op.result) for op in takes)
-        findings = []
-        strange = [op for op in takes if freeze(op.result) not in tried]
-        if strange:
-            sentence = f"{phrases.describe_response(strange[0])}, which was never put in"
-            findings.append(KeyAnomaly("unexpected", sentence, [strange[0]], len(strange)))
-        again = {element: count for element, count in out.items() if 0 < tried[element] < count}
-        if again:
-            name, count = next(iter(again.items()))
-            sentence = f"{phrases.format_value(name)} came out {count} times: total-queue allows that, --linearizable forbids it"
-            findings.append(KeyAnomaly("duplicated", sentence, (), len(again), forbidden=False))
-        missing = self._missing(puts, out)
+        """Compares how often each element was enqueued with how often it was dequeued."""
+        enqueues = [op for op in meter.iter_with_budget(operations) if op.f == self.puts]
+        dequeues = [op for op in operations if op.f == self.takes and op.type == OK and op.result is not None]
+        attempt_counts = Counter([*self.init, *(freeze(op.value) for op in enqueues if op.type != FAIL)])
+        dequeue_counts = Counter(freeze(op.result) for op in dequeues)
+        anomalies = []
+        unexpected = [op for op in dequeues if freeze(op.result) not in attempt_counts]
+        if unexpected:
+            message = f"{phrases.describe_response(unexpected[0])}, which was never put in"
+            anomalies.append(KeyAnomaly("unexpected", message, [unexpected[0]], len(unexpected)))
+        duplicated = [element for element, count in dequeue_counts.items() if 0 < attempt_counts[element] < count]
+        if duplicated:
+            message = (
+                f"{phrases.format_value(duplicated[0])} came out {dequeue_counts[duplicated[0]]} times: "
+                "total-queue allows that, --linearizable forbids it"
+            )
+            anomalies.append(KeyAnomaly("duplicated", message, (), len(duplicated), forbidden=False))
+        missing = _unmatched_enqueues(enqueues, dequeue_counts)
         if not missing:
-            return KeyAnalysis(findings)
-        emptied = max((op.invoked for op in operations if self.is_empty_response(op)), default=-1)
-        lost = [op for op in missing if (op.returned or 0) < emptied]
-        unsure = sum(1 for op in operations if op.f == self.takes and op.type == INFO)
-        some = (
+            return KeyAnalysis(anomalies)
+        last_seen_empty = max((op.invoked for op in operations if self.is_empty_response(op)), default=-1)
+        lost = [op for op in missing if (op.returned or 0) < last_seen_empty]
+        indeterminate_count = sum(1 for op in operations if op.f == self.takes and op.type == INFO)
+        summary = (
             f"{len(missing):,} acknowledged elements never came out, such as {phrases.format_value(missing[0].value)}"
         )
-        if len(lost) > unsure:
-            few = f", and only {unsure:,} dequeues were never answered" if unsure else ""
-            sentence = f"{some} ({phrases.describe_with_end(lost[0])}), and the queue was empty in the end{few}"
-            findings.append(KeyAnomaly("lost", sentence, [lost[0]], len(lost)))
-            return KeyAnalysis(findings)
-        why = (
-            f"{unsure:,} unanswered dequeues may have taken them" if lost else "nothing shows that the queue was empty"
-        )
-        return KeyAnalysis(findings, f"{some}, but {why}")
+        if not lost:
+            return KeyAnalysis(anomalies, f"{summary}, but nothing shows that the queue was empty")
+        if len(lost) <= indeterminate_count:
+            reason = f"{summary}, but {indeterminate_count:,} unanswered dequeues may have taken them"
+            return KeyAnalysis(anomalies, reason)
+        message = f"{summary} ({phrases.describe_with_end(lost[0])}), and the queue was empty in the end"
+        if indeterminate_count:
+            message += f", and only {indeterminate_count:,} dequeues were never answered"
+        anomalies.append(KeyAnomaly("lost", message, [lost[0]], len(lost)))
+        return KeyAnalysis(anomalies)
 
-    def _missing(self, puts: Sequence[Op], out: Counter[Hashable]) -> list[Op]:
-        """The acknowledged puts whose element came out less often than it was put in: of equal ones the last, which may still be inside."""
-        left = Counter(out)
-        missing = []
-        for op in sorted((op for op in puts if op.type == OK), key=lambda op: op.returned or 0):
-            left[freeze(op.value)] -= 1
-            missing += [op] if left[freeze(op.value)] < 0 else []
-        return missing
+
+def _unmatched_enqueues(enqueues: Sequence[Op], dequeue_counts: Counter[Hashable]) -> list[Op]:
+    """Returns the acknowledged enqueues that have no dequeue.
+
+    Among enqueues of equal elements, the last ones are unmatched, because they may still be in the queue.
+    """
+    remaining = Counter(dequeue_counts)
+    unmatched = []
+    for op in sorted((op for op in enqueues if op.type == OK), key=lambda op: op.returned or 0):
+        element = freeze(op.value)
+        remaining[element] -= 1
+        if remaining[element] < 0:
+            unmatched.append(op)
+    return unmatched

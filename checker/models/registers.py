@@ -1,4 +1,4 @@
-"""Registers: one value that is read, written, compared and set."""
+"""Models a register: a single value with read, write, compare-and-set and delete."""
 
 from __future__ import annotations
 
@@ -9,21 +9,26 @@ import numpy as np
 
 from ..columns import FAIL_CODE, OK_CODE, Columns
 from ..history import FAIL, OK, History, Op, freeze
-from ..values import Flags, thaw
+from ..values import NONE_CODE, Flags, thaw
 from .base import NO_STATE, NOTHING, Assignment, BuiltInModel, Effect, State, show
 from .etcd import to_register_operations
 from .micro_operations import APPENDS, READS, WRITES, transaction_format_error
 from .user_model_guard import is_builtin_model
 
+_CAS_MISMATCH = "cas-mismatch"
+_UNUSED_CODE = -2
+"""A value code that matches nothing in the columns."""
+
 
 class Register(BuiltInModel):
     """One value: read, write, cas (value: [expected, new]) and delete (leaves None).
 
-    A cas that was refused with error ["cas-mismatch", actual] is an observation of `actual`. A refusal that names no value
-    is passed over, as in Knossos and Porcupine. States are tuples of one frozen value, since None is a value, too.
+    A cas that fails with the error ["cas-mismatch", actual] observes `actual`. Other failures are ignored, as in
+    Knossos and Porcupine. A state is a tuple of one frozen value, because None is a valid value but not a valid state.
     """
 
-    name, functions = "register", frozenset({"read", "write", "cas", "delete"})
+    name = "register"
+    functions = frozenset({"read", "write", "cas", "delete"})
     init: State = (None,)
 
     def parse_initial_value(self, init: Any) -> State | None:
@@ -37,86 +42,93 @@ class Register(BuiltInModel):
         return op.f in {"write", "put", "delete"}
 
     def effect(self, op: Op) -> Effect | None:
-        """Every operation but an unanswered read, and a refusal that names no other value than the expected one."""
+        """Returns None for a read without a result, and for a failed cas that saw no value or the expected one."""
         if op.f in {"read", "get"}:
-            return Effect((freeze(op.result),), NOTHING) if op.type == OK else None
+            if op.type != OK:
+                return None
+            return Effect((freeze(op.result),), NOTHING)
         if op.f in {"write", "put"}:
             return Effect(NOTHING, (freeze(op.value),))
         if op.f == "delete":
             return Effect(NOTHING, (None,))
         expected, new = op.value
-        if op.type == FAIL:
-            actual = freeze(op.error[1]) if self.observes(op) else freeze(expected)
-            return None if actual == freeze(expected) else Effect((actual,), NOTHING)
-        return Effect((freeze(expected),), (freeze(new),))
+        if op.type != FAIL:
+            return Effect((freeze(expected),), (freeze(new),))
+        if not self.observes(op):
+            return None
+        actual = freeze(op.error[1])
+        if actual == freeze(expected):
+            return None
+        return Effect((actual,), NOTHING)
 
     def assignment(self, columns: Columns) -> Assignment | None:
-        """The codes of values are the numbers of states."""
+        """Uses the code of each value as the number of the state that holds it."""
         values = columns.values
-        expected, new = values.element_codes()
-        read, write, delete, cas = (
-            columns.f == columns.function_code(name) for name in ("read", "write", "delete", "cas")
-        )
-        failed = columns.type == FAIL_CODE
-        marks, met = expected[columns.error], new[columns.error]
-        observed = failed & cas & (marks >= 0) & (marks == (values.find_code("cas-mismatch") or -2))
-        asked = np.where(cas, expected[columns.value], columns.result)
-        actual = np.where(observed, met, asked)
-        contradicts = observed & (actual == asked)
-        if contradicts.any() or not (read | write | delete | cas).all():
+        first_of_pair, second_of_pair = values.element_codes()
+        is_read = columns.f == columns.function_code("read")
+        is_write = columns.f == columns.function_code("write")
+        is_delete = columns.f == columns.function_code("delete")
+        is_cas = columns.f == columns.function_code("cas")
+        is_failed = columns.type == FAIL_CODE
+        error_tags = first_of_pair[columns.error]
+        mismatch_code = values.find_code(_CAS_MISMATCH) or _UNUSED_CODE
+        is_mismatch = is_failed & is_cas & (error_tags >= 0) & (error_tags == mismatch_code)
+        expected = np.where(is_cas, first_of_pair[columns.value], columns.result)
+        actual = np.where(is_mismatch, second_of_pair[columns.error], expected)
+        # A cas that reports a mismatch with the very value that it expected has no assignment form.
+        is_contradictory = is_mismatch & (actual == expected)
+        if is_contradictory.any() or not (is_read | is_write | is_delete | is_cas).all():
             return None
         initial = values.find_code(thaw(self.init[0]))
-        produced = np.where(cas, new[columns.value], np.where(write, columns.value, 0))
+        if initial is None:
+            initial = len(values)  # The initial value does not occur in the history, so it gets the spare number.
+        written = np.where(is_cas, second_of_pair[columns.value], np.where(is_write, columns.value, NONE_CODE))
         return Assignment(
-            requires=np.where(write | delete, NO_STATE, actual),
-            produces=np.where(read | failed, NO_STATE, produced),
-            matters=np.where(failed, observed, ~read | (columns.type == OK_CODE)),
-            initial=len(values) if initial is None else initial,
+            requires=np.where(is_write | is_delete, NO_STATE, actual),
+            produces=np.where(is_read | is_failed, NO_STATE, written),
+            matters=np.where(is_failed, is_mismatch, ~is_read | (columns.type == OK_CODE)),
+            initial=initial,
             states=len(values) + 1,
         )
 
     def suits(self, history: History) -> bool:
-        """Reads give what was written: not lists, sets or maps where each write brought a single value; and writes are no transactions."""
-        gathered = False
+        """Returns false if values are transactions, or if reads return collections although writes have scalars."""
+        has_read_collection = False
         for op in history:
-            if (
-                op.value
-                and _holds_more(op.value)
-                and not transaction_format_error(op.value, READS | WRITES | APPENDS, "")
-            ):
+            if op.value and _is_collection(op.value) and _is_transaction(op.value):
                 return False
-            brought = op.value[1:] if op.f == "cas" and isinstance(op.value, list | tuple) else [op.value]
-            if op.f == "append" or any(map(_holds_more, brought)):
+            written = [op.value]
+            if op.f == "cas" and isinstance(op.value, list | tuple):
+                written = list(op.value[1:])
+            if op.f == "append" or any(map(_is_collection, written)):
                 return True
             if op.type == OK and op.f in {"read", "get"} and op.result is not None:
-                if not _holds_more(op.result):
+                if not _is_collection(op.result):
                     return True
-                gathered = True
-        return not gathered
+                has_read_collection = True
+        return not has_read_collection
 
     def unfolded(self, op: Op, operations: Sequence[Op]) -> Sequence[Op] | None:
+        """Translates the requests of etcd's robustness tests."""
         return to_register_operations(op, self.name)
 
     def describe(self, state: State) -> str:
         return show(state[0])
 
     def observes(self, op: Op) -> bool:
-        """A refused cas that says which value it met."""
+        """Returns whether a failed cas reports the value that it found."""
         return (
-            op.f == "cas"
-            and isinstance(op.error, list | tuple)
-            and len(op.error) == 2
-            and op.error[0] == "cas-mismatch"
+            op.f == "cas" and isinstance(op.error, list | tuple) and len(op.error) == 2 and op.error[0] == _CAS_MISMATCH
         )
 
     def doubtful(self, columns: Columns) -> Flags:
         """Selects each cas whose value is not a list of two, or that returned false to a user's subclass."""
-        expected, _ = columns.values.element_codes()
-        is_malformed = expected[columns.value] < 0
+        first_of_pair, _ = columns.values.element_codes()
+        is_malformed = first_of_pair[columns.value] < 0
         if not is_builtin_model(self):
-            is_malformed |= columns.result == (columns.values.find_code(False) or -1)
-        wrong: Flags = (columns.f == columns.function_code("cas")) & is_malformed
-        return wrong
+            is_malformed |= columns.result == (columns.values.find_code(False) or _UNUSED_CODE)
+        is_suspect: Flags = (columns.f == columns.function_code("cas")) & is_malformed
+        return is_suspect
 
     def refuses(self, op: Op) -> str:
         if op.f == "cas" and not (isinstance(op.value, list | tuple) and len(op.value) == 2):
@@ -127,5 +139,9 @@ class Register(BuiltInModel):
         return ""
 
 
-def _holds_more(value: Any) -> bool:
+def _is_collection(value: Any) -> bool:
     return isinstance(value, list | tuple | set | frozenset | Mapping)
+
+
+def _is_transaction(value: Any) -> bool:
+    return not transaction_format_error(value, READS | WRITES | APPENDS, "")

@@ -11,18 +11,20 @@ from .unknown_initial import UnknownInitModel
 
 
 class ResultCheckingModel(Model):
-    """`checking` has the meaning of each function whose results are checked.
+    """Checks the results of the functions in `checked_meanings`, and leaves all other operations to the wrapped model.
 
     The fast algorithms recognize their models by class, so none of them mistakes this one for the model that it wraps.
     """
 
-    def __init__(self, model: Model, checking: Mapping[str, Meaning]) -> None:
+    def __init__(self, model: Model, checked_meanings: Mapping[str, Meaning]) -> None:
         self.model = model
-        self.name, self.functions, self.init = model.name, model.functions, model.init
-        self.checked_meanings = checking
+        self.name = model.name
+        self.functions = model.functions
+        self.init = model.init
+        self.checked_meanings = checked_meanings
 
     def checks_result(self, op: Op) -> bool:
-        return op.type == OK and op.f in self.checked_meanings and self.checked_meanings[op.f].checks(op)
+        return op.type == OK and op.f in self.checked_meanings and self.checked_meanings[op.f].needs_check(op)
 
     def is_refusal(self, op: Op) -> bool:
         return self.checks_result(op) and self.checked_meanings[op.f].outcome(op) == FAIL
@@ -34,14 +36,17 @@ class ResultCheckingModel(Model):
 
     def readonly(self, op: Op) -> bool:
         if self.is_refusal(op):
-            return not isinstance(self.model, UnknownInitModel)  # there a refusal can reveal the initial value
+            # If the initial value is unknown, a refusal can reveal it.
+            return not isinstance(self.model, UnknownInitModel)
         return self.model.readonly(op)
 
     def blind(self, op: Op) -> bool:
         return not self.checks_result(op) and self.model.blind(op)
 
     def effect(self, op: Op) -> Effect | None:
-        return None if self.checks_result(op) else self.model.effect(op)
+        if self.checks_result(op):
+            return None
+        return self.model.effect(op)
 
     def identity(self, op: Op) -> Hashable:
         return self.model.identity(op)

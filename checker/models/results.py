@@ -2,8 +2,8 @@
 
 The models' own `step` ignores these results, and the fast algorithms rely on that. A history in which they are all null
 or echo the argument, as in Jepsen and in Splitbrain's runs, is therefore checked as it is. Otherwise `interpretations`
-returns one interpretation for each combination of meanings that fits, and `ResultChecking` wraps the model so that the
-general search checks the results. Results that no meaning fits are listed as ignored.
+returns one interpretation for each combination of meanings that fits, and `ResultCheckingModel` wraps the model so that
+the general search checks the results. Results that no meaning fits are listed as ignored.
 """
 
 from __future__ import annotations
@@ -37,11 +37,15 @@ from .unknown_initial import UnknownInitModel
 from .user_model_guard import is_builtin_model
 from .work_queues import WorkQueue
 
-_IGNORED, _SUCCESS, _STATUS = Meaning(), meanings.Success(), meanings.OpaqueStatus()
-_STRICT, _HTTP = meanings.StrictCondition(), meanings.HttpStatus()
+_IGNORED = Meaning()
+_SUCCESS = meanings.Success()
+_STATUS = meanings.OpaqueStatus()
+_STRICT = meanings.StrictCondition()
+_HTTP = meanings.HttpStatus()
 ECHOED_AMOUNTS = "add that repeat the amount"
 _FLAG_NAMES = frozenset({"ok", "success", "succeeded", "applied", "[applied]", "swapped", "acquired"})
 
+# The candidate meanings for each cls of update.
 _PLAIN = (meanings.EvidentSuccess(), meanings.EchoedArgument(), meanings.SuccessOrEcho(), _HTTP)
 _WRITE = (*_PLAIN, meanings.ReplacedValue(), meanings.Created(), meanings.Replaced(), _STATUS, meanings.RowCount())
 _DELETE = (meanings.Existed(), meanings.ReplacedValue(), meanings.DeleteSuccess(), _STATUS, _HTTP)
@@ -51,24 +55,24 @@ _COUNT = (_SUCCESS, meanings.NewValue(int), meanings.OldValue(int), meanings.Con
 _PERMIT = (meanings.NoPermitLeft(), meanings.ContendedNoPermitLeft())
 
 
-def _append(*types: type) -> tuple[Meaning, ...]:
+def _append_meanings(*types: type) -> tuple[Meaning, ...]:
     values = meanings.NewValue(*types), meanings.OldValue(*types)
     return (*_PLAIN, meanings.NewLength(), meanings.Index(), *values, _STATUS)
 
 
-def _zeros(*, has_tokens: bool) -> tuple[Meaning, ...]:
-    kinds = meanings.ZeroIsSuccess, meanings.ZeroIsRefusal, meanings.ContendedZeroIsRefusal
-    return tuple(kind(uses_results=has_tokens) for kind in kinds)
+def _zero_meanings(*, has_tokens: bool) -> tuple[Meaning, ...]:
+    classes = meanings.ZeroIsSuccess, meanings.ZeroIsRefusal, meanings.ContendedZeroIsRefusal
+    return tuple(cls(uses_results=has_tokens) for cls in classes)
 
 
-_ACQUIRE = (*_LOCK, *_zeros(has_tokens=False))
-_FENCED_ACQUIRE = (meanings.TokenOrFalse(), meanings.ContendedTokenOrFalse(), *_zeros(has_tokens=True))
+_ACQUIRE = (*_LOCK, *_zero_meanings(has_tokens=False))
+_FENCED_ACQUIRE = (meanings.TokenOrFalse(), meanings.ContendedTokenOrFalse(), *_zero_meanings(has_tokens=True))
 
 _MEANINGS: Mapping[type[Model], Mapping[str, tuple[Meaning, ...]]] = {
     Register: {"write": _WRITE, "delete": _DELETE, "cas": _CAS},
-    KeyValue: {"put": _WRITE, "delete": _DELETE, "cas": _CAS, "append": _append(list, tuple)},
-    KeyValueStrings: {"put": _WRITE, "delete": _DELETE, "cas": _CAS, "append": _append(str)},
-    AppendList: {"append": _append(list, tuple)},
+    KeyValue: {"put": _WRITE, "delete": _DELETE, "cas": _CAS, "append": _append_meanings(list, tuple)},
+    KeyValueStrings: {"put": _WRITE, "delete": _DELETE, "cas": _CAS, "append": _append_meanings(str)},
+    AppendList: {"append": _append_meanings(list, tuple)},
     Counter: {"add": _COUNT},
     EventualCounter: {"add": _PLAIN},
     GrowOnlySet: {"add": (meanings.Added(), meanings.AddSuccess(), _STATUS, _HTTP)},
@@ -87,25 +91,28 @@ _MEANINGS: Mapping[type[Model], Mapping[str, tuple[Meaning, ...]]] = {
 """For each model, the functions whose results `step` does not check, and what these results can mean."""
 
 
-def _unwrapped(model: Model) -> Model:
-    return model.model if isinstance(model, UnknownInitModel) else model
+def _unwrap_model(model: Model) -> Model:
+    if isinstance(model, UnknownInitModel):
+        return model.model
+    return model
 
 
 def possible_meanings(model: Model) -> Mapping[str, tuple[Meaning, ...]]:
+    """Returns the candidate meanings for each update of a built-in model. User-defined models have none."""
     if not is_builtin_model(model):
         return {}
-    inner = _unwrapped(model)
+    inner = _unwrap_model(model)
     if isinstance(inner, Semaphore) and inner.permits is None:
         return {"acquire": _PERMIT, "release": _LOCK}
-    return next((_MEANINGS[kind] for kind in type(inner).__mro__ if kind in _MEANINGS), {})
+    return next((_MEANINGS[cls] for cls in type(inner).__mro__ if cls in _MEANINGS), {})
 
 
 def meaning_names(model: Model) -> dict[str, list[str]]:
     """Returns the values that `--meaning` accepts for each function."""
-    return {f: list(_by_name(options)) for f, options in possible_meanings(model).items()}
+    return {f: list(_index_by_name(options)) for f, options in possible_meanings(model).items()}
 
 
-def _by_name(options: Sequence[Meaning]) -> dict[str, Meaning]:
+def _index_by_name(options: Sequence[Meaning]) -> dict[str, Meaning]:
     by_name = {meaning.name: meaning for meaning in options}
     by_name[_IGNORED.name] = _IGNORED
     if _is_conditional(options):
@@ -114,6 +121,7 @@ def _by_name(options: Sequence[Meaning]) -> dict[str, Meaning]:
 
 
 def _is_conditional(options: Sequence[Meaning]) -> bool:
+    """Returns whether these are the meanings of a conditional update, such as a cas or an acquire."""
     return any(meaning.name == _STRICT.name for meaning in options)
 
 
@@ -132,7 +140,7 @@ def _is_token(model: Model, op: Op) -> bool:
     """Returns whether this is a successful acquire of a fencing lock, whose result the model checks itself."""
     if not isinstance(model, FencingLock) or op.f != "acquire" or success_flag(op.result) is False:
         return False
-    return op.result != 0 or bool(op.workload)  # outside a run, 0 may be a refusal
+    return op.result != 0 or bool(op.workload)  # Outside Splitbrain's own runs, 0 may be a refusal.
 
 
 def _functions_with_results(recorded: History, model: Model) -> set[str]:
@@ -152,7 +160,7 @@ def _functions_with_results(recorded: History, model: Model) -> set[str]:
     return {names[f] for f in functions}
 
 
-def _repeats_the_request(model: Model, op: Op) -> bool:
+def _is_part_of_request(model: Model, op: Op) -> bool:
     """Returns whether the result is a part of the request: the new value of a cas, the key, or the lock's client."""
     if op.f == "cas":
         may_be_refusal = op.result == 0 or success_flag(op.result) is False
@@ -165,7 +173,7 @@ def _repeats_the_request(model: Model, op: Op) -> bool:
 
 
 def interpretations(recorded: History, history: History, model: Model) -> list[Interpretation]:
-    """Returns the ways to read the results of updates, fallbacks last.
+    """Returns the possible interpretations of the results of updates, fallbacks last.
 
     `history` is `recorded` with the model's names for the functions. Raises `ModelError` if the results do not fit a
     meaning that the user chose.
@@ -177,7 +185,7 @@ def interpretations(recorded: History, history: History, model: Model) -> list[I
     ignored = _ignored_echoes(history, model, functions)
     if not functions:
         return [Interpretation(history, model, ignored=ignored)]
-    samples, fitting = _fit(history, model, functions)
+    samples, fitting = _fit_meanings(history, model, functions)
     # If no meaning fits all results of a function, its evident refusals still must not count as successes.
     unfitting = (samples[f] for f, options in fitting.items() if options == [_IGNORED] and f not in model.meanings)
     refusals = {op.invoked: FAIL for sample in unfitting for op in _evident_refusals(sample)}
@@ -185,57 +193,63 @@ def interpretations(recorded: History, history: History, model: Model) -> list[I
         unchecked = (op for op in history if op.invoked in refusals and _is_conditional(possible_meanings(model)[op.f]))
         ignored += ignored_results("refusals, which count as plain failures", unchecked)
         history = _with_outcomes(history, refusals)
-        samples, fitting = _fit(history, model, functions)
+        samples, fitting = _fit_meanings(history, model, functions)
     relaxations: dict[Hashable, Interpretation] = {}
-    readings = []
+    candidates = []
     for combination in product(*fitting.values()):
         selection = dict(zip(fitting, combination, strict=True))
-        reading = _interpret(history, model, selection, samples, relaxations)
+        candidate = _build_interpretation(history, model, selection, samples, relaxations)
         is_fallback = any(_is_fallback(meaning, fitting[f]) for f, meaning in selection.items())
-        choices = [choice._replace(is_guess=_is_guess(fitting[choice.subject])) for choice in reading.choices]
-        readings.append(
-            reading._replace(choices=choices, ignored=[*reading.ignored, *ignored], is_fallback=is_fallback)
+        choices = [choice._replace(is_guess=_is_guess(fitting[choice.subject])) for choice in candidate.choices]
+        candidates.append(
+            candidate._replace(choices=choices, ignored=[*candidate.ignored, *ignored], is_fallback=is_fallback)
         )
-    return sorted(readings, key=lambda reading: reading.is_fallback)
+    return sorted(candidates, key=lambda candidate: candidate.is_fallback)
 
 
-def _fit(
+def _fit_meanings(
     history: History, model: Model, functions: Sequence[str]
 ) -> tuple[dict[str, ResultSample], dict[str, list[Meaning]]]:
     """Returns the sample of each function, and the meanings to try for those whose results add something."""
     operations = list(history)
-    samples = {
-        f: ResultSample([op for op in operations if op.f == f and op.type == OK], operations, model) for f in functions
-    }
-    return samples, {f: options for f, sample in samples.items() if (options := _fitting_meanings(f, sample))}
+    samples = {}
+    fitting = {}
+    for f in functions:
+        calls = [op for op in operations if op.f == f and op.type == OK]
+        samples[f] = ResultSample(calls, operations, model)
+        options = _fitting_meanings(f, samples[f])
+        if options:
+            fitting[f] = options
+    return samples, fitting
 
 
 def _evident_refusals(sample: ResultSample) -> list[Op]:
-    refusals = [op for op in sample.calls if _reports_refusal(op)]
+    """Returns the calls that were clearly refused, whatever the other results of their function mean."""
+    refusals = [op for op in sample.calls if _is_refusal(op)]
     if refusals or sample.calls[0].f != "acquire":
         return refusals
     # Null in place of a lock's token is a refusal, unless those acquires are needed to explain the releases.
     nulls = [op for op in sample.calls if op.result is None]
     possible_acquires = sum(op.f == "acquire" and op.type != FAIL for op in sample.operations) - len(nulls)
-    releases = sum(op.f == "release" and op.type == OK and not _reports_refusal(op) for op in sample.operations)
-    if releases > possible_acquires or _releases_after_null(sample.operations):
+    releases = sum(op.f == "release" and op.type == OK and not _is_refusal(op) for op in sample.operations)
+    if releases > possible_acquires or _has_release_after_null(sample.operations):
         return []
     return nulls
 
 
-def _releases_after_null(operations: Sequence[Op]) -> bool:
+def _has_release_after_null(operations: Sequence[Op]) -> bool:
     """Returns whether a client went on to release a lock successfully after its acquire had returned null."""
     got_null: dict[Hashable, bool] = {}
     for op in operations:
         holder = op.process, op.key
-        if op.f == "release" and op.type == OK and not _reports_refusal(op) and got_null.get(holder):
+        if op.f == "release" and op.type == OK and not _is_refusal(op) and got_null.get(holder):
             return True
         if op.f == "acquire" and op.type != FAIL:
             got_null[holder] = op.type == OK and op.result is None
     return False
 
 
-def _reports_refusal(op: Op) -> bool:
+def _is_refusal(op: Op) -> bool:
     """Recognizes results such as false, "busy", `{"succeeded": false}`, and `[false, 7]` from a cas."""
     if is_echo(op):
         return False
@@ -247,16 +261,18 @@ def _reports_refusal(op: Op) -> bool:
 
 
 def _is_fallback(meaning: Meaning, options: Sequence[Meaning]) -> bool:
+    """A meaning only counts as a fallback if a stricter meaning fits too."""
     return meaning.is_fallback and not all(option.is_fallback for option in options)
 
 
 def _is_guess(options: Sequence[Meaning]) -> bool:
+    """Returns whether the verdict has to name the chosen meaning, because the results could mean something else."""
     return _HTTP in options or sum(not meaning.is_fallback for meaning in options) > 1
 
 
 def _ignored_echoes(history: History, model: Model, interpreted: Sequence[str]) -> list[Ignored]:
     """Lists a counter's echoes as ignored: two increments by 1 that both return 1 could also be a lost update."""
-    if not isinstance(_unwrapped(model), Counter) or "add" in interpreted or history.workloads():
+    if not isinstance(_unwrap_model(model), Counter) or "add" in interpreted or history.workloads():
         return []
     echoes = (op for op in history if op.f == "add" and op.type == OK and op.result is not None)
     return ignored_results(ECHOED_AMOUNTS, echoes)
@@ -268,11 +284,11 @@ def _fitting_meanings(f: str, sample: ResultSample) -> list[Meaning]:
     informative = [op for op in sample.calls if op.result is not None and not _is_token(sample.model, op)]
     name = sample.model.meanings.get(f)
     if name is not None:
-        meaning = _by_name(options)[name]
+        meaning = _index_by_name(options)[name]
         if not meaning.can_read(sample):
             raise ModelError(f"--meaning {f}={name} says that {meaning.clause.format(f=f)}, but its results do not fit")
         return [meaning]
-    if all(_repeats_the_request(sample.model, op) for op in informative) or all(op.result == "" for op in informative):
+    if all(_is_part_of_request(sample.model, op) for op in informative) or all(op.result == "" for op in informative):
         return []
     only_acknowledges = all(success_flag(op.result) for op in informative)
     fitting = [meaning for meaning in options if meaning.fits(sample)]
@@ -281,7 +297,7 @@ def _fitting_meanings(f: str, sample: ResultSample) -> list[Meaning]:
     return fitting or [_IGNORED]
 
 
-def _interpret(
+def _build_interpretation(
     history: History,
     model: Model,
     chosen: Mapping[str, Meaning],
@@ -291,31 +307,36 @@ def _interpret(
     """Builds one interpretation. `relaxations` caches the relaxed ones, which many interpretations share."""
     choices = [MeaningChoice(f, meaning.name, meaning.clause.format(f=f)) for f, meaning in chosen.items()]
     ignored = []
+    # Both dicts map an invocation to its new type. `outcomes` has every call that did not plainly succeed, for the
+    # relaxed interpretation. `excused` has only the calls whose results are not checked against the state.
     excused: dict[int, str] = {}
     outcomes: dict[int, str] = {}
-    checking: dict[str, Meaning] = {}
+    checked_meanings: dict[str, Meaning] = {}
     for f, meaning in chosen.items():
         calls = samples[f].calls
         if not meaning.uses_results:
             ignored += ignored_results(f, (op for op in calls if op.result is not None))
         excused |= {op.invoked: FAIL for op in meaning.excused_refusals(samples[f])}
-        outcomes |= {op.invoked: outcome for op in calls if (outcome := meaning.outcome(op)) != OK}
-        if not meaning.checks_state:
-            excused |= {op.invoked: INFO for op in calls if meaning.outcome(op) == INFO}
-        if any(meaning.checks(op) and op.invoked not in excused for op in calls):
-            checking[f] = meaning
+        for op in calls:
+            outcome = meaning.outcome(op)
+            if outcome != OK:
+                outcomes[op.invoked] = outcome
+            if outcome == INFO and not meaning.checks_state:
+                excused[op.invoked] = INFO
+        if any(meaning.needs_check(op) and op.invoked not in excused for op in calls):
+            checked_meanings[f] = meaning
     signature = frozenset(outcomes.items())
     if signature not in relaxations:
         relaxations[signature] = Interpretation(_with_outcomes(history, outcomes), model)
     relaxed = relaxations[signature]
-    if not checking:
+    if not checked_meanings:
         return Interpretation(relaxed.history, model, choices, ignored)
     checked = _with_outcomes(history, excused)
-    return Interpretation(checked, ResultCheckingModel(model, checking), choices, ignored, relaxed=relaxed)
+    return Interpretation(checked, ResultCheckingModel(model, checked_meanings), choices, ignored, relaxed=relaxed)
 
 
 def _with_outcomes(history: History, outcomes: Mapping[int, str]) -> History:
-    """Returns the history in which the operations invoked at these positions have another type and no result."""
+    """Returns the history with the given outcome, and no result, for the operations invoked at these positions."""
     if not outcomes:
         return history
     operations = []

@@ -1,4 +1,4 @@
-"""Sets: element by element with answers, or grown and read whole; the last may also be asked only for lost elements."""
+"""Models of sets: one with operations on single elements, a grow-only set, and Jepsen's set-full check."""
 
 from __future__ import annotations
 
@@ -13,60 +13,77 @@ from ..history import OK, History, Op, freeze
 from .base import NOTHING, BuiltInModel, Effect, Model, State, is_integer, show
 from .invariants import InvariantModel, KeyAnalysis, KeyAnomaly
 
-_LISTS = (list, tuple, set, frozenset)
+_COLLECTION_TYPES = (list, tuple, set, frozenset)
+_UNOBSERVABLE = ("an element that no read holds",)
+"""The state of a narrowed `GrowOnlySet` once it contains an element that no read returns."""
+_ALLOWED_NOTE = "set-full allows that, --linearizable forbids it"
 
 
-class _Elements(BuiltInModel):
-    """What sets share: the state is a frozen set of elements."""
+class _SetModel(BuiltInModel):
+    """Base class of the sets. The state is a frozenset of elements."""
 
     init: frozenset[Hashable] = frozenset()
     expected_init = "a list of elements"
 
     def parse_initial_value(self, init: Any) -> State | None:
-        return frozenset(freeze(item) for item in init) if isinstance(init, _LISTS) else None
+        if isinstance(init, _COLLECTION_TYPES):
+            return frozenset(freeze(item) for item in init)
+        return None
 
     def describe(self, state: State) -> str:
         return "{" + " ".join(sorted(show(item) for item in state)) + "}"
 
 
-class ElementSet(_Elements):
+class ElementSet(_SetModel):
     """A set, each element by itself: add, remove (answer: whether it changed anything, or none) and contains.
 
-    Each element is an object of its own (`partition`). An operation that failed did nothing and observed nothing: "it was there already"
-    is the answer false of an operation that succeeded. States hold the elements of the beginning, with the one at hand or without it.
+    Each element is checked as a separate object with two states: the initial set with that element, and without it.
+    A failed operation had no effect and observed nothing. An add of an element that is already present is not a
+    failure: it succeeds with the result false.
     """
 
-    name, functions = "set", frozenset({"add", "remove", "contains"})
+    name = "set"
+    functions = frozenset({"add", "remove", "contains"})
 
     def partition(self, op: Op) -> Hashable:
-        """The element, with the key of the set if there are several: of one length each, so that no two are mixed up."""
-        return (freeze(op.value),) if op.key is None else (op.key, freeze(op.value))
+        """Returns (element,) or (key, element). The lengths differ, so an element that is a pair cannot collide."""
+        if op.key is None:
+            return (freeze(op.value),)
+        return (op.key, freeze(op.value))
 
     def readonly(self, op: Op) -> bool:
-        return op.f == "contains" or self._answer(op) is False
+        return op.f == "contains" or _boolean_result(op) is False
 
     def blind(self, op: Op) -> bool:
-        """Updates without an answer, of the element that the object is."""
-        return op.f != "contains" and self._answer(op) is None
+        """An update without a boolean result sets the state of its element, whatever that state was."""
+        return op.f != "contains" and _boolean_result(op) is None
 
     def effect(self, op: Op) -> Effect | None:
-        """From absent to present or back, as the states of this element's object are two.
-
-        An answer of true means that the set changed, one of false that it did not.
-        """
-        answer, element = self._answer(op), freeze(op.value)
-        present, absent = self.init | {element}, self.init - {element}
+        """An update returns true if it changed the set, and false if it did not."""
+        result = _boolean_result(op)
+        element = freeze(op.value)
+        present = self.init | {element}
+        absent = self.init - {element}
         if op.f == "contains":
-            return None if answer is None else Effect(present if answer else absent, NOTHING)
-        before, after = (absent, present) if op.f == "add" else (present, absent)
-        if answer is None:
+            if result is None:
+                return None
+            return Effect(present if result else absent, NOTHING)
+        if op.f == "add":
+            before, after = absent, present
+        else:
+            before, after = present, absent
+        if result is None:
             return Effect(NOTHING, after)
-        return Effect(before, after) if answer else Effect(after, NOTHING)
+        if result:
+            return Effect(before, after)
+        return Effect(after, NOTHING)
 
     def refuses(self, op: Op) -> str:
-        """Answers that are neither true nor false; an update may also give its element back, or nothing."""
-        if op.type != OK or isinstance(op.result, bool):
-            if isinstance(op.value, bool) and op.type == OK and op.f != "contains":
+        """Requires boolean results. An update may also return its element or nil."""
+        if op.type != OK:
+            return ""
+        if isinstance(op.result, bool):
+            if isinstance(op.value, bool) and op.f != "contains":
                 return "a set of booleans can't be checked: an answer of true may be the element"
             return ""
         if op.f == "contains":
@@ -75,181 +92,223 @@ class ElementSet(_Elements):
             return f"the answer of {op.f} must be true, false, the element or nothing, this is {op.result!r}"
         return ""
 
-    @staticmethod
-    def _answer(op: Op) -> bool | None:
-        return op.result if op.type == OK and isinstance(op.result, bool) else None
+
+def _boolean_result(op: Op) -> bool | None:
+    if op.type == OK and isinstance(op.result, bool):
+        return op.result
+    return None
 
 
-class GrowOnlySet(_Elements):
+class GrowOnlySet(_SetModel):
     """A set that only grows: add one element, read the whole (Jepsen's set; reads may come at any time).
 
-    A read that holds an element twice is impossible. A failed add did nothing.
+    A read must not contain an element twice. A failed add had no effect.
     """
 
-    name, functions = "grow-only-set", frozenset({"add", "read"})
-    seen: frozenset[Hashable] | None = None  # the elements that some read holds, where this is known
+    name = "grow-only-set"
+    functions = frozenset({"add", "read"})
+    observed_elements: frozenset[Hashable] | None = None  # In a narrowed model, the elements that some read returns.
 
     def step(self, state: State, op: Op) -> State | None:
-        """An add puts the element in; a read must be the whole set, each element once."""
         if op.f == "read":
             if op.type != OK:
                 return state
-            got = read_elements(op)
-            return state if isinstance(state, frozenset) and len(got) == len(state) and state == set(got) else None
+            elements = read_elements(op)
+            if isinstance(state, frozenset) and len(elements) == len(state) and state == set(elements):
+                return state
+            return None
+        if state == _UNOBSERVABLE:
+            return _UNOBSERVABLE
         element = freeze(op.value)
-        if state == _UNSEEN or (self.seen is not None and element not in self.seen and element not in self.init):
-            return _UNSEEN
+        if self.observed_elements is not None and element not in self.observed_elements and element not in self.init:
+            return _UNOBSERVABLE
         return state | {element}
 
     def suits(self, history: History) -> bool:
-        """Without reads, only the results tell a set from a counter, whose adds return sums."""
+        """Without reads, only the results distinguish a set from a counter, whose adds return sums."""
         if "read" in history.functions():
             return True
         return not any(is_integer(op.result) and op.result not in (0, 1, op.value) for op in history)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """The same with all sets as one state that hold what no read does.
+        """Merges all sets that contain an element which no read returns into one state.
 
-        Proof: nothing is ever taken out, so once an element is in that no read holds, every read is illegal whatever else is in.
+        Proof: elements are never removed, so once such an element is in the set, every later read is illegal, whatever
+        else the set contains.
         """
-        known = copy.copy(self)
-        known.seen = frozenset(
-            item for op in operations if op.f == "read" and op.type == OK for item in read_elements(op)
-        )
-        return known
+        reads = (op for op in operations if op.f == "read" and op.type == OK)
+        model = copy.copy(self)
+        model.observed_elements = frozenset(element for op in reads for element in read_elements(op))
+        return model
 
     def refuses(self, op: Op) -> str:
-        if op.f == "read" and op.type == OK and not isinstance(op.result, (*_LISTS, type(None))):
+        if op.f == "read" and op.type == OK and not isinstance(op.result, (*_COLLECTION_TYPES, type(None))):
             return f"a read of a set must give a list or a set, this is {op.result!r}"
         return ""
 
 
-_UNSEEN = ("an element that no read holds",)
-
-
 def read_elements(op: Op) -> tuple[Hashable, ...]:
-    """The elements that a read gave, frozen."""
+    """Returns the frozen elements in the result of a read."""
     return tuple(freeze(item) for item in op.result or ())
 
 
-_ALLOWED = "set-full allows that, --linearizable forbids it"
-
-
-class _Seen(NamedTuple):
-    """What is known of an element: its add, the operation whose return made it certain, the last reads with it and without it."""
+class _ElementTimeline(NamedTuple):
+    """The operations that decide the fate of one element in set-full. Reads are ordered by their invocations."""
 
     add: Op
-    known: Op | None
-    present: Op | None
-    absent: Op | None
+    known: Op | None  # the first operation whose completion proves that the element was added
+    last_present: Op | None  # the last read that contains the element
+    last_absent: Op | None  # the last read that lacks it
 
 
 class FullSet(InvariantModel, GrowOnlySet):
     """A set that only grows and is read all along: nothing that was acknowledged may stay lost (Jepsen's set-full).
 
-    An element is known once its add or a read that holds it has returned. It is lost if the last read after that lacks it, and stale if
-    a read lacks it and a later one holds it again. Lost elements are forbidden. Stale ones are allowed, as in Jepsen, unless
-    the set has to be `linearizable`. If no element is held by the last read, nothing was tested, so the verdict is unknown.
+    An element is known once its add, or a read that contains it, has completed. It is lost if the last read after that
+    lacks it. It is stale if such a read lacks it and a later read contains it again. Lost elements are forbidden. As in
+    Jepsen, stale elements are allowed, unless `linearizable` is set. If the last read contains no added element,
+    nothing was tested, and the verdict is unknown.
     """
 
-    name, algorithm = "set-full", "lost elements"
-    aliases: ClassVar[Mapping[str, str]] = {"broadcast": "add"}  # in Maelstrom
+    name = "set-full"
+    algorithm = "lost elements"
+    aliases: ClassVar[Mapping[str, str]] = {"broadcast": "add"}  # Maelstrom's broadcast workload
     options = frozenset({"linearizable"})
-    waits = any_start = True  # it asks only about what was added
+    waits = True
+    any_start = True  # Only the added elements are checked.
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
-        """Looks at the last read that holds an element, and at the last that lacks it; last is the one that began last."""
-        adds: dict[Hashable, Op] = {}
-        for op in operations:
-            # Of several adds of an element the first that succeeded counts: from then on the set has to hold it.
-            if op.f == "add" and ((known := adds.get(freeze(op.value))) is None or known.type != OK == op.type):
-                adds[freeze(op.value)] = op
+        """Compares, for each element, the last read that contains it with the last read that lacks it."""
+        adds = _index_adds(operations)
         reads = [op for op in meter.iter_with_budget(operations) if op.f == "read" and op.type == OK]
-        findings = self._odd(reads, adds, meter)
-        lost, stale, stable = [], [], False
-        for element in _elements(adds, reads, meter):
-            absent, known = element.absent, element.known
-            missed = absent is not None and known is not None and (known.returned or 0) < absent.invoked
-            if element.present is not None and (absent is None or absent.invoked < element.present.invoked):
-                stable = True
-                stale += [element] if missed else []
-            elif missed:
-                lost.append(element)
-        findings += _found("lost", lost) + _found("stale", stale)
-        return KeyAnalysis(findings, "" if stable else "no element was read after its add was known to have succeeded")
+        anomalies = self._find_malformed_reads(reads, adds, meter)
+        lost = []
+        stale = []
+        has_stable_element = False
+        for timeline in _build_timelines(adds, reads, meter):
+            _, known, present, absent = timeline
+            was_missed = absent is not None and known is not None and (known.returned or 0) < absent.invoked
+            if present is not None and (absent is None or absent.invoked < present.invoked):
+                has_stable_element = True
+                if was_missed:
+                    stale.append(timeline)
+            elif was_missed:
+                lost.append(timeline)
+        if lost:
+            anomalies.append(_report_lost(lost))
+        if stale:
+            anomalies.append(_report_stale(stale))
+        if not has_stable_element:
+            return KeyAnalysis(anomalies, "no element was read after its add was known to have succeeded")
+        return KeyAnalysis(anomalies)
 
-    def _odd(self, reads: Sequence[Op], adds: Mapping[Hashable, Op], meter: BudgetMeter) -> list[KeyAnomaly]:
-        """Reads that hold an element twice, which is forbidden, or one that nobody added, of which Jepsen says nothing."""
-        twice, strange = [], []
-        known = adds.keys() | self.init
+    def _find_malformed_reads(
+        self, reads: Sequence[Op], adds: Mapping[Hashable, Op], meter: BudgetMeter
+    ) -> list[KeyAnomaly]:
+        """Finds reads with duplicates, which are forbidden, or with elements never added, which Jepsen ignores."""
+        duplicated = []
+        unexpected = []
+        expected_elements = adds.keys() | self.init
         for op in meter.iter_with_budget(reads):
-            got = read_elements(op)
-            twice += [op] if len(set(got)) < len(got) else []
-            strange += [] if known.issuperset(got) else [op]
-        findings = []
-        if twice:
-            sentence = f"{phrases.describe_response(twice[0])}, which holds an element more than once"
-            findings.append(KeyAnomaly("duplicated", sentence, [twice[0]], len(twice)))
-        if strange:
-            element = phrases.format_value(next(item for item in read_elements(strange[0]) if item not in known))
-            sentence = f"a read holds {element}, which nobody added: {_ALLOWED}"
-            findings.append(KeyAnomaly("unexpected", sentence, [strange[0]], len(strange), forbidden=False))
-        return findings
+            elements = read_elements(op)
+            if len(set(elements)) < len(elements):
+                duplicated.append(op)
+            if not expected_elements.issuperset(elements):
+                unexpected.append(op)
+        anomalies = []
+        if duplicated:
+            message = f"{phrases.describe_response(duplicated[0])}, which holds an element more than once"
+            anomalies.append(KeyAnomaly("duplicated", message, [duplicated[0]], len(duplicated)))
+        if unexpected:
+            element = next(item for item in read_elements(unexpected[0]) if item not in expected_elements)
+            message = f"a read holds {phrases.format_value(element)}, which nobody added: {_ALLOWED_NOTE}"
+            anomalies.append(KeyAnomaly("unexpected", message, [unexpected[0]], len(unexpected), forbidden=False))
+        return anomalies
 
 
-def _elements(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: BudgetMeter) -> list[_Seen]:
-    """What the reads tell of each element that was added, in time linear in the size of the reads.
+def _index_adds(operations: Sequence[Op]) -> dict[Hashable, Op]:
+    """Maps each element to its first successful add, after which the set must contain it, or else to its first add."""
+    adds: dict[Hashable, Op] = {}
+    for op in operations:
+        if op.f != "add":
+            continue
+        element = freeze(op.value)
+        earlier = adds.get(element)
+        if earlier is None or (earlier.type != OK and op.type == OK):
+            adds[element] = op
+    return adds
 
-    From the last read back, an element is looked for until a read lacks it: that is the last one. A read that was over before the add
-    began says nothing, and an element is given up when only such reads are left.
+
+def _build_timelines(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: BudgetMeter) -> list[_ElementTimeline]:
+    """Returns the timeline of each added element, in time linear in the total size of the reads.
+
+    `reads` is in the order of invocation. A read that completed before an add was invoked says nothing about that
+    add's element.
     """
     known = {element: op for element, op in adds.items() if op.type == OK}
-    present: dict[Hashable, Op] = {}
+    last_present: dict[Hashable, Op] = {}
     for op in meter.iter_with_budget(reads):
         end = op.returned or 0
         for element in set(read_elements(op)) & adds.keys():
             if end > adds[element].invoked:
-                present[element] = op  # reads come in the order of their invocations
+                last_present[element] = op
                 if element not in known or end < (known[element].returned or 0):
                     known[element] = op
-    absent: dict[Hashable, Op] = {}
-    left = set(adds)
-    latest = list(accumulate((op.returned or 0 for op in reads), max))
-    for place in meter.iter_with_budget(range(len(reads) - 1, -1, -1)):
-        op = reads[place]
-        for element in left.difference(read_elements(op)):
+    # Walk the reads backwards. An element stays pending until a read lacks it, or until all remaining reads completed
+    # before its add was invoked.
+    last_absent: dict[Hashable, Op] = {}
+    pending = set(adds)
+    latest_completions = list(accumulate((op.returned or 0 for op in reads), max))
+    for index in meter.iter_with_budget(range(len(reads) - 1, -1, -1)):
+        op = reads[index]
+        for element in pending.difference(read_elements(op)):
             if (op.returned or 0) > adds[element].invoked:
-                absent[element] = op
-            elif latest[place] > adds[element].invoked:
+                last_absent[element] = op
+            elif latest_completions[index] > adds[element].invoked:
                 continue
-            left.discard(element)
-    return [_Seen(op, known.get(each), present.get(each), absent.get(each)) for each, op in adds.items()]
+            pending.discard(element)
+    return [
+        _ElementTimeline(op, known.get(element), last_present.get(element), last_absent.get(element))
+        for element, op in adds.items()
+    ]
 
 
-def _found(kind: str, elements: Sequence[_Seen]) -> list[KeyAnomaly]:
-    if not elements:
-        return []
-    acknowledged = [element for element in elements if element.add.type == OK]
-    examples = acknowledged if kind == "lost" and acknowledged else elements
-    first = min(examples, key=lambda each: each.absent.invoked if each.absent else 0)
-    assert first.known is not None
-    assert first.absent is not None
-    name, count = phrases.format_value(first.add.value), len(elements)
-    if kind == "stale":
-        sentence = f"{_elements_were(count)} missing from reads for a while (stale), such as {name}: {_ALLOWED}"
-        return [KeyAnomaly(kind, sentence, [first.add, first.absent], count, forbidden=False)]
-    since = "its add was acknowledged" if first.known is first.add else f"process {first.known.process} had read it"
-    sentence = (
-        f"{_describe_losses(len(acknowledged), count - len(acknowledged))}: {since} {phrases.at_end(first.known)} "
-        f"({name}), and the last read of all lacks it, which process {first.absent.process} began "
-        f"{phrases.at_start(first.absent)}"
+def _pick_example(timelines: Sequence[_ElementTimeline]) -> tuple[Op, Op, Op]:
+    """Returns `add`, `known` and `last_absent` of the lost or stale element whose `last_absent` is the earliest."""
+    examples = []
+    for add, known, _, absent in timelines:
+        assert known is not None
+        assert absent is not None
+        examples.append((add, known, absent))
+    return min(examples, key=lambda example: example[2].invoked)
+
+
+def _report_stale(stale: Sequence[_ElementTimeline]) -> KeyAnomaly:
+    add, _, absent = _pick_example(stale)
+    message = (
+        f"{_elements_were(len(stale))} missing from reads for a while (stale), "
+        f"such as {phrases.format_value(add.value)}: {_ALLOWED_NOTE}"
     )
-    shown = {op.invoked: op for op in (first.add, first.known, first.absent)}
-    return [KeyAnomaly(kind, sentence, list(shown.values()), count)]
+    return KeyAnomaly("stale", message, [add, absent], len(stale), forbidden=False)
+
+
+def _report_lost(lost: Sequence[_ElementTimeline]) -> KeyAnomaly:
+    acknowledged = [timeline for timeline in lost if timeline.add.type == OK]
+    add, known, absent = _pick_example(acknowledged or lost)
+    evidence = "its add was acknowledged"
+    if known is not add:
+        evidence = f"process {known.process} had read it"
+    message = (
+        f"{_describe_losses(len(acknowledged), len(lost) - len(acknowledged))}: {evidence} {phrases.at_end(known)} "
+        f"({phrases.format_value(add.value)}), and the last read of all lacks it, "
+        f"which process {absent.process} began {phrases.at_start(absent)}"
+    )
+    distinct_ops = {op.invoked: op for op in (add, known, absent)}
+    return KeyAnomaly("lost", message, list(distinct_ops.values()), len(lost))
 
 
 def _describe_losses(acknowledged: int, unacknowledged: int) -> str:
-    """Counts acknowledged adds that were lost apart from adds that were never acknowledged, but read before they vanished."""
+    """Reports lost acknowledged adds separately from unacknowledged adds that were read before they vanished."""
     lost = f"{_elements_were(acknowledged, 'acknowledged element')} lost"
     vanished = f"{_elements_were(unacknowledged, 'unacknowledged element')} read and then vanished"
     if not unacknowledged:
@@ -260,4 +319,6 @@ def _describe_losses(acknowledged: int, unacknowledged: int) -> str:
 
 
 def _elements_were(count: int, noun: str = "element") -> str:
-    return f"1 {noun} was" if count == 1 else f"{count:,} {noun}s were"
+    if count == 1:
+        return f"1 {noun} was"
+    return f"{count:,} {noun}s were"

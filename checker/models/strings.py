@@ -1,4 +1,4 @@
-"""Strings that grow: put, append, get, delete and compare-and-set, as in Porcupine's key-value logs and beyond."""
+"""Models a key whose value is a string, as in Porcupine's key-value logs, extended with delete and cas."""
 
 from __future__ import annotations
 
@@ -10,54 +10,61 @@ from typing import Any
 from ..history import OK, History, Op
 from .base import BuiltInModel, Model, State
 
-_FIRST = 100
-"""So many values show whether a store holds strings."""
+_SAMPLE_SIZE = 100
+"""The number of operations that show whether a store holds strings."""
 
 
 class KeyValueStrings(BuiltInModel):
-    """One key of a map of strings: get, put, append, delete, cas (Porcupine's kv logs); an absent key is the empty string.
+    """One key of a map of strings: get, put, append, delete, cas (Porcupine's kv logs); \
+an absent key is the empty string.
 
-    A refused cas is a failure: nothing is concluded from it.
+    A failed cas says nothing about the state.
     """
 
-    name, expected_init = "kv", "a string"
+    name = "kv"
+    expected_init = "a string"
     init: State = ""
     functions = frozenset({"get", "put", "append", "delete", "cas"})
 
     def parse_initial_value(self, init: Any) -> State | None:
-        return init if isinstance(init, str) else None
+        if isinstance(init, str):
+            return init
+        return None
 
     def step(self, state: State, op: Op) -> State | None:
-        """A put replaces, an append adds at the end, a get and what a cas expects must be the whole string."""
         if op.f == "delete":
             return ""
         if op.f == "cas":
-            return str(op.value[1] or "") if state == (op.value[0] or "") else None
+            if state != (op.value[0] or ""):
+                return None
+            return str(op.value[1] or "")
         if op.f == "put":
             return op.value or ""
         if op.f == "append":
             return str(state) + (op.value or "")
-        return state if op.type != OK or state == (op.result or "") else None
+        if op.type == OK and state != (op.result or ""):
+            return None
+        return state
 
     def blind(self, op: Op) -> bool:
         return op.f in {"put", "delete"}
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """The same with all strings that no get and no cas can come to see as one: k concurrent appends have k! strings."""
-        seen = {op.result or "" for op in operations if op.f == "get" and op.type == OK}
-        seen |= {op.value[0] or "" for op in operations if op.f == "cas"}
-        return _SeenStrings(self, sorted(seen))
+        """Merges all unobservable strings into one state. Without that, k concurrent appends produce k! states."""
+        observed = {op.result or "" for op in operations if op.f == "get" and op.type == OK}
+        observed |= {op.value[0] or "" for op in operations if op.f == "cas"}
+        return _NarrowedStrings(self, sorted(observed))
 
     def suits(self, history: History) -> bool:
-        """The first values are strings."""
-        told = (op for op in history if op.value is not None or op.result is not None)
-        return not any(self.refuses(op) for op in islice(told, _FIRST))
+        """Returns whether the first values and results are strings."""
+        with_values = (op for op in history if op.value is not None or op.result is not None)
+        return not any(self.refuses(op) for op in islice(with_values, _SAMPLE_SIZE))
 
     def refuses(self, op: Op) -> str:
-        """Values and answers that are no strings: 0 and "0" differ, and nothing is converted."""
+        """Accepts only strings and nil. Nothing is converted, so 0 and "0" are different."""
         if op.f == "cas":
-            pair = op.value if isinstance(op.value, list | tuple) else ()
-            if len(pair) != 2 or not all(isinstance(each, str | None) for each in pair):
+            is_pair = isinstance(op.value, list | tuple) and len(op.value) == 2
+            if not is_pair or not all(isinstance(argument, str | None) for argument in op.value):
                 return f"the value of a cas must be [expected, new], two strings, this is {op.value!r}"
             return ""
         if not isinstance(op.value, str | None):
@@ -67,38 +74,46 @@ class KeyValueStrings(BuiltInModel):
         return ""
 
 
-class SeenOnly(BuiltInModel):
-    """A narrowed model of values that grow: all that no get and no cas can come to see are one state, as they behave alike."""
+class ObservedPrefixModel(BuiltInModel):
+    """Mixin for the narrowed models of values that grow by appends.
 
-    unseen: State = ("a value", "that nobody sees")
+    A value is unobservable if no get or cas of the history can match it, even after more appends. All such values
+    behave alike, so they share the state `unobservable`.
+    """
+
+    unobservable: State = ("a value", "that nobody sees")
 
     def step(self, state: State, op: Op) -> State | None:
-        if state == self.unseen:
+        if state == self.unobservable:
             if op.f == "append" or (op.f == "get" and op.type != OK):
-                return self.unseen
+                return self.unobservable
             if not self.blind(op):
                 return None
         after = super().step(state, op)
-        return None if after is None else self.seen(after)
+        if after is None:
+            return None
+        return self.narrow_state(after)
 
-    def seen(self, state: State) -> State:
-        """The state, or `unseen`."""
+    def narrow_state(self, state: State) -> State:
+        """Returns `unobservable` for an unobservable value, and otherwise the state itself."""
         raise NotImplementedError
 
 
-class _SeenStrings(SeenOnly, KeyValueStrings):
-    """The strings that are prefixes of what a get answered or a cas expected; all others are one state, as they behave alike.
+class _NarrowedStrings(ObservedPrefixModel, KeyValueStrings):
+    """Distinguishes only the strings that are a prefix of a string that a get returned or a cas expected.
 
-    Proof: a string that is no prefix of any of these equals none, and appends only make it longer, so until the next put or
-    delete every get and cas is illegal whichever string it is; a put leaves the same string behind whatever there was.
+    Proof: any other string equals none of those, and appends only make it longer. So until the next put or delete,
+    every get and cas is illegal, whichever string it is. The state after a put or delete does not depend on it either.
     """
 
-    def __init__(self, model: KeyValueStrings, answers: Sequence[str]) -> None:
+    def __init__(self, model: KeyValueStrings, sorted_observations: Sequence[str]) -> None:
         super().__init__(name=model.name)
-        self._answers = answers
-        self.init = self.seen(model.init)
+        self._observations = sorted_observations
+        self.init = self.narrow_state(model.init)
 
-    def seen(self, state: State) -> State:
-        """The string, if it is a prefix of an answer: then it is one of the next answer in their order."""
-        place = bisect_left(self._answers, state)
-        return state if place < len(self._answers) and self._answers[place].startswith(state) else self.unseen
+    def narrow_state(self, state: State) -> State:
+        # If the string is a prefix of any observation, it is a prefix of the next one in sorted order.
+        index = bisect_left(self._observations, state)
+        if index < len(self._observations) and self._observations[index].startswith(state):
+            return state
+        return self.unobservable

@@ -1,8 +1,7 @@
-"""Transactions over several keys: judged by their dependencies (list-append, rw-register), or as one machine (txn)."""
+"""Models of multi-key transactions, checked by their dependency graph (list-append, rw-register) or by search (txn)."""
 
 from __future__ import annotations
 
-import importlib
 from collections.abc import Hashable, Mapping
 from itertools import islice
 from typing import Any
@@ -14,101 +13,109 @@ from ..verdict import Verdict
 from .base import BuiltInModel, Model, ModelError, Start, State, show
 from .micro_operations import APPENDS, READS, WRITES, response_mismatch_error, transaction_format_error
 
-_NOTHING_YET = (None, ())
-"""What a read gives of a key that nobody wrote: nil or the empty list, as the store likes."""
+_UNWRITTEN_VALUES = (None, ())
+"""Depending on the store, a read of a key that was never written returns nil or the empty list."""
 STRICT = "strict-serializable"
-_FIRST = 10_000
-"""So many transactions show of which kind they are."""
+_SAMPLE_SIZE = 10_000
+"""The number of transactions that show which workload a history comes from."""
 
 
 class Dependencies(BuiltInModel):
-    """Transactions whose values are unique, judged by the cycles of their dependencies, as in Elle.
+    """Checks transactions with unique values by looking for cycles in their dependency graph, as Elle does.
 
-    `consistency` is the model that must hold, by the names of Elle (`checker.transactions.consistency`). `linearizable_keys` takes each
-    key to be linearizable by itself, so that its versions follow each other in real time. A read or write may name the revision
-    that the store gave to the version, as a fourth item: `["w", "x", 1, 1042]`. Then versions stand in the order of their revisions.
+    `consistency` names the consistency model that must hold, as in Elle (see `checker.transactions.consistency`).
+    `linearizable_keys` assumes that each key is linearizable by itself, so that its versions follow real-time order.
+    A read or write may have the store's revision of its version as a fourth item, as in `["w", "x", 1, 1042]`. The
+    versions are then ordered by their revisions.
     """
 
     functions = frozenset({"txn", "read", "write"})
-    updates: frozenset[str]  # what its transactions do beside reading
+    updates: frozenset[str]
+    """The micro-operations, other than reads, that the transactions may contain."""
     options = frozenset({"consistency", "linearizable_keys"})
     fixed_init_reason = "every key begins as nil, or as the empty list"
 
     def __init__(
         self, init: Any = None, name: str = "", consistency: str = STRICT, *, linearizable_keys: bool = False
     ) -> None:
+        from ..transactions.consistency import canonical_name  # Imported late: most histories have no transactions.
+
         super().__init__(init, name)
-        self.consistency = _judge().consistency.canonical_name(consistency)
+        self.consistency = canonical_name(consistency)
         self.linearizable_keys = linearizable_keys
 
     def suits(self, history: History) -> bool:
-        """The first transactions do nothing else, and bring each value to a key once."""
+        """Returns whether the first transactions have only reads and `updates`, and write no value to a key twice."""
         if type(self).judge is not Dependencies.judge:
-            return True  # it makes transactions of something else
-        brought = set()
-        for op in islice(history, _FIRST):
-            for step in op.value if isinstance(op.value, list | tuple) else [None]:
-                if not isinstance(step, list | tuple) or len(step) not in {2, 3, 4} or not isinstance(step[0], str):
+            return True  # The subclass converts other operations to transactions first.
+        versions = set()
+        for op in islice(history, _SAMPLE_SIZE):
+            if not isinstance(op.value, list | tuple):
+                return False
+            for mop in op.value:
+                if not isinstance(mop, list | tuple) or len(mop) not in {2, 3, 4} or not isinstance(mop[0], str):
                     return False
-                if len(step) == 2 and step[0] not in READS:
+                if mop[0] in READS:
+                    continue
+                version = freeze(mop[1:3])
+                if len(mop) == 2 or mop[0] not in self.updates or version in versions:
                     return False
-                version = freeze(step[1:3])
-                if step[0] not in READS and (step[0] not in self.updates or version in brought):
-                    return False
-                if step[0] not in READS:
-                    brought.add(version)
+                versions.add(version)
         return True
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict:
-        """The verdict for the consistency model, by Elle's way. Raises `HistoryError` where an operation is no such transaction."""
-        of_lists = isinstance(self, ListAppend)
-        analysis = _judge().analyze_history(history, meter, of_lists=of_lists, linearizable_keys=self.linearizable_keys)
-        verdict: Verdict = _judge().build_verdict(analysis, self.name, self.consistency, meter)
-        return verdict
+        """Checks the consistency model. Raises `HistoryError` for an operation that is not a suitable transaction."""
+        from ..transactions import analyze  # Imported late: most histories have no transactions.
+
+        analysis = analyze.analyze_history(
+            history, meter, of_lists=isinstance(self, ListAppend), linearizable_keys=self.linearizable_keys
+        )
+        return analyze.build_verdict(analysis, self.name, self.consistency, meter)
 
 
 class ListAppend(Dependencies):
     """Transactions that append to lists and read them: reads tell the order in which elements were appended."""
 
-    name, updates = "list-append", APPENDS
+    name = "list-append"
+    updates = APPENDS
 
 
 class RegisterTransactions(Dependencies):
-    """Transactions that write and read registers: they tell the order of a key's values in part, and some order must fit the rest."""
+    """Transactions that write and read registers: they tell the order of a key's values in part, \
+and some order must fit the rest.
+    """
 
-    name, updates = "rw-register", WRITES
-
-
-def _judge() -> Any:
-    """The judge, imported when it is asked for: most histories are no transactions."""
-    return importlib.import_module("..transactions.analyze", __package__)
+    name = "rw-register"
+    updates = WRITES
 
 
 class Transactions(Model):
-    """A map of keys, and transactions of reads, writes and appends that take effect at once: strict serializability by search.
+    """A map of keys, and transactions of reads, writes and appends that take effect at once: \
+strict serializability by search.
 
-    For small histories whose values need not be unique. The state holds the keys that were written, as sorted pairs. Keys that a
-    transaction touches together are one object, keys that no chain of transactions joins are not: `prepared` finds which.
+    This model suits small histories, and does not need unique values. The state holds the written keys and their
+    values as sorted pairs. Keys that are connected by a chain of transactions form one object; `prepared` finds these
+    groups.
     """
 
     functions = frozenset({"txn", "read", "write"})
 
     def __init__(self, init: Any = None, name: str = "txn", objects: Mapping[Hashable, int] | None = None) -> None:
         self.name = name
-        self._unknown = init is Start.UNKNOWN
-        init = None if self._unknown else init
-        if init is not None and not isinstance(init, Mapping):
+        self._is_init_unknown = init is Start.UNKNOWN
+        if init is None or self._is_init_unknown:
+            init = {}
+        if not isinstance(init, Mapping):
             raise ModelError(f"the initial value of model {name} must be a map of keys to values, not {init!r}")
-        pairs = [(freeze(key), freeze(value)) for key, value in (init or {}).items()]
-        self._init = init
-        self._objects = objects
-        self.init = tuple(sorted(pairs, key=repr))
+        self._initial_values = init
+        self._group_by_key = objects
+        self.init = tuple(sorted(((freeze(key), freeze(value)) for key, value in init.items()), key=repr))
 
     def prepared(self, history: History) -> Model:
-        """The same, knowing which keys are joined by transactions (union-find)."""
+        """Groups the keys that transactions connect, using union-find."""
         parents: dict[Hashable, Hashable] = {}
 
-        def root(key: Hashable) -> Hashable:
+        def find_root(key: Hashable) -> Hashable:
             parents.setdefault(key, key)
             while parents[key] != key:
                 parents[key] = parents[parents[key]]
@@ -118,55 +125,69 @@ class Transactions(Model):
         for op in history:
             keys = [freeze(key) for _, key, _ in op.value]
             for key in keys:
-                parents[root(key)] = root(keys[0])
-        numbers: dict[Hashable, int] = {}
-        objects = {key: numbers.setdefault(root(key), len(numbers)) for key in parents}
-        init = Start.UNKNOWN if self._unknown else match_to_keys(self._init or {}, parents)
-        return Transactions(init, self.name, objects)
+                parents[find_root(key)] = find_root(keys[0])
+        group_by_root: dict[Hashable, int] = {}
+        group_by_key = {key: group_by_root.setdefault(find_root(key), len(group_by_root)) for key in parents}
+        if self._is_init_unknown:
+            return Transactions(Start.UNKNOWN, self.name, group_by_key)
+        return Transactions(match_to_keys(self._initial_values, parents), self.name, group_by_key)
 
     def remarks(self, history: History) -> list[str]:
-        """Initial values of keys that no transaction names."""
-        unused = [key for key in self._init or {} if freeze(key) not in (self._objects or {})]
+        """Warns about initial values of keys that no transaction uses."""
+        unused = [key for key in self._initial_values if freeze(key) not in (self._group_by_key or {})]
         return [
             f"the initial value of key {show(freeze(key))} is not used: no transaction names this key" for key in unused
         ]
 
     def partition(self, op: Op) -> Hashable:
-        """The group of keys that the transaction belongs to; an empty transaction belongs to none."""
-        if self._objects is None or not op.value:
+        """Returns the number of the transaction's group of keys, or None for an empty transaction."""
+        if self._group_by_key is None or not op.value:
             return None
-        return self._objects[freeze(op.value[0][1])]
+        return self._group_by_key[freeze(op.value[0][1])]
 
     def step(self, state: State, op: Op) -> State | None:
-        """One micro-operation after the other; each read must give what is there."""
+        """Applies the micro-operations in order. Each read of a successful transaction must match the current value."""
         values: dict[Hashable, Hashable] = dict(state)
-        for function, key, value in op.result if op.type == OK else op.value:
-            frozen, place = freeze(value), freeze(key)
+        mops = op.result if op.type == OK else op.value
+        for function, raw_key, raw_value in mops:
+            key = freeze(raw_key)
+            value = freeze(raw_value)
             if function in WRITES:
-                values[place] = frozen
+                values[key] = value
             elif function in APPENDS:
-                there = values.get(place, ())
-                if not is_list(there):
+                elements = values.get(key, ())
+                if not is_list(elements):
                     return None
-                values[place] = (*there, frozen)
-            elif op.type == OK and self._unknown and place not in values:
-                values[place] = frozen  # the first read tells
-            elif op.type == OK and (frozen != values[place] if place in values else frozen not in _NOTHING_YET):
+                values[key] = (*elements, value)
+            elif op.type != OK:
+                continue
+            elif key in values:
+                if value != values[key]:
+                    return None
+            elif self._is_init_unknown:
+                values[key] = value  # The first read reveals the initial value.
+            elif value not in _UNWRITTEN_VALUES:
                 return None
         return tuple(sorted(values.items(), key=repr))
 
     def readonly(self, op: Op) -> bool:
-        """Transactions that only read, unless they may tell a first value."""
-        return not (self._unknown and op.type == OK) and all(function in READS for function, _, _ in op.value)
+        """A transaction that only reads is read-only, unless it may reveal an unknown initial value."""
+        if self._is_init_unknown and op.type == OK:
+            return False
+        return all(function in READS for function, _, _ in op.value)
 
     def describe(self, state: State) -> str:
         return "{" + ", ".join(f"{show(key)}: {show(value)}" for key, value in state) + "}"
 
     def refuses(self, op: Op) -> str:
-        for what, asked in (("value", op.value), ("answer", op.result if op.type == OK else [])):
-            known = READS | WRITES | APPENDS
-            if wrong := transaction_format_error(asked, known, "r, w or append", f"the {what} of a transaction"):
-                return wrong
-        if self._unknown and any(function in APPENDS for function, _, _ in op.value):
+        functions = READS | WRITES | APPENDS
+        error = transaction_format_error(op.value, functions, "r, w or append", "the value of a transaction")
+        if not error and op.type == OK:
+            error = transaction_format_error(op.result, functions, "r, w or append", "the answer of a transaction")
+        if error:
+            return error
+        if self._is_init_unknown and any(function in APPENDS for function, _, _ in op.value):
             return "an append needs a list, so the first values must not be unknown"
-        return response_mismatch_error(op.value, op.result) if op.type == OK else ""
+        if op.type == OK:
+            return response_mismatch_error(op.value, op.result)
+        return ""

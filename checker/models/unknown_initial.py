@@ -1,13 +1,14 @@
-"""Objects whose first value nobody knows: a history is valid if some first value explains it."""
+"""Wraps a model whose initial value is unknown: a history is valid if some initial value explains it."""
 
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
+from ..columns import NEVER
 from ..history import FAIL, INFO, Op, freeze
 from .base import NOTHING, Effect, Model, ModelError, State
 from .counters import Counter
@@ -20,125 +21,174 @@ from .sets import ElementSet, GrowOnlySet, read_elements
 from .strings import KeyValueStrings
 
 
-class _Since(msgspec.Struct, frozen=True):
-    """The state until an answer tells more: the first value with these updates, made to an empty one (None: with none).
+class _UnrevealedState(msgspec.Struct, frozen=True):
+    """The state until a response reveals the value.
 
-    No tuple, since states of the models are tuples, and nil in a register would be the same state as this one.
+    For an accumulating model, `updates` is the result of applying the updates so far to an empty object. For other
+    models it is None. This class is not a NamedTuple, because it would then equal the state (None,) of a register.
     """
 
     updates: State
 
 
-def _list(updates: State, op: Op) -> State | None:
-    found: Any = freeze(op.result or ())
-    return found if found[len(found) - len(updates) :] == updates and len(found) >= len(updates) else None
+_InferState = Callable[[State, Op], State | None]
+"""Takes the updates so far and a read or cas. Returns the state that the operation observed, or None if no initial
+value followed by these updates leads to that state."""
 
 
-def _set(updates: State, op: Op) -> State | None:
-    found = read_elements(op)
-    return frozenset(found) if len(set(found)) == len(found) and updates.issubset(found) else None
+def _infer_counter(_updates: State, op: Op) -> State | None:
+    return int(op.result)
 
 
-def _string(updates: State, op: Op) -> State | None:
-    found = str((op.value[0] if op.f == "cas" else op.result) or "")
-    return found if found.endswith(str(updates)) else None
+def _infer_list(updates: State, op: Op) -> State | None:
+    elements: Any = freeze(op.result or ())
+    if len(elements) >= len(updates) and elements[len(elements) - len(updates) :] == updates:
+        return elements
+    return None
 
 
-def _of_model(name: str) -> Callable[..., Any]:
-    """A method that asks the model which begins in any state."""
-    return lambda self, *given: getattr(self.model, name)(*given)
+def _infer_set(updates: State, op: Op) -> State | None:
+    elements = read_elements(op)
+    if len(set(elements)) == len(elements) and updates.issubset(elements):
+        return frozenset(elements)
+    return None
 
 
-_MET: Mapping[type[Model], Callable[[State, Op], State | None]] = {
-    Counter: lambda _, op: int(op.result),
-    AppendList: _list,
-    GrowOnlySet: _set,
-    KeyValueStrings: _string,
+def _infer_string(updates: State, op: Op) -> State | None:
+    observed = op.result
+    if op.f == "cas":
+        observed = op.value[0]
+    text = str(observed or "")
+    if text.endswith(str(updates)):
+        return text
+    return None
+
+
+_ACCUMULATING_MODELS: Mapping[type[Model], _InferState] = {
+    Counter: _infer_counter,
+    AppendList: _infer_list,
+    GrowOnlySet: _infer_set,
+    KeyValueStrings: _infer_string,
 }
-"""Of models whose updates add something: the state that a read or a cas met, if some first value and the updates lead there."""
+"""The models whose updates add to the current value instead of replacing it."""
 
 
 class UnknownInitModel(Model):
-    """A model that begins in any state.
+    """Wraps a model so that it can start in any state.
 
-    Where each operation asks for one state and leaves one, the first that asks for one tells which it was. Where updates add to a value,
-    the first read tells.
+    If the model's operations have an assignment form, the first one that requires a state reveals it. If its updates
+    accumulate, the first read reveals it.
     """
 
     def __init__(self, model: Model) -> None:
-        self._met = next((met for kind, met in _MET.items() if isinstance(model, kind)), None)
-        single = isinstance(model, Register | Mutex | ElementSet | OwnerLock) and not isinstance(model, ReentrantLock)
+        self._infer_state = next((infer for cls, infer in _ACCUMULATING_MODELS.items() if isinstance(model, cls)), None)
+        has_effects = isinstance(model, Register | Mutex | ElementSet | OwnerLock)
+        has_effects = has_effects and not isinstance(model, ReentrantLock)
         if isinstance(model, InvariantModel) and not model.linearizable:
             raise ModelError(f"model {model.name} can begin with an unknown value only with --linearizable")
-        if self._met is None and not single:
+        if self._infer_state is None and not has_effects:
             raise ModelError(f"model {model.name} can't begin with an unknown value")
         self.model = model
-        self.name, self.functions, self.unfolds = model.name, model.functions, model.unfolds
+        self.name = model.name
+        self.functions = model.functions
+        self.unfolds = model.unfolds
         self.aliases = model.aliases  # type: ignore[misc]
         self.defaults = model.defaults  # type: ignore[misc]
-        self.init: State = _Since(model.init if self._met else None)
+        self.init: State = _UnrevealedState(None)
+        if self._infer_state is not None:
+            self.init = _UnrevealedState(model.init)
 
-    blind, partition, identity = _of_model("blind"), _of_model("partition"), _of_model("identity")
-    observes, unfolded = _of_model("observes"), _of_model("unfolded")
+    def blind(self, op: Op) -> bool:
+        return self.model.blind(op)
+
+    def partition(self, op: Op) -> Hashable:
+        return self.model.partition(op)
+
+    def identity(self, op: Op) -> Hashable:
+        return self.model.identity(op)
+
+    def observes(self, op: Op) -> bool:
+        return self.model.observes(op)
+
+    def unfolded(self, op: Op, operations: Sequence[Op]) -> Sequence[Op] | None:
+        return self.model.unfolded(op, operations)
 
     def is_known(self, state: State) -> bool:
         """Returns whether a response or an overwrite has revealed the value."""
-        return not isinstance(state, _Since)
+        return not isinstance(state, _UnrevealedState)
 
     def step(self, state: State, op: Op) -> State | None:
-        """As the model, once an answer has told the value."""
-        if not isinstance(state, _Since):
+        if not isinstance(state, _UnrevealedState):
             return self.model.step(state, op)
-        if self._met is not None:
-            return self._added(self._met, state, op)
+        if self._infer_state is not None:
+            return self._step_accumulating(self._infer_state, state, op)
         effect = self.model.effect(op)
         if effect is None:
-            return state if op.type == INFO and self.model.readonly(op) else None
-        known = effect.requires if effect.produces is NOTHING else effect.produces
-        return state if known is NOTHING else known
+            if op.type == INFO and self.model.readonly(op):
+                return state
+            return None
+        if effect.produces is not NOTHING:
+            return effect.produces
+        if effect.requires is not NOTHING:
+            return effect.requires
+        return state
 
-    def _added(self, met: Callable[[State, Op], State | None], state: _Since, op: Op) -> State | None:
-        """The state after an operation on a value of which only the latest updates are known."""
+    def _step_accumulating(self, infer_state: _InferState, state: _UnrevealedState, op: Op) -> State | None:
+        """Applies an operation to a value of which only the updates since the start are known."""
         if self.model.blind(op):
             return self.model.step(state.updates, op)
         if op.f not in {"read", "get", "cas"}:
-            return _Since(self.model.step(state.updates, op))
+            return _UnrevealedState(self.model.step(state.updates, op))
         if op.type == INFO and self.model.readonly(op):
             return state
-        before = met(state.updates, op)
-        return None if before is None else self.model.step(before, op)
+        before = infer_state(state.updates, op)
+        if before is None:
+            return None
+        return self.model.step(before, op)
 
     def readonly(self, op: Op) -> bool:
-        """Only what was not answered: an answer may be the one that tells."""
+        """Only an indeterminate operation can be read-only, because any response may reveal the value."""
         return op.type == INFO and self.model.readonly(op)
 
     def effect(self, op: Op) -> Effect | None:
-        """Of those that ask for no state."""
-        effect = None if self._met else self.model.effect(op)
-        return effect if effect is not None and effect.requires is NOTHING else None
+        """Only an operation that is legal in every state keeps its assignment form."""
+        if self._infer_state is not None:
+            return None
+        effect = self.model.effect(op)
+        if effect is not None and effect.requires is NOTHING:
+            return effect
+        return None
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """The model itself with its first value, where the operations leave no choice.
+        """Unwraps the model if the operations determine the initial value, or if none of them can observe it.
 
-        What an answered operation asks for and nobody had begun to bring was there at first. If there is no such value, and all that
-        ask for one began after an answered update had returned, the first one was never seen.
+        If an operation requires a state and completed before any operation that produces this state was invoked, that
+        state is the initial one. If all operations that require a state were invoked after some update had completed,
+        the initial value does not matter.
         """
-        if self._met is not None:
+        if self._infer_state is not None:
             return self
-        effects = [(op, self.model.effect(op)) for op in operations if op.type != FAIL or self.model.observes(op)]
-        asking = [(op, effect) for op, effect in effects if effect is not None and effect.requires is not NOTHING]
-        begun: dict[State, int] = {}
-        seen = 1 << 62  # the end of the first answered update: from then on nobody meets the first value
-        for op, effect in effects:
-            if effect is not None and effect.produces is not NOTHING:
-                begun.setdefault(effect.produces, op.invoked)
-                seen = seen if op.returned is None else min(seen, op.returned)
-        for op, effect in asking:
-            if op.returned is not None and begun.get(effect.requires, op.returned) >= op.returned:
-                known = copy.copy(self.model)
-                known.init = effect.requires
-                return known.narrowed(operations)
-        if any(op.invoked < seen for op, _ in asking):
+        observers: list[tuple[Op, State]] = []
+        first_invocations: dict[State, int] = {}
+        first_update_end = NEVER
+        for op in operations:
+            if op.type == FAIL and not self.model.observes(op):
+                continue
+            effect = self.model.effect(op)
+            if effect is None:
+                continue
+            if effect.requires is not NOTHING:
+                observers.append((op, effect.requires))
+            if effect.produces is not NOTHING:
+                first_invocations.setdefault(effect.produces, op.invoked)
+                if op.returned is not None:
+                    first_update_end = min(first_update_end, op.returned)
+        for op, required in observers:
+            if op.returned is not None and first_invocations.get(required, op.returned) >= op.returned:
+                model = copy.copy(self.model)
+                model.init = required
+                return model.narrowed(operations)
+        if any(op.invoked < first_update_end for op, _ in observers):
             return self
         return self.model.narrowed(operations)
 
@@ -148,4 +198,6 @@ class UnknownInitModel(Model):
         return self.model.refuses(op)
 
     def describe(self, state: State) -> str:
-        return "a first value that no answer has told" if isinstance(state, _Since) else self.model.describe(state)
+        if isinstance(state, _UnrevealedState):
+            return "a first value that no answer has told"
+        return self.model.describe(state)

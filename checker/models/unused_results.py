@@ -13,16 +13,15 @@ from ..ignored import Ignored
 from .base import Model, State
 from .interpretation import ignored_results
 from .meanings import success_flag
-from .user_model_guard import with_declared_fields
+from .user_model_guard import make_probe_meter, with_declared_fields
 
 _PROBED_OPERATIONS = 256
-_BUDGET_SHARE = 20
-"""Probing takes at most this fraction of the remaining time, because a user's `step` may be slow."""
 
 
 def find_unused_results(history: History, model: Model, meter: BudgetMeter) -> list[Ignored]:
+    """Returns the records that list such results and failures as ignored in the verdict."""
     if type(model).step is Model.step:
-        return []  # the model checks whole histories in its own way
+        return []  # The model checks whole histories with its own algorithm.
     ignored = []
     for f in sorted(_functions_that_ignore_results(history, model, meter)):
         ignored += ignored_results(f, (op for op in history if op.f == f and _has_result(op)))
@@ -44,11 +43,10 @@ def _functions_that_ignore_results(history: History, model: Model, meter: Budget
     operations = [with_declared_fields(model, op) for op in islice(history, _PROBED_OPERATIONS)]
     undecided = {op.f for op in operations if _has_result(op)}
     ignoring: set[str] = set()
-    seconds_left = meter.seconds_left()
-    share = meter.make_share(seconds=None if seconds_left is None else seconds_left / _BUDGET_SHARE)
+    probe_meter = make_probe_meter(meter)
     states: dict[object, State] = {}
     try:
-        for op in share.iter_with_budget(operations):
+        for op in probe_meter.iter_with_budget(operations):
             if not undecided:
                 break
             if op.type == FAIL:
@@ -62,7 +60,8 @@ def _functions_that_ignore_results(history: History, model: Model, meter: Budget
                     ignoring.discard(op.f)
                 elif after is not None:
                     ignoring.add(op.f)
-            states[key] = state if after is None else after
+            if after is not None:
+                states[key] = after
     except Exception:  # noqa: BLE001 - the check itself reports a model's errors and an exhausted budget
         return ignoring
     return ignoring

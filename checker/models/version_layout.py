@@ -1,8 +1,8 @@
-"""Finds where a history records versions and conditions, and turns each operation into a `Call`.
+"""Finds where a history records versions and conditions, and parses each operation into a `VersionedCall`.
 
-APIs spell the same few things in many ways. A version is called `version`, `ETag` or `mod_revision`, and appears in an
-extra field, in a map beside the value, or at the end of a tuple. A refusal is a failure with an error such as 412, a
-result such as `ErrVersion`, or false. The model `versioned` sees only `Call`s.
+APIs have many spellings for the same few concepts. A version is called `version`, `ETag` or `mod_revision`, and appears
+in an extra field, in a map next to the value, or at the end of a tuple. A refusal is a failure with an error such as
+412, a result such as `ErrVersion`, or false. The model `versioned` only sees `VersionedCall`s.
 """
 
 from __future__ import annotations
@@ -40,10 +40,12 @@ _ERROR_NAMES = ("err", "error")
 _STATUS_NAMES = (*_ERROR_NAMES, "status", "status_code", "code")
 _VALUE_NAMES = ("value", "val", "data", "body")
 _ANY = "*"
+_ANY_ZOOKEEPER_VERSION = -1
 _NO_ERROR = frozenset({"", "-", "0", "ok", "no", "false", "none", "null", "nil", "<nil>"})
 
 
-def _spellings(name: str) -> set[str]:
+def _all_spellings(name: str) -> set[str]:
+    """Returns a snake_case name in all common styles, such as if_match, If-Match, ifMatch and :if-match."""
     words = name.split("_")
     capitalized = [word.capitalize() for word in words]
     spellings = {name, name.upper(), "-".join(words), "".join(words), "".join(capitalized), "-".join(capitalized)}
@@ -55,11 +57,11 @@ def _spellings(name: str) -> set[str]:
 _CANONICAL_NAMES = {
     spelling: name
     for name in (*VERSION_NAMES, *_MATCH_NAMES, *_NONE_MATCH_NAMES, *_STATUS_NAMES, *_VALUE_NAMES, "key")
-    for spelling in _spellings(name)
+    for spelling in _all_spellings(name)
 } | {"eTag": "etag"}
 _PROTOCOL_NAMES = frozenset({*VERSION_NAMES, *_MATCH_NAMES, *_NONE_MATCH_NAMES, *_STATUS_NAMES})
 FIELDS = frozenset({"value", *(spelling for spelling, name in _CANONICAL_NAMES.items() if name in _PROTOCOL_NAMES)})
-"""The extra fields that a `Layout` reads. "value" is the value of a failed operation's completion."""
+"""The extra fields that a `VersionLayout` reads. "value" is the value of a failed operation's completion."""
 
 
 class CallOutcome(enum.StrEnum):
@@ -74,6 +76,8 @@ class CallOutcome(enum.StrEnum):
 
 
 class ConditionKind(enum.Enum):
+    """The test that a condition applies to the key. The values complete the phrase "if the key ..." in messages."""
+
     EQUALS = "has"
     DIFFERS = "does not have"
     PRECEDES = "is just before"  # the client proposes the new version
@@ -95,8 +99,9 @@ class VersionedCall(NamedTuple):
     version: Hashable = None
 
 
+_INDETERMINATE_PATTERN = re.compile(r"maybe|indeterminate")
 _OUTCOME_PATTERNS = (
-    (CallOutcome.UNKNOWN, re.compile(r"maybe|indeterminate")),
+    (CallOutcome.UNKNOWN, _INDETERMINATE_PATTERN),
     # S3 reports a race with another request in this way. The condition may have held.
     (CallOutcome.FAILED, re.compile(r"conditionalrequestconflict|transactionconflict|unsupported")),
     (CallOutcome.MISSING, re.compile(r"nosuch(key|object)|(key|object)(notfound|doesnotexist)|#404")),
@@ -110,16 +115,18 @@ _OUTCOME_PATTERNS = (
     (CallOutcome.APPLIED, re.compile(r"#20[014]|^(ok|success|created|stored|deleted)$")),
     (CallOutcome.UNKNOWN, re.compile(r"timeout|timedout|unknown|#4\d\d")),
 )
-"""Matched against the letters and digits of a text, which end with `#` and its HTTP status code if it has one."""
+"""The first matching pattern decides. A text is first reduced to its lowercase letters and digits, followed by `#` and
+its HTTP status code if it has one."""
 _HTTP_CODE = re.compile(r"\W*(?:http[\W_]*)?(\d{3})(?![a-z0-9]|-[0-9a-f]{4})", re.IGNORECASE)
-"""A tag that merely starts with three digits has no status code."""
-_STATUS_WORD = re.compile(r"OK|Err[A-Z]\w*")
+"""Matches a leading HTTP status code, but not an ETag or a UUID that merely starts with three digits."""
+_STATUS_STRING = re.compile(r"OK|Err[A-Z]\w*")
 
 
 @lru_cache(maxsize=1024)
 def _outcome_of_text(text: str) -> CallOutcome | None:
     letters = re.sub(r"[^a-z0-9]", "", text.lower())
-    if code := _HTTP_CODE.match(text):
+    code = _HTTP_CODE.match(text)
+    if code is not None:
         letters += f"#{code[1]}"
     return next((outcome for outcome, pattern in _OUTCOME_PATTERNS if pattern.search(letters)), None)
 
@@ -129,7 +136,7 @@ def is_error(content: Any) -> bool:
     return bool(content) and str(content).strip().lower() not in _NO_ERROR
 
 
-def _token(version: Any) -> Hashable:
+def _normalize_version(version: Any) -> Hashable:
     """Returns a version in the form in which versions are compared: 7, "7" and W/"7" are the same."""
     if not isinstance(version, str):
         return freeze(version)
@@ -147,7 +154,7 @@ def _named_parts(mapping: Any) -> dict[str, Any]:
     return {name: part for name, part in named if name is not None and part is not None}
 
 
-def _first(parts: Mapping[str, Any], names: Iterable[str]) -> Any:
+def _first_present(parts: Mapping[str, Any], names: Iterable[str]) -> Any:
     return next((parts[name] for name in names if name in parts), None)
 
 
@@ -155,11 +162,11 @@ def ends_with_status(result: Any) -> bool:
     """Returns whether a result is a tuple such as ("a", 1, "OK") or ("ErrVersion",)."""
     if not isinstance(result, list | tuple) or len(result) not in {1, 3}:
         return False
-    return isinstance(result[-1], str) and _STATUS_WORD.fullmatch(result[-1]) is not None
+    return isinstance(result[-1], str) and _STATUS_STRING.fullmatch(result[-1]) is not None
 
 
 def _is_versioned_pair(value: Any) -> bool:
-    return isinstance(value, list | tuple) and len(value) == 2 and is_integer(_token(value[1]))
+    return isinstance(value, list | tuple) and len(value) == 2 and is_integer(_normalize_version(value[1]))
 
 
 class ParsedPayload(NamedTuple):
@@ -171,13 +178,14 @@ class ParsedPayload(NamedTuple):
 
 
 class VersionLayout:
-    """Reads the operations of one history.
+    """Knows where one history records versions and conditions, and parses its operations.
 
-    A version beside a written value is usually the one that the client expects to replace. But in a table, where one row
-    holds the request and the response, it can also be the version that the write created: `versions_are_new` says so.
+    A version next to a written value is usually the one that the client expects to replace. But in a table, where one
+    row holds both the request and the response, it can also be the version that the write created. Set
+    `versions_are_new` for that meaning.
 
     The revision in the response to a read is usually the key's. In etcd's response header it is the whole store's,
-    which says nothing about the key: `reads_have_store_revision` says so.
+    which says nothing about the key. Set `reads_have_store_revision` for that meaning.
     """
 
     def __init__(
@@ -200,7 +208,7 @@ class VersionLayout:
         requests = [self.parse_request(op).parts for op in operations]
         responses = [self.parse_response(op).parts for op in operations]
         self.names = {name for parts in (*requests, *responses) for name in parts}
-        self.version_name = _version_name(self.names)
+        self.version_name = _choose_version_name(self.names)
         self.has_match_conditions = not self.names.isdisjoint(_MATCH_NAMES)
         self.has_conditions = self.has_match_conditions or not self.names.isdisjoint(_NONE_MATCH_NAMES)
         self._results_are_versions = False
@@ -212,10 +220,10 @@ class VersionLayout:
 
     def _classify_results(self, operations: Sequence[Op]) -> None:
         """Decides whether the plain results of updates are versions, row counts, HTTP statuses or stored values."""
-        results = {_token(result) for op in operations if (result := self.plain_result(op)) is not None}
+        results = {_normalize_version(result) for result in map(self.plain_result, operations) if result is not None}
         calls = [self.parse_call(op) for op in operations]
         versions = {call.version for call in calls} | {test.version for call in calls for test in call.conditions}
-        values = {_token(self.parse_request(op).value) for op in operations if op.f in WRITES}
+        values = {_normalize_version(self.parse_request(op).value) for op in operations if op.f in WRITES}
         self._results_are_counts = bool(results) and results <= {0, 1}
         if not self._results_are_counts:
             self._results_are_versions = not results.isdisjoint(versions) and not results <= values
@@ -230,131 +238,156 @@ class VersionLayout:
         result = self.parse_response(op).value
         if result == "" or success_flag(result) is not None or freeze(result) == freeze(self.parse_request(op).value):
             return None
-        return None if _is_word(result) and _outcome_of_text(result) else result
+        if _is_non_numeric_text(result) and _outcome_of_text(result):
+            return None
+        return result
 
     def uses_plain_results(self) -> bool:
         return self._results_are_versions or self._results_are_counts or self._results_are_statuses
 
     def parse_request(self, op: Op) -> ParsedPayload:
-        message = ParsedPayload(op.value, {})
+        payload = ParsedPayload(op.value, {})
         if op.f in WRITES and self._has_pairs:
-            message = ParsedPayload(op.value[0], {"version": op.value[1]})
-        elif op.f in DELETES and self._has_pairs and is_integer(_token(op.value)) and freeze(op.value) != op.key:
-            message = ParsedPayload(None, {"version": op.value})
+            payload = ParsedPayload(op.value[0], {"version": op.value[1]})
+        elif (
+            op.f in DELETES
+            and self._has_pairs
+            and is_integer(_normalize_version(op.value))
+            and freeze(op.value) != op.key
+        ):
+            payload = ParsedPayload(None, {"version": op.value})
         elif self._has_inline_conditions:
-            message = _unpack(op.value)
-        return message._replace(parts=_named_parts(op.fields) | message.parts)
+            payload = _split_payload(op.value)
+        return payload._replace(parts=_named_parts(op.fields) | payload.parts)
 
     def parse_response(self, op: Op) -> ParsedPayload:
         outer = _named_parts(op.result_fields)
-        result = op.result if op.type == OK else outer.pop("value", None)
-        message = ParsedPayload(result, {})
+        if op.type == OK:
+            result = op.result
+        else:
+            result = outer.pop("value", None)
+        payload = ParsedPayload(result, {})
         if op.f not in READS and freeze(result) == freeze(op.value):
-            message = ParsedPayload(None, {})  # an echo
+            payload = ParsedPayload(None, {})  # an echo
         elif ends_with_status(result) and len(result) == 1:
-            message = ParsedPayload(None, {"status": result[0]})
+            payload = ParsedPayload(None, {"status": result[0]})
         elif ends_with_status(result):
-            message = ParsedPayload(result[0], {"version": result[1], "status": result[2]})
+            payload = ParsedPayload(result[0], {"version": result[1], "status": result[2]})
         elif op.f in READS and self._has_pairs and _is_versioned_pair(result):
-            message = ParsedPayload(result[0], {"version": result[1]})
+            payload = ParsedPayload(result[0], {"version": result[1]})
         elif self.has_inline_versions or op.f not in READS:
-            message = _unpack(result)
-        return message._replace(parts=outer | message.parts)
+            payload = _split_payload(result)
+        return payload._replace(parts=outer | payload.parts)
 
     def written_version(self, op: Op) -> Hashable:
         """Returns the version that an update's request names without saying whether it is expected or new."""
         if op.f in READS or self.has_match_conditions:
             return None
-        return _token(self.parse_request(op).parts.get(self.version_name))
+        return _normalize_version(self.parse_request(op).parts.get(self.version_name))
 
     def parse_call(self, op: Op) -> VersionedCall:
         request, response = self.parse_request(op), self.parse_response(op)
-        outcome = self._outcome(op, request, response)
-        conditions = _conditions(op, request.parts)
-        version = _token(response.parts.get(self.version_name))
-        requested = _token(request.parts.get(self.version_name))
+        outcome = self._infer_outcome(op, request, response)
+        conditions = _explicit_conditions(op, request.parts)
+        version = _normalize_version(response.parts.get(self.version_name))
+        requested = _normalize_version(request.parts.get(self.version_name))
         if op.f in READS or self.has_match_conditions or self.versions_are_new:
             if version is None:
                 version = requested
             if outcome is CallOutcome.REFUSED and op.f in WRITES and not conditions and requested is not None:
                 conditions.append(VersionCondition(ConditionKind.PRECEDES, requested))
-        elif requested is not None and requested != -1:  # ZooKeeper's -1 matches any version
+        elif requested is not None and requested != _ANY_ZOOKEEPER_VERSION:
             conditions.append(VersionCondition(ConditionKind.EQUALS, requested))
             if version == requested:
                 version = None  # an echo
         if version is None and self._results_are_versions:
-            version = _token(self.plain_result(op))
+            version = _normalize_version(self.plain_result(op))
         if self.drops_version(op):
             version = None
         if outcome is not CallOutcome.APPLIED:
-            return VersionedCall(tuple(conditions), outcome, freeze(request.value) if op.f in WRITES else None)
+            if op.f in WRITES:
+                return VersionedCall(tuple(conditions), outcome, freeze(request.value))
+            return VersionedCall(tuple(conditions), outcome)
         if op.f in DELETES:
             return VersionedCall(tuple(conditions), outcome, None, version)
         if op.f == "head" and self._reports_existence(op, request, response):
             return VersionedCall((*conditions, VersionCondition(ConditionKind.EXISTS)), outcome, None, version)
-        return VersionedCall(
-            tuple(conditions), outcome, freeze(response.value if op.f in READS else request.value), version
-        )
+        if op.f in READS:
+            return VersionedCall(tuple(conditions), outcome, freeze(response.value), version)
+        return VersionedCall(tuple(conditions), outcome, freeze(request.value), version)
 
     def drops_version(self, op: Op) -> bool:
+        """Returns whether the version in this response is ignored, because it is the whole store's revision."""
         return self.reads_have_store_revision and op.f in READS and op.f != "head"
 
     def _reports_existence(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> bool:
         """Returns whether a successful HEAD request returned true or a status, and no value."""
-        return response.value is True or (response.value is None and bool(self._statuses(op, request, response)))
+        return response.value is True or (
+            response.value is None and bool(self._collect_statuses(op, request, response))
+        )
 
     def reported_version(self, op: Op) -> Hashable:
-        return _token(self.parse_response(op).parts.get(self.version_name))
+        return _normalize_version(self.parse_response(op).parts.get(self.version_name))
 
-    def _statuses(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> list[Any]:
-        statuses = [op.error, _first(response.parts, _STATUS_NAMES), _first(request.parts, _STATUS_NAMES)]
-        is_word = _is_word(response.value)
+    def _collect_statuses(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> list[Any]:
+        """Returns every part of the operation that may be a status or an error."""
+        statuses = [
+            op.error,
+            _first_present(response.parts, _STATUS_NAMES),
+            _first_present(request.parts, _STATUS_NAMES),
+        ]
+        is_text = _is_non_numeric_text(response.value)
         is_code = self._results_are_statuses and self.plain_result(op) is not None
-        if op.type != OK or is_code or (is_word and (op.f not in READS or response.value.startswith("Err"))):
+        if op.type != OK or is_code or (is_text and (op.f not in READS or response.value.startswith("Err"))):
             statuses.append(response.value)
         return [status for status in statuses if status is not None]
 
-    def _found_existing_key(self, op: Op) -> bool:
+    def _reports_existing_key(self, op: Op) -> bool:
         """Recognizes null from Redis' SET NX, and the present value from a put-if-absent."""
         if op.result is None:
             return op.f == "setnx" and self._setnx_acknowledges and not op.result_fields
         return self._results_are_values and self.plain_result(op) is not None
 
-    def _outcome(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> CallOutcome:
+    def _infer_outcome(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> CallOutcome:
         if op.type == INFO:
             return CallOutcome.UNKNOWN
         if isinstance(op.error, CallOutcome):
             return op.error
-        texts = [str(status) for status in self._statuses(op, request, response)]
-        stated = next(filter(None, map(_outcome_of_text, texts)), None)
+        texts = [str(status) for status in self._collect_statuses(op, request, response)]
+        reported = next(filter(None, map(_outcome_of_text, texts)), None)
         if op.type == FAIL:
             # The recorder says that nothing happened. Only an error that explicitly says "maybe" overrules that.
-            if any(_OUTCOME_PATTERNS[0][1].search(text.lower()) for text in texts):
+            if any(_INDETERMINATE_PATTERN.search(text.lower()) for text in texts):
                 return CallOutcome.UNKNOWN
-            return stated if stated in {CallOutcome.REFUSED, CallOutcome.MISSING} else CallOutcome.FAILED
-        if stated is not None:
-            return stated
-        if any(text != "OK" and _STATUS_WORD.fullmatch(text) for text in texts):
+            if reported in {CallOutcome.REFUSED, CallOutcome.MISSING}:
+                return reported
+            return CallOutcome.FAILED
+        if reported is not None:
+            return reported
+        if any(text != "OK" and _STATUS_STRING.fullmatch(text) for text in texts):
             return CallOutcome.UNKNOWN
-        if any(is_error(error) for error in (op.error, _first(response.parts | request.parts, _ERROR_NAMES))):
+        if any(is_error(error) for error in (op.error, _first_present(response.parts | request.parts, _ERROR_NAMES))):
             return CallOutcome.UNKNOWN
         if op.f == "head" and response.value is False:
             return CallOutcome.MISSING
-        if self._found_existing_key(op):
+        if self._reports_existing_key(op):
             return CallOutcome.REFUSED
         is_zero_rows = self._results_are_counts and is_integer(response.value) and response.value == 0
         if op.f in READS or not (is_zero_rows or success_flag(response.value) is False):
             return CallOutcome.APPLIED
-        return CallOutcome.DECLINED if op.f in DELETES else CallOutcome.REFUSED
+        if op.f in DELETES:
+            return CallOutcome.DECLINED
+        return CallOutcome.REFUSED
 
 
-def _version_name(names: set[str]) -> str:
+def _choose_version_name(names: set[str]) -> str:
+    """Returns which of the names in a history holds the versions, or an empty string if none does."""
     words = [word for name in _MATCH_NAMES if name in names for word in name.split("_")]
     named_by_conditions = [name for word in words for name in _VERSION_NAMES_BY_WORD.get(word, ())]
     return next((name for name in (*named_by_conditions, *VERSION_NAMES) if name in names), "")
 
 
-def _unpack(content: Any) -> ParsedPayload:
+def _split_payload(content: Any) -> ParsedPayload:
     """Splits a map such as {"value": "a", "version": 3}. Without an entry for the value, the rest is the value."""
     if not isinstance(content, Mapping):
         return ParsedPayload(content, {})
@@ -373,27 +406,27 @@ def _unpack(content: Any) -> ParsedPayload:
     return ParsedPayload(rest or None, parts)
 
 
-def _is_word(result: Any) -> bool:
+def _is_non_numeric_text(result: Any) -> bool:
     """Returns whether a result is a text other than a number, which could be a version."""
     return isinstance(result, str) and not result.strip('"').isdigit()
 
 
 def _is_status(content: Any) -> bool:
     text = str(content)
-    return content == 0 or _outcome_of_text(text) is not None or _STATUS_WORD.fullmatch(text) is not None
+    return content == 0 or _outcome_of_text(text) is not None or _STATUS_STRING.fullmatch(text) is not None
 
 
-def _conditions(op: Op, parts: Mapping[str, Any]) -> list[VersionCondition]:
+def _explicit_conditions(op: Op, parts: Mapping[str, Any]) -> list[VersionCondition]:
     """Returns the conditions that the function or the names of the request's parts state explicitly."""
     conditions = []
-    match = _token(_first(parts, _MATCH_NAMES))
+    match = _normalize_version(_first_present(parts, _MATCH_NAMES))
     if match == _ANY:
         conditions.append(VersionCondition(ConditionKind.EXISTS))
-    elif match is not None and match != -1:
+    elif match is not None and match != _ANY_ZOOKEEPER_VERSION:
         conditions.append(VersionCondition(ConditionKind.EQUALS, match))
-    none_match = _first(parts, _NONE_MATCH_NAMES)
+    none_match = _first_present(parts, _NONE_MATCH_NAMES)
     if op.f in CREATES or none_match == _ANY or success_flag(none_match):
         conditions.append(VersionCondition(ConditionKind.ABSENT))
     elif none_match not in (None, "") and success_flag(none_match) is None:
-        conditions.append(VersionCondition(ConditionKind.DIFFERS, _token(none_match)))
+        conditions.append(VersionCondition(ConditionKind.DIFFERS, _normalize_version(none_match)))
     return conditions

@@ -1,8 +1,8 @@
-"""A key-value store with versions and conditional writes: ETags, version numbers, revisions.
+"""Models a key-value store with versions and conditional writes: ETags, version numbers or revisions.
 
 A history does not always reveal the version that a write created, for example after a timeout. The state then holds
 what is known about it, a lower bound and some excluded versions, until a response or a condition reveals it.
-`version_layout.py` says how operations are read.
+`version_layout.py` parses the operations.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from .version_layout import (
 
 _SAMPLE_SIZE = 1000
 """The number of operations whose values show whether a history without extra fields has versions."""
-_RELAXED_FROM = 500
+_MIN_OPS_TO_RELAX = 500
 """Smaller histories are searched quickly enough, and their violations are better explained in terms of versions."""
 _NO_VERSION = (0, "")
 """The versions that stand for a missing key."""
@@ -48,6 +48,8 @@ _REFUSALS = frozenset({CallOutcome.REFUSED, CallOutcome.MISSING, CallOutcome.DEC
 
 
 class Numbering(enum.StrEnum):
+    """Versions change with each write by exactly 1, by any increase, or without any order."""
+
     COUNTER = "counter"
     GROWING = "growing"
     OPAQUE = "opaque"
@@ -76,7 +78,9 @@ _CLAUSES = {
 MEANING_NAMES = {subject: list(clauses) for subject, clauses in _CLAUSES.items()}
 
 
-class Special(enum.Enum):
+class SpecialValue(enum.Enum):
+    """A placeholder for the value of a key that is missing, or whose value is not known."""
+
     NEVER_WRITTEN = "no such key"
     DELETED = "no such key (deleted)"
     UNSEEN = "a value that nobody read"
@@ -104,13 +108,13 @@ class VersionedEntry(NamedTuple):
 
     @property
     def exists(self) -> bool:
-        return self.value not in {Special.NEVER_WRITTEN, Special.DELETED}
+        return self.value not in {SpecialValue.NEVER_WRITTEN, SpecialValue.DELETED}
 
 
 class Versioned(Model):
     """Keys with versions: conditional puts and deletes by ETag or version number, their refusals, and reads.
 
-    `interpretations` returns copies that know the layout and the numbering of one history; only these can `step`.
+    `step` only works on the copies that `interpretations` returns, which know the layout and numbering of one history.
     """
 
     name = "versioned"
@@ -123,15 +127,16 @@ class Versioned(Model):
         self.layout = VersionLayout()
         self.numbering = Numbering.OPAQUE
         self.first_version = 1
-        self.versions_are_known = False
+        self.versions_are_known = False  # True if counting the writes gives every version.
+        # The keys of the next dict, and the elements of the three sets, are (key, version) or (key, value) pairs.
         self.values_by_version: Mapping[Hashable, set[Hashable]] = {}
-        self.tombstones: set[Hashable] = set()
-        self.unseen_values: set[Hashable] = set()
-        self.unversioned_values: set[Hashable] = set()
-        self.calls: dict[int, tuple[Op, VersionedCall]] = {}
+        self.tombstones: set[Hashable] = set()  # the versions of deletes
+        self.unseen_values: set[Hashable] = set()  # the values that only occur in one indeterminate write
+        self.unversioned_values: set[Hashable] = set()  # the values of writes whose version was not recorded
+        self.calls: dict[int, tuple[Op, VersionedCall]] = {}  # the parsed operations, by `id(op)`
 
     def suits(self, history: History) -> bool:
-        """Returns whether the history evidently has versions or conditions, so that a plain register would drop them."""
+        """Returns whether the history clearly has versions or conditions, which a plain register would ignore."""
         functions = set(history.functions())
         if not functions <= self.functions or not _may_have_versions(history):
             return False
@@ -146,7 +151,7 @@ class Versioned(Model):
         calls = [layout.parse_call(op) for op in operations]
         if any(call.outcome is CallOutcome.REFUSED and call.conditions for call in calls):
             return True
-        versions = _versions(calls)
+        versions = _collect_versions(calls)
         # Other fields of these names are metadata: the version of a schema or of the server, or the store's revision.
         if layout.version_name not in {"etag", "version"} or not versions:
             return False
@@ -156,46 +161,55 @@ class Versioned(Model):
         return not (layout.has_inline_versions and _reads_return_what_was_written(operations))
 
     def prepared(self, history: History) -> Model:
-        """Overriding this tells streaming checks that the model needs the whole history: see `interpretations`."""
+        """Does nothing. The override makes `needs_whole_history` true, because `interpretations` needs it all."""
         return self
 
     def interpretations(self, history: History) -> list[Interpretation]:
-        """Returns the ways to read the history, fallbacks last. Raises `ModelError` for a meaning that does not fit."""
+        """Returns the possible interpretations, fallbacks last. Raises `ModelError` for a meaning that does not fit."""
         operations = list(history)
-        readings = []
-        for layout, layout_choices, is_unusual_layout in self._layouts(operations):
+        candidates = []
+        for layout, layout_choices, is_unusual_layout in self._candidate_layouts(operations):
             calls = [layout.parse_call(op) for op in operations]
-            typed = [_with_type(op, call) for op, call in zip(operations, calls, strict=True)]
-            ignored = _ignored(layout, operations, calls)
+            typed_ops = [_with_implied_type(op, call) for op, call in zip(operations, calls, strict=True)]
+            ignored = _list_ignored(layout, operations, calls)
             models = [
-                self._configured(layout, numbering, typed, calls) for numbering in self._numberings(layout, calls)
+                self._configure_copy(layout, numbering, typed_ops, calls)
+                for numbering in self._candidate_numberings(layout, calls)
             ]
-            relaxed = models[0].as_register(typed) if len(typed) >= _RELAXED_FROM else None
+            relaxed = None
+            if len(typed_ops) >= _MIN_OPS_TO_RELAX:
+                relaxed = models[0].as_register(typed_ops)
             for rank, model in enumerate(models):
-                for refusal, checked in self._refusal_variants(model, typed):
-                    choices = [*layout_choices, _choice("version", model.numbering), _choice("refusal", refusal)]
+                for refusal, checked in self._refusal_variants(model, typed_ops):
+                    choices = [
+                        *layout_choices,
+                        _make_choice("version", model.numbering),
+                        _make_choice("refusal", refusal),
+                    ]
                     is_lenient = refusal != self.meanings.get("refusal", "strict")
                     is_fallback = is_unusual_layout or rank > 0 or is_lenient
-                    readings.append(Interpretation(History(checked), model, choices, ignored, is_fallback, relaxed))
-        return sorted(readings, key=lambda reading: reading.is_fallback)
+                    candidates.append(Interpretation(History(checked), model, choices, ignored, is_fallback, relaxed))
+        return sorted(candidates, key=lambda reading: reading.is_fallback)
 
-    def _layouts(self, operations: Sequence[Op]) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
+    def _candidate_layouts(self, operations: Sequence[Op]) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
         """Yields each layout that fits, with the choices that it makes and whether it is a fallback."""
-        for layout, choices, is_fallback in self._layouts_of_writes(operations):
+        for layout, choices, is_fallback in self._candidate_write_layouts(operations):
             revisions = (layout.parse_call(op).version for op in operations if op.f in READS)
             if layout.version_name != "revision" or not any(map(is_integer, revisions)):
                 yield layout, choices, is_fallback
                 continue
             chosen = self.meanings.get("read-revision")
             if chosen != "store":
-                yield layout, [*choices, _choice("read-revision", "key")], is_fallback
+                yield layout, [*choices, _make_choice("read-revision", "key")], is_fallback
             if chosen != "key":
-                of_store = VersionLayout(
+                store_layout = VersionLayout(
                     operations, versions_are_new=layout.versions_are_new, reads_have_store_revision=True
                 )
-                yield of_store, [*choices, _choice("read-revision", "store")], is_fallback or chosen is None
+                yield store_layout, [*choices, _make_choice("read-revision", "store")], is_fallback or chosen is None
 
-    def _layouts_of_writes(self, operations: Sequence[Op]) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
+    def _candidate_write_layouts(
+        self, operations: Sequence[Op]
+    ) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
         """Yields a layout for each meaning that a plain version in a write can have."""
         layout = VersionLayout(operations)
         ambiguous = [op for op in operations if layout.written_version(op) is not None]
@@ -209,15 +223,16 @@ class Versioned(Model):
             names = ["expected"]  # the responses have the new versions
         else:
             names = ["expected", "new"]
-        # In a table nothing tells the request from the response, unless a write with a version was refused.
+        # A table does not separate the request from the response, unless a write with a version was refused.
         are_equally_likely = not layout.has_inline_versions and all(call.outcome not in _REFUSALS for call in calls)
         for name in names:
-            choice = _choice("written-version", name)._replace(is_guess=len(names) > 1 and are_equally_likely)
+            choice = _make_choice("written-version", name)._replace(is_guess=len(names) > 1 and are_equally_likely)
             is_fallback = name != names[0] and not are_equally_likely
             yield VersionLayout(operations, versions_are_new=name == "new"), [choice], is_fallback
 
-    def _numberings(self, layout: VersionLayout, calls: Sequence[VersionedCall]) -> list[Numbering]:
-        are_numbers = all(map(is_integer, _versions(calls) - {""}))
+    def _candidate_numberings(self, layout: VersionLayout, calls: Sequence[VersionedCall]) -> list[Numbering]:
+        """Returns the numberings that fit the names and the values of the versions, the most likely first."""
+        are_numbers = all(map(is_integer, _collect_versions(calls) - {""}))
         if "version" in self.meanings:
             numbering = Numbering(self.meanings["version"])
             if numbering is not Numbering.OPAQUE and not are_numbers:
@@ -225,18 +240,23 @@ class Versioned(Model):
             return [numbering]
         if not are_numbers or layout.version_name == "etag" or "expected_etag" in layout.names:
             return [Numbering.OPAQUE]
-        names = {layout.version_name} if layout.version_name else layout.names
+        if layout.version_name:
+            names = {layout.version_name}
+        else:
+            names = layout.names
         if any(name.endswith("version") and name != "resource_version" for name in names):
             return [Numbering.COUNTER, Numbering.GROWING]
         if layout.names <= {"if_match", "if_none_match"}:
             return [Numbering.OPAQUE]
         return [Numbering.GROWING]
 
-    def _configured(
+    def _configure_copy(
         self, layout: VersionLayout, numbering: Numbering, operations: Sequence[Op], calls: Sequence[VersionedCall]
     ) -> Versioned:
+        """Returns a copy of the model that is set up for one history, layout and numbering."""
         model = copy.copy(self)
-        model.layout, model.numbering = layout, numbering
+        model.layout = layout
+        model.numbering = numbering
         deleted_keys = {op.key for op in operations if op.f in DELETES}
         values_by_version: dict[Hashable, set[Hashable]] = {}
         tombstones: set[Hashable] = set()
@@ -285,14 +305,14 @@ class Versioned(Model):
                 translated.append(msgspec.structs.replace(op, f="delete", value=None, result=None, error=None))
             elif op.f in WRITES:
                 expected = self._expected_values(op.key, call)
-                f, value = "write", thaw(call.value)
+                write = msgspec.structs.replace(op, f="write", value=thaw(call.value), result=None, error=None)
                 if len(expected) == 1:
-                    f, value = "cas", [thaw(expected[0]), value]
-                translated.append(msgspec.structs.replace(op, f=f, value=value, result=None, error=None))
+                    write = msgspec.structs.replace(write, f="cas", value=[thaw(expected[0]), write.value])
+                translated.append(write)
         return Interpretation(History(translated), Register(name=self.name))
 
     def _expected_values(self, key: Hashable, call: VersionedCall) -> list[Hashable]:
-        """Returns the values, or None for a missing key, that can meet a write's condition; none if that is unknown."""
+        """Returns the values that can meet a write's condition (None for a missing key), or [] if they are unknown."""
         for test, version in call.conditions:
             if test is ConditionKind.ABSENT or (test is ConditionKind.EQUALS and self._means_missing(version)):
                 return [None]
@@ -302,7 +322,7 @@ class Versioned(Model):
 
     def with_unknown_start(self) -> Versioned:
         model = copy.copy(self)
-        model.init = VersionedEntry(Special.ANYTHING)
+        model.init = VersionedEntry(SpecialValue.ANYTHING)
         return model
 
     def _refusal_variants(self, model: Versioned, operations: list[Op]) -> Iterator[tuple[str, list[Op]]]:
@@ -314,83 +334,107 @@ class Versioned(Model):
             yield "strict", operations
         if chosen == "strict":
             return
-        excused = {op.invoked for op in (refusals if chosen == "ignored" else contended_refusals(refusals, updates))}
+        if chosen != "ignored":
+            refusals = contended_refusals(refusals, updates)
+        excused = {op.invoked for op in refusals}
         if excused or chosen:
             yield chosen or "contended", [_as_plain_failure(op) if op.invoked in excused else op for op in operations]
 
-    def _call(self, op: Op) -> VersionedCall:
-        """Returns the operation as a call, in which all values that nobody can tell apart are the same."""
+    def _canonical_call(self, op: Op) -> VersionedCall:
+        """Returns the parsed operation. All values that are never observed become the same placeholder."""
         cached = self.calls.get(id(op))
-        call = cached[1] if cached is not None and cached[0] is op else self.layout.parse_call(op)
+        if cached is not None and cached[0] is op:
+            call = cached[1]
+        else:
+            call = self.layout.parse_call(op)
         if call.outcome is CallOutcome.UNKNOWN and (op.key, call.value) in self.unseen_values:
-            return call._replace(value=Special.UNSEEN)
+            return call._replace(value=SpecialValue.UNSEEN)
         return call
 
     def signature(self, op: Op) -> Hashable:
         """Returns all that `step` depends on. The search counts timed-out writes with equal signatures as one kind."""
-        return op.f, op.key, self._call(op)
+        return op.f, op.key, self._canonical_call(op)
 
     def step(self, state: State, op: Op) -> State | None:
-        call = self._call(op)
+        call = self._canonical_call(op)
         if call.outcome is CallOutcome.UNKNOWN and op.f in READS:
             return state
-        if state.value is not Special.ANYTHING:
-            after = self._step(state, op, call)
-            if after is not None and self._only_observes(op, call) and not self._may_reveal(op, call):
+        if state.value is not SpecialValue.ANYTHING:
+            after = self._step_entry(state, op, call)
+            if after is not None and self._is_observation(op, call) and not self._may_reveal(op, call):
                 return state
             return after
-        if_missing = self._step(VersionedEntry(Special.DELETED), op, call)
-        if_present = self._step(VersionedEntry(Special.ANY_VALUE, HiddenVersion()), op, call)
+        # The initial state is still unknown, so try both a missing and an existing key.
+        if_missing = self._step_entry(VersionedEntry(SpecialValue.DELETED), op, call)
+        if_present = self._step_entry(VersionedEntry(SpecialValue.ANY_VALUE, HiddenVersion()), op, call)
         if if_missing is None or if_present is None:
             return if_missing or if_present
-        return if_missing if if_missing == if_present or not self._only_observes(op, call) else state
+        if if_missing == if_present or not self._is_observation(op, call):
+            return if_missing
+        return state
 
-    def _step(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
+    def _step_entry(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
         if call.outcome is CallOutcome.MISSING:
-            return None if entry.exists else entry
+            if entry.exists:
+                return None
+            return entry
         if call.outcome is CallOutcome.DECLINED and not entry.exists:
             return entry
         if call.outcome in _REFUSALS or _is_not_modified(op, call):
-            return self._refuse(entry, op, call)
+            return self._step_refusal(entry, op, call)
         for condition in call.conditions:
-            matching = self._assume(entry, op.key, condition, holds=True)
+            matching = self._assume_condition(entry, op.key, condition, holds=True)
             if matching is None:
                 return None
             entry = matching
         if op.f in READS:
-            return self._read(entry, op, call)
+            return self._step_read(entry, op, call)
         if op.f in DELETES:
-            return VersionedEntry(Special.DELETED)
-        return self._write(entry, call)
+            return VersionedEntry(SpecialValue.DELETED)
+        return self._step_write(entry, call)
 
-    def _refuse(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
+    def _step_refusal(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
         """Requires that one of the conditions does not hold."""
-        refuting = [self._assume(entry, op.key, condition, holds=False) for condition in call.conditions]
+        refuting = [self._assume_condition(entry, op.key, condition, holds=False) for condition in call.conditions]
         possible = [state for state in refuting if state is not None]
         if len(possible) > 1:
             return entry
-        return possible[0] if possible else None
+        return next(iter(possible), None)
 
-    def _assume(
+    def _assume_condition(
         self, entry: VersionedEntry, key: Hashable, condition: VersionCondition, *, holds: bool
     ) -> VersionedEntry | None:
-        """Returns the entry with what follows if the condition holds or does not, or None if that is impossible."""
+        """Returns the entry refined by the fact that the condition is true or false, or None if that is impossible."""
         test, version = condition
         if test in {ConditionKind.EXISTS, ConditionKind.ABSENT}:
-            return entry if (entry.exists == (test is ConditionKind.EXISTS)) == holds else None
+            if (entry.exists == (test is ConditionKind.EXISTS)) == holds:
+                return entry
+            return None
         if test is ConditionKind.PRECEDES:
-            return None if self._is_next_version(entry, version) else entry
+            if self._is_next_version(entry, version):
+                return None
+            return entry
         wants_equal = (test is ConditionKind.EQUALS) == holds
         if not entry.exists:
-            return entry if self._can_match_missing_key(entry, key, version, wants_equal=wants_equal) else None
+            if self._can_match_missing_key(entry, key, version, wants_equal=wants_equal):
+                return entry
+            return None
         if self._means_missing(version):
-            return None if wants_equal else entry
+            if wants_equal:
+                return None
+            return entry
         if not isinstance(entry.version, HiddenVersion):
-            return entry if (entry.version == version) == wants_equal else None
+            if (entry.version == version) == wants_equal:
+                return entry
+            return None
         values = self.values_by_version.get((key, version), {entry.value})
-        can_be_equal = entry.version.can_be(version) and (entry.value in values or entry.value is Special.ANY_VALUE)
+        can_be_equal = entry.version.can_be(version) and (
+            entry.value in values or entry.value is SpecialValue.ANY_VALUE
+        )
         if wants_equal:
-            return VersionedEntry(entry.value, version) if can_be_equal else None
+            if can_be_equal:
+                return VersionedEntry(entry.value, version)
+            return None
         if not can_be_equal:
             return entry
         return VersionedEntry(entry.value, HiddenVersion(entry.version.at_least, entry.version.excluded | {version}))
@@ -398,7 +442,7 @@ class Versioned(Model):
     def _can_match_missing_key(
         self, entry: VersionedEntry, key: Hashable, version: Hashable, *, wants_equal: bool
     ) -> bool:
-        if entry.value is Special.DELETED and self.tombstones:
+        if entry.value is SpecialValue.DELETED and self.tombstones:
             # Some stores give a delete a version, and expect that version or 0 from the write that follows it.
             return not wants_equal or self._means_missing(version) or (key, version) in self.tombstones
         return self._means_missing(version) == wants_equal
@@ -414,37 +458,48 @@ class Versioned(Model):
         """Returns whether a store would certainly accept this as the key's next version."""
         if self.numbering is Numbering.OPAQUE or not isinstance(version, int):
             return False
-        if entry.value is Special.NEVER_WRITTEN:
+        if entry.value is SpecialValue.NEVER_WRITTEN:
             return version == self.first_version
         return isinstance(entry.version, int) and version == entry.version + 1
 
-    def _read(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
+    def _step_read(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
         is_empty = call.value is None or (call.value == "" and call.version in _NO_VERSION)
         has_no_version = call.version is None or call.version in _NO_VERSION
         if not entry.exists:
-            is_tombstone = entry.value is Special.DELETED and op.f != "head"
-            return entry if is_empty and (has_no_version or is_tombstone) else None
+            is_tombstone = entry.value is SpecialValue.DELETED and op.f != "head"
+            if is_empty and (has_no_version or is_tombstone):
+                return entry
+            return None
         # A response with a version and no value, such as that of a HEAD request, says nothing about the value.
         has_value = call.value is not None or call.version is None or self._means_missing(call.version)
         has_value = has_value and not _only_shows_existence(op, call)
         value = entry.value
-        if has_value and value is Special.ANY_VALUE and not (is_empty and has_no_version):
+        if has_value and value is SpecialValue.ANY_VALUE and not (is_empty and has_no_version):
             value = call.value
         if has_value and value != call.value:
             return None
         if call.version is None:
             return VersionedEntry(value, entry.version)
         if isinstance(entry.version, HiddenVersion):
-            return VersionedEntry(value, call.version) if entry.version.can_be(call.version) else None
-        return VersionedEntry(value, call.version) if entry.version == call.version else None
+            if entry.version.can_be(call.version):
+                return VersionedEntry(value, call.version)
+            return None
+        if entry.version == call.version:
+            return VersionedEntry(value, call.version)
+        return None
 
-    def _write(self, entry: VersionedEntry, call: VersionedCall) -> VersionedEntry | None:
-        is_same_value = entry.value in {call.value, Special.ANY_VALUE} and entry.value is not Special.UNSEEN
+    def _step_write(self, entry: VersionedEntry, call: VersionedCall) -> VersionedEntry | None:
+        is_same_value = entry.value in {call.value, SpecialValue.ANY_VALUE} and entry.value is not SpecialValue.UNSEEN
         version = self._next_version(entry, is_same_value=is_same_value)
         if call.version is None:
             return VersionedEntry(call.value, version)
-        fits = version.can_be(call.version) if isinstance(version, HiddenVersion) else version == call.version
-        return VersionedEntry(call.value, call.version) if fits else None
+        if isinstance(version, HiddenVersion):
+            fits = version.can_be(call.version)
+        else:
+            fits = version == call.version
+        if fits:
+            return VersionedEntry(call.value, call.version)
+        return None
 
     def _next_version(self, entry: VersionedEntry, *, is_same_value: bool) -> Hashable:
         """Returns the version after a write. A tag may be a hash of the value, and a no-op may keep its revision."""
@@ -454,22 +509,28 @@ class Versioned(Model):
                 return HiddenVersion()
             return HiddenVersion(excluded=frozenset({current}))
         is_counter = self.numbering is Numbering.COUNTER
-        if entry.value is Special.NEVER_WRITTEN and is_counter:
+        if entry.value is SpecialValue.NEVER_WRITTEN and is_counter:
             return self.first_version
         if is_counter and isinstance(current, int):
             return current + 1
-        lowest = current.at_least if isinstance(current, HiddenVersion) else current
+        lowest = current
+        if isinstance(current, HiddenVersion):
+            lowest = current.at_least
         if not isinstance(lowest, int):
-            return HiddenVersion(self.first_version)  # after a delete, versions may start again or go on
-        return HiddenVersion(lowest if is_same_value and not is_counter else lowest + 1)
+            return HiddenVersion(self.first_version)  # After a delete, versions may restart or continue.
+        if is_same_value and not is_counter:
+            return HiddenVersion(lowest)
+        return HiddenVersion(lowest + 1)
 
     @staticmethod
-    def _only_observes(op: Op, call: VersionedCall) -> bool:
+    def _is_observation(op: Op, call: VersionedCall) -> bool:
         return op.f in READS or call.outcome in _REFUSALS
 
     def _may_reveal(self, op: Op, call: VersionedCall) -> bool:
         """Returns whether a read or a refusal can say something about a hidden version, and so change the state."""
-        if self.init.value in {Special.ANYTHING, Special.ANY_VALUE} or isinstance(self.init.version, HiddenVersion):
+        if self.init.value in {SpecialValue.ANYTHING, SpecialValue.ANY_VALUE} or isinstance(
+            self.init.version, HiddenVersion
+        ):
             return True
         if self.versions_are_known:
             return False
@@ -485,11 +546,11 @@ class Versioned(Model):
     def readonly(self, op: Op) -> bool:
         if op.type == INFO:
             return op.f in READS
-        call = self._call(op)
-        return self._only_observes(op, call) and not self._may_reveal(op, call)
+        call = self._canonical_call(op)
+        return self._is_observation(op, call) and not self._may_reveal(op, call)
 
     def observes(self, op: Op) -> bool:
-        call = self._call(op)
+        call = self._canonical_call(op)
         return call.outcome in _REFUSALS and not _is_unexplained(call)
 
     def identity(self, op: Op) -> Hashable:
@@ -501,21 +562,29 @@ class Versioned(Model):
         return ""
 
     def describe(self, state: State) -> str:
-        value = state.value.value if isinstance(state.value, Special) else show(state.value)
+        if isinstance(state.value, SpecialValue):
+            value = state.value.value
+        else:
+            value = show(state.value)
         if state.version is None:
             return value
         if not isinstance(state.version, HiddenVersion):
             return f"{value} with {self.describe_version(state.version)}"
-        bounds = [] if state.version.at_least is None else [f"at least {state.version.at_least}"]
+        bounds = []
+        if state.version.at_least is not None:
+            bounds.append(f"at least {state.version.at_least}")
         bounds += sorted(f"not {show(version)}" for version in state.version.excluded)
-        return f"{value} with an unknown {self._noun}" + (f" ({', '.join(bounds)})" if bounds else "")
+        text = f"{value} with an unknown {self._version_noun}"
+        if bounds:
+            text += f" ({', '.join(bounds)})"
+        return text
 
     @property
-    def _noun(self) -> str:
+    def _version_noun(self) -> str:
         return (self.layout.version_name or "version").replace("etag", "ETag").replace("_", " ")
 
     def describe_version(self, version: Hashable) -> str:
-        return f"{self._noun} {show(version)}"
+        return f"{self._version_noun} {show(version)}"
 
 
 def versions_may_be_metadata(history: History) -> bool:
@@ -529,24 +598,28 @@ def versions_may_be_metadata(history: History) -> bool:
 
 def _initial_entry(init: Any) -> VersionedEntry:
     if init is None:
-        return VersionedEntry(Special.NEVER_WRITTEN)
+        return VersionedEntry(SpecialValue.NEVER_WRITTEN)
     if init is Start.UNKNOWN:
-        return VersionedEntry(Special.ANYTHING)
+        return VersionedEntry(SpecialValue.ANYTHING)
     read = Op(process=0, f="get", type=OK, result=init, invoked=0)
     call = VersionLayout([read]).parse_call(read)
-    value = Special.ANY_VALUE if call.value is None else call.value
-    return VersionedEntry(value, HiddenVersion() if call.version is None else call.version)
+    entry = VersionedEntry(call.value, call.version)
+    if call.value is None:
+        entry = entry._replace(value=SpecialValue.ANY_VALUE)
+    if call.version is None:
+        entry = entry._replace(version=HiddenVersion())
+    return entry
 
 
 def _unseen_values(operations: Sequence[Op], calls: Sequence[VersionedCall]) -> set[Hashable]:
-    """Returns, with their keys, the values that one timed-out write has and no other operation."""
+    """Returns the (key, value) pairs that occur in one indeterminate write and in no other operation."""
     pairs = list(zip(operations, calls, strict=True))
     counts = Counter((op.key, call.value) for op, call in pairs)
     timed_out = ((op.key, call.value) for op, call in pairs if op.f in WRITES and op.type == INFO)
     return {value for value in timed_out if counts[value] == 1}
 
 
-def _choice(subject: str, meaning: str) -> MeaningChoice:
+def _make_choice(subject: str, meaning: str) -> MeaningChoice:
     return MeaningChoice(subject, meaning, _CLAUSES[subject][meaning])
 
 
@@ -556,12 +629,10 @@ def _may_have_versions(history: History) -> bool:
         return True
     if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
-        codes = {
-            code
-            for column in (columns.fields, columns.result_fields)
-            if column is not None
-            for code in set(column.tolist())
-        }
+        codes = set()
+        for column in (columns.fields, columns.result_fields):
+            if column is not None:
+                codes.update(column.tolist())
         extras = (columns.values[code] for code in codes)
     else:
         extras = (extra for op in history for extra in (op.fields, op.result_fields))
@@ -588,7 +659,7 @@ def _reads_return_collections(layout: VersionLayout, operations: Sequence[Op]) -
     return any(isinstance(value, list | tuple | set | frozenset) and freeze(value) not in written for value in values)
 
 
-def _versions(calls: Sequence[VersionedCall]) -> set[Hashable]:
+def _collect_versions(calls: Sequence[VersionedCall]) -> set[Hashable]:
     versions = {call.version for call in calls} | {test.version for call in calls for test in call.conditions}
     return versions - {None}
 
@@ -612,7 +683,7 @@ def _is_unexplained(call: VersionedCall) -> bool:
     return call.outcome is CallOutcome.REFUSED and not call.conditions
 
 
-def _with_type(op: Op, call: VersionedCall) -> Op:
+def _with_implied_type(op: Op, call: VersionedCall) -> Op:
     """Returns the operation with the type that its response implies, such as `info` for the result "ErrMaybe"."""
     if call.outcome is CallOutcome.UNKNOWN:
         return msgspec.structs.replace(op, type=INFO, result=None, returned=None)
@@ -625,7 +696,8 @@ def _as_plain_failure(op: Op) -> Op:
     return msgspec.structs.replace(op, error=CallOutcome.FAILED)
 
 
-def _ignored(layout: VersionLayout, operations: Sequence[Op], calls: Sequence[VersionedCall]) -> list[Ignored]:
+def _list_ignored(layout: VersionLayout, operations: Sequence[Op], calls: Sequence[VersionedCall]) -> list[Ignored]:
+    """Returns the records of the results, failures and fields that this layout does not check."""
     ignored = []
     if not layout.uses_plain_results():
         for f in sorted({op.f for op in operations}):
@@ -637,8 +709,10 @@ def _ignored(layout: VersionLayout, operations: Sequence[Op], calls: Sequence[Ve
         op for op, call in pairs if _is_unexplained(call) or (call.outcome is CallOutcome.FAILED and call.conditions)
     )
     ignored += ignored_results("failed operations that name no broken condition", unclear)
-    doubtful = (op for op, call in pairs if op.type == OK and op.f in READS and call.outcome is CallOutcome.UNKNOWN)
-    ignored += ignored_results("reads that report an error", doubtful)
+    erroneous_reads = (
+        op for op, call in pairs if op.type == OK and op.f in READS and call.outcome is CallOutcome.UNKNOWN
+    )
+    ignored += ignored_results("reads that report an error", erroneous_reads)
     lines_by_field: dict[str, list[int | None]] = {}
     for op, call in pairs:
         request, response = layout.parse_request(op), layout.parse_response(op)

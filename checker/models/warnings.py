@@ -1,4 +1,4 @@
-"""What a reader of a verdict should know of the history: that nothing was tested, or that values differ by their type alone."""
+"""Warns about histories that test little, or in which values or keys differ only in their type."""
 
 from __future__ import annotations
 
@@ -17,59 +17,72 @@ from .micro_operations import READS
 _READS = frozenset({"read", "get"})
 _OBSERVATIONS = _READS | {"head", "contains", "range", "dequeue", "pop", "poll", "receive", "drain", "release"}
 """Functions that can only reveal or undo what another function did."""
-_BATCH = 64
-"""So many values are taken apart at once: few enough that they are gone before the garbage collector looks at them."""
+_BATCH_SIZE = 64
+"""Values are flattened in batches this small, so that they are freed before the garbage collector scans them."""
 
 
 def history_warnings(history: History, model: Model) -> list[str]:
-    """The remarks on a history that was judged by this model, those of the model itself last."""
-    return [*_untested(history, model), *_twins_of_keys(history), *model.remarks(history)]
+    """Returns the warnings about a history that was checked against this model. The model's own come last."""
+    return [*_coverage_warnings(history, model), *_key_type_warnings(history), *model.remarks(history)]
 
 
 def type_mismatch_warnings(history: History) -> list[str]:
-    """A value that was answered and never asked, where the same was asked in another type: often all that is wrong."""
-    asked = _all_leaves(chain(_field(history, "key"), _field(history, "value")))
-    unasked = _all_leaves(_field(history, "result")) - asked
-    texts = {untyped_text(leaf): leaf for leaf in asked} if unasked else {}
-    alike = {leaf for leaf in unasked if untyped_text(leaf) in texts}
-    if not alike:
+    """Warns if a result such as "1" occurs in requests only with another type, such as 1.
+
+    That is often the only reason why a history is invalid.
+    """
+    requested = _collect_leaves(chain(_iter_field(history, "key"), _iter_field(history, "value")))
+    only_returned = _collect_leaves(_iter_field(history, "result")) - requested
+    if not only_returned:
         return []
-    first = next(leaf for op in history for leaf in scalar_leaves(op.result) if leaf in alike)
-    return [
-        f"the answer {show(first)} and the value {show(texts[untyped_text(first)])} are different: types are never converted"
-    ]
+    requested_by_text = {untyped_text(leaf): leaf for leaf in requested}
+    mismatched = {leaf for leaf in only_returned if untyped_text(leaf) in requested_by_text}
+    if not mismatched:
+        return []
+    result = next(leaf for op in history for leaf in scalar_leaves(op.result) if leaf in mismatched)
+    value = requested_by_text[untyped_text(result)]
+    return [f"the answer {show(result)} and the value {show(value)} are different: types are never converted"]
 
 
-def _field(history: History, name: str) -> Iterator[Any]:
-    """Each key, value or result of the operations at least once. If the history has columns, no operation is made."""
+def _iter_field(history: History, name: str) -> Iterator[Any]:
+    """Yields each key, value or result at least once. For a columnar history it builds no `Op` objects."""
     if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
-        return map(columns.values.__getitem__, np.flatnonzero(np.bincount(getattr(columns, name))).tolist())
-    return (thaw(op.key) if name == "key" else getattr(op, name) for op in history)
+        codes = np.flatnonzero(np.bincount(getattr(columns, name))).tolist()
+        return map(columns.values.__getitem__, codes)
+    if name == "key":
+        return (thaw(op.key) for op in history)
+    return (getattr(op, name) for op in history)
 
 
-def _all_leaves(values: Iterator[Any]) -> set[Hashable]:
-    """The `leaves` of many values. Lists are taken apart level by level: a call for each element takes longer than the verdict."""
-    found: set[Hashable] = set()
-    while level := list(islice(values, _BATCH)):
-        while not (kinds := set(map(type, level))) <= {int, str, type(None)}:
-            if not kinds <= {list, tuple}:
+def _collect_leaves(values: Iterator[Any]) -> set[Hashable]:
+    """Returns the `scalar_leaves` of many values.
+
+    Lists are flattened one level at a time, because a function call per element would take longer than the check.
+    """
+    leaves: set[Hashable] = set()
+    while level := list(islice(values, _BATCH_SIZE)):
+        while True:
+            types = set(map(type, level))
+            if types <= {int, str, type(None)}:
+                break
+            if not types <= {list, tuple}:
                 nested = []
                 for item in level:
-                    kind = type(item)
-                    if kind is int or kind is str or item is None:
-                        found.add(item)
-                    elif kind is list or kind is tuple:
+                    item_type = type(item)
+                    if item_type is int or item_type is str or item is None:
+                        leaves.add(item)
+                    elif item_type is list or item_type is tuple:
                         nested.append(item)
                     else:
-                        found.update(scalar_leaves(item))
+                        leaves.update(scalar_leaves(item))
                 level = nested
             level = list(chain.from_iterable(level))
-        found.update(level)
-    return found - {None}
+        leaves.update(level)
+    return leaves - {None}
 
 
-def _untested(history: History, model: Model) -> list[str]:
+def _coverage_warnings(history: History, model: Model) -> list[str]:
     """Warns if no operation, no read or no update succeeded: a valid verdict then says little about the store."""
     if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
@@ -80,42 +93,47 @@ def _untested(history: History, model: Model) -> list[str]:
     reads = _READS.intersection(functions)
     lacks_reads = not succeeded or (bool(reads) and reads.isdisjoint(succeeded))
     if functions and lacks_reads and not any(op.type == FAIL and model.observes(op) for op in history):
-        return [f"no {min(reads) if succeeded else 'operation'} succeeded, so nothing was tested"]
+        if succeeded:
+            return [f"no {min(reads)} succeeded, so nothing was tested"]
+        return ["no operation succeeded, so nothing was tested"]
     updates = [f for f in functions if f not in _OBSERVATIONS]
     if updates and succeeded.isdisjoint(updates):
-        may_have_succeeded = any(op.type == INFO and op.f in updates for op in history)
-        outcome = "was acknowledged" if may_have_succeeded else "succeeded"
+        outcome = "succeeded"
+        if any(op.type == INFO and op.f in updates for op in history):
+            outcome = "was acknowledged"
         return [f"no {' or '.join(updates)} {outcome}, so the verdict says little about updates"]
-    if updates == ["txn"] and not any(op.type == OK and _writes(op) for op in history) and any(map(_writes, history)):
-        return ["no transaction that writes succeeded, so the verdict says little about updates"]
+    if updates == ["txn"]:
+        has_successful_write = any(op.type == OK and _may_write(op) for op in history)
+        if not has_successful_write and any(map(_may_write, history)):
+            return ["no transaction that writes succeeded, so the verdict says little about updates"]
     return []
 
 
-def _writes(transaction: Op) -> bool:
+def _may_write(transaction: Op) -> bool:
     """Returns false only for a list of micro-operations that are all reads."""
     if not isinstance(transaction.value, list | tuple):
         return True
-    return not all(isinstance(step, list | tuple) and step and str(step[0]) in READS for step in transaction.value)
+    return not all(isinstance(mop, list | tuple) and mop and str(mop[0]) in READS for mop in transaction.value)
 
 
-def _twins_of_keys(history: History) -> list[str]:
-    """Two keys that are one to the eye: a client that mixes them asks two objects."""
+def _key_type_warnings(history: History) -> list[str]:
+    """Warns about keys such as 1 and "1", which look alike but are checked as separate objects."""
     if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
         keys: Iterable[Hashable] = (columns.values.frozen_value(code) for code in np.unique(columns.key).tolist())
     else:
         keys = {op.key: None for op in history}
-    seen: dict[str, Hashable] = {}
+    keys_by_text: dict[str, Hashable] = {}
     for key in keys:
         if isinstance(key, int | float | str):
-            other = seen.setdefault(untyped_text(key), key)
+            other = keys_by_text.setdefault(untyped_text(key), key)
             if other != key:
                 return [f"keys {show(other)} and {show(key)} are different keys: types are never converted"]
     return []
 
 
 def scalar_leaves(value: Any) -> Iterator[Hashable]:
-    """The numbers, strings and booleans in a value, frozen."""
+    """Yields the numbers, strings and booleans in a nested value, frozen."""
     if isinstance(value, Mapping):
         value = [*value, *value.values()]
     if isinstance(value, list | tuple | set | frozenset):

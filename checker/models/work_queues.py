@@ -1,4 +1,4 @@
-"""Queues that deliver at least once: whoever receives an element acknowledges it, and until then it may come again."""
+"""Models of queues with at-least-once delivery: an element may be redelivered until a consumer acknowledges it."""
 
 from __future__ import annotations
 
@@ -20,101 +20,135 @@ NEVER = 2**63
 class WorkQueue(InvariantModel):
     """A queue that delivers at least once: enqueue an element, receive the oldest one, and acknowledge it.
 
-    A receive answers with the element, with {"unacknowledged": element} if its acknowledgement may be lost, or with nothing, which
-    proves nothing: others may have the elements in their hands. An unanswered one acknowledged nothing. `drain` is a receive in the end,
-    when all that was not acknowledged has come back: if it finds nothing, an element that never came out is lost.
+    A receive returns the element, or {"unacknowledged": element} if its acknowledgement may have been lost. It may also
+    return nil, which proves nothing, because other consumers may be holding the elements. An indeterminate receive has
+    acknowledged nothing. A `drain` is a final receive, made after all unacknowledged elements have returned to the
+    queue. If it returns nil, every element that was never delivered is lost.
 
-    Exact: an element can come until an acknowledgement of it is answered, whatever others do. Those that come for the first time come
-    in the order of a queue, which is broken if and only if one of two was put in first and came out last (`checker/fast/queues.py`).
-    A receive that was not answered, or found nothing, excuses one such element: it may have come when nobody waited for it any more.
+    The check is exact. An element may be delivered until an acknowledgement of it completes, whatever other consumers
+    do. First deliveries must be in FIFO order, which is violated if and only if one of two elements was enqueued first
+    and delivered last (see `checker/fast/queues.py`). Each receive that is indeterminate or returns nil excuses one
+    such element, which may have been delivered to it after its client had stopped waiting.
     """
 
-    name, functions, waits = "work-queue", frozenset({"enqueue", "receive", "drain"}), True
+    name = "work-queue"
+    functions = frozenset({"enqueue", "receive", "drain"})
+    waits = True
     fixed_init_reason = "it is empty at first"
     ordered = True
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
         """Follows each element from its enqueue to its last delivery."""
-        puts: dict[Hashable, Op] = {}
-        came: dict[Hashable, list[Op]] = {}
-        vain, emptied = list[int](), -1
-        for op in meter.iter_with_budget(sorted(operations, key=_end)):
+        enqueues: dict[Hashable, Op] = {}
+        deliveries: dict[Hashable, list[Op]] = {}
+        empty_receive_starts: list[int] = []  # of the receives that are indeterminate or returned nil
+        last_empty_drain = -1
+        for op in meter.iter_with_budget(sorted(operations, key=_end_position)):
             if op.f == "enqueue":
-                if op.type != FAIL and puts.setdefault(freeze(op.value), op) is not op:
-                    return KeyAnalysis(
-                        (), f"{phrases.format_value(op.value)} was put in twice: which one came out is not known"
-                    )
+                if op.type != FAIL and enqueues.setdefault(freeze(op.value), op) is not op:
+                    reason = f"{phrases.format_value(op.value)} was put in twice: which one came out is not known"
+                    return KeyAnalysis(unknown_reason=reason)
             elif op.type == OK and op.result is not None:
-                came.setdefault(freeze(_element(op)), []).append(op)
+                deliveries.setdefault(freeze(_delivered_element(op)), []).append(op)
             elif op.type == OK and op.f == "drain":
-                emptied = max(emptied, op.invoked)
+                last_empty_drain = max(last_empty_drain, op.invoked)
             elif op.type != FAIL:
-                vain.append(op.invoked)
-        missing = [op for element, op in puts.items() if op.type == OK and element not in came]
-        lost = [op for op in missing if _end(op) < emptied]
-        findings = [*_wrong(puts, came)]
+                empty_receive_starts.append(op.invoked)
+        missing = [op for element, op in enqueues.items() if op.type == OK and element not in deliveries]
+        lost = [op for op in missing if _end_position(op) < last_empty_drain]
+        anomalies = list(_find_invalid_deliveries(enqueues, deliveries))
         if lost:
-            sentence = f"{phrases.format_value(lost[0].value)} never came out, and the queue was empty in the end"
-            findings.append(
-                KeyAnomaly("lost", f"{sentence}: {phrases.describe_with_end(lost[0])}", lost[:1], len(lost))
+            message = (
+                f"{phrases.format_value(lost[0].value)} never came out, and the queue was empty in the end: "
+                f"{phrases.describe_with_end(lost[0])}"
             )
-        if self.ordered and not findings:
-            findings += _overtaken(puts, came, sorted(vain))
-        some = f"{len(missing):,} acknowledged elements never came out, and nothing shows that the queue was empty"
-        return KeyAnalysis(findings, some if missing else "")
+            anomalies.append(KeyAnomaly("lost", message, lost[:1], len(lost)))
+        if self.ordered and not anomalies:
+            anomalies += _find_reordering(enqueues, deliveries, sorted(empty_receive_starts))
+        if not missing:
+            return KeyAnalysis(anomalies)
+        reason = f"{len(missing):,} acknowledged elements never came out, and nothing shows that the queue was empty"
+        return KeyAnalysis(anomalies, reason)
 
 
 class UnorderedWorkQueue(WorkQueue):
     """A queue that delivers at least once, and in any order."""
 
-    name, ordered = "unordered-work-queue", False
+    name = "unordered-work-queue"
+    ordered = False
 
 
-def _element(op: Op) -> Any:
-    """What a receive was answered with."""
-    return op.result[UNACKNOWLEDGED] if isinstance(op.result, Mapping) and UNACKNOWLEDGED in op.result else op.result
+def _delivered_element(receive: Op) -> Any:
+    if isinstance(receive.result, Mapping) and UNACKNOWLEDGED in receive.result:
+        return receive.result[UNACKNOWLEDGED]
+    return receive.result
 
 
-def _end(op: Op) -> int:
-    return NEVER if op.returned is None else op.returned
+def _is_acknowledged(receive: Op) -> bool:
+    return _delivered_element(receive) is receive.result
 
 
-def _sooner(one: Op, other: Op) -> Op:
-    return min(one, other, key=_end)
+def _end_position(op: Op) -> int:
+    if op.returned is None:
+        return NEVER
+    return op.returned
 
 
-def _came(op: Op) -> str:
-    return f"{phrases.format_value(_element(op))} came out {phrases.at_end(op)} (process {op.process})"
+def _first_to_complete(first: Op, second: Op) -> Op:
+    return min(first, second, key=_end_position)
 
 
-def _wrong(puts: Mapping[Hashable, Op], came: Mapping[Hashable, Sequence[Op]]) -> Iterator[KeyAnomaly]:
-    """Elements that came out before they were put in, or after they had been acknowledged."""
-    for element, (first, *others) in came.items():
-        if element not in puts or _end(first) < puts[element].invoked:
-            yield KeyAnomaly("unexpected", f"{_came(first)}, and nobody had put it in", [first])
-        done = next((op for op in (first, *others) if _element(op) is op.result), None)
-        if done and (again := [op for op in others if op.invoked > _end(done)]):
-            sentence = (
-                f"{_came(again[0])} again, although process {done.process} had acknowledged it {phrases.at_end(done)}"
-            )
-            yield KeyAnomaly("repeated", sentence, [done, again[0]], len(again))
+def _describe_delivery(op: Op) -> str:
+    return f"{phrases.format_value(_delivered_element(op))} came out {phrases.at_end(op)} (process {op.process})"
 
 
-def _overtaken(
-    puts: Mapping[Hashable, Op], came: Mapping[Hashable, Sequence[Op]], vain: Sequence[int]
+def _find_invalid_deliveries(
+    enqueues: Mapping[Hashable, Op], deliveries: Mapping[Hashable, Sequence[Op]]
 ) -> Iterator[KeyAnomaly]:
-    """The first element that came too late, if more did than receives in vain excuse."""
-    firsts = sorted((first for first, *_ in came.values()), key=lambda op: puts[freeze(_element(op))].invoked)
-    begun = [puts[freeze(_element(op))].invoked for op in firsts]
-    soonest = [*accumulate(reversed(firsts), _sooner)][::-1]
-    late = []
-    for element, put in puts.items():
-        received = came.get(element, [])
-        behind = bisect_right(begun, min(map(_end, [put, *received])))  # of elements that were certainly put in later
-        if behind < len(firsts) and _end(soonest[behind]) < min((op.invoked for op in received), default=NEVER):
-            late.append((_end(soonest[behind]), put, soonest[behind]))
-    for number, (end, put, first) in enumerate(sorted(late, key=itemgetter(0))):
-        if bisect_left(vain, end) <= number:
-            sentence = f"{_came(first)} before {phrases.format_value(put.value)}, which had been put in earlier: {phrases.describe_with_end(put)}"
-            yield KeyAnomaly("reordered", sentence, [put, puts[freeze(_element(first))], first])
+    """Finds elements that were delivered before they were enqueued, or after they were acknowledged."""
+    for element, receives in deliveries.items():
+        first = receives[0]
+        if element not in enqueues or _end_position(first) < enqueues[element].invoked:
+            yield KeyAnomaly("unexpected", f"{_describe_delivery(first)}, and nobody had put it in", [first])
+        acknowledgement = next(filter(_is_acknowledged, receives), None)
+        if acknowledgement is None:
+            continue
+        repeats = [op for op in receives[1:] if op.invoked > _end_position(acknowledgement)]
+        if repeats:
+            message = (
+                f"{_describe_delivery(repeats[0])} again, although process {acknowledgement.process} "
+                f"had acknowledged it {phrases.at_end(acknowledgement)}"
+            )
+            yield KeyAnomaly("repeated", message, [acknowledgement, repeats[0]], len(repeats))
+
+
+def _find_reordering(
+    enqueues: Mapping[Hashable, Op], deliveries: Mapping[Hashable, Sequence[Op]], empty_receive_starts: Sequence[int]
+) -> Iterator[KeyAnomaly]:
+    """Yields the first overtaken element that the empty and indeterminate receives before it cannot excuse."""
+
+    def enqueue_of(receive: Op) -> Op:
+        return enqueues[freeze(_delivered_element(receive))]
+
+    first_deliveries = sorted((receives[0] for receives in deliveries.values()), key=lambda op: enqueue_of(op).invoked)
+    enqueue_starts = [enqueue_of(op).invoked for op in first_deliveries]
+    # earliest_from[i] is the delivery that completed first among first_deliveries[i:].
+    earliest_from = list(accumulate(reversed(first_deliveries), _first_to_complete))[::-1]
+    overtaken = []
+    for element, enqueue in enqueues.items():
+        receives = deliveries.get(element, [])
+        # The elements from this index on were certainly enqueued after this element.
+        later_index = bisect_right(enqueue_starts, min(map(_end_position, [enqueue, *receives])))
+        if later_index == len(first_deliveries):
+            continue
+        overtaker = earliest_from[later_index]
+        if _end_position(overtaker) < min((op.invoked for op in receives), default=NEVER):
+            overtaken.append((_end_position(overtaker), enqueue, overtaker))
+    for excuses_used, (end, enqueue, overtaker) in enumerate(sorted(overtaken, key=itemgetter(0))):
+        if bisect_left(empty_receive_starts, end) <= excuses_used:
+            message = (
+                f"{_describe_delivery(overtaker)} before {phrases.format_value(enqueue.value)}, "
+                f"which had been put in earlier: {phrases.describe_with_end(enqueue)}"
+            )
+            yield KeyAnomaly("reordered", message, [enqueue, enqueue_of(overtaker), overtaker])
             return

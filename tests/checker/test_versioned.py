@@ -250,7 +250,7 @@ def test_verdicts_on_damaged_histories_agree_with_brute_force() -> None:
 
 @pytest.mark.parametrize("style", ["counter", "revision", "tag", "hash"])
 def test_the_check_of_values_alone_accuses_no_correct_store(style: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("splitbrain.checker.models.versioned._RELAXED_FROM", 0)
+    monkeypatch.setattr("splitbrain.checker.models.versioned._MIN_OPS_TO_RELAX", 0)
     for seed in range(30):
         rng = Random(seed)
         store = Store(rng, style, deletes=seed % 2 == 0)
@@ -261,7 +261,7 @@ def test_the_check_of_values_alone_accuses_no_correct_store(style: str, monkeypa
 
 
 def test_the_check_of_values_alone_finds_two_winners(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("splitbrain.checker.models.versioned._RELAXED_FROM", 0)
+    monkeypatch.setattr("splitbrain.checker.models.versioned._MIN_OPS_TO_RELAX", 0)
     assert all(verdict_of(*calls).verdict == "valid" for calls in VALID.values())
     verdict = verdict_of(FIRST, put("b", if_match="e1"), put("c", if_match="e1"))
     assert verdict.explanation.startswith('Cas from "a" to "c"')
