@@ -1,4 +1,4 @@
-"""HTTP statuses decide the outcomes of operations, in tables and in event streams."""
+"""Tests that HTTP statuses decide the outcomes of operations, in tables and in event streams."""
 
 from __future__ import annotations
 
@@ -26,8 +26,14 @@ def save_lines(folder: Path, heading: str, rows: list[str]) -> Path:
     return path
 
 
+def format_cell(cell: Any) -> str:
+    if cell is None:
+        return ""
+    return f'"{cell}"'
+
+
 def save_table(folder: Path, name: str, rows: list[Row]) -> Path:
-    lines = [",".join("" if cell is None else f'"{cell}"' for cell in row) for row in rows]
+    lines = [",".join(map(format_cell, row)) for row in rows]
     return save_lines(folder, f"op,value,result,{name}", lines)
 
 
@@ -72,7 +78,9 @@ def test_a_status_decides_the_outcome(tmp_path: Path, save: Save, name: str, row
 @pytest.mark.parametrize(
     "second,expected", [("put,c,e0,,412", "valid"), ("put,c,e0,e2,200", "invalid"), ("put,c,e1,,412", "invalid")]
 )
-def test_conditional_writes(tmp_path: Path, name: str, second: str, expected: str) -> None:
+def test_a_status_decides_whether_a_conditional_write_was_refused(
+    tmp_path: Path, name: str, second: str, expected: str
+) -> None:
     rows = ["put,a,,e0,200", "put,b,e0,e1,200", "get,b,,e1,200", second]
     assert check_file(save_lines(tmp_path, f"method,value,if_match,etag,{name}", rows)).verdict == expected
 
@@ -81,7 +89,9 @@ def test_conditional_writes(tmp_path: Path, name: str, second: str, expected: st
 @pytest.mark.parametrize(
     "status,read,expected", [(503, 1, "valid"), (503, 2, "valid"), (412, 1, "valid"), (503, 3, "invalid")]
 )
-def test_statuses_as_results(tmp_path: Path, save: Save, status: int, read: int, expected: str) -> None:
+def test_a_status_in_the_result_decides_the_outcome(
+    tmp_path: Path, save: Save, status: int, read: int, expected: str
+) -> None:
     rows: list[Row] = [("put", 1, 200, None), ("put", 2, status, None), ("get", None, read, None)]
     assert check_file(save(tmp_path, "note", rows)).verdict == expected
 
@@ -91,6 +101,6 @@ def test_statuses_are_not_taken_for_written_values(tmp_path: Path) -> None:
         check_file(save_lines(tmp_path, "op,body,result", ["put,a,200", "put,b,412", "get,a,200"]))
 
 
-def test_it_asks_about_a_field_that_holds_more_than_statuses(tmp_path: Path) -> None:
+def test_a_status_field_with_other_content_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(HistoryError, match="its field 'status_code' is 503"):
         check_file(save_table(tmp_path, "status_code", [("put", 1, None, 7), ("put", 2, None, 503), get(1)]))

@@ -1,4 +1,4 @@
-"""The results of updates are checked, or listed as ignored, and no ordinary meaning gets a correct store accused."""
+"""Tests that the results of updates are checked or listed as ignored, and that a correct store is never blamed."""
 
 from __future__ import annotations
 
@@ -35,11 +35,12 @@ def verdict_of(name: str | None, *steps: Step, init: Any = None, **options: Any)
     return check(history, make_model(name or infer_model_name(history), init, **options))
 
 
-def ignored(verdict: Verdict) -> list[str]:
+def ignored_names(verdict: Verdict) -> list[str]:
     return [part.name for part in verdict.ignored]
 
 
-LOCK, UNLOCK = ("lock", None, True), ("unlock", None, None)
+LOCK = ("lock", None, True)
+UNLOCK = ("unlock", None, None)
 TRANSFER = {"from": 0, "to": 1, "amount": 1}
 
 
@@ -124,14 +125,16 @@ def test_a_wrong_result_is_a_violation(steps: list[Step], explanation: str) -> N
         ("counter", [("incr", None, 1), ("incr", None, 1)], "add=new", "add=ignored"),
     ],
 )
-def test_it_asks_if_the_verdict_depends_on_the_meaning(name: str, steps: list[Step], strict: str, lenient: str) -> None:
+def test_a_verdict_that_depends_on_the_meaning_requires_a_choice(
+    name: str, steps: list[Step], strict: str, lenient: str
+) -> None:
     with pytest.raises(ModelError, match=f"choose with --meaning {strict} or --meaning {lenient}"):
         verdict_of(name, *steps)
     assert verdict_of(name, *steps, meaning=strict).verdict == "invalid"
     assert verdict_of(name, *steps, meaning=lenient).verdict == "valid"
 
 
-def test_two_try_locks_that_both_lose_a_race_are_a_question() -> None:
+def test_two_try_locks_that_both_lose_a_race_require_a_meaning() -> None:
     first, first_refused, second, second_refused = events_of(("lock", None, False), ("lock", None, False))
     history = History.from_events([first, second, first_refused, second_refused])
     with pytest.raises(ModelError, match="--meaning acquire=strict or --meaning acquire=contended"):
@@ -174,7 +177,7 @@ def test_results_reveal_an_unknown_initial_value() -> None:
     ],
 )
 def test_results_that_are_not_checked_are_listed(name: str, step: Step, listed: str) -> None:
-    assert ignored(verdict_of(name, step)) == [listed]
+    assert ignored_names(verdict_of(name, step)) == [listed]
 
 
 @pytest.mark.parametrize(
@@ -185,7 +188,7 @@ def test_results_that_are_not_checked_are_listed(name: str, step: Step, listed: 
         ("append", [("append", 7, 1), ("append", 8, 2), ("append", 9, 2)], "invalid"),
     ],
 )
-def test_a_streaming_check_judges_results_too(name: str, steps: list[Step], expected: str) -> None:
+def test_a_streaming_check_also_checks_results(name: str, steps: list[Step], expected: str) -> None:
     checker = Checker(make_model(name))
     for event in events_of(*steps):
         checker.feed(event)
@@ -199,20 +202,23 @@ def test_a_witness_fits_the_results() -> None:
     assert [op.result for op in orders[None]] == [1, 2]
 
 
-def _counter(rng: Random) -> list[Event]:
-    state, returns_new = {"sum": 0}, rng.random() < 0.5
+def _simulate_counter(rng: Random) -> list[Event]:
+    state = {"sum": 0}
+    returns_new = rng.random() < 0.5
 
     def execute(request: Event) -> Event:
         before = state["sum"]
         state["sum"] += request.get("value", 0)
-        return {"value": state["sum"] if returns_new else before}
+        if returns_new:
+            return {"value": state["sum"]}
+        return {"value": before}
 
     return record_history(
         rng, lambda: rng.choice([{"f": "read"}, {"f": "add", "value": rng.choice([1, 2, -1])}]), execute, 8
     )
 
 
-def _register(rng: Random) -> list[Event]:
+def _simulate_register(rng: Random) -> list[Event]:
     state: dict[str, Any] = {"value": None}
     cas_result = rng.choice([lambda old, _new, _won: old, lambda _old, new, _won: new, lambda _old, _new, won: won])
 
@@ -225,16 +231,19 @@ def _register(rng: Random) -> list[Event]:
         old = state["value"]
         if request["f"] == "cas":
             won = old == request["value"][0]
-            state["value"] = request["value"][1] if won else old
+            if won:
+                state["value"] = request["value"][1]
             return {"value": cas_result(old, state["value"], won)}
         if request["f"] != "read":
             state["value"] = request.get("value")
-        return {"value": old is not None if request["f"] == "delete" else old}
+        if request["f"] == "delete":
+            return {"value": old is not None}
+        return {"value": old}
 
     return record_history(rng, request, execute, 9)
 
 
-def _list(rng: Random) -> list[Event]:
+def _simulate_list(rng: Random) -> list[Event]:
     elements: list[int] = []
     numbers = count(100)
     result = rng.choice([len, list, lambda after: len(after) - 1])
@@ -248,32 +257,33 @@ def _list(rng: Random) -> list[Event]:
     return record_history(rng, lambda: rng.choice([{"f": "read"}, {"f": "append", "value": next(numbers)}]), execute, 7)
 
 
-def _lock(rng: Random) -> list[Event]:
+def _simulate_lock(rng: Random) -> list[Event]:
     state = {"held": False}
 
     def execute(request: Event) -> Event:
         wanted = request["f"] == "acquire"
-        changed, state["held"] = state["held"] != wanted, wanted
+        changed = state["held"] != wanted
+        state["held"] = wanted
         return {"value": changed}
 
     return record_history(rng, lambda: {"f": rng.choice(["acquire", "release"])}, execute, 8)
 
 
 STORES: dict[str, Callable[[Random], list[Event]]] = {
-    "counter": _counter,
-    "register": _register,
-    "append": _list,
-    "mutex": _lock,
+    "counter": _simulate_counter,
+    "register": _simulate_register,
+    "append": _simulate_list,
+    "mutex": _simulate_lock,
 }
 
 
 @pytest.mark.parametrize("name", STORES)
-def test_simulated_stores_are_never_accused(name: str) -> None:
+def test_correct_simulated_stores_are_valid(name: str) -> None:
     for seed in range(100):
         history = History.from_events(STORES[name](Random(seed)))
         swaps = [op for op in history if op.f == "cas" and op.type == "ok"]
         if swaps and all(op.result in (None, op.value[1]) for op in swaps):
-            continue  # such results cannot be told from those of a recorder that writes refusals as failures
+            continue  # These results look like those of a recorder that logs refusals as failures.
         verdict = check(history, make_model(name))
         assert verdict.verdict == "valid", (seed, verdict.explanation)
 
@@ -288,24 +298,32 @@ def test_the_algorithms_agree_with_brute_force_on_swapped_results(name: str) -> 
         for event in responses[: seed % 3]:
             event["value"] = rng.choice([other for other in responses if other["f"] == event["f"]])["value"]
         history = History.from_events(events)
-        reading = interpretations(history, history, make_model(name))[0]
-        if reading.relaxed is not None:
-            operations = list(reading.history)
-            expected = bool(has_order(reading.model, operations, reading.model.init, most=10**6))
-            assert forced.find_contradictions(reading.model, operations, expected=expected) == [], seed
-            relaxed = list(reading.relaxed.history)
-            assert not expected or has_order(reading.relaxed.model, relaxed, reading.model.init, most=10**6), seed
+        interpretation = interpretations(history, history, make_model(name))[0]
+        if interpretation.relaxed is not None:
+            operations = list(interpretation.history)
+            expected = bool(has_order(interpretation.model, operations, interpretation.model.init, most=10**6))
+            assert forced.find_contradictions(interpretation.model, operations, expected=expected) == [], seed
+            relaxed = list(interpretation.relaxed.history)
+            assert not expected or has_order(
+                interpretation.relaxed.model, relaxed, interpretation.model.init, most=10**6
+            ), seed
             verdicts.add(expected)
     assert verdicts == {True, False}
 
 
 class Maximum(Model):
-    name, functions, init = "maximum", frozenset({"submit", "top"}), 0
+    name = "maximum"
+    functions = frozenset({"submit", "top"})
+    init = 0
 
     def step(self, state: Any, op: Op) -> Any:
         if op.f == "submit":
-            return max(state, op.value) if op.type != "fail" else state
-        return state if op.type != "ok" or op.result == state else None
+            if op.type != "fail":
+                return max(state, op.value)
+            return state
+        if op.type != "ok" or op.result == state:
+            return state
+        return None
 
 
 class StrictMaximum(Maximum):
@@ -318,23 +336,25 @@ class StrictMaximum(Maximum):
 
     def step(self, state: Any, op: Op) -> Any:
         if op.type == "fail":
-            return state if op.value <= state else None
+            if op.value <= state:
+                return state
+            return None
         if op.f == "submit":
             return max(state, op.value + sum((op.fields or {}).values()))
         return super().step(state, op)
 
 
-def test_what_a_user_defined_model_does_not_check_is_listed() -> None:
+def test_results_that_a_user_defined_model_does_not_check_are_listed() -> None:
     refused = ({"f": "submit", "value": 9}, {"type": "fail", "error": "too low"})
     history = History.from_events(
         sequential_events(({"f": "submit", "value": 5}, {"value": 3}), refused, ({"f": "top"}, {"value": 5}))
     )
     verdict = check(history, Maximum())
     assert verdict.verdict == "valid"
-    assert ignored(verdict) == ["submit", "failed operations, because the model has no observes()"]
+    assert ignored_names(verdict) == ["submit", "failed operations, because the model has no observes()"]
     verdict = check(history, StrictMaximum())
     assert verdict.explanation.startswith('Submit 9 by process 1 failed with "too low" at event 3, but every order')
-    assert ignored(verdict) == ["submit"]
+    assert ignored_names(verdict) == ["submit"]
 
 
 def test_a_user_defined_model_sees_exactly_the_fields_that_it_declares() -> None:
@@ -343,7 +363,7 @@ def test_a_user_defined_model_sees_exactly_the_fields_that_it_declares() -> None
     assert forced.find_contradictions(StrictMaximum(), operations, expected=True) == []
 
 
-def test_it_warns_if_no_update_succeeded() -> None:
+def test_a_history_without_a_successful_update_gets_a_warning() -> None:
     read = ({"f": "read"}, {"value": {"0": 1, "1": 0}})
     history = History.from_events(
         sequential_events(read, ({"f": "transfer", "value": TRANSFER}, {"type": "fail"}), read)
@@ -351,8 +371,12 @@ def test_it_warns_if_no_update_succeeded() -> None:
     assert check(history, make_model("bank")).warnings == [
         "no transfer succeeded, so the verdict says little about updates"
     ]
-    reading, writing = [["r", "x", None]], [["append", "x", 1]]
-    calls = ({"f": "txn", "value": reading}, {"value": reading}), ({"f": "txn", "value": writing}, {"type": "fail"})
+    read_mops = [["r", "x", None]]
+    write_mops = [["append", "x", 1]]
+    calls = (
+        ({"f": "txn", "value": read_mops}, {"value": read_mops}),
+        ({"f": "txn", "value": write_mops}, {"type": "fail"}),
+    )
     (warning,) = check(History.from_events(sequential_events(*calls)), make_model("list-append")).warnings
     assert warning.startswith("no transaction that writes succeeded")
 
@@ -379,8 +403,13 @@ def test_the_fast_algorithm_for_increments_agrees_with_brute_force() -> None:
 
         def execute(request: Event, sums: list[int] = sums, rng: Random = rng) -> Event:
             sums.append(sums[-1] + request.get("value", 0))
-            reported = rng.choice(sums[-3:]) if rng.random() < 0.1 else sums[-1]
-            return {"value": None if request["f"] == "add" and rng.random() < 0.2 else reported}
+            if rng.random() < 0.1:
+                reported = rng.choice(sums[-3:])
+            else:
+                reported = sums[-1]
+            if request["f"] == "add" and rng.random() < 0.2:
+                return {"value": None}
+            return {"value": reported}
 
         requests = [{"f": "read"}, {"f": "add", "value": 2}, {"f": "add", "value": 2}]
         history = History.from_events(record_history(rng, partial(rng.choice, requests), execute, 8, timeouts=0.2))
@@ -392,7 +421,8 @@ def test_the_fast_algorithm_for_increments_agrees_with_brute_force() -> None:
 
 
 def test_a_client_that_continues_after_a_timeout_starts_a_new_session() -> None:
-    append, read = [["append", "x", 1]], [["r", "x", None]]
+    append = [["append", "x", 1]]
+    read = [["r", "x", None]]
     events = sequential_events(
         ({"f": "txn", "value": append}, {"type": "info"}),
         ({"f": "txn", "value": read}, {"value": [["r", "x", []]]}),
@@ -406,8 +436,8 @@ def test_a_consumer_that_continues_after_a_timeout_may_have_moved_on() -> None:
     sends = [({"f": "send", "value": [["send", "x", n]]}, {"value": [["send", "x", [n, n]]]}) for n in range(3)]
     poll = {"f": "poll", "value": [["poll"]]}
     polls = [(poll, {"value": [["poll", {"x": [[n, n]]}]]}) for n in range(3)]
-    own = sequential_events(polls[0], (poll, {"type": "info"}), polls[2])
-    events = [*sequential_events(*sends, *polls[:1]), *({**event, "process": 9} for event in own)]
+    consumer_events = sequential_events(polls[0], (poll, {"type": "info"}), polls[2])
+    events = [*sequential_events(*sends, *polls[:1]), *({**event, "process": 9} for event in consumer_events)]
     assert "poll-skip" not in check(History.from_events(events), make_model("kafka")).anomalies
 
 
@@ -424,18 +454,18 @@ def test_a_consumer_that_continues_after_a_timeout_may_have_moved_on() -> None:
         ("counter", [("incr", None, 1), ("incr", None, False), ("incr", None, 2), ("get", None, 2)]),
     ],
 )
-def test_a_refusal_among_other_results_is_no_success(name: str, steps: list[Step]) -> None:
+def test_a_refusal_among_other_results_is_not_a_success(name: str, steps: list[Step]) -> None:
     verdict = verdict_of(name, *steps)
     assert verdict.verdict == "valid"
-    assert ("refusals, which count as plain failures" in ignored(verdict)) == (steps[1][0] in {"cas", "trylock"})
+    assert ("refusals, which count as plain failures" in ignored_names(verdict)) == (steps[1][0] in {"cas", "trylock"})
 
 
-def test_the_results_beside_a_refusal_are_still_checked() -> None:
+def test_the_other_results_are_still_checked_if_one_is_a_refusal() -> None:
     steps = [("incr", None, 1), ("incr", None, 2), ("incr", None, False), ("incr", None, 2)]
     assert verdict_of("counter", *steps).verdict == "invalid"
 
 
-def test_null_is_no_refusal_if_the_lock_is_then_released() -> None:
+def test_null_is_not_a_refusal_if_the_lock_is_then_released() -> None:
     assert verdict_of("mutex", ("lock", None, None), UNLOCK, ("lock", None, "a8f"), UNLOCK).verdict == "valid"
 
 

@@ -1,4 +1,4 @@
-"""The model of versioned and conditional writes, against simulated stores and against wrong histories of each kind."""
+"""Tests the versioned model against simulated stores, and with valid and invalid examples of each API style."""
 
 from __future__ import annotations
 
@@ -44,7 +44,12 @@ DELETE: Call = ({"f": "delete"}, {})
 VALID = {
     "tags": [FIRST, put("b", {"ETag": '"e2"'}, **{"If-Match": "e1"}), get("b", etag='W/"e2"')],
     "a hash of the value as tag": [FIRST, put("a", {"etag": "e1"}, if_match="e1"), put("b", if_match="e1")],
-    "create after delete": [put("a", if_none_match="*"), put("b", REFUSED, if_none_match="*"), DELETE, put("c", if_none_match="*")],
+    "create after delete": [
+        put("a", if_none_match="*"),
+        put("b", REFUSED, if_none_match="*"),
+        DELETE,
+        put("c", if_none_match="*"),
+    ],
     "not modified": [FIRST, ({"f": "get", "if_none_match": "e1"}, {"type": "fail", "error": 304})],
     "head": [FIRST, put("b", {"etag": "e2"}), ({"f": "head"}, {"etag": "e2"})],
     "a failure that is no refusal": [FIRST, put("b", {"type": "fail", "error": "connection refused"}, if_match="e1")],
@@ -54,49 +59,105 @@ VALID = {
     "throttled": [FIRST, put("b", {"status": 429}, if_match="e1"), ({"f": "get"}, {"status": 403}), get("a")],
     "ok with an error": [FIRST, put("b", {"error": "broken pipe"}, if_match="e1"), get("a", etag="e1")],
     "statuses as results": [FIRST, put("b", {"value": 412}, if_match="e0"), put("c", {"value": 200}, if_match="e1")],
-    "head without a tag": [({"f": "head"}, {"value": False}), FIRST, ({"f": "head"}, {"status": 200}), ({"f": "head"}, {"value": True})],
-    "tags that start like status codes": [put("a", {"value": "412ab9"}, if_absent=True), put("b", {"value": "404"}, if_match="412ab9"), put("c", if_match="404")],
-    "the condition names the kind of version": [put("a", {"generation": 17, "etag": "x"}), put("b", {"etag": "y"}, if_generation_match=17)],
+    "head without a tag": [
+        ({"f": "head"}, {"value": False}),
+        FIRST,
+        ({"f": "head"}, {"status": 200}),
+        ({"f": "head"}, {"value": True}),
+    ],
+    "tags that start like status codes": [
+        put("a", {"value": "412ab9"}, if_absent=True),
+        put("b", {"value": "404"}, if_match="412ab9"),
+        put("c", if_match="404"),
+    ],
+    "the condition names the kind of version": [
+        put("a", {"generation": 17, "etag": "x"}),
+        put("b", {"etag": "y"}, if_generation_match=17),
+    ],
     "revisions beside versions": [put("a"), get("a", mod_revision=5, version=1), put("b", if_revision=5)],
     "null from setnx": [({"f": "setnx", "value": "a"}, {"value": "OK"}), ({"f": "setnx", "value": "b"}, {}), get("a")],
-    "the present value": [({"f": "put_if_absent", "value": "a"}, {}), ({"f": "put_if_absent", "value": "b"}, {"value": "a"}), get("a")],
+    "the present value": [
+        ({"f": "put_if_absent", "value": "a"}, {}),
+        ({"f": "put_if_absent", "value": "b"}, {"value": "a"}),
+        get("a"),
+    ],
     "maybe as a result": [put(entry("a", 0), {"value": "ErrMaybe"}), get(entry("a", 1))],
     "maybe as a failure": [put(entry("a", 0), {"type": "fail", "error": "ErrMaybe"}), get(entry("a", 1))],
-    "false as a result": [put(entry("a", 0), {"value": True}), put(entry("b", 0), {"value": False}), get(entry("a", 1))],
+    "false as a result": [
+        put(entry("a", 0), {"value": True}),
+        put(entry("b", 0), {"value": False}),
+        get(entry("a", 1)),
+    ],
     "changed rows": [put("a", {"value": 1}, if_version=0), put("b", {"value": 0}, if_version=0), get("a")],
     "echoes": [put(entry("a", 0), {"value": entry("a", 0)}), get(entry("a", 1))],
     "tuples": [put(["a", "0"], {"value": ["OK"]}), put(["b", "0"], {"value": ["ErrVersion"]}), get(["a", "1", "OK"])],
     "a missing key in a tuple": [get(["", "0", "ErrNoKey"]), put(["a", "0"], {"value": ["OK"]}), get(["a", "1", "OK"])],
     "keywords": [put({":value": 1, ":version": 0}), get({":value": 1, ":version": 1})],
-    "versions from zero": [({"f": "create", "value": "a"}, {}), get("a", version=0), put("b", version=0), put("c", version=-1)],
+    "versions from zero": [
+        ({"f": "create", "value": "a"}, {}),
+        get("a", version=0),
+        put("b", version=0),
+        put("c", version=-1),
+    ],
     "revisions": [put("a", {"revision": 7}, if_revision=0), put("b", {"revision": 19}, if_revision=7)],
     "new versions in a table": [put("a", version=1), put("b", version=2), ({"f": "get", "version": 2}, {"value": "b"})],
     "versions go on after a delete": [put(entry("a", 0)), DELETE, put(entry("b", 0)), get(entry("b", 3))],
     "a version for a delete": [put("a", if_version=0), ({"f": "delete"}, {"version": 2}), put("b", if_version=2)],
-    "documents with a version of their own": [put(entry("a", 9), {"etag": "x"}), put(entry("b", 9), if_match="x"), get(entry("b", 9))],
-}  # fmt: skip
+    "documents with a version of their own": [
+        put(entry("a", 9), {"etag": "x"}),
+        put(entry("b", 9), if_match="x"),
+        get(entry("b", 9)),
+    ],
+}
 
 INVALID = {
-    "a lost write whose tag starts with 500": ([put("a", {"value": "500ab9"}, if_absent=True), get(None)], "returned nil"),
+    "a lost write whose tag starts with 500": (
+        [put("a", {"value": "500ab9"}, if_absent=True), get(None)],
+        "returned nil",
+    ),
     "head finds a deleted key": ([FIRST, DELETE, ({"f": "head"}, {"status": 200})], "no such key (deleted)"),
-    "a missing key in a long message": ([FIRST, ({"f": "get"}, {"type": "fail", "error": "NoSuchKey, HostID: 7"})], "found no such key"),
-    "a document with another status": ([put({"status": "open", "version": 0}), get({"status": "paid", "version": 1})], "paid"),
-    "two winners": ([FIRST, put("b", if_match="e1"), put("c", if_match="e1")], "only one write can meet this condition"),
+    "a missing key in a long message": (
+        [FIRST, ({"f": "get"}, {"type": "fail", "error": "NoSuchKey, HostID: 7"})],
+        "found no such key",
+    ),
+    "a document with another status": (
+        [put({"status": "open", "version": 0}), get({"status": "paid", "version": 1})],
+        "paid",
+    ),
+    "two winners": (
+        [FIRST, put("b", if_match="e1"), put("c", if_match="e1")],
+        "only one write can meet this condition",
+    ),
     "two creators": ([put("a", if_none_match="*"), put("b", if_none_match="*")], "if the key does not exist"),
     "two winners by number": ([put(entry("a", 0)), put(entry("b", 0))], "only one write can meet this condition"),
     "an old tag wins": ([FIRST, put("b"), put("c"), put("d", if_match="e1")], 'Put "d" if the key has ETag "e1"'),
-    "a wrong refusal": ([FIRST, put("b", REFUSED, if_match="e1")], 'was refused at event 3, but every order of the operations leaves "a" with ETag "e1"'),
-    "a wrong refusal by number": ([put(entry("a", 0)), put(entry("b", 1), {"type": "fail", "error": "ErrVersion"}), get(entry("a", 1))], "was refused at event 3"),
+    "a wrong refusal": (
+        [FIRST, put("b", REFUSED, if_match="e1")],
+        'was refused at event 3, but every order of the operations leaves "a" with ETag "e1"',
+    ),
+    "a wrong refusal by number": (
+        [put(entry("a", 0)), put(entry("b", 1), {"type": "fail", "error": "ErrVersion"}), get(entry("a", 1))],
+        "was refused at event 3",
+    ),
     "a refused write is applied": ([FIRST, put("b", REFUSED, if_match="e0"), get("b")], 'returned "b"'),
     "a stale read": ([FIRST, put("b", {"etag": "e2"}), get("a", etag="e1")], 'returned "a" with ETag "e1"'),
     "a stale tag": ([FIRST, put("b"), get("b", etag="e1")], 'returned "b" with ETag "e1"'),
-    "a version goes back": ([put("a", {"revision": 7}, if_revision=0), put("b", {"revision": 5}, if_revision=7)], "revision 5"),
+    "a version goes back": (
+        [put("a", {"revision": 7}, if_revision=0), put("b", {"revision": 5}, if_revision=7)],
+        "revision 5",
+    ),
     "an existing key is missing": ([FIRST, ({"f": "get", "if_match": "e1"}, MISSING)], "found no such key"),
     "a deleted key is read": ([FIRST, ({"f": "delete", "if_match": "e1"}, {}), get("a", etag="e1")], "no such key"),
-    "a delete ignores its condition": ([FIRST, put("b", {"etag": "e2"}), ({"f": "delete", "if_match": "e1"}, {})], "Delete if the key has"),
+    "a delete ignores its condition": (
+        [FIRST, put("b", {"etag": "e2"}), ({"f": "delete", "if_match": "e1"}, {})],
+        "Delete if the key has",
+    ),
     "a deleted key matches": ([FIRST, DELETE, put("b", if_match="e1")], "no such key"),
-    "a maybe that cannot have happened": ([put(entry("a", 0)), get(entry("a", 1)), put(entry("b", 5), {"type": "info"}), get(entry("b", 6))], 'returned "b"'),
-}  # fmt: skip
+    "a maybe that cannot have happened": (
+        [put(entry("a", 0)), get(entry("a", 1)), put(entry("b", 5), {"type": "info"}), get(entry("b", 6))],
+        'returned "b"',
+    ),
+}
 
 
 @pytest.mark.parametrize("name", VALID)
@@ -114,7 +175,7 @@ def test_violations_are_found_and_explained(name: str) -> None:
     assert explanation in verdict.explanation
 
 
-def test_it_asks_whether_versions_may_skip() -> None:
+def test_a_skipped_version_requires_a_meaning() -> None:
     calls = put(entry("a", 0)), get(entry("a", 1)), put(entry("b", 1)), get(entry("b", 3))
     with pytest.raises(ModelError, match="--meaning version=counter or --meaning version=growing"):
         verdict_of(*calls)
@@ -122,7 +183,7 @@ def test_it_asks_whether_versions_may_skip() -> None:
     assert verdict_of(*calls, meaning="version=growing").verdict == "valid"
 
 
-def test_it_asks_whether_both_writes_may_lose_a_race() -> None:
+def test_two_writes_that_both_lose_a_race_require_a_meaning() -> None:
     events = sequential_events(FIRST, put("b", REFUSED, if_match="e1"), put("c", REFUSED, if_match="e1"))
     events[3], events[4] = events[4], events[3]
     with pytest.raises(ModelError, match="--meaning refusal=strict or --meaning refusal=contended"):
@@ -130,7 +191,7 @@ def test_it_asks_whether_both_writes_may_lose_a_race() -> None:
     assert check(History.from_events(events), make_model("versioned", meaning="refusal=contended")).verdict == "valid"
 
 
-def test_initial_values() -> None:
+def test_an_initial_value_may_be_unknown_or_lack_its_version() -> None:
     calls = get(entry("x", 4)), put(entry("a", 4)), get(entry("a", 5))
     assert "use --init unknown" in verdict_of(*calls).explanation
     for init in (Start.UNKNOWN, "x", entry("x", 4)):
@@ -138,7 +199,7 @@ def test_initial_values() -> None:
         assert verdict_of(*calls, put(entry("b", 4)), init=init).verdict == "invalid"
 
 
-def test_what_the_model_does_not_check_is_listed() -> None:
+def test_unchecked_results_and_fields_are_listed_as_ignored() -> None:
     failed = put("b", {"type": "fail", "error": "EPIPE"}, if_match="e1")
     verdict = verdict_of(put("a", {"etag": "e1", "revision": 4, "value": 17}), failed)
     assert [part.name for part in verdict.ignored] == [
@@ -162,14 +223,17 @@ def test_other_versions_do_not_select_the_model(calls: list[Call]) -> None:
     assert infer_model_name(History.from_events(sequential_events(*calls))) != "versioned"
 
 
-class Store:
+class SimulatedStore:
     """One key with conditional writes. `style` is "counter", "revision", "tag" or "hash"."""
 
     def __init__(self, rng: Random, style: str, *, deletes: bool = True) -> None:
-        self.rng, self.style = rng, style
-        self.name = {"counter": "version", "revision": "revision"}.get(style, "etag")
-        self.condition = "if_match" if self.name == "etag" else f"if_{self.name}"
-        self.functions = ["get", "put", "put", "put", *(["delete"] if deletes else [])]
+        self.rng = rng
+        self.style = style
+        self.version_field = {"counter": "version", "revision": "revision"}.get(style, "etag")
+        self.condition = {"version": "if_version", "revision": "if_revision", "etag": "if_match"}[self.version_field]
+        self.functions = ["get", "put", "put", "put"]
+        if deletes:
+            self.functions.append("delete")
         self.value: Any = None
         self.version: Any = None
         self.revisions = count(5, 3)
@@ -187,7 +251,9 @@ class Store:
 
     def execute(self, request: Event) -> Event:
         if request["f"] == "get":
-            return MISSING if self.value is None else {"value": self.value, self.name: self.version}
+            if self.value is None:
+                return MISSING
+            return {"value": self.value, self.version_field: self.version}
         if request.get(self.condition, self.version) != self.version:
             return REFUSED
         if "if_none_match" in request and self.value is not None:
@@ -202,26 +268,26 @@ class Store:
             revision = next(self.revisions)
             self.version = {"revision": revision, "tag": f"t{revision}", "hash": f"h{self.value}"}[self.style]
         self.versions.append(self.version)
-        return self.rng.choice([{}, {self.name: self.version}])
+        return self.rng.choice([{}, {self.version_field: self.version}])
 
 
 @pytest.mark.parametrize("style", ["counter", "revision", "tag", "hash"])
-def test_simulated_stores_are_never_accused(style: str) -> None:
+def test_correct_simulated_stores_are_valid(style: str) -> None:
     for seed in range(40):
         rng = Random(seed)
-        store = Store(rng, style)
+        store = SimulatedStore(rng, style)
         history = History.from_events(record_history(rng, store.request, store.execute, 25))
         for init in (None, Start.UNKNOWN):
             verdict = check(history, make_model("versioned", init))
             assert verdict.verdict == "valid", (seed, init, verdict.explanation)
 
 
-def _replays(history: History) -> bool:
+def _is_linearizable(history: History) -> bool:
     """Tries each order of a history without timeouts on a fresh store whose versions count its writes."""
     for order in permutations(history):
         if any((later.returned or 0) < op.invoked for index, op in enumerate(order) for later in order[index:]):
             continue
-        store = Store(Random(0), "counter")
+        store = SimulatedStore(Random(0), "counter")
         for op in order:
             response = store.execute({"f": op.f, "value": op.value, **(op.fields or {})})
             version = (op.result_fields or {}).get("version", store.version)
@@ -232,35 +298,35 @@ def _replays(history: History) -> bool:
     return False
 
 
-def test_verdicts_on_damaged_histories_agree_with_brute_force() -> None:
+def test_verdicts_on_corrupted_histories_agree_with_brute_force() -> None:
     verdicts = set()
     for seed in range(80):
         rng = Random(seed)
-        store = Store(rng, "counter", deletes=False)
+        store = SimulatedStore(rng, "counter", deletes=False)
         events = record_history(rng, store.request, store.execute, 5, timeouts=0)
-        victim = rng.choice(events)
-        for name in victim.keys() & {"version", "if_version"}:
-            victim[name] = rng.randint(1, 3)
+        corrupted_event = rng.choice(events)
+        for name in corrupted_event.keys() & {"version", "if_version"}:
+            corrupted_event[name] = rng.randint(1, 3)
         history = History.from_events(events)
         verdict = check(history, make_model("versioned", meaning="version=counter,refusal=strict")).verdict
-        assert (verdict == "valid") == _replays(history), seed
+        assert (verdict == "valid") == _is_linearizable(history), seed
         verdicts.add(verdict)
     assert verdicts == {"valid", "invalid"}
 
 
 @pytest.mark.parametrize("style", ["counter", "revision", "tag", "hash"])
-def test_the_check_of_values_alone_accuses_no_correct_store(style: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_relaxed_register_check_accepts_correct_stores(style: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("splitbrain.checker.models.versioned._MIN_OPS_TO_RELAX", 0)
     for seed in range(30):
         rng = Random(seed)
-        store = Store(rng, style, deletes=seed % 2 == 0)
+        store = SimulatedStore(rng, style, deletes=seed % 2 == 0)
         verdict = check(
             History.from_events(record_history(rng, store.request, store.execute, 25)), make_model("versioned")
         )
         assert verdict.verdict == "valid", (seed, verdict.explanation)
 
 
-def test_the_check_of_values_alone_finds_two_winners(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_relaxed_register_check_finds_two_winners(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("splitbrain.checker.models.versioned._MIN_OPS_TO_RELAX", 0)
     assert all(verdict_of(*calls).verdict == "valid" for calls in VALID.values())
     verdict = verdict_of(FIRST, put("b", if_match="e1"), put("c", if_match="e1"))
