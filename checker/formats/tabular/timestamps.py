@@ -35,7 +35,7 @@ _SECOND = 1_000_000_000
 UNITS = {
     "ns": 1,
     "us": _MICROSECOND,
-    "µs": _MICROSECOND,
+    "\N{GREEK SMALL LETTER MU}s": _MICROSECOND,  # NFKC normalization turns the micro sign into this letter
     "ms": _MILLISECOND,
     "s": _SECOND,
     "sec": _SECOND,

@@ -310,3 +310,13 @@ def test_events_with_field_aliases_may_have_fractional_times() -> None:
     ]
     (op,) = loads("\n".join(map(json.dumps, events)).encode())
     assert (op.invoke_time, op.return_time) == (10**8, 2 * 10**8)
+
+
+@pytest.mark.parametrize("unit", ["\N{MICRO SIGN}s", "\N{GREEK SMALL LETTER MU}s"])
+def test_column_names_may_spell_microseconds_with_mu(unit: str, tmp_path: Path) -> None:
+    def load_with(unit: str) -> list[Any]:
+        path = tmp_path / "history.csv"
+        path.write_text(f"process,f,value,start ({unit}),end ({unit})\n0,write,1,30,40\n1,write,2,10,20\n", "utf-8")
+        return list(load(path))
+
+    assert load_with(unit) == load_with("us")
