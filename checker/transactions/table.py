@@ -375,7 +375,9 @@ def _store_revisions(
     for txn, key, value, revision in revisions:
         if len(table.length) and isinstance(value, list | tuple):
             value = value[-1] if value else None
-        key_code = key_codes[freeze(key)]
+        key_code = key_codes.get(freeze(key))
+        if key_code is None:  # only uncommitted transactions read this key, and the table leaves their reads out
+            continue
         value_code = int(encoder.encode([value])[0])
         if value_code == NIL:
             continue

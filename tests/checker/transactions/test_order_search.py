@@ -154,3 +154,11 @@ def _with_stale_read(history: History) -> History:
     first = next(op for op in history.operations if op.type == "ok" and any(mop[0] == "w" for mop in op.result))
     key, value = next(mop[1:] for mop in first.result if mop[0] == "w")
     return History([*history.operations, stores.make_transaction([["r", key, value]], 1 << 20, (1 << 20) + 1)])
+
+
+@pytest.mark.parametrize("completion", ["fail", "info"])
+def test_revision_in_the_read_of_an_uncommitted_transaction_is_ignored(completion: str) -> None:
+    events = [
+        {"process": 0, "type": kind, "f": "txn", "value": [["r", "x", None, 3]]} for kind in ("invoke", completion)
+    ]
+    assert _check_consistency(History.from_events(events), "serializable", REGISTERS).verdict == "valid"
