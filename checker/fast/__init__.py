@@ -1,1 +1,1 @@
-"""Nearly linear algorithms, each with its theorem and the condition that it checks."""
+"""Near-linear algorithms for specific data types. Each module states its theorem and checks its precondition."""

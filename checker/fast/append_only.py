@@ -1,13 +1,17 @@
-"""Lists and sets that only grow and are read whole: decided in time linear in the size of the reads.
+"""Checks append-only lists and grow-only sets whose reads return all elements, in time linear in the size of the reads.
 
-All lists that are read must be prefixes of the longest one, all sets must form a chain under inclusion. So there is one forced sequence of
-levels: reads of the smallest content, the updates that put in what the next one holds besides (in a list one after the other, with the
-reads between them), reads of that, and so on; the updates of what nobody read come after all reads. An order is right if and only if no
-operation returned before one of an earlier level was invoked, so one pass with the greatest invocation so far decides (operations of
-one level in the order of their invocations). Exact for elements that were put in once.
+Every list that is read must be a prefix of the longest one, and the sets that are read must form a chain under
+inclusion. This forces a single sequence of *levels*: the reads of the smallest content, then the updates that insert
+the elements that the next content adds, then the reads of that content, and so on. In a list, each of these updates is
+a level of its own. The updates whose elements are never read come after all reads.
 
-Unanswered updates: one whose element was read took effect, and has no return to obey; one whose element was never read is
-dropped (reduction 5: after it every read would hold the element, so it may stand last or be left out).
+Within a level, operations are ordered by invocation. The resulting order is a linearization if and only if no operation
+returned before an operation of an earlier level was invoked, which one pass decides by tracking the latest invocation
+so far. The algorithm is exact if each element that is read was inserted only once.
+
+An info update whose element was read has taken effect, and it has no return that constrains its position. An info
+update whose element was never read is dropped (reduction 5 in `search/problem.py`). Every read after it would contain
+the element, so it can only come after all reads, where it can as well be left out.
 """
 
 from __future__ import annotations
@@ -21,72 +25,83 @@ from ..models.sets import GrowOnlySet, read_elements
 from ..search.problem import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
-_Contents = dict[int, tuple[Hashable, ...]]
-"""What each read gave."""
+_Content = tuple[Hashable, ...]
+"""The elements that a read returned."""
 
 
 def decide(problem: Problem) -> Outcome:
-    """Decides the problem of a list or set that only grows, or gives up where an element that was read was put in twice."""
+    """Decides an append-only list or a grow-only set. Gives up if an element that was read was inserted twice."""
     if not isinstance(problem.model, AppendList | GrowOnlySet):
         return GaveUp("the object is no list or set that only grows")
-    puts: dict[Hashable, list[int]] = {}
-    reads: _Contents = {}
-    for number, op in problem.iter_with_budget(enumerate(problem.operations)):
+    inserts: dict[Hashable, list[int]] = {}
+    reads: dict[int, _Content] = {}
+    for index, op in problem.iter_with_budget(enumerate(problem.operations)):
         if op.f == "read":
-            reads[number] = read_elements(op)
+            reads[index] = read_elements(op)
         else:
-            puts.setdefault(freeze(op.value), []).append(number)
-    levels = _levels(problem, puts, reads)
-    return levels if isinstance(levels, Invalid | GaveUp) else _in_levels(problem, levels)
+            inserts.setdefault(freeze(op.value), []).append(index)
+    levels = _build_levels(problem, inserts, reads)
+    if isinstance(levels, Invalid | GaveUp):
+        return levels
+    return _linearize_levels(problem, levels)
 
 
-def _levels(problem: Problem, puts: dict[Hashable, list[int]], reads: _Contents) -> list[list[int]] | Invalid | GaveUp:
-    """The forced sequence: operations level by level."""
+def _build_levels(
+    problem: Problem, inserts: dict[Hashable, list[int]], reads: dict[int, _Content]
+) -> list[list[int]] | Invalid | GaveUp:
+    """Returns the operations of each level, in the order that the contents of the reads force."""
     model = problem.model
     is_set = isinstance(model, GrowOnlySet)
-    seen = tuple(model.init)
-    if is_set and not puts.keys().isdisjoint(seen):
+    previous_content = tuple(model.init)
+    if is_set and not inserts.keys().isdisjoint(previous_content):
         return GaveUp("an element was added that was there from the beginning on")
     levels: list[list[int]] = [[]]
-    previous: list[int] = []
-    times: Counter[Hashable] = Counter()
-    for number in sorted(reads, key=lambda each: (len(reads[each]), problem.invoked[each])):
-        now = reads[number]
+    previous_read: list[int] = []  # Empty until the first read has been processed.
+    occurrences: Counter[Hashable] = Counter()
+    for read in sorted(reads, key=lambda index: (len(reads[index]), problem.invoked[index])):
+        content = reads[read]
+        additions: list[set[Hashable]] = []  # The new elements, as one set for each new level of updates.
         if is_set:
-            if len(set(now)) < len(now):
-                return Invalid(problem.operations_at([number]))
-            more = set(now).difference(seen)
-            fits, added = len(now) == len(seen) + len(more), [more] if more else []
+            if len(set(content)) < len(content):
+                return Invalid(problem.operations_at([read]))
+            new_elements = set(content).difference(previous_content)
+            extends_previous = len(content) == len(previous_content) + len(new_elements)
+            if new_elements:
+                additions.append(new_elements)
         else:
-            fits, added = now[: len(seen)] == seen, [{element} for element in now[len(seen) :]]
-        if not fits:
-            return Invalid(problem.operations_at([*previous, number]))
-        for together in added:
-            times.update(together)
-            for element in together:
-                if times[element] > len(puts.get(element, ())):
-                    return Invalid(problem.operations_at([*puts.get(element, ()), number]))
-            levels += [[put for element in together for put in puts[element]], []]
-        levels[-1].append(number)
-        seen, previous = now, [number]
-    if any(len(puts[element]) > 1 for element in times):
+            extends_previous = content[: len(previous_content)] == previous_content
+            additions = [{element} for element in content[len(previous_content) :]]
+        if not extends_previous:
+            return Invalid(problem.operations_at([*previous_read, read]))
+        for elements in additions:
+            occurrences.update(elements)
+            for element in elements:
+                if occurrences[element] > len(inserts.get(element, ())):
+                    return Invalid(problem.operations_at([*inserts.get(element, ()), read]))
+            levels.append([insert for element in elements for insert in inserts[element]])
+            levels.append([])  # The level of the reads that follow these updates.
+        levels[-1].append(read)
+        previous_content = content
+        previous_read = [read]
+    if any(len(inserts[element]) > 1 for element in occurrences):
         return GaveUp("an element that was read was put in by several operations")
-    unread = [put for element in puts.keys() - times.keys() for put in puts[element]]
-    return [*levels, [put for put in unread if problem.returned[put] != NEVER]]
+    unread_inserts = [insert for element in inserts.keys() - occurrences.keys() for insert in inserts[element]]
+    levels.append([insert for insert in unread_inserts if problem.returned[insert] != NEVER])
+    return levels
 
 
-def _in_levels(problem: Problem, levels: list[list[int]]) -> Valid | Invalid:
-    """The forced sequence as an order, if it is one: one pass with the operation invoked last so far."""
+def _linearize_levels(problem: Problem, levels: list[list[int]]) -> Valid | Invalid:
+    """Concatenates the levels into a linearization, or returns two operations whose real-time order that violates."""
     invoked, returned = problem.invoked, problem.returned
     order: list[int] = []
-    latest: int | None = None
+    last_invoked: int | None = None  # Of the operations in earlier levels, the one that was invoked last.
     for level in levels:
         level.sort(key=invoked.__getitem__)
-        if latest is not None:
-            early = min(level, key=returned.__getitem__, default=latest)
-            if returned[early] < invoked[latest]:
-                return Invalid(problem.operations_at([early, latest]))
-        if level and (latest is None or invoked[level[-1]] > invoked[latest]):
-            latest = level[-1]
+        if last_invoked is not None:
+            first_returned = min(level, key=returned.__getitem__, default=last_invoked)
+            if returned[first_returned] < invoked[last_invoked]:
+                return Invalid(problem.operations_at([first_returned, last_invoked]))
+        if level and (last_invoked is None or invoked[level[-1]] > invoked[last_invoked]):
+            last_invoked = level[-1]
         order += level
     return Valid(problem.operations_at(order))

@@ -1,17 +1,22 @@
-"""Append-only lists that are judged while the history grows: the chain of `prefixes.py`, without looking ahead.
+"""Checks an append-only list while its history is still growing. This is the online version of `append_only.py`.
 
-All reads must be prefixes of one chain of elements, and an operation that returned before another one was invoked must stand
-before it in the forced order: reads of length i, the append of element i + 1, reads of length i + 1, and so on, and in the end
-appends that nobody read (`prefixes.py` has the proof). Only the return of a read can break that, and all that can is:
+All reads must be prefixes of one *chain* of elements. That forces an order: the reads of length i, the append of
+element i + 1, the reads of length i + 1, and so on, and finally the appends that were never read. An operation that
+returned before another one was invoked must come first in this order (`append_only.py` has the proof).
 
-- the read does not continue the chain, or shows an element that nobody has begun to append, or one twice;
-- it misses an element whose append returned before the read was invoked, or before that of an element that it shows was;
-- it is shorter than a read that returned before it was invoked;
-- it adds to the chain an element whose append returned before that of an earlier element of the chain was invoked.
+Among successful operations, only the return of a read can violate these conditions, and only in the following ways:
 
-An append that fails was never there: if its element was read, the first read that shows it is impossible. An element that
-is appended twice breaks the inference, and the object steps aside. What is kept are the chain and the appends that are
-not both read and answered; bounds on the past are kept only for as long as an open operation is older.
+- The read disagrees with the chain, contains an element whose append has not been invoked, or contains a duplicate.
+- It lacks an element whose append returned before the read was invoked, or before the append of an element that the
+  read contains was invoked.
+- It is shorter than a read that returned before it was invoked.
+- It extends the chain by an element whose append returned before the append of an earlier element was invoked.
+
+A failed append never took effect. If its element has been read, the first read that contained it is the violation. If
+an element is appended twice, its position in the chain is ambiguous, and the object cannot be checked online.
+
+The checker keeps the chain and a small record for each append. It keeps the return of a past append only as long as an
+open operation was invoked before that return.
 """
 
 from __future__ import annotations
@@ -28,111 +33,128 @@ from ..search.online import require_plain_result
 
 
 class DuplicateAppendError(Exception):
-    """An element was appended twice: its place in the chain is not known from its value."""
+    """An element was appended twice, so its value does not determine its position in the chain."""
 
 
 class _Append(msgspec.Struct):
-    """An append that has begun: `position` in the chain, from 1, once it was read; `reader`: the read that showed it first."""
+    """An append that has been invoked."""
 
     invoked: int
     returned: int | None = None
-    position: int = 0
-    reader: Op | None = None
+    chain_length: int = 0  # The length of the chain up to and including this element; 0 until the element is read.
+    first_reader: Op | None = None  # The first read that contained the element, kept in case the append fails.
 
 
 class OnlineListChecker:
-    """One list: `invoke` and `complete` as its operations do."""
+    """Checks one list incrementally. Call `invoke` and `complete` for each operation, in the order of the events."""
 
     def __init__(self, model: AppendList) -> None:
         self._model = model
         self.chain: list[Hashable] = list(model.init)
         self._appends: dict[Hashable, _Append] = {}
-        self._latest = -1  # the latest invocation among the appends of the chain
-        self._longest = len(model.init)  # of the reads that have returned
-        self._unread: deque[_Append] = (
-            deque()
-        )  # answered appends that were not read when they were answered, oldest first
-        # Positions of answered appends of the chain with their returns: both grow, so the first one behind a position has the
-        # earliest return of all behind it.
-        self._positions: list[int] = []
-        self._returns: list[int] = []
-        self._floors: dict[int, int] = {}  # of open reads: how long reads were that had returned when they were invoked
-        self._open: dict[int, None] = {}
+        self._latest_chain_invocation = -1  # The latest invocation among the appends in the chain.
+        self._longest_read = len(model.init)
+        # The appends that had not been read when they returned, in the order of their returns.
+        self._unread_appends: deque[_Append] = deque()
+        # The `chain_length` and the return of completed appends in the chain. Both lists are increasing, so the first
+        # entry beyond a given length has the earliest return of all appends beyond that length.
+        self._chain_lengths: list[int] = []
+        self._chain_returns: list[int] = []
+        # The next two dictionaries identify an open operation by the position of its invocation.
+        self._min_read_lengths: dict[int, int] = {}  # The longest read that had returned when the read was invoked.
+        self._open_ops: dict[int, None] = {}
 
-    def invoke(self, place: int, f: str, value: object) -> None:
-        """An operation was invoked. Raises `SteppedAside`."""
-        self._open[place] = None
+    def invoke(self, position: int, f: str, value: object) -> None:
+        """Records an invocation. Raises `DuplicateAppendError`."""
+        self._open_ops[position] = None
         if f == "read":
-            self._floors[place] = self._longest
+            self._min_read_lengths[position] = self._longest_read
             return
         element = freeze(value)
         if element in self._appends:
             raise DuplicateAppendError(f"the element {element!r} is appended twice")
-        self._appends[element] = _Append(place)
+        self._appends[element] = _Append(position)
 
     def complete(self, op: Op) -> Op | None:
-        """An operation is complete; the one that is impossible because of it, if there is one. Raises `Outgrown`."""
+        """Records that an operation ended. Returns the read that this makes impossible, or None.
+
+        Raises `CannotCheckOnlineError`.
+        """
         require_plain_result(self._model, op)
-        del self._open[op.invoked]
+        del self._open_ops[op.invoked]
         if op.f == "read":
-            floor = self._floors.pop(op.invoked)
-            broken = op.type == OK and not self._read(op, floor)
-            self._forget()
-            return op if broken else None
+            min_length = self._min_read_lengths.pop(op.invoked)
+            is_violation = op.type == OK and not self._accept_read(op, min_length)
+            self._discard_old_returns()
+            if is_violation:
+                return op
+            return None
         append = self._appends[freeze(op.value)]
         if op.type == FAIL:
             del self._appends[freeze(op.value)]
-            return append.reader
+            return append.first_reader
         if op.type == INFO or op.returned is None:
             return None
-        append.returned, append.reader = op.returned, None
-        if not append.position:
-            self._unread.append(append)
-        elif not self._positions or append.position > self._positions[-1]:
-            self._positions.append(append.position)
-            self._returns.append(op.returned)
+        append.returned = op.returned
+        append.first_reader = None
+        if not append.chain_length:
+            self._unread_appends.append(append)
+        elif not self._chain_lengths or append.chain_length > self._chain_lengths[-1]:
+            self._chain_lengths.append(append.chain_length)
+            self._chain_returns.append(op.returned)
         return None
 
-    def _read(self, op: Op, floor: int) -> bool:
-        """Whether the answer of a read fits all that was known when it returned."""
-        answer = [freeze(item) for item in op.result or ()]
-        length, known = len(answer), len(self.chain)
-        if length < floor or answer[:known] != self.chain[:length]:
+    def _accept_read(self, op: Op, min_length: int) -> bool:
+        """Extends the chain by the read's new elements. Returns False if the read contradicts the history so far."""
+        elements = [freeze(item) for item in op.result or ()]
+        length = len(elements)
+        known_length = len(self.chain)
+        if length < min_length or elements[:known_length] != self.chain[:length]:
             return False
-        for element in answer[known:]:
-            if not self._add(element, op):
+        for element in elements[known_length:]:
+            if not self._extend_chain(element, op):
                 return False
-        while self._unread and self._unread[0].position:
-            self._unread.popleft()
-        if self._unread and (self._unread[0].returned or 0) < max(op.invoked, self._latest):
+
+        # An append that is not in the chain must come after this read and after all appends in the chain.
+        unread = self._unread_appends
+        while unread and unread[0].chain_length:
+            unread.popleft()
+        if unread and (unread[0].returned or 0) < max(op.invoked, self._latest_chain_invocation):
             return False
-        behind = bisect_right(self._positions, length)
-        if behind < len(self._returns) and self._returns[behind] < op.invoked:
+
+        # An append that is in the chain, but not in the result, must come after this read.
+        first_missing = bisect_right(self._chain_lengths, length)
+        if first_missing < len(self._chain_returns) and self._chain_returns[first_missing] < op.invoked:
             return False
-        self._longest = max(self._longest, length)
+        self._longest_read = max(self._longest_read, length)
         return True
 
-    def _add(self, element: Hashable, reader: Op) -> bool:
-        """Adds an element to the chain; whether it may stand there."""
+    def _extend_chain(self, element: Hashable, reader: Op) -> bool:
+        """Appends an element to the chain. Returns False instead if the element cannot be next."""
         append = self._appends.get(element)
-        if append is None or append.position or (append.returned is not None and append.returned < self._latest):
+        if append is None or append.chain_length:
+            return False
+        if append.returned is not None and append.returned < self._latest_chain_invocation:
             return False
         self.chain.append(element)
-        append.position = len(self.chain)
-        self._latest = max(self._latest, append.invoked)
+        append.chain_length = len(self.chain)
+        self._latest_chain_invocation = max(self._latest_chain_invocation, append.invoked)
         if append.returned is None:
-            append.reader = reader
+            append.first_reader = reader
             return True
-        while self._returns and self._returns[-1] >= append.returned:
-            self._positions.pop()
-            self._returns.pop()
-        self._positions.append(append.position)
-        self._returns.append(append.returned)
+        while self._chain_returns and self._chain_returns[-1] >= append.returned:
+            self._chain_lengths.pop()
+            self._chain_returns.pop()
+        self._chain_lengths.append(append.chain_length)
+        self._chain_returns.append(append.returned)
         return True
 
-    def _forget(self) -> None:
-        """Of the returns that came before every open invocation the last position bounds all that the others do."""
-        oldest = next(iter(self._open), None)
-        past = len(self._returns) if oldest is None else bisect_right(self._returns, oldest)
-        del self._positions[: max(0, past - 1)]
-        del self._returns[: max(0, past - 1)]
+    def _discard_old_returns(self) -> None:
+        """Keeps only the last of the returns that precede all open operations. Its bound implies the other bounds."""
+        oldest_invocation = next(iter(self._open_ops), None)
+        if oldest_invocation is None:
+            old_count = len(self._chain_returns)
+        else:
+            old_count = bisect_right(self._chain_returns, oldest_invocation)
+        del self._chain_lengths[: max(0, old_count - 1)]
+        del self._chain_returns[: max(0, old_count - 1)]

@@ -1,27 +1,36 @@
-"""Counters: bounds that refute at once, then a sweep that tries adds in another order only where a read waits for it.
+"""Checks counters: first with bounds on each read, then with a sweep that reorders adds only where a read needs it.
 
-*Bounds* (Jepsen's check): a read lies between the sum of what was certainly added before it and what may have been added when it returned,
-negative amounts the other way round. Necessary, but not sufficient, even with increments of one: adds X [0, 100] and Y [40, 60], reads of
-1 at [10, 12] and at [61, 62]: the bounds are 0..1 and 1..2, and yet X must have happened by 12 and Y by 60.
+*Bounds* (Jepsen's counter check). A read lies between the sum of the adds that returned before it was invoked and the
+sum of the adds that were invoked before it returned; for negative amounts the two are swapped. This condition is
+necessary but not sufficient, even for increments of one. Take adds X at [0, 100] and Y at [40, 60], and reads of 1 at
+[10, 12] and at [61, 62]. The bounds are 0..1 and 1..2, so both reads pass. But X must have taken effect by 12 and Y by
+60, so the second read has to return 2.
 
-*Sweep.* A configuration is the sum, which open operations are done, and how many unanswered adds of each amount were used. At the return of x
-it is enough to try sequences of open operations that end in x (just in time, Lowe 2017). Adds commute, so those that stand directly
-before x, with no read between, may as well come after it; so each sequence is made of steps "some adds whose sum leads to what an open
-read gave, then that read", and of x at the end. Readers that may read do so at once (reduction 1). Of adds of one amount those
-that return first are taken first, unanswered ones last (reductions 2 and 4). Of two configurations that differ in reads alone the one
-that has done more is kept. If no amount is negative, a configuration whose sum an open read can no more meet is dead.
+*Sweep.* A configuration consists of the sum, the set of open operations that are linearized, and the number of info
+adds of each amount that have been used. At the return of x, it is enough to try the sequences of open operations that
+end in x (just-in-time linearization, Lowe 2017). Adds commute, so adds that come directly before an add x, with no read
+in between, can as well come after it. Each sequence therefore consists of steps of the form "some adds that bring the
+sum to the result of an open read, and then that read", followed by x. The sweep also uses these reductions, which are
+numbered as in `search/problem.py`:
 
-With one amount there is never a choice (`_walk`). With several the sweep is as good as their sums are telling, since in general the
-problem is NP-complete: a subset sum can be written as adds beside one read. First only a few configurations are kept, those that used the
-fewest unanswered adds: if that leads to the end, there is an order. A choice of adds is only begun where the rest can still make up what
-is missing (`_Rest`), and costs steps of the budget.
+- A read is linearized as soon as it is legal (reduction 1).
+- Adds of the same amount are used in the order of their returns, and info adds last (reductions 2 and 4).
+- If two configurations differ only in their reads, the one that has linearized more of them is kept.
+- If no amount is negative, a configuration is dropped when its sum exceeds the result of an outstanding read.
+
+If all adds have the same amount, there is never a choice (`_decide_single_amount`). With several amounts, the cost
+depends on how many subsets of the adds have the same sum. In general the problem is NP-complete, because subset sum can
+be encoded as adds that are concurrent with one read. So the sweep first runs as a beam search, which keeps the few
+configurations that have used the fewest info adds. If that reaches the end of the history, there is a linearization.
+The enumeration of subsets is charged to the budget, and it abandons a branch as soon as the remaining adds cannot
+supply the missing amount (`_ReachableSums`).
 """
 
 from __future__ import annotations
 
 from bisect import insort
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from heapq import heappop, heappush
 from math import gcd
 from typing import NamedTuple
@@ -31,338 +40,395 @@ from ..models.counters import Counter
 from ..models.meanings import NewValue
 from ..models.result_checking import ResultCheckingModel
 from ..search.problem import NEVER, Problem
-from ..search.sweep import CONFIGURATION_BYTES, Link, order_of
+from ..search.sweep import CONFIGURATION_BYTES, Trail, trail_to_order
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
-_NARROW, _WIDEST = 24, 1 << 10
-"""How many configurations the sweep carries at most, at first and then."""
+_NARROW_WIDTH = 24
+_FULL_WIDTH = 1 << 10
+"""The sweep keeps at most `_NARROW_WIDTH` configurations in its first run, and `_FULL_WIDTH` in its second."""
 
 _MAX_BITSET_SPAN = 1 << 14
-"""So far apart may sums lie that are held as one bit each."""
+"""A set of sums is stored as a bitset if its smallest and largest member are at most this far apart."""
 
 _Configuration = tuple[int, int, int, tuple[int, ...]]
-"""Sum, adds done (bits), reads done (bits), unanswered adds used of each amount."""
+"""(sum, bit mask of the linearized open adds, bit mask of the linearized open reads, info adds used per amount)."""
+_Frontier = dict[_Configuration, Trail | None]
 
 
 def decide(problem: Problem, meter: BudgetMeter) -> Outcome:
-    """Decides the problem of a counter, or gives up where too many sums are possible. Raises `OutOfBudgetError`."""
+    """Decides a counter. Gives up if there are too many configurations. Raises `OutOfBudgetError`."""
     if isinstance(problem.model, ResultCheckingModel) and isinstance(problem.model.model, Counter):
         return _decide_with_results(problem, problem.model)
     if not isinstance(problem.model, Counter):
         return GaveUp("the object is no counter")
-    wrong = _first_read_out_of_bounds(problem, problem.model.init)
-    if wrong is not None:
-        return Invalid(problem.operations_at([wrong]))
+    invalid_read = _first_read_out_of_bounds(problem, problem.model.init)
+    if invalid_read is not None:
+        return Invalid(problem.operations_at([invalid_read]))
     amounts = {op.value for op in problem.operations if op.f == "add"} - {0}
     if len(amounts) == 1:
-        return _walk(problem, amounts.pop(), {})
+        return _decide_single_amount(problem, amounts.pop(), {})
     if NEVER in problem.returned:
-        outcome = _Sweep(problem, problem.model.init, meter, _NARROW).run()
+        outcome = _CounterSweep(problem, problem.model.init, meter, _NARROW_WIDTH).run()
         if not isinstance(outcome, GaveUp):
             return outcome
-    return _Sweep(problem, problem.model.init, meter, _WIDEST).run()
+    return _CounterSweep(problem, problem.model.init, meter, _FULL_WIDTH).run()
 
 
 def _decide_with_results(problem: Problem, model: ResultCheckingModel) -> Outcome:
-    """Decides a counter whose adds all have one amount and return the old or the new value.
+    """Decides a counter whose adds all have the same amount and return the old or the new value.
 
-    Such a counter passes each sum once, so a result reserves the step from one sum to the next for its add.
+    Such a counter passes through each sum only once, so the result of an add determines the sum to which it applies.
     """
     amounts = {op.value for op in problem.operations if op.f == "add"}
     if len(amounts) != 1 or 0 in amounts:
         return GaveUp("the adds return results and have different amounts")
     amount = amounts.pop()
     returns_new_value = isinstance(model.checked_meanings["add"], NewValue)
-    reserved: dict[int, int] = {}
-    for number, op in problem.iter_with_budget(enumerate(problem.operations)):
+    add_by_old_sum: dict[int, int] = {}
+    for index, op in problem.iter_with_budget(enumerate(problem.operations)):
         if model.checks_result(op):
-            rival = reserved.setdefault(op.result - amount if returns_new_value else op.result, number)
-            if rival != number:
-                return Invalid(problem.operations_at([rival, number]))
-    return _walk(problem, amount, reserved)
+            old_sum = op.result
+            if returns_new_value:
+                old_sum -= amount
+            first_add = add_by_old_sum.setdefault(old_sum, index)
+            if first_add != index:
+                return Invalid(problem.operations_at([first_add, index]))
+    return _decide_single_amount(problem, amount, add_by_old_sum)
 
 
 def _first_read_out_of_bounds(problem: Problem, initial: int) -> int | None:
-    """The first read that lies outside of its bounds."""
-    certain = {True: 0, False: 0}  # sums of amounts that are positive, or not, of adds that returned
-    begun = {True: 0, False: 0}  # likewise of adds that were invoked
-    least: dict[int, tuple[int, int]] = {}
-    for _, is_return, number in problem.iter_with_budget(problem.events):
-        op = problem.operations[number]
+    """Returns the first read whose result lies outside its bounds, or None."""
+    # These are the sums of the positive and of the negative amounts, over the adds invoked and returned so far.
+    invoked_positive = invoked_negative = returned_positive = returned_negative = 0
+    returned_at_invocation: dict[int, tuple[int, int]] = {}
+    for _, is_return, index in problem.iter_with_budget(problem.events):
+        op = problem.operations[index]
         if op.f == "add":
-            sums = certain if is_return else begun
-            sums[op.value > 0] += op.value
+            if is_return and op.value > 0:
+                returned_positive += op.value
+            elif is_return:
+                returned_negative += op.value
+            elif op.value > 0:
+                invoked_positive += op.value
+            else:
+                invoked_negative += op.value
         elif not is_return:
-            least[number] = certain[True], certain[False]
+            returned_at_invocation[index] = returned_positive, returned_negative
         else:
-            positive, negative = least.pop(number)
-            if not initial + positive + begun[False] <= op.result <= initial + begun[True] + negative:
-                return number
+            certain_positive, certain_negative = returned_at_invocation.pop(index)
+            lower_bound = initial + certain_positive + invoked_negative
+            upper_bound = initial + invoked_positive + certain_negative
+            if not lower_bound <= op.result <= upper_bound:
+                return index
     return None
 
 
-def _walk(problem: Problem, amount: int, reserved: Mapping[int, int]) -> Valid | Invalid:
-    """Applies adds of one amount only when a return forces it, and then the open add that returns first.
+def _decide_single_amount(problem: Problem, amount: int, add_by_old_sum: Mapping[int, int]) -> Valid | Invalid:
+    """Decides a counter whose nonzero adds all have the same amount.
 
-    `reserved` maps a sum to the only add that may follow it.
+    An add is linearized only when a return forces it, and then the open add that returns first is chosen. If the
+    current sum is a key of `add_by_old_sum`, only the add that it maps to can be next.
     """
     total = problem.model.init
     order: list[int] = []
-    done = [False] * len(problem)
-    adds: list[tuple[int, int]] = []
-    unanswered: deque[int] = deque()
-    readers: dict[int, list[int]] = {}
-    not_invoked = set(reserved.values())
-    for _, is_return, number in problem.iter_with_budget(problem.events):
-        op = problem.operations[number]
-        if not is_return and number in not_invoked:
-            not_invoked.remove(number)
-        elif not is_return and op.f == "add" and op.value == 0:
-            done[number] = True  # adding nothing
-            order.append(number)
-        elif not is_return and op.f == "read":
-            readers.setdefault(op.result, []).append(number)
-        elif not is_return and problem.returned[number] == NEVER:
-            unanswered.append(number)
-        elif not is_return:
-            heappush(adds, (problem.returned[number], number))
-        while is_return and not done[number]:
-            if not readers.get(total):
-                following = reserved.get(total)
-                if following is None and (adds or unanswered):
-                    following = heappop(adds)[1] if adds else unanswered.popleft()
-                if following is None or following in not_invoked:
-                    return Invalid(problem.operations_at([number]))
-                done[following] = True
-                order.append(following)
+    is_linearized = [False] * len(problem)
+    open_adds: list[tuple[int, int]] = []  # A heap of (return position, index).
+    info_adds: deque[int] = deque()
+    reads_by_result: dict[int, list[int]] = {}
+    future_adds_with_results = set(add_by_old_sum.values())
+    for _, is_return, index in problem.iter_with_budget(problem.events):
+        if not is_return:
+            op = problem.operations[index]
+            if index in future_adds_with_results:
+                future_adds_with_results.remove(index)
+            elif op.f == "add" and op.value == 0:
+                is_linearized[index] = True
+                order.append(index)
+            elif op.f == "read":
+                reads_by_result.setdefault(op.result, []).append(index)
+            elif problem.returned[index] == NEVER:
+                info_adds.append(index)
+            else:
+                heappush(open_adds, (problem.returned[index], index))
+            continue
+        while not is_linearized[index]:
+            if not reads_by_result.get(total):
+                next_add = add_by_old_sum.get(total)
+                if next_add is None and open_adds:
+                    _, next_add = heappop(open_adds)
+                elif next_add is None and info_adds:
+                    next_add = info_adds.popleft()
+                if next_add is None or next_add in future_adds_with_results:
+                    return Invalid(problem.operations_at([index]))
+                is_linearized[next_add] = True
+                order.append(next_add)
                 total += amount
-            for reader in readers.pop(total, ()):
-                done[reader] = True
-                order.append(reader)
+            for read in reads_by_result.pop(total, ()):
+                is_linearized[read] = True
+                order.append(read)
     return Valid(problem.operations_at(order))
 
 
-class _Sweep:
-    """The frontier of configurations, each with the link that leads back through its operations, and what is open.
+class _CounterSweep:
+    """Carries a frontier of at most `width` configurations through the events of a counter.
 
-    Cut to `width` it can only prove that there is an order.
+    Once the frontier has been truncated, the sweep can only prove the history valid.
     """
 
     def __init__(self, problem: Problem, initial: int, meter: BudgetMeter, width: int) -> None:
         self._problem = problem
         self._meter = meter
         self._width = width
-        self._truncated = False
-        self._bits: dict[int, int] = {}
-        self._adds: dict[int, list[tuple[int, int]]] = {}
-        self._reads: dict[int, int] = {}
-        amounts = [op.value for op in problem.operations if op.f == "add"]
-        self._grows = all(amount >= 0 for amount in amounts)
-        self._lost: dict[int, list[int]] = {}
-        for number in (number for _, _, number in problem.events if problem.returned[number] == NEVER):
-            self._lost.setdefault(problem.operations[number].value, []).append(number)
-        self._amounts = list(self._lost)
-        self._available = dict.fromkeys(self._amounts, 0)
-        self._frontier: dict[_Configuration, Link | None] = {(initial, 0, 0, (0,) * len(self._amounts)): None}
+        self._was_truncated = False
+        self._bits: dict[int, int] = {}  # The bit of each open operation, by index.
+        self._open_adds: dict[int, list[tuple[int, int]]] = {}  # Sorted (return position, index) pairs, by amount.
+        self._open_reads: dict[int, int] = {}  # The result of each open read, by index.
+        self._is_monotonic = all(op.value >= 0 for op in problem.operations if op.f == "add")
+        self._info_adds: dict[int, list[int]] = {}  # All info adds in invocation order, by amount.
+        for _, _, index in problem.events:
+            if problem.returned[index] == NEVER:
+                self._info_adds.setdefault(problem.operations[index].value, []).append(index)
+        self._info_amounts = list(self._info_adds)  # The amount of each entry of a configuration's `used`.
+        self._available = dict.fromkeys(self._info_amounts, 0)  # The number of info adds invoked so far, by amount.
+        self._frontier: _Frontier = {(initial, 0, 0, (0,) * len(self._info_amounts)): None}
 
     def run(self) -> Valid | Invalid | GaveUp:
-        """Sweeps over all events."""
         problem = self._problem
-        end = problem.events[-1][0] if problem.events else 0
-        for place, is_return, number in problem.iter_with_budget(problem.events):
+        last_position = 0
+        if problem.events:
+            last_position = problem.events[-1][0]
+        for position, is_return, index in problem.iter_with_budget(problem.events):
             if not is_return:
-                self._invoke(number)
+                self._process_invocation(index)
                 continue
-            self._meter.progress = (place, end)
-            bit = self._bits[number]
-            found: dict[_Configuration, Link | None] = {}
-            for configuration, link in self._frontier.items():
+            self._meter.progress = (position, last_position)
+            bit = self._bits[index]
+            reached: _Frontier = {}
+            for configuration, trail in self._frontier.items():
                 if (configuration[1] | configuration[2]) & bit:
-                    found.setdefault(configuration, link)
+                    reached.setdefault(configuration, trail)
                 else:
-                    self._settle(number, bit, configuration, link, found)
-            if not found and self._truncated:
-                return GaveUp(f"{self._width:,} configurations led no further than event {place:,} of {end:,}")
-            if not found:
-                return Invalid(problem.operations_at([number]))
-            self._close(number, bit, found)
-        return Valid(problem.operations_at(order_of(problem, next(iter(self._frontier.values())))))
+                    self._extend_until_linearized(index, configuration, trail, reached)
+            if not reached and self._was_truncated:
+                progress = f"event {position:,} of {last_position:,}"
+                return GaveUp(f"{self._width:,} configurations led no further than {progress}")
+            if not reached:
+                return Invalid(problem.operations_at([index]))
+            self._finish_return(index, reached)
+        return Valid(problem.operations_at(trail_to_order(problem, next(iter(self._frontier.values())))))
 
-    def _invoke(self, number: int) -> None:
-        op, returned = self._problem.operations[number], self._problem.returned[number]
+    def _process_invocation(self, index: int) -> None:
+        op = self._problem.operations[index]
+        returned = self._problem.returned[index]
         if op.f == "add" and returned == NEVER:
             self._available[op.value] += 1
             return
-        taken = sum(self._bits.values())
-        bit = self._bits[number] = ~taken & (taken + 1)
+        used_bits = sum(self._bits.values())
+        bit = ~used_bits & (used_bits + 1)  # The lowest free bit.
+        self._bits[index] = bit
         if op.f == "add":
-            insort(self._adds.setdefault(op.value, []), (returned, number))
+            insort(self._open_adds.setdefault(op.value, []), (returned, index))
             return
-        self._reads[number] = op.result
-        self._frontier = {
-            (total, adds, reads | bit, used) if total == op.result else (total, adds, reads, used): (
-                (link, number) if total == op.result else link
-            )
-            for (total, adds, reads, used), link in self._frontier.items()
-        }
+        self._open_reads[index] = op.result
+        frontier: _Frontier = {}
+        for configuration, trail in self._frontier.items():
+            total, adds, reads, used = configuration
+            if total == op.result:
+                frontier[total, adds, reads | bit, used] = (trail, index)
+            else:
+                frontier[configuration] = trail
+        self._frontier = frontier
 
-    def _close(self, number: int, bit: int, found: dict[_Configuration, Link | None]) -> None:
-        """The operation is done in all that were found: its bit is given back, and what is worse than another one is dropped."""
-        del self._bits[number]
-        self._reads.pop(number, None)
-        op = self._problem.operations[number]
+    def _finish_return(self, index: int, reached: _Frontier) -> None:
+        """Frees the returning operation's bit, and makes the undominated configurations in `reached` the frontier."""
+        bit = self._bits.pop(index)
+        self._open_reads.pop(index, None)
+        op = self._problem.operations[index]
         if op.f == "add":
-            self._adds[op.value].remove((self._problem.returned[number], number))
-        kept: dict[_Configuration, Link | None] = {}
-        best: dict[tuple[int, tuple[int, ...]], list[int]] = {}
-        for (total, adds, reads, used), link in found.items():
-            rivals = best.setdefault((adds & ~bit, used), [])
-            done = reads & ~bit
-            if len(found) > 1 and any(done & ~rival == 0 for rival in rivals):
-                continue
-            rivals.append(done)
-            kept[total, adds & ~bit, done, used] = link
-        self._meter.spend(1 + len(found), len(found) * CONFIGURATION_BYTES)
-        self._truncated |= len(kept) > self._width
-        fewest = sorted(kept, key=lambda each: sum(each[3]))[: self._width] if len(kept) > self._width else kept
-        self._frontier = {configuration: kept[configuration] for configuration in fewest}
+            self._open_adds[op.value].remove((self._problem.returned[index], index))
+        frontier: _Frontier = {}
+        reads_by_adds: dict[tuple[int, tuple[int, ...]], list[int]] = {}
+        for (total, adds, reads, used), trail in reached.items():
+            other_reads = reads_by_adds.setdefault((adds & ~bit, used), [])
+            open_reads = reads & ~bit
+            if len(reached) > 1 and any(open_reads & ~other == 0 for other in other_reads):
+                continue  # Another configuration has linearized the same adds and at least these reads.
+            other_reads.append(open_reads)
+            frontier[total, adds & ~bit, open_reads, used] = trail
+        self._meter.spend(1 + len(reached), len(reached) * CONFIGURATION_BYTES)
+        if len(frontier) > self._width:
+            self._was_truncated = True
+            beam = sorted(frontier, key=lambda configuration: sum(configuration[3]))[: self._width]
+            frontier = {configuration: frontier[configuration] for configuration in beam}
+        self._frontier = frontier
 
-    def _settle(
-        self,
-        number: int,
-        bit: int,
-        start: _Configuration,
-        link: Link | None,
-        found: dict[_Configuration, Link | None],
+    def _extend_until_linearized(
+        self, target: int, start: _Configuration, start_trail: Trail | None, reached: _Frontier
     ) -> None:
-        """All configurations that are reached by sequences that end in the operation, which returns."""
-        op = self._problem.operations[number]
+        """Adds to `reached` every extension of `start` by a sequence that ends in the returning operation `target`."""
+        op = self._problem.operations[target]
         is_add = op.f == "add"
-        todo: list[tuple[_Configuration, Link | None]] = [(start, link)]
-        seen = {start}
-        while todo:
-            (total, adds, reads, used), link = todo.pop()
-            self._meter.spend(1, len(seen) * CONFIGURATION_BYTES)
+        target_bit = self._bits[target]
+        stack: list[tuple[_Configuration, Trail | None]] = [(start, start_trail)]
+        visited = {start}
+        while stack:
+            (total, adds, reads, used), trail = stack.pop()
+            self._meter.spend(1, len(visited) * CONFIGURATION_BYTES)
             if is_add:
-                after = self._read((total + op.value, adds | bit, reads, used), (link, number))
-                if after is not None:
-                    found.setdefault(*after)
-            waiting = {wanted for reader, wanted in self._reads.items() if not reads & self._bits[reader]}
-            pools = self._pools(adds, used, number if is_add else -1) if waiting else []
-            for wanted in waiting if len(waiting) < 2 or not self._grows else sorted(waiting)[:1]:
-                for taken, chosen in _subsets_with_sum(wanted - total, pools, used, self._meter, grows=self._grows):
-                    trail = link
-                    done = adds
-                    for each in chosen:
-                        trail = (trail, each)
-                        done |= self._bits.get(each, 0)
-                    after = self._read((wanted, done, reads, taken), trail)
-                    if after is None or after[0] in seen:
+                successor = self._read_eagerly((total + op.value, adds | target_bit, reads, used), (trail, target))
+                if successor is not None:
+                    reached.setdefault(*successor)
+            wanted_sums = {result for read, result in self._open_reads.items() if not reads & self._bits[read]}
+            if not wanted_sums:
+                continue
+            if self._is_monotonic:
+                wanted_sums = {min(wanted_sums)}  # The sum cannot decrease, so the smallest result must be next.
+            pools = self._build_pools(adds | target_bit, used)
+            for wanted_sum in wanted_sums:
+                subsets = _subsets_with_sum(wanted_sum - total, pools, used, self._meter, grows=self._is_monotonic)
+                for next_used, subset in subsets:
+                    next_trail = trail
+                    next_adds = adds
+                    for add in subset:
+                        next_trail = (next_trail, add)
+                        next_adds |= self._bits.get(add, 0)
+                    successor = self._read_eagerly((wanted_sum, next_adds, reads, next_used), next_trail)
+                    if successor is None or successor[0] in visited:
                         continue
-                    seen.add(after[0])
-                    if after[0][2] & bit and not is_add:
-                        found.setdefault(*after)
+                    visited.add(successor[0])
+                    _, _, next_reads, _ = successor[0]
+                    if next_reads & target_bit and not is_add:
+                        reached.setdefault(*successor)
                     else:
-                        todo.append(after)
+                        stack.append(successor)
 
-    def _read(self, configuration: _Configuration, link: Link | None) -> tuple[_Configuration, Link | None] | None:
-        """Lets open readers read at once; None if one of them has missed its sum for ever."""
+    def _read_eagerly(
+        self, configuration: _Configuration, trail: Trail | None
+    ) -> tuple[_Configuration, Trail | None] | None:
+        """Linearizes the open reads that are legal now. Returns None if an open read can never become legal."""
         total, adds, reads, used = configuration
-        for reader, wanted in self._reads.items():
-            if not reads & self._bits[reader]:
-                if wanted == total:
-                    reads |= self._bits[reader]
-                    link = (link, reader)
-                elif wanted < total and self._grows:
+        for read, result in self._open_reads.items():
+            if not reads & self._bits[read]:
+                if result == total:
+                    reads |= self._bits[read]
+                    trail = (trail, read)
+                elif result < total and self._is_monotonic:
                     return None
-        return (total, adds, reads, used), link
+        return (total, adds, reads, used), trail
 
-    def _pools(self, adds: int, used: tuple[int, ...], besides: int) -> list[_AddPool]:
-        """The open adds that are not done, all but `besides`, by amount."""
+    def _build_pools(self, excluded_bits: int, used: tuple[int, ...]) -> list[_AddPool]:
+        """Groups the open adds outside `excluded_bits` and the unused info adds by amount, largest amount first."""
         pools = []
-        for amount in {**self._adds, **self._lost}:
-            pool = [each for _, each in self._adds.get(amount, ()) if each != besides and not adds & self._bits[each]]
-            answered, place = len(pool), -1
-            if amount in self._lost:
-                place = self._amounts.index(amount)
-                pool += self._lost[amount][used[place] : self._available[amount]]
-            if pool and amount:
-                pools.append(_AddPool(amount, pool, answered, place))
+        for amount in {**self._open_adds, **self._info_adds}:
+            indices = [index for _, index in self._open_adds.get(amount, ()) if not excluded_bits & self._bits[index]]
+            completed_count = len(indices)
+            info_group = -1
+            if amount in self._info_adds:
+                info_group = self._info_amounts.index(amount)
+                indices += self._info_adds[amount][used[info_group] : self._available[amount]]
+            if indices and amount:
+                pools.append(_AddPool(amount, indices, completed_count, info_group))
         return sorted(pools, reverse=True)
 
 
 class _AddPool(NamedTuple):
-    """Adds of one amount, those that return first at first, then unanswered ones (at `place` among their amounts)."""
+    """The available adds of one amount, in the order in which they are used."""
 
     amount: int
-    numbers: list[int]
-    answered: int
-    place: int
+    indices: list[int]  # The completed adds in the order of their returns, followed by the info adds.
+    completed_count: int
+    info_group: int  # The entry of a configuration's `used` that counts this amount, or -1 if it has no info adds.
 
 
-class _Rest(NamedTuple):
-    """Which sums some pools can make up: exactly where they span little, else by bounds and the greatest common divisor.
+class _ReachableSums(NamedTuple):
+    """Describes the sums that subsets of some pools can have.
 
-    `sums` has bit s where the sum `least` + s can be made (0: too many to tell). A pool of c adds of a makes the multiples 0 to c
-    of a, as do one, two, four and so on of them together (binary splitting). From `least` on, a negative amount counts up as well.
+    The description is exact if the range of the sums is small. Otherwise it consists only of the bounds and the
+    greatest common divisor of the amounts.
     """
 
-    least: int = 0
-    most: int = 0
+    minimum: int = 0
+    maximum: int = 0
     divisor: int = 0
-    sums: int = 1
+    bitset: int = 1  # Bit s is set if the sum `minimum + s` is reachable. 0 means that the range is too large.
 
-    def joined(self, pool: _AddPool) -> _Rest:
-        """With one pool more."""
-        least = self.least + min(0, pool.amount) * len(pool.numbers)
-        most = self.most + max(0, pool.amount) * len(pool.numbers)
-        sums = self.sums if most - least <= _MAX_BITSET_SPAN else 0
-        left, together = len(pool.numbers), 1
-        while sums and left:
-            together = min(together, left)
-            sums |= sums << together * abs(pool.amount)
-            left, together = left - together, 2 * together
-        return _Rest(least, most, gcd(self.divisor, pool.amount), sums)
+    def with_pool(self, pool: _AddPool) -> _ReachableSums:
+        """Returns the sums that are reachable with one more pool.
 
-    def can_be(self, total: int) -> bool:
-        """False only if no adds of the pools have this sum."""
-        if not self.least <= total <= self.most:
+        A pool of c adds of amount a contributes the multiples of a from 0 to c * a. Bundles of 1, 2, 4, ... adds reach
+        the same multiples with fewer shifts (binary splitting). The bitset counts upwards from `minimum`, which
+        includes all negative adds, so a negative amount shifts by its absolute value.
+        """
+        minimum = self.minimum + min(0, pool.amount) * len(pool.indices)
+        maximum = self.maximum + max(0, pool.amount) * len(pool.indices)
+        bitset = self.bitset
+        if maximum - minimum > _MAX_BITSET_SPAN:
+            bitset = 0
+        remaining = len(pool.indices)
+        bundle_size = 1
+        while bitset and remaining:
+            bundle_size = min(bundle_size, remaining)
+            bitset |= bitset << bundle_size * abs(pool.amount)
+            remaining -= bundle_size
+            bundle_size *= 2
+        return _ReachableSums(minimum, maximum, gcd(self.divisor, pool.amount), bitset)
+
+    def may_contain(self, total: int) -> bool:
+        """Returns False only if no subset of the pools has this sum."""
+        if not self.minimum <= total <= self.maximum:
             return False
-        if self.sums:
-            return bool(self.sums >> (total - self.least) & 1)
-        return total % self.divisor == 0 if self.divisor else total == 0
+        if self.bitset:
+            return bool(self.bitset >> (total - self.minimum) & 1)
+        if self.divisor:
+            return total % self.divisor == 0
+        return total == 0
 
 
 def _subsets_with_sum(
-    missing: int, pools: list[_AddPool], used: tuple[int, ...], meter: BudgetMeter, *, grows: bool
+    target_sum: int, pools: list[_AddPool], used: tuple[int, ...], meter: BudgetMeter, *, grows: bool
 ) -> Iterator[tuple[tuple[int, ...], list[int]]]:
-    """The sets of adds with this sum: unanswered ones used after it, and the numbers chosen. Raises `OutOfBudgetError`."""
-    rests = [_Rest()]
-    for pool in reversed(pools):
-        rests.append(rests[-1].joined(pool))
-    rests.reverse()
+    """Yields (updated counts of used info adds, indices of the chosen adds) for each choice with the target sum.
 
-    def choose(
-        level: int, left: int, spent: tuple[int, ...], chosen: list[int]
+    A choice takes a prefix of each pool. `grows` means that no amount is negative. Raises `OutOfBudgetError`.
+    """
+    # reachable_sums[i] describes pools[i:].
+    reachable_sums = [_ReachableSums()]
+    for pool in reversed(pools):
+        reachable_sums.append(reachable_sums[-1].with_pool(pool))
+    reachable_sums.reverse()
+
+    def choose_from(
+        pool_index: int, missing: int, used_so_far: tuple[int, ...], chosen: list[int]
     ) -> Iterator[tuple[tuple[int, ...], list[int]]]:
         meter.spend(1)
-        if not rests[level].can_be(left):
+        if not reachable_sums[pool_index].may_contain(missing):
             return
-        if level == len(pools):
-            yield spent, chosen
+        if pool_index == len(pools):
+            yield used_so_far, chosen
             return
-        amount, numbers, answered, place = pools[level]
-        most = min(len(numbers), left // amount) if grows else len(numbers)
-        for count in range(most, -1, -1) if level < len(pools) - 1 else _exactly(left, amount, most):
-            lost = max(0, count - answered)
-            after = (*spent[:place], spent[place] + lost, *spent[place + 1 :]) if lost else spent
-            yield from choose(level + 1, left - count * amount, after, chosen + numbers[:count])
+        amount, indices, completed_count, group = pools[pool_index]
+        max_count = len(indices)
+        if grows:
+            max_count = min(max_count, missing // amount)
+        counts: Sequence[int]
+        if pool_index < len(pools) - 1:
+            counts = range(max_count, -1, -1)
+        else:
+            counts = _exact_counts(missing, amount, max_count)
+        for count in counts:
+            next_used = used_so_far
+            if count > completed_count:
+                info_count = used_so_far[group] + count - completed_count
+                next_used = (*used_so_far[:group], info_count, *used_so_far[group + 1 :])
+            yield from choose_from(pool_index + 1, missing - count * amount, next_used, chosen + indices[:count])
 
-    if missing > 0 or not grows:
-        yield from choose(0, missing, used, [])
+    if target_sum > 0 or not grows:
+        yield from choose_from(0, target_sum, used, [])
 
 
-def _exactly(left: int, amount: int, most: int) -> list[int]:
-    """How many of the last amount are needed, if that is possible."""
-    count, rest = divmod(left, amount)
-    return [count] if not rest and 0 <= count <= most else []
+def _exact_counts(total: int, amount: int, max_count: int) -> list[int]:
+    """Returns a list with the one count up to `max_count` for which count * amount is `total`, or an empty list."""
+    count, remainder = divmod(total, amount)
+    if remainder or not 0 <= count <= max_count:
+        return []
+    return [count]

@@ -1,4 +1,4 @@
-"""Unique identifiers: right if and only if no identifier was given twice, whatever the order."""
+"""Checks a generator of unique identifiers, whose history is valid if and only if no identifier was returned twice."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from ..verdict import GaveUp, Invalid, Outcome, Valid
 
 
 def decide(problem: Problem) -> Outcome:
-    """Decides the problem of a generator of identifiers."""
+    """Decides a generator of unique identifiers. The order of the operations does not matter."""
     if not isinstance(problem.model, UniqueIds):
         return GaveUp("the object is no generator of identifiers")
-    given: dict[Hashable, int] = {}
-    for number in problem.iter_with_budget(sorted(range(len(problem)), key=problem.invoked.__getitem__)):
-        first = given.setdefault(freeze(problem.operations[number].result), number)
-        if first != number:
-            return Invalid(problem.operations_at([first, number]))
-    return Valid(problem.operations_at(list(given.values())))
+    op_by_identifier: dict[Hashable, int] = {}
+    for index in problem.iter_with_budget(sorted(range(len(problem)), key=problem.invoked.__getitem__)):
+        first = op_by_identifier.setdefault(freeze(problem.operations[index].result), index)
+        if first != index:
+            return Invalid(problem.operations_at([first, index]))
+    return Valid(problem.operations_at(list(op_by_identifier.values())))

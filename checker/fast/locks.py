@@ -1,13 +1,17 @@
-"""Locks with holders: each stretch from an acquire to the release of the same holder stands together; decided by one sort.
+"""Checks locks that know their holder by sorting the critical sections.
 
-While one holds the lock every operation of another is illegal, and the operations of one holder follow each other in time
-(else the way steps aside). So a *session*, from the acquire of a free lock to the release that frees it, is contiguous in every order, and
-an order is an order of sessions. Session i must precede j if and only if i's acquire was over before j's release began: let `ends` be the
-return of the acquire, the least of the session, and `starts` the invocation of the release, the greatest. That is the theorem of
-`zones.py` (Gibbons & Korach 1997): no two sessions may each have to precede the other, and pairs are enough.
+A *critical section* consists of one holder's operations from the acquire of a free lock to the release that frees it.
+While a holder has the lock, every operation of another holder is illegal. The operations of one holder are sequential
+(otherwise the algorithm gives up). So a critical section is contiguous in every linearization, and a linearization is
+an order of critical sections.
 
-A session without a release must be the last. An unanswered release may close it, and then may as well; an unanswered acquire may be left
-out: nothing of its holder comes after it. *Fencing tokens* order the sessions, so that only this order has to be tried.
+Section i must precede section j if and only if i's acquire returned before j's release was invoked. These two events
+are the earliest return in i and the latest invocation in j, so the theorem in `zones.py` applies (Gibbons & Korach
+1997): the history is linearizable if and only if no two sections must each precede the other.
+
+A section without a release must come last. An info release is assumed to have taken effect, because closing its section
+can only help. An info acquire is left out, because no operation of its holder follows it. Fencing tokens determine the
+order of the sections, so with tokens only that one order has to be checked.
 """
 
 from __future__ import annotations
@@ -23,85 +27,91 @@ from ..search.problem import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
 
-class _Session(msgspec.Struct):
-    """One holder's time: its operations, the first of which acquired the lock and the last of which may have freed it."""
+class _CriticalSection(msgspec.Struct):
+    """The operations of one holder, from acquiring the lock to releasing it or to the end of the history."""
 
-    members: list[int]
-    is_closed: bool
-    ends: int
-    starts: int
-    first: int
-    last: int
+    ops: list[int]
+    earliest_return: int  # The return of the first acquire.
+    latest_invocation: int = NEVER  # The invocation of the release that frees the lock; NEVER if there is none.
+
+    @property
+    def zone_key(self) -> tuple[int, bool]:
+        """Returns the sort key that `zones.decide` uses for blocks."""
+        return min(self.earliest_return, self.latest_invocation), self.earliest_return < self.latest_invocation
 
 
 def decide(problem: Problem) -> Outcome:
-    """Decides the problem of a lock with holders, or gives up where the operations of one holder overlap."""
+    """Decides a lock that knows its holder. Gives up if two operations of one holder overlap."""
     model = problem.model
     if not isinstance(model, OwnerLock | FencingLock):
         return GaveUp("the object is no lock that knows its holder")
     if model.init not in ((), ((), None)):
         return GaveUp("the lock was not free and unused in the beginning")
-    by_holder: dict[Hashable, list[int]] = {}
-    for number in problem.iter_with_budget(sorted(range(len(problem)), key=problem.invoked.__getitem__)):
-        op = problem.operations[number]
-        by_holder.setdefault(op.process if isinstance(model, FencingLock) else lock_holder(op), []).append(number)
-    sessions: list[_Session] = []
-    for numbers in by_holder.values():
-        found = _sessions(problem, numbers, reentrant=isinstance(model, ReentrantLock))
-        if not isinstance(found, list):
-            return found
-        sessions += found
-    open_ended = [session for session in sessions if not session.is_closed]
-    if len(open_ended) > 1:
-        return Invalid(problem.operations_at([session.first for session in open_ended[:2]]))
+    ops_by_holder: dict[Hashable, list[int]] = {}
+    for index in problem.iter_with_budget(sorted(range(len(problem)), key=problem.invoked.__getitem__)):
+        op = problem.operations[index]
+        if isinstance(model, FencingLock):
+            ops_by_holder.setdefault(op.process, []).append(index)
+        else:
+            ops_by_holder.setdefault(lock_holder(op), []).append(index)
+    sections: list[_CriticalSection] = []
+    for holder_ops in ops_by_holder.values():
+        holder_sections = _split_into_sections(problem, holder_ops, reentrant=isinstance(model, ReentrantLock))
+        if isinstance(holder_sections, Invalid | GaveUp):
+            return holder_sections
+        sections += holder_sections
+    unreleased = [section for section in sections if section.latest_invocation == NEVER]
+    if len(unreleased) > 1:
+        return Invalid(problem.operations_at([section.ops[0] for section in unreleased[:2]]))
     if isinstance(model, FencingLock):
-        sessions.sort(key=lambda session: int(problem.operations[session.first].result))
-        for one, other in pairwise(sessions):
-            if freeze(problem.operations[one.first].result) == freeze(problem.operations[other.first].result):
-                return Invalid(problem.operations_at([one.first, other.first]))
-    else:  # as blocks in `zones.decide`
-        sessions.sort(key=lambda session: (min(session.ends, session.starts), session.ends < session.starts))
-    return _ordered(problem, sessions)
+        sections.sort(key=lambda section: int(problem.operations[section.ops[0]].result))
+        for earlier, later in pairwise(section.ops[0] for section in sections):
+            if freeze(problem.operations[earlier].result) == freeze(problem.operations[later].result):
+                return Invalid(problem.operations_at([earlier, later]))
+    else:
+        sections.sort(key=lambda section: section.zone_key)
+    return _linearize_sections(problem, sections)
 
 
-def _sessions(problem: Problem, numbers: list[int], *, reentrant: bool) -> list[_Session] | Invalid | GaveUp:
-    """The sessions of one holder, whose operations come one after the other."""
-    if any(problem.invoked[following] < problem.returned[number] for number, following in pairwise(numbers)):
+def _split_into_sections(
+    problem: Problem, holder_ops: list[int], *, reentrant: bool
+) -> list[_CriticalSection] | Invalid | GaveUp:
+    """Splits the operations of one holder, given in invocation order, into critical sections."""
+    if any(problem.invoked[later] < problem.returned[earlier] for earlier, later in pairwise(holder_ops)):
         return GaveUp("operations of one holder overlap")
-    sessions: list[_Session] = []
-    depth = 0
-    for number in numbers:
-        acquires, answered = problem.operations[number].f == "acquire", problem.returned[number] != NEVER
-        if depth and acquires and not reentrant:
-            if answered:
-                return Invalid(problem.operations_at([sessions[-1].first, number]))
-            continue
-        if not acquires and not depth:
-            if answered:
-                return Invalid(problem.operations_at([*(sessions[-1].members if sessions else []), number]))
-            continue
-        if acquires and not answered:
-            continue
-        if not depth:
-            sessions.append(_Session([], False, problem.returned[number], problem.invoked[number], number, number))
-        session = sessions[-1]
-        session.members.append(number)
-        depth += 1 if acquires else -1
-        session.is_closed = not depth
-        session.starts, session.last = problem.invoked[number], number
-    for session in sessions:
-        if not session.is_closed:
-            session.starts = NEVER
-    return sessions
+    sections: list[_CriticalSection] = []
+    hold_count = 0
+    for index in holder_ops:
+        is_info = problem.returned[index] == NEVER
+        if problem.operations[index].f == "acquire":
+            if is_info:
+                continue
+            if hold_count and not reentrant:
+                return Invalid(problem.operations_at([sections[-1].ops[0], index]))
+            if not hold_count:
+                sections.append(_CriticalSection([], problem.returned[index]))
+            sections[-1].ops.append(index)
+            hold_count += 1
+        elif hold_count:
+            sections[-1].ops.append(index)
+            hold_count -= 1
+            if not hold_count:
+                sections[-1].latest_invocation = problem.invoked[index]
+        elif not is_info:  # The holder released a lock that it did not hold.
+            evidence = [index]
+            if sections:
+                evidence = [*sections[-1].ops, index]
+            return Invalid(problem.operations_at(evidence))
+    return sections
 
 
-def _ordered(problem: Problem, sessions: list[_Session]) -> Valid | Invalid:
-    """The sessions as an order, or two that must each precede the other."""
-    latest: _Session | None = None
-    for session in sessions:
-        if latest is not None and session.ends < latest.starts:
-            both = [latest.first, latest.last, session.first, session.last]
-            return Invalid(problem.operations_at(list(dict.fromkeys(both))))
-        if latest is None or session.starts > latest.starts:
-            latest = session
-    return Valid(problem.operations_at([number for session in sessions for number in session.members]))
+def _linearize_sections(problem: Problem, sections: list[_CriticalSection]) -> Valid | Invalid:
+    """Concatenates the sorted sections, or returns the first and last operations of two sections that conflict."""
+    released_last: _CriticalSection | None = None
+    for section in sections:
+        if released_last is not None and section.earliest_return < released_last.latest_invocation:
+            evidence = [released_last.ops[0], released_last.ops[-1], section.ops[0], section.ops[-1]]
+            return Invalid(problem.operations_at(list(dict.fromkeys(evidence))))
+        if released_last is None or section.latest_invocation > released_last.latest_invocation:
+            released_last = section
+    return Valid(problem.operations_at([index for section in sections for index in section.ops]))

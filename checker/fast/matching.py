@@ -1,9 +1,17 @@
-"""Elements of queues and stacks: who puts each one in and who takes it out, and while which time it is certainly inside."""
+"""Matches each element of a queue or stack with the operations that insert and remove it.
+
+A *put* is an enqueue or a push, and a *take* is a dequeue or a pop. An *empty take* is a take that found no element.
+The *span* of an element is the time from the return of its put to the invocation of its take. During its span, the
+element is in the container in every linearization. If the put and the take overlap, the element has no span.
+
+A *gap* is the time between one event and the next, and it is identified by the position of the earlier event. A gap is
+*free* if it lies in no span, which means that the container may be empty in it.
+"""
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 
 import msgspec
 
@@ -12,152 +20,182 @@ from ..models.queues import ElementContainer
 from ..search.problem import NEVER, Problem
 from ..verdict import GaveUp, Invalid
 
-AFTER_ALL = NEVER - 1
-"""When an element is taken out in thought that nobody took out: after every event, before what never returns."""
+END_OF_HISTORY = NEVER - 1
+"""An element that is never taken is treated as if its take were invoked here: after every event, but before NEVER."""
 
 
 class Element(msgspec.Struct, gc=False):
-    """One element, put in by operation `put` in [put_from, put_until] and taken by `take` in [take_from, take_until].
+    """An element, with the operations that put and take it and the intervals in which they can be linearized.
 
-    These are the operations' intervals, narrowed by what must be so in every order: the putting comes before the taking, so it is over
-    when the taking is, and the taking does not begin before it. `take` is None if nobody took it out.
+    The intervals are those of the operations, narrowed by the fact that the put precedes the take: the put ends no
+    later than the take ends, and the take starts no earlier than the put starts.
     """
 
     put: int
-    put_from: int
-    put_until: int
-    take: int | None = None
-    take_from: int = AFTER_ALL
-    take_until: int = NEVER
-
-    def operations(self) -> list[int]:
-        """The operations by number."""
-        return [self.put] if self.take is None else [self.put, self.take]
+    put_start: int
+    put_end: int
+    take: int | None = None  # None if the element is never taken.
+    take_start: int = END_OF_HISTORY
+    take_end: int = NEVER
 
 
 class Matching(msgspec.Struct):
-    """All elements, the takings that found nothing (`empties`), and the unanswered takings (`wildcards`, oldest first)."""
+    """The operations of a history, grouped into elements, empty takes and info takes."""
 
     elements: list[Element]
-    empties: list[int]
-    wildcards: list[int]
+    empty_takes: list[int]
+    info_takes: list[int]  # In invocation order. Each of them may have taken any element, or none.
+
+    def without_untaken_elements(self) -> Matching:
+        return msgspec.structs.replace(
+            self, elements=[element for element in self.elements if element.take is not None]
+        )
 
 
-def match(problem: Problem, model: ElementContainer) -> Matching | Invalid | GaveUp:
-    """Matches takings with puts, or gives up where an element was put in twice; an Invalid holds an impossible match.
+def list_operations(elements: Iterable[Element]) -> list[int]:
+    """Returns the indices of the put and the take of each element."""
+    indices = []
+    for element in elements:
+        indices.append(element.put)
+        if element.take is not None:
+            indices.append(element.take)
+    return indices
 
-    Unanswered puts: one whose element was taken took effect before the taking returned; one whose element nobody took is
-    dropped: it may be deleted from any order, together with the unanswered taking that took it, if there is one.
+
+def match_elements(problem: Problem, model: ElementContainer) -> Matching | Invalid | GaveUp:
+    """Matches takes with puts. Gives up if an element was put twice, and returns Invalid if a take has no valid put.
+
+    An info put whose element was taken has taken effect before the take returned. An info put whose element no
+    completed take returned is dropped: it can be deleted from any linearization, together with the info take that
+    removed the element, if there is one.
     """
     if model.init:
         return GaveUp("there are elements from the beginning on")
     puts: dict[Hashable, int] = {}
     takes: dict[Hashable, int] = {}
-    found = Matching([], [], [])
+    matching = Matching([], [], [])
     invoked, returned = problem.invoked, problem.returned
-    for number, op in problem.iter_with_budget(enumerate(problem.operations)):
+    for index, op in problem.iter_with_budget(enumerate(problem.operations)):
         if op.f == model.puts:
-            element = freeze(op.value)
-            if element in puts:
+            value = freeze(op.value)
+            if value in puts:
                 return GaveUp("an element was put in by several operations")
-            puts[element] = number
+            puts[value] = index
         elif op.type == INFO:
-            found.wildcards.append(number)
+            matching.info_takes.append(index)
         elif model.is_empty_response(op):
-            found.empties.append(number)
+            matching.empty_takes.append(index)
         else:
-            element = freeze(op.result)
-            if element in takes:
-                return _twice(problem, model, [takes[element], number])
-            takes[element] = number
-    for element, number in takes.items():
-        if element not in puts or returned[number] < invoked[puts[element]]:
-            return Invalid(problem.operations_at([number, *([puts[element]] if element in puts else [])]))
-    for element, number in puts.items():
-        take = takes.get(element)
+            value = freeze(op.result)
+            if value in takes:
+                return _check_duplicate_take(problem, model, [takes[value], index])
+            takes[value] = index
+    for value, index in takes.items():
+        if value not in puts:
+            return Invalid(problem.operations_at([index]))
+        if returned[index] < invoked[puts[value]]:
+            return Invalid(problem.operations_at([index, puts[value]]))
+    for value, put in puts.items():
+        take = takes.get(value)
         if take is not None:
-            until = min(returned[number], returned[take])
-            take_from = max(invoked[take], invoked[number])
-            found.elements.append(Element(number, invoked[number], until, take, take_from, returned[take]))
-        elif returned[number] != NEVER:
-            found.elements.append(Element(number, invoked[number], returned[number]))
-    found.wildcards.sort(key=invoked.__getitem__)
-    return found
+            put_end = min(returned[put], returned[take])
+            take_start = max(invoked[take], invoked[put])
+            matching.elements.append(Element(put, invoked[put], put_end, take, take_start, returned[take]))
+        elif returned[put] != NEVER:
+            matching.elements.append(Element(put, invoked[put], returned[put]))
+    matching.info_takes.sort(key=invoked.__getitem__)
+    return matching
 
 
-def _twice(problem: Problem, model: ElementContainer, takings: list[int]) -> Invalid | GaveUp:
-    """An element that was taken twice: impossible if it was put in once (a later put may still be to come)."""
-    element = freeze(problem.operations[takings[0]].result)
-    numbered = problem.iter_with_budget(enumerate(problem.operations))
-    puts = [number for number, op in numbered if op.f == model.puts and freeze(op.value) == element]
+def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list[int]) -> Invalid | GaveUp:
+    """Handles two takes of the same value, which are a violation unless the value was put more than once.
+
+    The whole history is scanned, because a second put may come later than the caller has read.
+    """
+    value = freeze(problem.operations[takes[0]].result)
+    indexed_ops = problem.iter_with_budget(enumerate(problem.operations))
+    puts = [index for index, op in indexed_ops if op.f == model.puts and freeze(op.value) == value]
     if len(puts) > 1:
         return GaveUp("an element was put in by several operations")
-    return Invalid(problem.operations_at([*puts, *takings]))
+    return Invalid(problem.operations_at([*puts, *takes]))
 
 
-def give(problem: Problem, found: Matching, until: dict[int, int]) -> Matching:
-    """Gives elements that nobody took to unanswered takings: the one that needs it soonest to the oldest. `until`: by put when it must be gone."""
-    lost = sorted((each for each in found.elements if each.put in until), key=lambda each: until[each.put])
-    given = {
-        each.put: msgspec.structs.replace(
-            each, take=number, take_from=max(problem.invoked[number], each.put_from), take_until=NEVER
-        )
-        for each, number in zip(lost, found.wildcards, strict=False)
-    }
-    return Matching([given.get(each.put, each) for each in found.elements], found.empties, [])
+def assign_info_takes(problem: Problem, matching: Matching, deadlines: dict[int, int]) -> Matching:
+    """Assigns untaken elements to info takes, pairing the earliest deadline with the earliest invocation.
+
+    `deadlines` maps the put of each element that needs a take to the position by which the element must be gone.
+    """
+    needing_take = [element for element in matching.elements if element.put in deadlines]
+    needing_take.sort(key=lambda element: deadlines[element.put])
+    assigned: dict[int, Element] = {}
+    for element, take in zip(needing_take, matching.info_takes, strict=False):
+        take_start = max(problem.invoked[take], element.put_start)
+        assigned[element.put] = msgspec.structs.replace(element, take=take, take_start=take_start, take_end=NEVER)
+    return Matching([assigned.get(element.put, element) for element in matching.elements], matching.empty_takes, [])
 
 
-def empty_moments(problem: Problem, found: Matching) -> dict[int, int] | Invalid:
-    """For each taking that found nothing a moment of it at which possibly nothing is inside; or one without, and what was inside."""
-    moments = Moments(found.elements)
-    chosen: dict[int, int] = {}
-    for number in problem.iter_with_budget(found.empties):
-        invoked, returned = problem.invoked[number], problem.returned[number]
-        moment = moments.first_free(invoked, returned)
-        if moment is None:
-            inside = cover(found.elements, invoked, returned)
-            return Invalid(problem.operations_at([*(each for one in inside for each in one.operations()), number]))
-        chosen[number] = moment
-    return chosen
+def find_gaps_for_empty_takes(problem: Problem, matching: Matching) -> dict[int, int] | Invalid:
+    """Maps each empty take to the first free gap in its interval.
+
+    If an empty take has no free gap, returns Invalid with that take and the elements whose spans cover its interval.
+    """
+    spans = _SpanUnion(matching.elements)
+    gaps: dict[int, int] = {}
+    for take in problem.iter_with_budget(matching.empty_takes):
+        invoked, returned = problem.invoked[take], problem.returned[take]
+        gap = spans.first_free_gap(invoked, returned)
+        if gap is None:
+            covering_elements = find_cover(matching.elements, invoked, returned)
+            return Invalid(problem.operations_at([*list_operations(covering_elements), take]))
+        gaps[take] = gap
+    return gaps
 
 
-class Moments:
-    """The moments at which something is certainly inside: unions of `spans`, each open between two places."""
+class _SpanUnion:
+    """Stores the union of the elements' spans as sorted, disjoint intervals."""
 
     def __init__(self, elements: Sequence[Element]) -> None:
         self._starts: list[int] = []
         self._ends: list[int] = []
-        spans = sorted((each.put_until, each.take_from) for each in elements if each.put_until < each.take_from)
-        for start, end in spans:
+        spans = [(element.put_end, element.take_start) for element in elements if element.put_end < element.take_start]
+        for start, end in sorted(spans):
             if self._ends and start <= self._ends[-1]:
                 self._ends[-1] = max(self._ends[-1], end)
             else:
                 self._starts.append(start)
                 self._ends.append(end)
 
-    def first_free(self, start: int, end: int) -> int | None:
-        """The first place after which, and before the next one, possibly nothing is inside; at `start` or later, before `end`."""
-        place = bisect_right(self._starts, start) - 1
-        if place >= 0 and start < self._ends[place]:
-            start = self._ends[place]
-        return start if start < end else None
+    def first_free_gap(self, start: int, end: int) -> int | None:
+        """Returns the first free gap between the positions `start` and `end`, or None if there is none."""
+        interval = bisect_right(self._starts, start) - 1
+        if interval >= 0 and start < self._ends[interval]:
+            start = self._ends[interval]
+        if start < end:
+            return start
+        return None
 
 
-def cover(elements: Sequence[Element], start: int, end: int) -> list[Element]:
-    """A few elements one or the other of which is certainly inside at each moment between the places; they must exist.
+def sort_by_span_start(elements: Iterable[Element]) -> list[Element]:
+    """Returns the elements that have a span, sorted by its start."""
+    with_span = [element for element in elements if element.put_end < element.take_start]
+    return sorted(with_span, key=lambda element: element.put_end)
 
-    Greedy: of those inside at a moment the one that stays longest, then on from its end; no cover has fewer.
+
+def find_cover(elements: Sequence[Element], start: int, end: int) -> list[Element]:
+    """Returns a smallest set of elements whose spans cover all gaps from `start` to `end`. Such a set must exist.
+
+    The greedy choice is optimal: of the spans that contain the first uncovered gap, take the one that ends last.
     """
-    spans = sorted((each for each in elements if each.put_until < each.take_from), key=lambda each: each.put_until)
-    chosen: list[Element] = []
-    place = 0
+    candidates = sort_by_span_start(elements)
+    cover: list[Element] = []
+    next_candidate = 0
     while start < end:
-        best: Element | None = None
-        while place < len(spans) and spans[place].put_until <= start:
-            if best is None or spans[place].take_from > best.take_from:
-                best = spans[place]
-            place += 1
-        assert best is not None
-        chosen.append(best)
-        start = best.take_from
-    return chosen
+        longest: Element | None = None
+        while next_candidate < len(candidates) and candidates[next_candidate].put_end <= start:
+            if longest is None or candidates[next_candidate].take_start > longest.take_start:
+                longest = candidates[next_candidate]
+            next_candidate += 1
+        assert longest is not None
+        cover.append(longest)
+        start = longest.take_start
+    return cover

@@ -1,26 +1,33 @@
-"""Queues whose elements differ: decided by two sorts.
+"""Checks queues with distinct elements in O(n log n) time. `matching.py` defines spans, free gaps and empty takes.
 
-Henzinger, Sezgin & Vafeiadis 2013 ("Aspect-oriented linearizability proofs", theorem 5) and Bouajjani, Emmi, Enea & Hamza 2015
-("On reducing linearizability to state reachability", section 4): a history of a queue whose elements differ is wrong if and only
-if an element is taken that was never put in, or twice, or before it was put in, or out of order, or if a dequeue found nothing
-although at each moment something was certainly inside. Here with an order as the witness of the opposite.
+A history of a queue with distinct elements is invalid if and only if an element is dequeued without having been
+enqueued, or twice, or before it was enqueued, or out of order, or if a dequeue found the queue empty although its whole
+interval is covered by spans. See Henzinger, Sezgin & Vafeiadis 2013 ("Aspect-oriented linearizability proofs", theorem
+5) and Bouajjani, Emmi, Enea & Hamza 2015 ("On reducing linearizability to state reachability", section 4). This module
+also constructs a linearization if none of these violations occurs.
 
-*Order.* Say that a must precede b if the enqueue of a is over before that of b begins, or the same of their dequeues (the
-intervals narrowed as in `matching.Element`; what was never dequeued is dequeued after all). If the two relations contradict each other
-nowhere, some element always may be next: let a be the one left whose enqueue ends first, b the one whose dequeue does. If neither may be
-next, b's dequeue ends before a's begins, and a's enqueue ends before b's begins: the two contradict each other.
+*Ordering the elements.* Element a must precede element b if a's enqueue ends before b's enqueue starts, or if a's
+dequeue ends before b's dequeue starts. The intervals are narrowed as in `matching.Element`, and an element that is
+never dequeued counts as dequeued after the end of the history. If these two relations contradict each other for no
+pair, then some remaining element can always be next. Let a be the remaining element whose enqueue ends first, and b the
+one whose dequeue ends first. If neither can be next, then b's dequeue ends before a's starts, and a's enqueue ends
+before b's starts, which is a contradicting pair.
 
-*Witness.* Put each enqueue at the latest beginning of an enqueue up to it in this order, and each dequeue likewise, but not before
-its enqueue. It lies in its interval, else a later element would have to precede it. All enqueues are in order, all dequeues are.
+*Constructing the linearization.* Linearize each enqueue at the latest start of any enqueue up to it in this order.
+Linearize each dequeue in the same way, but not before its enqueue. Each point lies in its operation's interval, because
+otherwise a later element would have to precede this one. The enqueues are then in order, and so are the dequeues.
 
-*Empty.* At a moment t at which possibly nothing is inside each element was either put in certainly before t, and may have been taken by
-then, or may be put in after t. What must precede one of the former kind is of that kind, so the order can be cut at t: take all those
-first. So a dequeue that finds nothing may be at any such moment in its interval, whatever the others do.
+*Empty dequeues.* Consider a free gap t. Each element either was certainly enqueued before t and may also have been
+dequeued by then, or it may be enqueued after t. An element that must precede one of the first kind is itself of the
+first kind, so the order can be split at t with all elements of the first kind in front. An empty dequeue can therefore
+be linearized in any free gap of its interval, independently of the other empty dequeues.
 
-*Unanswered dequeues* may have taken anything. An element nobody took needs one if it stood before one that was dequeued: one that was
-invoked before that dequeue was over. The elements whose need ends first get those invoked first: exact, if no dequeue found
-nothing, by the marriage theorem for nested sets. With those that found nothing the search decides what neither this finds in order, nor
-the history without the elements that nobody took finds wrong.
+*Info dequeues* may have removed any element. An element that no completed dequeue returned needs an info dequeue if it
+precedes an element that was dequeued, and that info dequeue must have been invoked before the other dequeue returned.
+The elements with the earliest deadlines get the info dequeues with the earliest invocations. If there are no empty
+dequeues, this greedy assignment is exact by Hall's marriage theorem, because the sets of candidates are nested. With
+empty dequeues, the history is valid if the assignment yields a linearization, and invalid if it is invalid even without
+the elements that were never dequeued. The remaining cases are left to the search.
 """
 
 from __future__ import annotations
@@ -28,130 +35,143 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from itertools import accumulate
 
-import msgspec
-
 from ..models.queues import Queue, UnorderedQueue
 from ..search.problem import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .matching import Element, Matching, empty_moments, give, match
+from .matching import Element, Matching, assign_info_takes, find_gaps_for_empty_takes, list_operations, match_elements
+
+# Operations with the same linearization point are sorted in this order.
+_EMPTY_TAKE, _PUT, _TAKE = range(3)
 
 
 def decide(problem: Problem) -> Outcome:
-    """Decides the problem of a queue, or gives up where an element was enqueued twice."""
+    """Decides a FIFO queue. Gives up if an element was enqueued twice."""
     if not isinstance(problem.model, Queue):
         return GaveUp("the object is no queue")
-    found = match(problem, problem.model)
-    if not isinstance(found, Matching):
-        return found
-    if not found.wildcards:
-        return _order(problem, found)
-    taken = msgspec.structs.replace(found, elements=[each for each in found.elements if each.take is not None])
-    outcome = _order(problem, taken)
+    matching = match_elements(problem, problem.model)
+    if not isinstance(matching, Matching):
+        return matching
+    if not matching.info_takes:
+        return _linearize(problem, matching)
+    outcome = _linearize(problem, matching.without_untaken_elements())
     if isinstance(outcome, Invalid):
         return outcome
-    outcome = _order(problem, _given(problem, found))
+    outcome = _linearize(problem, assign_info_takes(problem, matching, _find_deadlines(problem, matching)))
     if isinstance(outcome, Valid):
         return outcome
-    if (
-        not found.empties
-    ):  # too few unanswered dequeues for all: that two elements contradict each other says nothing alone
+    if not matching.empty_takes:
+        # There are too few info dequeues for all elements that need one. The contradicting pair is no evidence for that
+        # on its own, so it is not reported.
         return Invalid()
     return GaveUp("unanswered dequeues may have taken the elements that other dequeues did not find")
 
 
-def _given(problem: Problem, found: Matching) -> Matching:
-    """The elements, those that nobody took and that need it given to unanswered dequeues: the one that needs it soonest first.
+def _find_deadlines(problem: Problem, matching: Matching) -> dict[int, int]:
+    """Maps the put of each untaken element that needs an info dequeue to the position by which it must be gone.
 
-    What was certainly enqueued before another one that was dequeued, or before a dequeue that found nothing, is gone by the time
-    that dequeue returns.
+    An element that was certainly enqueued before an element that was dequeued, or before an empty dequeue, must be gone
+    when that dequeue returns.
     """
-    behind = [(each.put_from, each.take_until) for each in found.elements if each.take is not None]
-    behind += [(problem.invoked[number], problem.returned[number]) for number in found.empties]
-    behind.sort()
-    needs = list(accumulate((until for _, until in reversed(behind)), min, initial=NEVER))[::-1]
-    until = {
-        each.put: needs[bisect_right(behind, (each.put_until, NEVER))] for each in found.elements if each.take is None
-    }
-    return give(problem, found, {put: end for put, end in until.items() if end < NEVER})
+    # Each constraint (start, end) says that an element that was enqueued before `start` must be gone by `end`.
+    constraints = [(element.put_start, element.take_end) for element in matching.elements if element.take is not None]
+    constraints += [(problem.invoked[take], problem.returned[take]) for take in matching.empty_takes]
+    constraints.sort()
+    # earliest_ends[i] is the minimum `end` in constraints[i:].
+    earliest_ends = list(accumulate((end for _, end in reversed(constraints)), min, initial=NEVER))[::-1]
+    deadlines = {}
+    for element in matching.elements:
+        if element.take is None:
+            deadline = earliest_ends[bisect_right(constraints, (element.put_end, NEVER))]
+            if deadline < NEVER:
+                deadlines[element.put] = deadline
+    return deadlines
 
 
-def _order(problem: Problem, found: Matching) -> Valid | Invalid:
-    """An order of all operations, or those that contradict each other."""
-    cuts = empty_moments(problem, found)
-    if isinstance(cuts, Invalid):
-        return cuts
-    places = sorted(set(cuts.values()))
-    parts: list[list[Element]] = [[] for _ in range(len(places) + 1)]
-    for element in found.elements:
-        parts[bisect_left(places, element.put_until)].append(element)
-    # Twice the place of an event, and one more for the moment after it; what is at one moment: empties, puts, takes.
-    points = [(2 * moment + 1, 0, 0, number) for number, moment in cuts.items()]
+def _linearize(problem: Problem, matching: Matching) -> Valid | Invalid:
+    """Returns a linearization of the matched operations, or operations that contradict each other."""
+    empty_take_gaps = find_gaps_for_empty_takes(problem, matching)
+    if isinstance(empty_take_gaps, Invalid):
+        return empty_take_gaps
+    # The gaps in which the queue is empty split the elements into independent segments.
+    gaps = sorted(set(empty_take_gaps.values()))
+    segments: list[list[Element]] = [[] for _ in range(len(gaps) + 1)]
+    for element in matching.elements:
+        segments[bisect_left(gaps, element.put_end)].append(element)
+    # A linearization point is 2 * position for an event, and 2 * position + 1 for the gap after that event.
+    points = [(2 * gap + 1, _EMPTY_TAKE, 0, take) for take, gap in empty_take_gaps.items()]
+    segment_starts = [0, *(2 * gap + 1 for gap in gaps)]
     rank = 0
-    for place, part in problem.iter_with_budget(enumerate(parts)):
-        latest_put = latest_take = 2 * places[place - 1] + 1 if place else 0
-        order = _sorted(part)
+    for segment_start, segment in problem.iter_with_budget(zip(segment_starts, segments, strict=True)):
+        put_point = take_point = segment_start
+        order = _order_elements(segment)
         if isinstance(order, tuple):
-            return Invalid(problem.operations_at([number for each in order for number in each.operations()]))
-        for each in order:
+            return Invalid(problem.operations_at(list_operations(order)))
+        for element in order:
             rank += 1
-            latest_put = max(latest_put, 2 * each.put_from)
-            points.append((latest_put, 1, rank, each.put))
-            if each.take is not None:
-                latest_take = max(latest_take, latest_put, 2 * each.take_from)
-                points.append((latest_take, 2, rank, each.take))
+            put_point = max(put_point, 2 * element.put_start)
+            points.append((put_point, _PUT, rank, element.put))
+            if element.take is not None:
+                take_point = max(take_point, put_point, 2 * element.take_start)
+                points.append((take_point, _TAKE, rank, element.take))
     points.sort()
-    return Valid(problem.operations_at([number for _, _, _, number in points]))
+    return Valid(problem.operations_at([index for _, _, _, index in points]))
 
 
-def _sorted(elements: list[Element]) -> list[Element] | tuple[Element, Element]:
-    """The elements in an order that both relations allow, or two of which each must precede the other."""
-    by_put = sorted(elements, key=lambda each: -each.put_until)
-    by_take = sorted(elements, key=lambda each: -each.take_until)
+def _order_elements(elements: list[Element]) -> list[Element] | tuple[Element, Element]:
+    """Returns the elements in a feasible FIFO order, or a pair of elements that must each precede the other."""
+    # Both lists are sorted in descending order, so that the earliest element can be popped.
+    by_put_end = sorted(elements, key=lambda element: -element.put_end)
+    by_take_end = sorted(elements, key=lambda element: -element.take_end)
     order: list[Element] = []
-    done: set[int] = set()
+    ordered_puts: set[int] = set()
     while len(order) < len(elements):
-        while by_put[-1].put in done:
-            by_put.pop()
-        while by_take[-1].put in done:
-            by_take.pop()
-        first, soonest = by_put[-1], by_take[-1]
-        if first.take_from <= soonest.take_until:
-            following = first
-        elif soonest.put_from <= first.put_until:
-            following = soonest
+        while by_put_end[-1].put in ordered_puts:
+            by_put_end.pop()
+        while by_take_end[-1].put in ordered_puts:
+            by_take_end.pop()
+        first_put, first_taken = by_put_end[-1], by_take_end[-1]
+        if first_put.take_start <= first_taken.take_end:
+            next_element = first_put
+        elif first_taken.put_start <= first_put.put_end:
+            next_element = first_taken
         else:
-            return first, soonest
-        done.add(following.put)
-        order.append(following)
+            return first_put, first_taken
+        ordered_puts.add(next_element.put)
+        order.append(next_element)
     return order
 
 
 def decide_unordered(problem: Problem) -> Outcome:
-    """Decides the problem of an unordered queue, or gives up where an element was enqueued twice.
+    """Decides an unordered queue. Gives up if an element was enqueued twice.
 
-    The elements have nothing to do with each other, so a history is wrong if and only if an element is taken that was never put in, or
-    twice, or before it was put in, or if a dequeue found nothing although at each moment something was certainly inside.
+    The elements are independent of each other. So a history is invalid if and only if an element is dequeued without
+    having been enqueued, or twice, or before it was enqueued, or if an empty dequeue has no free gap in its interval.
 
-    *Witness.* Give each dequeue that found nothing a moment of its interval at which possibly nothing is inside. An element that is
-    certainly inside for a while goes in as late and comes out as early as it can, and no such moment lies between; any other one goes in
-    and out at one moment. So at each chosen moment nothing is inside.
+    Otherwise a linearization is constructed as follows. Each empty dequeue is placed in a free gap of its interval. An
+    element with a span is enqueued as late and dequeued as early as possible, so no free gap lies in between. Any other
+    element is enqueued and dequeued at the same point. The queue is then empty in each chosen gap.
 
-    An unanswered dequeue can only help by taking what others did not find, so without it a valid history is valid, and an invalid one
-    is for the search.
+    An info dequeue can only help by removing an element that an empty dequeue would otherwise have found. So a history
+    that is valid without its info dequeues is valid, and one that is not is left to the search.
     """
     if not isinstance(problem.model, UnorderedQueue):
         return GaveUp("the object is no queue without an order")
-    found = match(problem, problem.model)
-    if not isinstance(found, Matching):
-        return found
-    moments = empty_moments(problem, found)
-    if isinstance(moments, Invalid):
-        return GaveUp("unanswered dequeues may have taken what others did not find") if found.wildcards else moments
-    # Twice the place of an event, and one more for the moment after it; at one moment each element goes in before it comes out.
-    points = [(2 * moment + 1, number, 0, number) for number, moment in moments.items()]
-    for each in found.elements:
-        into = each.put_until if each.put_until < each.take_from else max(each.put_from, each.take_from)
-        points.append((2 * into, each.put, 0, each.put))
-        if each.take is not None:
-            points.append((2 * max(into, each.take_from), each.put, 1, each.take))
-    return Valid(problem.operations_at([number for *_, number in sorted(points)]))
+    matching = match_elements(problem, problem.model)
+    if not isinstance(matching, Matching):
+        return matching
+    empty_take_gaps = find_gaps_for_empty_takes(problem, matching)
+    if isinstance(empty_take_gaps, Invalid):
+        if matching.info_takes:
+            return GaveUp("unanswered dequeues may have taken what others did not find")
+        return empty_take_gaps
+    # Linearization points are doubled as in `_linearize`. At the same point, each put precedes its own take.
+    points = [(2 * gap + 1, take, _EMPTY_TAKE, take) for take, gap in empty_take_gaps.items()]
+    for element in matching.elements:
+        if element.put_end < element.take_start:
+            put_position = element.put_end
+        else:
+            put_position = max(element.put_start, element.take_start)
+        points.append((2 * put_position, element.put, _PUT, element.put))
+        if element.take is not None:
+            points.append((2 * max(put_position, element.take_start), element.put, _TAKE, element.take))
+    return Valid(problem.operations_at([index for *_, index in sorted(points)]))

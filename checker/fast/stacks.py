@@ -1,28 +1,34 @@
-"""Stacks whose elements differ: decided by taking away the bottom, again and again.
+"""Checks stacks with distinct elements by repeatedly removing the bottom element.
 
-The idea of removing one element that can't hurt is from Lee & Mathur 2024 ("Efficient decrease-and-conquer linearizability monitoring",
-arXiv 2410.04581) and Abdulla et al. 2025 ("Efficient linearizability monitoring", PLDI); the proof here is our own and short.
+The idea of removing one element at a time without changing the verdict is from Lee & Mathur 2024 ("Efficient
+decrease-and-conquer linearizability monitoring", arXiv 2410.04581) and Abdulla et al. 2025 ("Efficient linearizability
+monitoring", PLDI). The short proof below is our own. `matching.py` defines spans, free gaps and empty takes. An element
+that is never popped counts as popped after the end of the history.
 
-Each element is certainly inside between the end of its push and the beginning of its pop (the intervals narrowed as in
-`matching.Element`; what was never popped is popped after all), if that is a span at all. The orders of a stack stay right when an
-element is taken out of them with its push and its pop, and when two of them follow each other, the first of which ends empty.
+The proof uses two facts about sequential stack histories. A legal history stays legal when the push and the pop of one
+element are removed. And the concatenation of two legal histories is legal if the first one ends with an empty stack.
 
-1. *No span*: there is a moment that lies in push and pop. Both can be there, directly one after the other, in every order
-   of the rest. So the element may be left out.
-2. *A moment in no span* separates: each element's span lies before it or after it. In an order of all, take those before it first and then
-   those after it: both parts are right, so their sequence is; and no operation of the second part was over before one of the first
-   began, since those of the first all began before the moment and those of the second all ended after it. So the parts are decided each
-   by itself, and a pop that found nothing may be at any such moment in its interval, and nowhere else.
-3. *Spans that hang together* from l to r have one bottom: else the order would be a sequence of two, and the moment between them in no
-   span. The bottom x is pushed before all others and popped after them, so its push began before l and its pop ended after r. Any
-   element of which that is true will do: if there is an order of all, there is one without x (it may be taken out), and around that
-   push x and pop x fit. So take x away and decide the rest. If there is no such x, there is no order; and none of a few elements
-   whose spans lead from l to r either, by the same argument: these are the evidence.
+1. *An element without a span can be left out.* Some point lies in both its push and its pop. In any linearization of
+   the other elements, the two can be inserted at that point, one directly after the other.
+2. *A free gap splits the history.* Each span lies either before the gap or after it. Take a linearization and move the
+   elements before the gap to the front. Both parts are legal, so their concatenation is legal. It also respects real
+   time, because all operations of the first part start before the gap and all operations of the second part end after
+   it. So the parts can be decided independently, and an empty pop can be linearized in any free gap of its interval,
+   but nowhere else.
+3. *A component has a single bottom element.* A component is a set of elements whose spans cover an interval from l to r
+   without a free gap. If its linearization were a concatenation of two, the point between them would lie in no span. So
+   some element x is pushed before all others and popped after them, which means that its push starts before l and its
+   pop ends after r. Any element with this property can be chosen as x: if the component has a linearization, then so
+   does the component without x, and the push and the pop of x fit around that. So x is removed and the rest is decided
+   recursively. If there is no such x, there is no linearization. By the same argument there is none for a few elements
+   whose spans already cover l to r, and those are reported as the evidence.
 
-Cost: n log n, if the number of pushes open at one moment is bounded: a tree counts by how many spans each moment is covered.
+The algorithm takes O(n log n) time if the number of concurrent pushes is bounded. It uses a segment tree that counts
+how many spans cover each gap.
 
-Unanswered pops may have popped anything: valid if there is an order in which they did not happen, or took what most needs it;
-invalid if the elements that were popped have no order alone; else the search decides.
+An info pop may have removed any element. The history is valid if it has a linearization in which the info pops did not
+take effect, or in which they removed the elements that most urgently had to go. It is invalid if the popped elements
+alone have no linearization. The remaining cases are left to the search.
 """
 
 from __future__ import annotations
@@ -31,318 +37,340 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from itertools import accumulate, islice
 
-import msgspec
-
 from ..models.queues import Stack
-from ..search.problem import NEVER, Problem
+from ..search.problem import Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .matching import Element, Matching, cover, empty_moments, give, match
+from .matching import (
+    Element,
+    Matching,
+    assign_info_takes,
+    find_cover,
+    find_gaps_for_empty_takes,
+    list_operations,
+    match_elements,
+    sort_by_span_start,
+)
 
 _MAX_SMALL_COMPONENT = 40
-"""Up to so many elements that hang together are decided without the tree, by comparing all with all."""
-_LOOKED_AT = 10_000
-"""At how many pops after a push it is looked whether one of them needs an unanswered pop."""
+"""A component with up to this many elements is decided by a quadratic algorithm, without the segment tree."""
+_MAX_POPS_SCANNED = 10_000
+"""For each untaken element, at most this many later pops are examined to find its deadline."""
+
+_StackOp = tuple[Element, bool]
+"""(element, is_pop) identifies the push or the pop of an element."""
+_Component = tuple[int, int]
+"""A component in `_RemainingElements`: (the rank of its first element, the index of the first free gap after it)."""
 
 
 def decide(problem: Problem) -> Outcome:
-    """Decides the problem of a stack, or gives up where an element was pushed twice."""
+    """Decides a stack. Gives up if an element was pushed twice."""
     if not isinstance(problem.model, Stack):
         return GaveUp("the object is no stack")
-    found = match(problem, problem.model)
-    if not isinstance(found, Matching):
-        return found
-    outcome = _order(problem, found)
-    if not found.wildcards or isinstance(outcome, Valid):
+    matching = match_elements(problem, problem.model)
+    if not isinstance(matching, Matching):
+        return matching
+    outcome = _linearize(problem, matching)
+    if not matching.info_takes or isinstance(outcome, Valid):
         return outcome
-    taken = [each for each in found.elements if each.take is not None]
-    outcome = _order(problem, msgspec.structs.replace(found, elements=taken))
+    outcome = _linearize(problem, matching.without_untaken_elements())
     if isinstance(outcome, Invalid):
         return outcome
-    outcome = _order(problem, _given(problem, found))
-    return outcome if isinstance(outcome, Valid) else GaveUp("unanswered pops may have taken what others did not find")
+    outcome = _linearize(problem, assign_info_takes(problem, matching, _guess_deadlines(matching)))
+    if isinstance(outcome, Valid):
+        return outcome
+    return GaveUp("unanswered pops may have taken what others did not find")
 
 
-def _given(problem: Problem, found: Matching) -> Matching:
-    """The elements, some of those that nobody popped given to unanswered pops: the one that needs it soonest the oldest pop.
+def _guess_deadlines(matching: Matching) -> dict[int, int]:
+    """Maps the put of each untaken element that evidently needs an info pop to the position by which it must be gone.
 
-    What was pushed upon an element that was popped later is gone by then. (Upon: the one was inside during the whole push of the
-    other.) This is only a guess: others may need it as well.
+    If the span of a popped element contains the whole push of an untaken element, the untaken one lies on top of it and
+    must be gone when that pop returns. This is only a heuristic, because other elements may need an info pop as well.
     """
-    by_end = sorted((each for each in found.elements if each.take is not None), key=lambda each: each.take_until)
-    ends = [each.take_until for each in by_end]
-    until: dict[int, int] = {}
-    for each in found.elements:
-        if each.take is None:
-            place = bisect_right(ends, each.put_until)
-            for below in islice(by_end, place, place + _LOOKED_AT):
-                if below.put_until < each.put_from and below.take_from > each.put_until:
-                    until[each.put] = below.take_until
+    popped = sorted(matching.without_untaken_elements().elements, key=lambda element: element.take_end)
+    pop_ends = [element.take_end for element in popped]
+    deadlines: dict[int, int] = {}
+    for element in matching.elements:
+        if element.take is None:
+            first_later_pop = bisect_right(pop_ends, element.put_end)
+            for below in islice(popped, first_later_pop, first_later_pop + _MAX_POPS_SCANNED):
+                if below.put_end < element.put_start and below.take_start > element.put_end:
+                    deadlines[element.put] = below.take_end
                     break
-    return give(problem, found, until)
+    return deadlines
 
 
-def _order(problem: Problem, found: Matching) -> Valid | Invalid:
-    """An order of all operations, or those that contradict each other."""
-    moments = empty_moments(problem, found)
-    if isinstance(moments, Invalid):
-        return moments
-    spans = sorted(
-        (each for each in found.elements if each.put_until < each.take_from), key=lambda each: each.put_until
-    )
-    nested = _nested(spans)
-    if isinstance(nested, tuple):
-        return Invalid(problem.operations_at([number for each in nested for number in each.operations()]))
-    return Valid(
-        problem.operations_at(_witness(found, nested, sorted((moment, number) for number, moment in moments.items())))
-    )
+def _linearize(problem: Problem, matching: Matching) -> Valid | Invalid:
+    """Returns a linearization of the matched operations, or operations that contradict each other."""
+    empty_take_gaps = find_gaps_for_empty_takes(problem, matching)
+    if isinstance(empty_take_gaps, Invalid):
+        return empty_take_gaps
+    stack_ops = _nest_elements(sort_by_span_start(matching.elements))
+    if isinstance(stack_ops, tuple):
+        return Invalid(problem.operations_at(list_operations(stack_ops)))
+    return Valid(problem.operations_at(_build_witness(matching, stack_ops, empty_take_gaps)))
 
 
-_Step = tuple[Element, bool]
-"""The push of an element, or (True) its pop."""
+def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gaps: dict[int, int]) -> list[int]:
+    """Merges the empty pops and the elements without a span into `stack_ops`, and returns the operation indices.
 
-
-def _witness(found: Matching, nested: list[_Step], cuts: list[tuple[int, int]]) -> list[int]:
-    """All operations in order: pops that found nothing at their moments, elements without a span at theirs.
-
-    Twice the place of an event is its point, one more is the moment after it; an operation is at the latest point up to it.
+    A linearization point is 2 * position for an event, and 2 * position + 1 for the gap after that event. Each
+    operation gets the earliest point that is in its interval and not before the point of its predecessor.
     """
-    points: list[tuple[int, int, int]] = []
-    latest = depth = 0
-    waiting = iter([*cuts, (NEVER, -1)])
-    moment, number = next(waiting)
-    for element, is_pop in nested:
-        while depth == 0 and not is_pop and moment < element.put_until:
-            latest = max(latest, 2 * moment + 1)
-            points.append((latest, len(points), number))
-            moment, number = next(waiting)
-        depth += -1 if is_pop else 1
-        latest = max(latest, 2 * (element.take_from if is_pop else element.put_from))
-        if not is_pop:
-            points.append((latest, len(points), element.put))
-        elif element.take is not None:
-            points.append((latest, len(points), element.take))
-    while number >= 0:
-        latest = max(latest, 2 * moment + 1)
-        points.append((latest, len(points), number))
-        moment, number = next(waiting)
-    for each in found.elements:
-        if each.put_until >= each.take_from:
-            point = 2 * max(each.put_from, each.take_from)
-            points += [(point, len(points), each.put), (point, len(points) + 1, each.take or 0)]
-    return [number for _, _, number in sorted(points)]
+    points: list[tuple[int, int, int]] = []  # (point, sequence number that breaks ties, operation index)
+    empty_pops = sorted(((gap, take) for take, gap in empty_take_gaps.items()), reverse=True)
+    point = 0
+    stack_depth = 0
+    for element, is_pop in stack_ops:
+        if is_pop:
+            stack_depth -= 1
+            point = max(point, 2 * element.take_start)
+            if element.take is not None:
+                points.append((point, len(points), element.take))
+            continue
+        while stack_depth == 0 and empty_pops and empty_pops[-1][0] < element.put_end:
+            gap, take = empty_pops.pop()
+            point = max(point, 2 * gap + 1)
+            points.append((point, len(points), take))
+        stack_depth += 1
+        point = max(point, 2 * element.put_start)
+        points.append((point, len(points), element.put))
+    for gap, take in reversed(empty_pops):
+        point = max(point, 2 * gap + 1)
+        points.append((point, len(points), take))
+    for element in matching.elements:
+        if element.put_end >= element.take_start:
+            assert element.take is not None  # An element that is never taken has a span.
+            point = 2 * max(element.put_start, element.take_start)
+            points.append((point, len(points), element.put))
+            points.append((point, len(points), element.take))
+    return [index for _, _, index in sorted(points)]
 
 
-def _nested(spans: Sequence[Element]) -> list[_Step] | tuple[Element, ...]:
-    """Pushes and pops of the elements, sorted by the ends of their pushes, in an order of a stack; or elements that have none."""
-    forest = _Forest(spans)
-    order: list[_Step] = []
-    todo: list[int | tuple[int, int]] = forest.parts(0, forest.last)[::-1]
-    while todo:
-        work = todo.pop()
-        if isinstance(work, int):
-            order.append((spans[work], True))
+# ---- All functions below take elements that have a span, sorted by the start of that span.
+
+
+def _nest_elements(elements: Sequence[Element]) -> list[_StackOp] | tuple[Element, ...]:
+    """Returns the pushes and pops of the elements in a feasible LIFO order, or elements that have no such order."""
+    remaining = _RemainingElements(elements)
+    order: list[_StackOp] = []
+    # A task is either a component to decide, or the rank of an element whose pop comes next.
+    tasks: list[int | _Component] = list(reversed(remaining.find_components(0, remaining.gap_count)))
+    while tasks:
+        task = tasks.pop()
+        if isinstance(task, int):
+            order.append((elements[task], True))
             continue
-        few = forest.few(work)
-        if few is not None:
-            if not _nest_few(few, order):
-                return _stuck(few)
+        members = remaining.list_members(task, _MAX_SMALL_COMPONENT + 1)
+        if len(members) <= _MAX_SMALL_COMPONENT:
+            if not _nest_small(members, order):
+                return _find_evidence(members)
             continue
-        bottom = forest.bottom(work)
+        bottom = remaining.find_bottom(task)
         if bottom is None:
-            return _stuck(forest.members(work))
-        order.append((spans[bottom], False))
-        todo.append(bottom)
-        todo += forest.without(bottom, work)[::-1]
+            return _find_evidence(remaining.list_members(task, len(elements)))
+        order.append((elements[bottom], False))
+        tasks.append(bottom)
+        tasks += reversed(remaining.remove_bottom(bottom, task))
     return order
 
 
-def _stuck(members: list[Element]) -> tuple[Element, ...]:
-    """Elements whose spans hang together, and none of which can be the bottom: of the first part of the members that has none."""
-    for part in _parts(members):
-        if len(part) == len(members):
-            below = _bottom(part)
-            if below is None:
-                return tuple(cover(part, part[0].put_until, max(each.take_from for each in part)))
-            return _stuck([each for each in part if each is not below])
-        if not _nest_few(part, []):
-            return _stuck(part)
-    raise AssertionError("members that are stuck have a part that is")
-
-
-def _bottom(part: list[Element]) -> Element | None:
-    """An element that may be the bottom of a few whose spans hang together."""
-    start, end = part[0].put_until, max(each.take_from for each in part)
-    return next((each for each in part if each.put_from < start and each.take_until > end), None)
-
-
-def _parts(members: Sequence[Element]) -> list[list[Element]]:
-    """The members, sorted by the ends of their pushes, in parts whose spans hang together."""
-    parts: list[list[Element]] = []
-    end = -1
-    for each in members:
-        if each.put_until >= end or not parts:
-            parts.append([])
-        parts[-1].append(each)
-        end = max(end, each.take_from)
-    return parts
-
-
-def _nest_few(members: list[Element], order: list[_Step]) -> bool:
-    """Appends the order of a few members; False if there is none."""
-    for part in _parts(members):
-        below = _bottom(part)
-        if below is None:
+def _nest_small(elements: list[Element], order: list[_StackOp]) -> bool:
+    """Appends a feasible LIFO order of a few elements to `order`. Returns False if there is none."""
+    for component in _split_into_components(elements):
+        bottom = _find_bottom(component)
+        if bottom is None:
             return False
-        order.append((below, False))
-        if len(part) > 1 and not _nest_few([each for each in part if each is not below], order):
+        order.append((bottom, False))
+        if len(component) > 1 and not _nest_small([element for element in component if element is not bottom], order):
             return False
-        order.append((below, True))
+        order.append((bottom, True))
     return True
 
 
-class _Forest:
-    """The elements that are left, by rank (the order of the ends of their pushes), and by how many spans each gap is covered.
+def _find_evidence(elements: list[Element]) -> tuple[Element, ...]:
+    """Reduces elements without a LIFO order to a few that cover the first component that has no bottom."""
+    for component in _split_into_components(elements):
+        if len(component) == len(elements):
+            bottom = _find_bottom(component)
+            if bottom is None:
+                end = max(element.take_start for element in component)
+                return tuple(find_cover(component, component[0].put_end, end))
+            return _find_evidence([element for element in component if element is not bottom])
+        if not _nest_small(component, []):
+            return _find_evidence(component)
+    raise AssertionError("members that are stuck have a part that is")
 
-    Gaps lie between neighbouring ends of spans. A part is (rank of its first element, the gap where it ends).
+
+def _find_bottom(component: list[Element]) -> Element | None:
+    """Returns an element whose push starts before all spans of the component and whose pop ends after them."""
+    start = component[0].put_end
+    end = max(element.take_start for element in component)
+    return next((element for element in component if element.put_start < start and element.take_end > end), None)
+
+
+def _split_into_components(elements: Sequence[Element]) -> list[list[Element]]:
+    components: list[list[Element]] = []
+    end = -1
+    for element in elements:
+        if element.put_end >= end or not components:
+            components.append([])
+        components[-1].append(element)
+        end = max(end, element.take_start)
+    return components
+
+
+class _RemainingElements:
+    """Tracks the elements that have not been removed yet, and the components that their spans form.
+
+    An element is identified by its *rank*, which is its index in the order of span starts. Gaps are compressed: gap i
+    lies between the i-th and the next of the distinct positions at which spans start or end.
     """
 
-    def __init__(self, spans: Sequence[Element]) -> None:
-        self._spans = spans
-        places = sorted({each.put_until for each in spans} | {each.take_from for each in spans})
-        gap = {place: number for number, place in enumerate(places)}
-        self._places = places
-        self.last = len(places)
-        self._begin = [gap[each.put_until] for each in spans] + [self.last]
-        self._end = [gap[each.take_from] for each in spans]
-        change = [0] * (len(places) + 1)
-        for begin, end in zip(self._begin, self._end, strict=False):
-            change[begin] += 1
-            change[end] -= 1
-        self._cover = _Cover(list(accumulate(change)))
-        self._next = list(range(1, len(spans) + 1))
-        self._previous = list(range(-1, len(spans)))
-        self._left = [True] * len(spans)
-        self._open = self._opened()
+    def __init__(self, elements: Sequence[Element]) -> None:
+        self._elements = elements
+        span_starts = [element.put_end for element in elements]
+        span_ends = [element.take_start for element in elements]
+        self._positions = sorted({*span_starts, *span_ends})
+        self.gap_count = len(self._positions)
+        gap_at = {position: gap for gap, position in enumerate(self._positions)}
+        self._start_gaps = [gap_at[position] for position in span_starts] + [self.gap_count]  # Ends with a sentinel.
+        self._end_gaps = [gap_at[position] for position in span_ends]
+        count_changes = [0] * (self.gap_count + 1)
+        for start_gap, end_gap in zip(self._start_gaps, self._end_gaps, strict=False):
+            count_changes[start_gap] += 1
+            count_changes[end_gap] -= 1
+        self._span_counts = _SpanCountTree(list(accumulate(count_changes)))
+        # The remaining ranks form a doubly linked list.
+        self._next = list(range(1, len(elements) + 1))
+        self._previous = list(range(-1, len(elements)))
+        self._is_remaining = [True] * len(elements)
+        self._open_pushes = self._find_open_pushes()
 
-    def _opened(self) -> list[list[int]]:
-        """For each element the ranks of those whose pushes were open when its push ended, itself included."""
-        events = [(each.put_from, 0, rank) for rank, each in enumerate(self._spans)]
-        events += [(each.put_until, 1, rank) for rank, each in enumerate(self._spans)]
-        opened: dict[int, None] = {}
-        found: list[list[int]] = [[] for _ in self._spans]
-        for _, ends, rank in sorted(events):
-            if ends:
-                found[rank] = list(opened)
-                del opened[rank]
+    def _find_open_pushes(self) -> list[list[int]]:
+        """Returns for each element the ranks of the pushes that are open when its push ends, including its own."""
+        events = [(element.put_start, False, rank) for rank, element in enumerate(self._elements)]
+        events += [(element.put_end, True, rank) for rank, element in enumerate(self._elements)]
+        open_ranks: dict[int, None] = {}
+        open_pushes: list[list[int]] = [[] for _ in self._elements]
+        for _, is_end, rank in sorted(events):
+            if is_end:
+                open_pushes[rank] = list(open_ranks)
+                del open_ranks[rank]
             else:
-                opened[rank] = None
-        return found
+                open_ranks[rank] = None
+        return open_pushes
 
-    def parts(self, first: int, end: int) -> list[int | tuple[int, int]]:
-        """The parts from the element `first` on to the gap `end`, in order."""
-        found: list[int | tuple[int, int]] = []
-        while self._begin[first] < end:
-            stop = self._cover.first_zero(self._begin[first])
-            found.append((first, stop))
-            first = self._first_left(bisect_left(self._begin, stop))
-        return found
+    def find_components(self, first_rank: int, end_gap: int) -> list[_Component]:
+        """Returns the components from the element `first_rank` up to the gap `end_gap`, in order."""
+        components = []
+        while self._start_gaps[first_rank] < end_gap:
+            free_gap = self._span_counts.first_free_gap(self._start_gaps[first_rank])
+            components.append((first_rank, free_gap))
+            first_rank = self._first_remaining(bisect_left(self._start_gaps, free_gap))
+        return components
 
-    def _first_left(self, rank: int) -> int:
-        """The first element from this one on that is left; what was skipped is skipped at once the next time."""
-        path = []
-        while rank < len(self._left) and not self._left[rank]:
-            path.append(rank)
+    def _first_remaining(self, rank: int) -> int:
+        """Returns the first remaining rank from `rank` on. Path compression makes later calls skip removed ranks."""
+        removed_ranks = []
+        while rank < len(self._is_remaining) and not self._is_remaining[rank]:
+            removed_ranks.append(rank)
             rank = self._next[rank]
-        for passed in path:
-            self._next[passed] = rank
+        for removed in removed_ranks:
+            self._next[removed] = rank
         return rank
 
-    def members(self, part: tuple[int, int], most: int = NEVER) -> list[Element]:
-        """The elements of a part, no more than so many."""
-        rank, end = part
-        found: list[Element] = []
-        while self._begin[rank] < end and len(found) < most:
-            found.append(self._spans[rank])
+    def list_members(self, component: _Component, limit: int) -> list[Element]:
+        """Returns the first `limit` elements of a component."""
+        rank, end_gap = component
+        members: list[Element] = []
+        while self._start_gaps[rank] < end_gap and len(members) < limit:
+            members.append(self._elements[rank])
             rank = self._next[rank]
-        return found
+        return members
 
-    def few(self, part: tuple[int, int]) -> list[Element] | None:
-        """The elements of a part that has only a few."""
-        found = self.members(part, _MAX_SMALL_COMPONENT + 1)
-        return found if len(found) <= _MAX_SMALL_COMPONENT else None
-
-    def bottom(self, part: tuple[int, int]) -> int | None:
-        """An element that may be the bottom of a part."""
-        first, end = part
-        for rank in self._open[first]:
-            if self._left[rank] and self._end[rank] <= end and self._spans[rank].take_until > self._places[end]:
+    def find_bottom(self, component: _Component) -> int | None:
+        """Returns the rank of an element that can be the bottom of a component, or None if there is none."""
+        first_rank, end_gap = component
+        for rank in self._open_pushes[first_rank]:
+            is_member = self._is_remaining[rank] and self._end_gaps[rank] <= end_gap
+            if is_member and self._elements[rank].take_end > self._positions[end_gap]:
                 return rank
         return None
 
-    def without(self, bottom: int, part: tuple[int, int]) -> list[int | tuple[int, int]]:
-        """Takes the bottom of a part away, and gives the parts of the rest."""
-        first, end = part
-        before, after = self._previous[bottom], self._next[bottom]
-        self._previous[after] = before
-        if before >= 0:
-            self._next[before] = after
-        self._left[bottom] = False
-        self._cover.uncover(self._begin[bottom], self._end[bottom])
-        return self.parts(after if bottom == first else first, end)
+    def remove_bottom(self, bottom: int, component: _Component) -> list[_Component]:
+        """Removes the bottom of a component, and returns the components into which the other elements fall."""
+        first_rank, end_gap = component
+        previous_rank, next_rank = self._previous[bottom], self._next[bottom]
+        self._previous[next_rank] = previous_rank
+        if previous_rank >= 0:
+            self._next[previous_rank] = next_rank
+        self._is_remaining[bottom] = False
+        self._span_counts.remove_span(self._start_gaps[bottom], self._end_gaps[bottom])
+        if bottom == first_rank:
+            first_rank = next_rank
+        return self.find_components(first_rank, end_gap)
 
 
-class _Cover:
-    """Counts by how many spans each gap is covered: a tree of minima, with what is to be added to all of a node beside it."""
+class _SpanCountTree:
+    """A segment tree that counts how many spans cover each gap.
+
+    `_offsets[node]` is an amount that applies to the node's whole subtree. `_minima[node]` is the smallest count in the
+    subtree, including the node's own offset but not those of its ancestors.
+    """
 
     def __init__(self, counts: Sequence[int]) -> None:
-        self._size = size = 1 << (len(counts) - 1).bit_length()
-        self._least = [0] * size + list(counts) + [0] * (size - len(counts))
-        self._added = [0] * (2 * size)
+        size = 1 << (len(counts) - 1).bit_length()
+        self._leaf_count = size
+        self._minima = [0] * size + list(counts) + [0] * (size - len(counts))
+        self._offsets = [0] * (2 * size)
         for node in range(size - 1, 0, -1):
-            self._least[node] = min(self._least[2 * node], self._least[2 * node + 1])
+            self._minima[node] = min(self._minima[2 * node], self._minima[2 * node + 1])
 
-    def uncover(self, begin: int, end: int) -> None:
-        """One span less over the gaps from `begin` to before `end`."""
-        least, added = self._least, self._added
-        left, right = begin + self._size, end + self._size
-        low, high = left, right - 1
+    def remove_span(self, start_gap: int, end_gap: int) -> None:
+        """Decrements the counts of the gaps in `range(start_gap, end_gap)`."""
+        minima, offsets = self._minima, self._offsets
+        left, right = start_gap + self._leaf_count, end_gap + self._leaf_count
+        boundary_leaves = (left, right - 1)
         while left < right:
             if left & 1:
-                least[left] -= 1
-                added[left] -= 1
+                minima[left] -= 1
+                offsets[left] -= 1
                 left += 1
             if right & 1:
                 right -= 1
-                least[right] -= 1
-                added[right] -= 1
+                minima[right] -= 1
+                offsets[right] -= 1
             left >>= 1
             right >>= 1
-        while low > 1:
-            low >>= 1
-            one, other = least[2 * low], least[2 * low + 1]
-            least[low] = (one if one < other else other) + added[low]
-        while high > 1:
-            high >>= 1
-            one, other = least[2 * high], least[2 * high + 1]
-            least[high] = (one if one < other else other) + added[high]
-
-    def first_zero(self, begin: int) -> int:
-        """The first gap from `begin` on that no span covers; there must be one."""
-        least, added = self._least, self._added
-        node = begin + self._size
-        above = 0
-        up = node
-        while up > 1:
-            up >>= 1
-            above += added[up]
-        while least[node] + above:
-            while node & 1:  # a right child: all to its right is beside an ancestor
+        for leaf in boundary_leaves:
+            node = leaf
+            while node > 1:
                 node >>= 1
-                above -= added[node]
+                smallest = minima[2 * node]
+                if minima[2 * node + 1] < smallest:  # noqa: PLR1730 - calling `min` would slow down this hot loop
+                    smallest = minima[2 * node + 1]
+                minima[node] = smallest + offsets[node]
+
+    def first_free_gap(self, start_gap: int) -> int:
+        """Returns the first gap from `start_gap` on that no span covers. Such a gap must exist."""
+        minima, offsets = self._minima, self._offsets
+        node = start_gap + self._leaf_count
+        ancestor_offset = 0
+        ancestor = node
+        while ancestor > 1:
+            ancestor >>= 1
+            ancestor_offset += offsets[ancestor]
+        # Move right until a subtree contains a zero.
+        while minima[node] + ancestor_offset:
+            while node & 1:  # The next subtree after a right child is the right sibling of one of its ancestors.
+                node >>= 1
+                ancestor_offset -= offsets[node]
             node += 1
-        while node < self._size:
-            above += added[node]
+        # Descend to the leftmost zero.
+        while node < self._leaf_count:
+            ancestor_offset += offsets[node]
             node *= 2
-            if least[node] + above:
+            if minima[node] + ancestor_offset:
                 node += 1
-        return node - self._size
+        return node - self._leaf_count

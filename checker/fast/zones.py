@@ -1,22 +1,29 @@
-"""Registers with one producer for each value that an operation requires: decided by one sort.
+"""Checks registers in which each required value has one producer, using Gibbons-Korach zones and a single sort.
 
-Gibbons & Korach 1997 ("Testing shared memories", reads and writes with a read mapping), with chains of compare-and-set
-added. Applies to workloads whose values are unique, after `search/settling.py` has removed the unanswered operations.
+This is the algorithm of Gibbons & Korach 1997 ("Testing shared memories") for reads and writes with a known read
+mapping, extended by chains of compare-and-set (cas). It applies to workloads with unique values, after
+`search/resolve_info_ops.py` has eliminated the info operations.
 
-An operation that requires nothing and produces nothing (a ping, a read whose answer nobody knows) belongs to no block: it may
-stand anywhere, and changes nothing. It is left out, and put into the order that was found of the others (`_among`).
+A *block* consists of a write (or the initial value), the reads of its value, the cas that replaces that value, the
+reads of the new value, and so on. The operations that require the same value form one *link* of the block's chain. A
+block is contiguous in every linearization, because nothing else may change the state between a write and the last read
+or cas of its value. So a linearization is an order of blocks. A block's *zone* is bounded by its earliest return and
+its latest invocation, and block i must precede block j if and only if earliest_return(i) < latest_invocation(j).
 
-A *block* is a write (or the initial value), the reads of its value, the cas that takes this value away, the reads of what
-it put there, and so on. In every linearization a block stands together, since between a write and its last read or cas
-nothing else may change the state. So a linearization is an order of blocks. Let `ends` be the least return and `starts`
-the greatest invocation in a block: block i must precede j if and only if ends(i) < starts(j).
+Theorem: the history is linearizable if and only if
 
-Theorem: linearizable if and only if every block is consistent inside (no operation returns before an operation of an
-earlier link of its chain is invoked; no value taken twice; no ring of cas without a start) and no two blocks must each
-precede the other. Pairs are enough: in a cycle of "must precede" let m have the greatest `starts` and n be its successor:
-ends(m) < starts(n) <= starts(m), and ends(n) < starts(successor of n) <= starts(m), so m and n already conflict.
+- every block is consistent: no operation returns before an operation of an earlier link is invoked, no value is
+  replaced by two cas operations, and there is no cycle of cas operations that no write leads into; and
+- no two blocks must each precede the other.
 
-The loops are plain Python for small histories, and compiled for large ones (`transactions/loops.py`).
+It is enough to consider pairs of blocks. In any cycle of "must precede", let m be the block with the greatest latest
+invocation, n its successor, and p the successor of n. Then earliest_return(m) < latest_invocation(n), and
+earliest_return(n) < latest_invocation(p) <= latest_invocation(m). So m and n already conflict.
+
+An operation that neither requires nor produces a value (a ping, or a read with an unknown result) belongs to no block,
+because it is legal anywhere and changes nothing. It is left out, and inserted into the linearization afterwards.
+
+The loops run as plain Python for small histories and are compiled for large ones (see `transactions/jit.py`).
 """
 
 from __future__ import annotations
@@ -31,173 +38,203 @@ from ..transactions.jit import run_kernel
 from ..transactions.kernels import Column
 from ..verdict import GaveUp
 
-_INITIAL = -2
-"""The producer of the initial value."""
-_BEFORE_ALL = -1
-_FINE, _IMPOSSIBLE, _REPEATED = range(3)
+_INITIAL_PRODUCER = -2
+"""Stands for the producer of the initial value, which is not an operation."""
+_BEFORE_HISTORY = -1
+"""The position at which the initial value is produced."""
+
+# Statuses that the loops return.
+_CONSISTENT = 0
+_INCONSISTENT = 1  # The history is invalid, and the loop has filled `evidence`.
+_SEVERAL_PRODUCERS = 2  # The theorem does not apply.
 
 
 class Blocks(NamedTuple):
-    """The values and the blocks; -1: none.
+    """Describes the values and the blocks of a history. An entry that does not exist is NONE."""
 
-    By value: whether an operation requires it (`asked`), the operation that produces it (-2: it is the initial one), the one that
-    takes it away, of its readers the one that returned first and the one that was invoked last, its block, and its place in that.
-    By block, that of the initial value first: the least return and the greatest invocation, and the operations at these two events
-    (`ending`, `starting`). `roots` are the operations that begin the other blocks.
-    """
-
-    asked: Column
-    producer: Column
-    taker: Column
-    first_reader: Column
-    last_reader: Column
+    # These columns are indexed by value.
+    is_required: Column  # 1 if some operation requires the value.
+    producer: Column  # The operation that produces the value, or `_INITIAL_PRODUCER`.
+    consumer: Column  # The cas that replaces the value.
+    first_reader: Column  # The reader of the value that returned first.
+    last_reader: Column  # The reader of the value that was invoked last.
     block: Column
-    link: Column
-    ends: Column
-    starts: Column
-    ending: Column
-    starting: Column
+    link: Column  # The index of the value in its block's chain.
+    # These columns are indexed by block. Block 0 is that of the initial value.
+    earliest_return: Column
+    latest_invocation: Column
+    earliest_return_op: Column
+    latest_invocation_op: Column
+    # Block i + 1 starts with the write `roots[i]`.
     roots: Column
 
 
-def relate(given: ProblemArrays, values: Blocks, initial: int, evidence: Column) -> int:
-    """Finds who produces, reads and takes away each value."""
-    requires, produces, invoked, returned = given.requires, given.produces, given.invoked, given.returned
-    for number in range(len(requires)):
-        if requires[number] >= 0:
-            values.asked[requires[number]] = 1
-    values.producer[initial] = _INITIAL
-    for number in range(len(requires)):
-        made = produces[number]
-        if made >= 0 and values.asked[made] == 1:
-            if values.producer[made] != -1:
-                return _REPEATED
-            values.producer[made] = number
-    for number in range(len(requires)):
-        asked = requires[number]
-        if asked < 0:
+_VALUE_COLUMN_COUNT = 7
+_BLOCK_COLUMN_COUNT = 4
+
+
+def index_values(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evidence: Column) -> int:
+    """Finds the producer, the readers and the consumer of each value. Returns a status."""
+    requires, produces, invoked, returned = arrays.requires, arrays.produces, arrays.invoked, arrays.returned
+    for index in range(len(requires)):
+        if requires[index] != NONE:
+            blocks.is_required[requires[index]] = 1
+    blocks.producer[initial_value] = _INITIAL_PRODUCER
+    for index in range(len(requires)):
+        value = produces[index]
+        if value != NONE and blocks.is_required[value] == 1:
+            if blocks.producer[value] != NONE:
+                return _SEVERAL_PRODUCERS
+            blocks.producer[value] = index
+    for index in range(len(requires)):
+        value = requires[index]
+        if value == NONE:
             continue
-        evidence[0] = number
-        if values.producer[asked] == -1:
-            return _IMPOSSIBLE
-        if produces[number] >= 0:
-            if values.taker[asked] >= 0:
-                evidence[1] = values.taker[asked]
-                return _IMPOSSIBLE
-            values.taker[asked] = number
+        evidence[0] = index
+        if blocks.producer[value] == NONE:
+            return _INCONSISTENT
+        if produces[index] != NONE:
+            if blocks.consumer[value] != NONE:
+                evidence[1] = blocks.consumer[value]
+                return _INCONSISTENT
+            blocks.consumer[value] = index
         else:
-            first, last = values.first_reader[asked], values.last_reader[asked]
-            if first < 0 or returned[number] < returned[first]:
-                values.first_reader[asked] = number
-            if last < 0 or invoked[number] > invoked[last]:
-                values.last_reader[asked] = number
-    return _FINE
+            first, last = blocks.first_reader[value], blocks.last_reader[value]
+            if first == NONE or returned[index] < returned[first]:
+                blocks.first_reader[value] = index
+            if last == NONE or invoked[index] > invoked[last]:
+                blocks.last_reader[value] = index
+    return _CONSISTENT
 
 
-def chain(given: ProblemArrays, found: Blocks, initial: int, evidence: Column) -> int:
-    """Finds the blocks: follows the chain of the initial value, and of each write."""
-    related = relate(given, found, initial, evidence)
-    if related != _FINE:
-        return related
-    produces, invoked, returned = given.produces, given.invoked, given.returned
-    for block in range(len(found.ends)):
-        ends, starts, ending, starting, value = _BEFORE_ALL, _BEFORE_ALL, -1, -1, initial
-        if block > 0:
-            ending = starting = found.roots[block - 1]
-            ends, starts, value = returned[ending], invoked[ending], produces[ending]
+def follow_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evidence: Column) -> int:
+    """Fills `blocks` by following the cas chain of the initial value and of each write. Returns a status."""
+    status = index_values(arrays, blocks, initial_value, evidence)
+    if status != _CONSISTENT:
+        return status
+    produces, invoked, returned = arrays.produces, arrays.invoked, arrays.returned
+    for block in range(len(blocks.earliest_return)):
+        if block == 0:
+            earliest_return_op = latest_invocation_op = NONE
+            earliest_return = latest_invocation = _BEFORE_HISTORY
+            value = initial_value
+        else:
+            write = blocks.roots[block - 1]
+            earliest_return_op = latest_invocation_op = write
+            earliest_return, latest_invocation = returned[write], invoked[write]
+            value = produces[write]
         link = 0
-        while value >= 0 and found.asked[value] == 1:
-            found.block[value] = block
-            found.link[value] = link
-            taker = found.taker[value]
-            for first, last in ((found.first_reader[value], found.last_reader[value]), (taker, taker)):
-                if first < 0:
+        while value != NONE and blocks.is_required[value] == 1:
+            blocks.block[value] = block
+            blocks.link[value] = link
+            consumer = blocks.consumer[value]
+            # The readers of the value come first, and then the cas that replaces it.
+            for first, last in ((blocks.first_reader[value], blocks.last_reader[value]), (consumer, consumer)):
+                if first == NONE:
                     continue
-                if returned[first] < starts:  # before an operation of an earlier link was invoked
-                    evidence[0] = starting
+                if returned[first] < latest_invocation:  # It returned before an earlier part of the chain was invoked.
+                    evidence[0] = latest_invocation_op
                     evidence[1] = first
-                    return _IMPOSSIBLE
-                if returned[first] < ends:
-                    ends, ending = returned[first], first
-                if invoked[last] > starts:
-                    starts, starting = invoked[last], last
-            value = produces[taker] if taker >= 0 else -1
+                    return _INCONSISTENT
+                if returned[first] < earliest_return:
+                    earliest_return, earliest_return_op = returned[first], first
+                if invoked[last] > latest_invocation:
+                    latest_invocation, latest_invocation_op = invoked[last], last
+            if consumer == NONE:
+                break
+            value = produces[consumer]
             link += 1
-        found.ends[block] = ends
-        found.starts[block] = starts
-        found.ending[block] = ending
-        found.starting[block] = starting
-    for number in range(len(produces)):  # a ring of cas, none of which can be the first
-        if given.requires[number] >= 0 and found.block[given.requires[number]] < 0:
-            evidence[0] = number
-            return _IMPOSSIBLE
-    return _FINE
+        blocks.earliest_return[block] = earliest_return
+        blocks.latest_invocation[block] = latest_invocation
+        blocks.earliest_return_op[block] = earliest_return_op
+        blocks.latest_invocation_op[block] = latest_invocation_op
+    # A required value that no chain has reached lies on a cycle of cas operations, none of which can be the first.
+    for index in range(len(produces)):
+        if arrays.requires[index] != NONE and blocks.block[arrays.requires[index]] == NONE:
+            evidence[0] = index
+            return _INCONSISTENT
+    return _CONSISTENT
 
 
 def decide(arrays: ProblemArrays, *, witness: bool = False) -> OrderFound | Refuted | GaveUp:
-    """Decides the problem, or gives up at once where the conditions of the theorem do not hold."""
-    found = build_blocks(arrays)
-    if not isinstance(found, Blocks):
-        return found
-    # By the lesser of `ends` and `starts`, at equal places those with `starts` <= `ends` first, the blocks are in a right order if
-    # there is one: of two blocks of which i must precede j, j can stand first only if it must precede i, too. So it is enough that
-    # no block ends before the greatest `starts` so far.
-    order = np.argsort(2 * np.minimum(found.ends, found.starts) + (found.ends < found.starts), kind="stable")
-    starts = found.starts[order]
-    early = np.flatnonzero(found.ends[order[1:]] < np.maximum.accumulate(starts)[:-1])
-    if len(early):
-        pair = order[[int(np.argmax(starts[: early[0] + 1])), early[0] + 1]]
-        return _refuted(np.stack([found.ending[pair], found.starting[pair]], axis=1).ravel())
-    return OrderFound(_witness(arrays, found, order) if witness else None)
+    """Decides the problem, or gives up immediately if the preconditions of the theorem do not hold."""
+    blocks = build_blocks(arrays)
+    if not isinstance(blocks, Blocks):
+        return blocks
+    # Sort the blocks by the left end of their zones. At equal positions, backward zones come before forward zones. If
+    # any valid order exists, this one is valid: when i must precede j, j can sort first only if it must also precede i.
+    # So it is enough to check that no block's earliest return lies before the latest invocation of an earlier block.
+    zone_starts = np.minimum(blocks.earliest_return, blocks.latest_invocation)
+    is_forward_zone = blocks.earliest_return < blocks.latest_invocation
+    order = np.argsort(2 * zone_starts + is_forward_zone, kind="stable")
+    invocations = blocks.latest_invocation[order]
+    conflicts = np.flatnonzero(blocks.earliest_return[order[1:]] < np.maximum.accumulate(invocations)[:-1])
+    if len(conflicts):
+        later = conflicts[0] + 1
+        earlier = int(np.argmax(invocations[:later]))
+        pair = order[[earlier, later]]
+        return _refute(np.stack([blocks.earliest_return_op[pair], blocks.latest_invocation_op[pair]], axis=1).ravel())
+    if not witness:
+        return OrderFound()
+    return OrderFound(_build_witness(arrays, blocks, order))
 
 
 def build_blocks(arrays: ProblemArrays) -> Blocks | Refuted | GaveUp:
-    """The blocks; refuted where the operations on one value have no order already. Whether the blocks fit together is not asked."""
+    """Returns the blocks, or Refuted if a block is inconsistent. Does not check for conflicts between blocks."""
     if not arrays.has_assignment_form:
         return GaveUp("some operation does not simply require one value and leave one")
     if (arrays.returned == NEVER).any():
         return GaveUp("an unanswered operation could not be settled, since several operations bring the same value")
     roots = np.flatnonzero((arrays.requires == NONE) & (arrays.produces != NONE))
-    columns = [*np.full((7, arrays.state_count), -1, np.int64), *np.full((4, len(roots) + 1), -1, np.int64), roots]
-    found = Blocks(*columns)
-    evidence = np.full(2, -1, np.int64)
-    said = run_kernel(chain, arrays, found, arrays.initial_state, evidence)
-    if said == _REPEATED:
+    value_columns = np.full((_VALUE_COLUMN_COUNT, arrays.state_count), NONE, np.int64)
+    block_columns = np.full((_BLOCK_COLUMN_COUNT, len(roots) + 1), NONE, np.int64)
+    columns = [*value_columns, *block_columns, roots]
+    blocks = Blocks(*columns)
+    evidence = np.full(2, NONE, np.int64)
+    status = run_kernel(follow_chains, arrays, blocks, arrays.initial_state, evidence)
+    if status == _SEVERAL_PRODUCERS:
         return GaveUp("a value that somebody asks for is brought by several operations")
-    return found if said == _FINE else _refuted(evidence)
+    if status == _INCONSISTENT:
+        return _refute(evidence)
+    return blocks
 
 
-def _refuted(evidence: Int64Array) -> Refuted:
-    return Refuted(tuple(dict.fromkeys(number for number in evidence.tolist() if number >= 0)))
+def _refute(evidence: Int64Array) -> Refuted:
+    """Builds a refutation from operation indices, leaving out duplicates and NONE."""
+    return Refuted(tuple(dict.fromkeys(index for index in evidence.tolist() if index >= 0)))
 
 
-def _witness(arrays: ProblemArrays, found: Blocks, order: Int64Array) -> Int64Array:
-    """The blocks in order, in each of them link by link: what produces a value, its readers, what takes it away."""
-    block, link = np.zeros(len(arrays.invoked), np.int64), np.zeros(len(arrays.invoked), np.int64)
-    block[found.roots] = np.arange(1, len(order))
-    rest = np.flatnonzero(arrays.requires != NONE)
-    asked = arrays.requires[rest]
-    block[rest] = found.block[asked]
-    link[rest] = 2 * found.link[asked] + 1 + (arrays.produces[rest] != NONE)
-    rank = np.empty(len(order), np.int64)
-    rank[order] = np.arange(len(order))
-    every: Int64Array = np.lexsort((link, rank[block]))
-    anywhere = np.flatnonzero((arrays.requires == NONE) & (arrays.produces == NONE))
-    return _among(arrays, np.setdiff1d(every, anywhere, assume_unique=True), anywhere) if len(anywhere) else every
+def _build_witness(arrays: ProblemArrays, blocks: Blocks, block_order: Int64Array) -> Int64Array:
+    """Returns the linearization: block by block, and for each value its producer, its readers and its consumer."""
+    block_of_op = np.zeros(len(arrays.invoked), np.int64)
+    rank_in_block = np.zeros(len(arrays.invoked), np.int64)
+    block_of_op[blocks.roots] = np.arange(1, len(block_order))
+    observers = np.flatnonzero(arrays.requires != NONE)
+    required = arrays.requires[observers]
+    block_of_op[observers] = blocks.block[required]
+    rank_in_block[observers] = 2 * blocks.link[required] + 1 + (arrays.produces[observers] != NONE)
+    block_rank = np.empty(len(block_order), np.int64)
+    block_rank[block_order] = np.arange(len(block_order))
+    order: Int64Array = np.lexsort((rank_in_block, block_rank[block_of_op]))
+    noops = np.flatnonzero((arrays.requires == NONE) & (arrays.produces == NONE))
+    if not len(noops):
+        return order
+    return _insert_noops(arrays, np.setdiff1d(order, noops, assume_unique=True), noops)
 
 
-def _among(arrays: ProblemArrays, order: Int64Array, anywhere: Int64Array) -> Int64Array:
-    """The order of some operations with others that are legal in every state and change none.
+def _insert_noops(arrays: ProblemArrays, order: Int64Array, noops: Int64Array) -> Int64Array:
+    """Inserts operations that are always legal and change nothing into a linearization of the other operations.
 
-    Each stands right after the last one, x, of those that returned before it was invoked. Whatever must come after it does:
-    what was invoked after its return was invoked after the return of x, so it stands behind x. In one place they stand by invocation,
-    and one that was invoked later never stands in an earlier place.
+    Each no-op goes directly after x, the last operation in `order` that returned before the no-op was invoked. This
+    respects real time: an operation that was invoked after the no-op returned was also invoked after x returned, so it
+    comes after x. No-ops at the same index are sorted by invocation, and a later no-op never gets an earlier index.
     """
     by_return = np.argsort(arrays.returned[order], kind="stable")
-    places = np.concatenate([[0], np.maximum.accumulate(by_return + 1)])
-    ahead = np.searchsorted(arrays.returned[order][by_return], arrays.invoked[anywhere])
-    numbers = np.concatenate([order, anywhere])
-    place = np.concatenate([np.arange(1, len(order) + 1), places[ahead]])
-    moment = np.concatenate([np.full(len(order), -1, np.int64), arrays.invoked[anywhere]])
-    found: Int64Array = numbers[np.lexsort((moment, place))]
-    return found
+    # prefix_lengths[k] is the length of the shortest prefix of `order` that contains the first k operations to return.
+    prefix_lengths = np.concatenate([[0], np.maximum.accumulate(by_return + 1)])
+    earlier_return_counts = np.searchsorted(arrays.returned[order][by_return], arrays.invoked[noops])
+    indices = np.concatenate([order, noops])
+    primary_keys = np.concatenate([np.arange(1, len(order) + 1), prefix_lengths[earlier_return_counts]])
+    secondary_keys = np.concatenate([np.full(len(order), -1, np.int64), arrays.invoked[noops]])
+    merged: Int64Array = indices[np.lexsort((secondary_keys, primary_keys))]
+    return merged

@@ -1,1 +1,1 @@
-"""The exact search: the problem as small numbers, its reductions, and the algorithms that search it."""
+"""Exact linearizability search for one object: the integer encoding, the reductions and the search algorithms."""

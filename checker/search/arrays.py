@@ -1,11 +1,11 @@
-"""The problem of one object as arrays of numbers, and its model as a table of transitions: the input of compiled searches.
+"""Encodes one object's operations as NumPy arrays and its model as a transition table, for the compiled searches.
 
-No numba here: the modules that compile import it. The compiled searches take these arrays apart and pass them on one by one.
+This module does not import numba, so it is cheap to load. `problem.py` defines the terms that are used here.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -25,71 +25,83 @@ Int8Array = npt.NDArray[np.int8]
 BoolArray = npt.NDArray[np.bool_]
 
 NONE = -1
-"""In `requires`, `produces`: no state. In a table: no machine could have answered so (problem.ILLEGAL)."""
+"""Means "no state" in `requires` and `produces`, and "illegal" in a transition table (as `problem.ILLEGAL` does)."""
 UNKNOWN = -2
-"""In a table: the model was not asked yet."""
+"""Marks a cell of a transition table that has not been computed yet."""
 SLOT_COUNT = 62
-"""Open operations that have a bit in compiled searches: int64 without its sign, and one to spare."""
+"""The maximum number of open operations in a compiled search.
+
+Each open operation occupies a slot, which is one bit of an int64. The sign bit and one spare bit are not used.
+"""
 MAX_DENSE_CELLS = 1 << 22
-"""How many cells a dense table may have (16 MiB); a larger one is kept as a hash table of the cells that were asked for."""
-_STATES_PER_OPERATION = 4
-"""Up to so many states for each operation, arrays by state are not worth making smaller."""
-_WHOLE_ROWS = 64
-"""Up to so many classes a new state is asked about all of them at once: cheaper than to stop the kernel for each."""
-_MULTIPLIER = -7046029254386353131
-"""2^64 divided by the golden ratio, as a signed number."""
+"""The size limit of a dense transition table (16 MiB). A larger table becomes a hash table of the computed cells."""
+HASH_MULTIPLIER = -7046029254386353131
+"""The multiplier of Fibonacci hashing: 2^64 divided by the golden ratio, as a signed 64-bit integer."""
+EMPTY_KEY = -1
+"""Marks a free bucket of a transition table that is stored as a hash table."""
+
+_MAX_STATES_PER_OP = 4
+"""Up to this many states per operation, arrays that are indexed by state are not worth compacting."""
+_MAX_CLASSES_FOR_ROW_FILL = 64
+"""Up to this many classes, all transitions of a state are computed at once, to save stopping the kernel for each."""
+_INITIAL_TABLE_ROWS = 64
 
 
 class ProblemArrays(NamedTuple):
-    """The operations of one object that matter; the number of an operation is its place in these arrays, all of length n.
+    """Holds the operations on one object as parallel arrays. An operation is identified by its index in the arrays.
 
-    Failed operations that observed nothing and unanswered read-only ones are gone. With `assignment`, an operation is legal in
-    the state `requires` (in any if NONE) and leaves the state `produces` (the same one if NONE, as all readers do); without it
-    these two mean nothing and the `Table` is asked, with `classes`.
+    Failed operations that observed nothing and read-only info operations are not included.
+
+    In assignment form, an operation is legal only in the state `requires` (in every state if that is NONE) and leads to
+    the state `produces` (NONE leaves the state unchanged, as every reader does). Otherwise these two arrays are
+    meaningless, and transitions are looked up by class in a `TransitionTable`.
     """
 
     requires: Int64Array
     produces: Int64Array
-    kinds: Int8Array  # problem.Kind
-    invoked: Int64Array  # places in the order of events
-    returned: Int64Array  # likewise; problem.NEVER
-    initial_state: int  # number of the initial state
-    state_count: int  # how many numbers of states there are (assignment form)
-    rows: Int64Array  # row of each operation in the history's columns, or its number in the Problem that it comes from
-    table_classes: Int64Array | None = None  # without assignment form: the classes of the `Table`
+    kinds: Int8Array  # Values of `OpKind`.
+    invoked: Int64Array  # Positions in the order of events.
+    returned: Int64Array  # Positions in the order of events; NEVER for an info operation.
+    initial_state: int
+    state_count: int  # Only meaningful in assignment form.
+    rows: Int64Array  # Each operation's row in the history's columns, or its index in the source `Problem`.
+    table_classes: Int64Array | None = None  # Each operation's class in the `TransitionTable`; None in assignment form.
 
     @property
     def has_assignment_form(self) -> bool:
-        """Whether `requires` and `produces` say all that the operations do."""
+        """Checks whether `requires` and `produces` describe the operations completely."""
         return self.table_classes is None
 
     @property
     def classes(self) -> Int64Array:
-        """Dense numbers from 0, computed anew each time; operations of one class have the same steps."""
+        """Returns the class of each operation, numbered from 0 without gaps. The result is not cached."""
         if self.table_classes is not None:
             return self.table_classes
-        # First those that only produce, then those that only require, then the others.
-        numbers = np.where(self.requires == NONE, self.produces + 1, self.state_count + 1 + self.requires)
-        both = np.flatnonzero((self.requires != NONE) & (self.produces != NONE))
-        pairs = self.requires[both] * self.state_count + self.produces[both]
-        if self.state_count * self.state_count > _STATES_PER_OPERATION * len(numbers):
-            _, pairs = np.unique(pairs, return_inverse=True)
-        numbers[both] = 2 * self.state_count + 1 + pairs
-        there = np.zeros(numbers.max(initial=0) + 1, np.int64)
-        there[numbers] = 1
-        dense: Int64Array = (np.cumsum(there) - 1)[numbers]
-        return dense
+        # Operations that only produce a state get the lowest numbers, then those that only require one, then the rest.
+        sparse_classes = np.where(self.requires == NONE, self.produces + 1, self.state_count + 1 + self.requires)
+        cas_ops = np.flatnonzero((self.requires != NONE) & (self.produces != NONE))
+        state_pairs = self.requires[cas_ops] * self.state_count + self.produces[cas_ops]
+        if self.state_count * self.state_count > _MAX_STATES_PER_OP * len(sparse_classes):
+            _, state_pairs = np.unique(state_pairs, return_inverse=True)
+        sparse_classes[cas_ops] = 2 * self.state_count + 1 + state_pairs
+        is_used = np.zeros(sparse_classes.max(initial=0) + 1, np.int64)
+        is_used[sparse_classes] = 1
+        dense_classes: Int64Array = (np.cumsum(is_used) - 1)[sparse_classes]
+        return dense_classes
 
-    def select(self, numbers: Int64Array, returned: Int64Array) -> ProblemArrays:
-        """The problem of these operations alone, with these returns (of all operations); states keep their numbers."""
+    def select(self, indices: Int64Array, returned: Int64Array) -> ProblemArrays:
+        """Returns the problem that consists of the operations at `indices`. States keep their numbers.
+
+        `returned` replaces the return positions. It is indexed like this problem, not like the selection.
+        """
         assert self.has_assignment_form
         return self._replace(
-            requires=self.requires[numbers],
-            produces=self.produces[numbers],
-            kinds=self.kinds[numbers],
-            invoked=self.invoked[numbers],
-            returned=returned[numbers],
-            rows=self.rows[numbers],
+            requires=self.requires[indices],
+            produces=self.produces[indices],
+            kinds=self.kinds[indices],
+            invoked=self.invoked[indices],
+            returned=returned[indices],
+            rows=self.rows[indices],
         )
 
 
@@ -99,165 +111,197 @@ def from_assignment_form(
     invoked: Int64Array,
     returned: Int64Array,
     *,
-    initial: int,
-    states: int,
+    initial_state: int,
+    state_count: int,
     rows: Int64Array,
 ) -> ProblemArrays:
-    """Operations in assignment form; one may produce what it requires, as a reader does."""
-    reads = (produces == NONE) | (produces == requires)
-    kinds = np.where(reads, OpKind.READER, np.where(requires == NONE, OpKind.BLIND, OpKind.OTHER)).astype(np.int8)
-    return ProblemArrays(requires, np.where(reads, NONE, produces), kinds, invoked, returned, initial, states, rows)
+    """Builds a problem in assignment form. An operation that produces the state that it requires becomes a reader."""
+    is_reader = (produces == NONE) | (produces == requires)
+    update_kinds = np.where(requires == NONE, OpKind.BLIND, OpKind.OTHER)
+    kinds = np.where(is_reader, OpKind.READER, update_kinds).astype(np.int8)
+    produces = np.where(is_reader, NONE, produces)
+    return ProblemArrays(requires, produces, kinds, invoked, returned, initial_state, state_count, rows)
 
 
 def from_columns(model: Model, columns: Columns) -> ProblemArrays | None:
-    """The arrays of operations that stand in columns, if their model gives the assignment form of whole columns.
+    """Encodes a columnar history in assignment form, or returns None if the model has no vectorized `assignment`.
 
-    `rows` are rows of these columns.
+    The `rows` of the result are rows of `columns`.
     """
     if not is_hook_up_to_date(type(model), "assignment", {"step", "effect", "readonly", "blind", "observes"}):
         return None
-    form = model.assignment(columns)
-    if form is None:
+    assignment = model.assignment(columns)
+    if assignment is None:
         return None
-    reads = (form.produces == NONE) | (form.produces == form.requires)
-    kept = np.flatnonzero(form.matters & ~(reads & (columns.returned == NEVER)))
-    requires, produces, initial, states = form.requires[kept], form.produces[kept], form.initial, form.states
-    if states > _STATES_PER_OPERATION * len(kept):  # one key of many: most values belong to others
-        initial, states = renumber_states(requires, produces, initial)
-    invoked, returned = columns.invoked[kept], columns.returned[kept]
-    return from_assignment_form(requires, produces, invoked, returned, initial=initial, states=states, rows=kept)
+    is_reader = (assignment.produces == NONE) | (assignment.produces == assignment.requires)
+    rows = np.flatnonzero(assignment.matters & ~(is_reader & (columns.returned == NEVER)))
+    requires, produces = assignment.requires[rows], assignment.produces[rows]
+    initial_state, state_count = assignment.initial, assignment.states
+    if state_count > _MAX_STATES_PER_OP * len(rows):
+        # This is one key of many, and most of the numbered values belong to other keys.
+        initial_state, state_count = renumber_states(requires, produces, initial_state)
+    invoked, returned = columns.invoked[rows], columns.returned[rows]
+    return from_assignment_form(
+        requires, produces, invoked, returned, initial_state=initial_state, state_count=state_count, rows=rows
+    )
 
 
-def renumber_states(requires: Int64Array, produces: Int64Array, initial: int) -> tuple[int, int]:
-    """Gives the states that occur dense numbers, in place; the initial state's number, and how many there are."""
-    occur = np.unique(np.concatenate([[initial], requires, produces]))
-    occur = occur[occur != NONE]
+def renumber_states(requires: Int64Array, produces: Int64Array, initial_state: int) -> tuple[int, int]:
+    """Renumbers the states that occur from 0 without gaps, in place. Returns the new initial state and state count."""
+    used_states = np.unique(np.concatenate([[initial_state], requires, produces]))
+    used_states = used_states[used_states != NONE]
     for column in (requires, produces):
-        there = column != NONE
-        column[there] = np.searchsorted(occur, column[there])
-    return int(np.searchsorted(occur, initial)), len(occur)
+        has_state = column != NONE
+        column[has_state] = np.searchsorted(used_states, column[has_state])
+    return int(np.searchsorted(used_states, initial_state)), len(used_states)
 
 
 def from_classes(
-    model: Model, given: SelectedOperations, meter: BudgetMeter | None
+    model: Model, operations: SelectedOperations, meter: BudgetMeter | None
 ) -> tuple[ProblemArrays, Transitions] | None:
-    """The arrays of operations that stand in columns, for a model without effects; it is asked once for each class.
+    """Encodes a columnar history for a model that declares no effects, or returns None if that is not possible.
 
-    `rows` are their places among these operations.
+    Equal rows are grouped first, so that the model is called once per group instead of once per operation. The `rows`
+    of the result are indices into `operations`.
     """
     if any(getattr(type(model), name, None) is not getattr(Model, name, None) for name in ("effect", "identity")):
         return None
-    columns = given.columns
+    columns = operations.columns
     if declared_fields(model) and (columns.fields is not None or columns.result_fields is not None):
-        return None  # the classes below do not tell operations apart by their fields
+        return None  # The grouping below ignores extra fields, but this model reads them.
     errors = np.where(columns.type == FAIL_CODE, columns.error, 0)
-    first, classes = _distinct([columns.f, columns.type.astype(np.int64), columns.value, columns.result, errors])
-    samples = given.operations_at(first)
-    kept = np.flatnonzero(np.array([can_affect_verdict(model, op) for op in samples], np.bool_)[classes])
-    transitions, numbers = Transitions(model, meter), np.zeros(len(samples), np.int64)
-    for klass in np.unique(classes[kept]).tolist():
-        numbers[klass] = transitions.class_of(samples[klass], None)
-    kinds = np.array([kind_of(model, op) for op in samples], np.int8)
-    nothing = np.full(len(kept), NONE, np.int64)
-    form = ProblemArrays(
-        requires=nothing,
-        produces=nothing,
-        kinds=kinds[classes[kept]],
-        invoked=columns.invoked[kept],
-        returned=columns.returned[kept],
+    key_columns = [columns.f, columns.type.astype(np.int64), columns.value, columns.result, errors]
+    first_rows, groups = _group_equal_rows(key_columns)
+    representatives = operations.operations_at(first_rows)
+    is_relevant = np.array([can_affect_verdict(model, op) for op in representatives], np.bool_)
+    rows = np.flatnonzero(is_relevant[groups])
+    transitions = Transitions(model, meter)
+    class_of_group = np.zeros(len(representatives), np.int64)
+    for group in np.unique(groups[rows]).tolist():
+        class_of_group[group] = transitions.class_of(representatives[group], None)
+    kind_of_group = np.array([kind_of(model, op) for op in representatives], np.int8)
+    no_states = np.full(len(rows), NONE, np.int64)
+    arrays = ProblemArrays(
+        requires=no_states,
+        produces=no_states,
+        kinds=kind_of_group[groups[rows]],
+        invoked=columns.invoked[rows],
+        returned=columns.returned[rows],
         initial_state=0,
         state_count=1,
-        rows=kept,
-        table_classes=numbers[classes[kept]],
+        rows=rows,
+        table_classes=class_of_group[groups[rows]],
     )
-    return form, transitions
+    return arrays, transitions
+
+
+def _group_equal_rows(columns: list[Int64Array]) -> tuple[Int64Array, Int64Array]:
+    """Groups the rows that are equal in all columns. Returns the first row of each group and the group of each row."""
+    row_keys = np.zeros(len(columns[0]), np.int64)
+    for column in columns:
+        radix = int(column.max(initial=0)) + 1
+        if int(row_keys.max(initial=0)) >= (1 << 62) // radix:  # Compact the keys before they overflow.
+            row_keys = np.unique(row_keys, return_inverse=True)[1]
+        row_keys = row_keys * radix + column
+    _, first_rows, groups = np.unique(row_keys, return_index=True, return_inverse=True)
+    return first_rows, groups
+
+
+def from_problem(problem: Problem) -> ProblemArrays:
+    """Encodes a `Problem`. The `rows` of the result are the problem's operation indices.
+
+    If the result is not in assignment form, a search also needs a `TransitionTable` over `problem.transitions`.
+    """
+    rows = np.arange(len(problem))
+    invoked = np.array(problem.invoked, np.int64)
+    returned = np.array(problem.returned, np.int64)
+    if None in problem.effects:
+        no_states = np.full(len(rows), NONE, np.int64)
+        return ProblemArrays(
+            requires=no_states,
+            produces=no_states,
+            kinds=np.array(problem.kinds, np.int8),
+            invoked=invoked,
+            returned=returned,
+            initial_state=0,
+            state_count=1,
+            rows=rows,
+            table_classes=np.array(problem.classes, np.int64),
+        )
+    numbers: dict[State, int] = {NOTHING: NONE, problem.model.init: 0}
+    effects = [effect for effect in problem.effects if effect]
+    requires = np.array([numbers.setdefault(effect.requires, len(numbers) - 1) for effect in effects], np.int64)
+    produces = np.array([numbers.setdefault(effect.produces, len(numbers) - 1) for effect in effects], np.int64)
+    return from_assignment_form(
+        requires, produces, invoked, returned, initial_state=0, state_count=len(numbers) - 1, rows=rows
+    )
 
 
 def encode_problem(
     problem: Problem, *, large: bool = True
 ) -> tuple[ProblemArrays, Transitions | None, Callable[[Int64Array], tuple[Op, ...]]]:
-    """The arrays of a problem, the steps of its model unless they have assignment form, and how rows are turned into operations.
+    """Encodes a problem by the cheapest method that applies.
 
-    `large`: sorting operations into classes costs less than to make them all.
+    Returns the arrays, the model's transitions (None in assignment form), and a function that maps `rows` back to
+    operations. `large` means that grouping equal rows is cheaper than creating an `Op` for every row.
     """
-    given = problem.input_operations
-    if isinstance(given, SelectedOperations):
-        form = from_columns(problem.model, given.columns)
-        if form is not None:
-            return form, None, given.operations_at
-        classed = from_classes(problem.model, given, problem.meter) if large else None
-        if classed is not None:
-            return *classed, given.operations_at
-    form = from_problem(problem)
-    return (
-        form,
-        None if form.has_assignment_form else problem.transitions,
-        lambda rows: problem.operations_at(rows.tolist()),
-    )
+    operations = problem.input_operations
+    if isinstance(operations, SelectedOperations):
+        arrays = from_columns(problem.model, operations.columns)
+        if arrays is not None:
+            return arrays, None, operations.operations_at
+        if large:
+            encoding = from_classes(problem.model, operations, problem.meter)
+            if encoding is not None:
+                return *encoding, operations.operations_at
 
+    def operations_at(rows: Int64Array) -> tuple[Op, ...]:
+        return problem.operations_at(rows.tolist())
 
-def _distinct(columns: list[Int64Array]) -> tuple[Int64Array, Int64Array]:
-    """Rows that have the same numbers in all columns: the first row of each kind, and the kind of each row."""
-    joined = np.zeros(len(columns[0]), np.int64)
-    for column in columns:
-        size = int(column.max(initial=0)) + 1
-        if int(joined.max(initial=0)) >= (1 << 62) // size:
-            joined = np.unique(joined, return_inverse=True)[1]
-        joined = joined * size + column
-    _, first, kinds = np.unique(joined, return_index=True, return_inverse=True)
-    return first, kinds
-
-
-def from_problem(problem: Problem) -> ProblemArrays:
-    """The arrays of a problem that was made of operations; `rows` are its numbers. With a `Table(problem.transitions)` if need be."""
-    rows, invoked, returned = (
-        np.arange(len(problem)),
-        np.array(problem.invoked, np.int64),
-        np.array(problem.returned, np.int64),
-    )
-    if None in problem.effects:
-        nothing, kinds = np.full(len(rows), NONE, np.int64), np.array(problem.kinds, np.int8)
-        return ProblemArrays(
-            nothing, nothing, kinds, invoked, returned, 0, 1, rows, np.array(problem.classes, np.int64)
-        )
-    numbers: dict[State, int] = {NOTHING: NONE, problem.model.init: 0}
-    requires, produces = (
-        np.array([numbers.setdefault(effect[side], len(numbers) - 1) for effect in problem.effects if effect], np.int64)
-        for side in (0, 1)
-    )
-    return from_assignment_form(requires, produces, invoked, returned, initial=0, states=len(numbers) - 1, rows=rows)
+    arrays = from_problem(problem)
+    if arrays.has_assignment_form:
+        return arrays, None, operations_at
+    return arrays, problem.transitions, operations_at
 
 
 def encode_events(arrays: ProblemArrays) -> Int32Array:
-    """The events in order, each as operation * 2, + 1 for its return; at equal places invocations come first."""
-    count = len(arrays.invoked)
-    answered = np.flatnonzero(arrays.returned != NEVER)
-    bits = max(1, count.bit_length())
+    """Returns the events in order: 2 * index for an operation's invocation, and 2 * index + 1 for its return.
+
+    At equal positions, invocations come before returns.
+    """
+    op_count = len(arrays.invoked)
+    completed = np.flatnonzero(arrays.returned != NEVER)
+    index_bits = max(1, op_count.bit_length())
+    # Each event is packed into one integer as (position, is_return, index), so that a plain sort orders the events.
     packed = np.concatenate(
         [
-            (arrays.invoked << (bits + 1)) | np.arange(count),
-            (arrays.returned[answered] << (bits + 1)) | (1 << bits) | answered,
+            (arrays.invoked << (index_bits + 1)) | np.arange(op_count),
+            (arrays.returned[completed] << (index_bits + 1)) | (1 << index_bits) | completed,
         ]
     )
     packed.sort()
-    codes: Int32Array = (((packed & ((1 << bits) - 1)) << 1) | ((packed >> bits) & 1)).astype(np.int32)
+    codes: Int32Array = (((packed & ((1 << index_bits) - 1)) << 1) | ((packed >> index_bits) & 1)).astype(np.int32)
     return codes
 
 
 class OrderFound(NamedTuple):
-    """The operations fit together; `order` has their numbers in an order that shows it, where that was asked for."""
+    """The operations are linearizable. `order` holds the indices of a linearization, if a witness was requested."""
 
     order: Int64Array | None = None
 
 
 class Refuted(NamedTuple):
-    """No order exists; `evidence` are numbers of operations that show it, where the way knows."""
+    """No linearization exists. `evidence` holds the indices of operations that show it, if the algorithm has any."""
 
     evidence: tuple[int, ...] = ()
 
 
 class StepArrays(NamedTuple):
-    """How kernels step, by class (`kernels.step`): in assignment form `cells` is empty, else the first two are."""
+    """Holds the transition function in the form that `kernels.step` reads.
+
+    In assignment form, `requires` and `produces` are indexed by class and `cells` is empty. Otherwise those two arrays
+    are empty, and the remaining fields are those of a `TransitionTable`.
+    """
 
     requires: Int64Array
     produces: Int64Array
@@ -269,69 +313,81 @@ class StepArrays(NamedTuple):
 def make_step_arrays(
     arrays: ProblemArrays, table: TransitionTable | None, classes: Int64Array | Int32Array
 ) -> StepArrays:
-    """The steps of these operations, whose classes are given; take them anew after `table.fill`. A table is given unless they have assignment form."""
+    """Builds the transition function for the kernels. Call it again after each `table.fill`.
+
+    `table` is None for a problem in assignment form. `classes` holds the class of each operation.
+    """
     if table is not None:
-        nothing = np.zeros(0, np.int64)
-        return StepArrays(nothing, nothing, table.cells, table.keys, table.width)
+        empty = np.zeros(0, np.int64)
+        return StepArrays(empty, empty, table.cells, table.keys, table.width)
     requires, produces = np.full((2, int(classes.max(initial=0)) + 1), NONE, np.int64)
-    requires[classes], produces[classes] = arrays.requires, arrays.produces
+    requires[classes] = arrays.requires
+    produces[classes] = arrays.produces
     return StepArrays(requires, produces, np.zeros(0, np.int32), np.zeros(0, np.int64), 1)
 
 
 class TransitionTable:
-    """The transitions of a model without assignment form, for kernels: `cells` at (state, class), filled on demand.
+    """Stores the transitions of a model without assignment form in arrays that kernels can read. It is filled lazily.
 
-    Dense: `cells[state * width + class]`, and `keys` is empty. Too large for that: a hash table with linear probing whose
-    `keys` are state * width + class, or -1 where free; `kernels.step` reads both.
-    A kernel that meets UNKNOWN stops, having changed nothing, and names the pair; the caller fills and goes on. `fill` may
-    replace `cells` and `keys`: take them anew.
+    The key of a transition is `state * width + class`. A dense table stores the next state in `cells[key]`, and `keys`
+    is empty. A table that grows too large becomes a hash table with linear probing over `keys` and `cells`.
+    `kernels.step` reads both layouts.
+
+    A kernel that reads an UNKNOWN cell stops without changing anything and reports the state and the class. Its caller
+    then calls `fill` and resumes the kernel. `fill` may replace `cells` and `keys`, so they must be fetched again.
     """
 
-    def __init__(self, transitions: Transitions, classes: int) -> None:
+    def __init__(self, transitions: Transitions, class_count: int) -> None:
         self._transitions = transitions
-        self.width = max(1, classes)
+        self.width = max(1, class_count)
         self.keys: Int64Array = np.zeros(0, np.int64)
-        self.cells: Int32Array = np.full(self.width * 64, UNKNOWN, np.int32)
-        self._filled = 0
+        self.cells: Int32Array = np.full(self.width * _INITIAL_TABLE_ROWS, UNKNOWN, np.int32)
+        self._entry_count = 0
         if len(self.cells) > MAX_DENSE_CELLS:
-            self._make_sparse({})
+            self._rebuild_hash_table({})
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of the table and of the states, nearly."""
+        """Estimates the memory that the table and the model's states occupy."""
         return self.cells.nbytes + self.keys.nbytes + self._transitions.size_bytes
 
-    def fill(self, state: int, klass: int) -> None:
-        """Asks the model about the pair; about all classes where they are few."""
-        asked = range(self.width) if self.width <= _WHOLE_ROWS and not len(self.keys) else (klass,)
-        for each in asked:
-            self._put(state * self.width + each, self._transitions.step(state, each))
+    def fill(self, state: int, missing_class: int) -> None:
+        """Computes a missing transition. If there are few classes, computes all transitions of the state."""
+        classes: Sequence[int] = (missing_class,)
+        if self.width <= _MAX_CLASSES_FOR_ROW_FILL and not len(self.keys):
+            classes = range(self.width)
+        for op_class in classes:
+            self._store(state * self.width + op_class, self._transitions.step(state, op_class))
 
-    def _put(self, key: int, after: int) -> None:
+    def _store(self, key: int, next_state: int) -> None:
         if not len(self.keys):
             while key >= len(self.cells) and 2 * len(self.cells) <= MAX_DENSE_CELLS:
                 self.cells = np.concatenate([self.cells, np.full_like(self.cells, UNKNOWN)])
             if key < len(self.cells):
-                self.cells[key] = after
+                self.cells[key] = next_state
                 return
             known = np.flatnonzero(self.cells != UNKNOWN)
-            self._make_sparse(dict(zip(known.tolist(), self.cells[known].tolist(), strict=True)))
-        elif 2 * (self._filled + 1) > len(self.keys):
-            known = np.flatnonzero(self.keys >= 0)
-            self._make_sparse(dict(zip(self.keys[known].tolist(), self.cells[known].tolist(), strict=True)))
-        self._insert(key, after)
+            self._rebuild_hash_table(dict(zip(known.tolist(), self.cells[known].tolist(), strict=True)))
+        elif 2 * (self._entry_count + 1) > len(self.keys):
+            known = np.flatnonzero(self.keys != EMPTY_KEY)
+            self._rebuild_hash_table(dict(zip(self.keys[known].tolist(), self.cells[known].tolist(), strict=True)))
+        self._insert(key, next_state)
 
-    def _make_sparse(self, known: dict[int, int]) -> None:
-        size = 1 << max(10, (4 * len(known)).bit_length())
-        self.keys, self.cells, self._filled = np.full(size, -1, np.int64), np.full(size, UNKNOWN, np.int32), 0
-        for key, after in known.items():
-            self._insert(key, after)
+    def _rebuild_hash_table(self, entries: dict[int, int]) -> None:
+        size = 1 << max(10, (4 * len(entries)).bit_length())
+        self.keys = np.full(size, EMPTY_KEY, np.int64)
+        self.cells = np.full(size, UNKNOWN, np.int32)
+        self._entry_count = 0
+        for key, next_state in entries.items():
+            self._insert(key, next_state)
 
-    def _insert(self, key: int, after: int) -> None:
+    def _insert(self, key: int, next_state: int) -> None:
         size = len(self.keys)
-        mixed = (key * _MULTIPLIER) % (1 << 64)  # as kernels.mixed
-        place = (mixed ^ (mixed >> 32)) % size
-        while self.keys[place] not in {-1, key}:
-            place = (place + 1) % size
-        self._filled += self.keys[place] == -1
-        self.keys[place], self.cells[place] = key, after
+        product = (key * HASH_MULTIPLIER) % (1 << 64)  # The hash must be the same as that of `kernels.hash_int`.
+        bucket = (product ^ (product >> 32)) % size
+        while self.keys[bucket] not in {EMPTY_KEY, key}:
+            bucket = (bucket + 1) % size
+        if self.keys[bucket] == EMPTY_KEY:
+            self._entry_count += 1
+        self.keys[bucket] = key
+        self.cells[bucket] = next_state

@@ -1,12 +1,18 @@
-"""Many small objects decided by one search: their histories one behind the other, as that of a single register (needs numba).
+"""Checks many small registers in one search by concatenating their histories (requires numba).
 
-In a *train* each object has states of its own, and begins with a write of its initial value that nothing runs beside. A train has an
-order if and only if each of its objects has one. Orders of the objects, one behind the other, are an order of the train. And an order of
-the train is one of each object if the others are left out: what an operation requires was left by an update of its own object, or by the
-write at its beginning, before which none of its operations was invoked; so no update of its own object stands between the two.
+A *batch* is the history of a single register in which the objects' histories follow one another in time. Each object
+gets its own state numbers and starts with a write of its initial value that overlaps no other operation.
 
-The same holds for the beginning of a train. So where a search is stuck at a return, all objects before that one have their orders. The one
-at which it is stuck is left to searches of its own, and the train goes on behind it.
+A batch is linearizable if and only if each of its objects is:
+
+- The concatenation of the objects' linearizations is a linearization of the batch.
+- A linearization of the batch, restricted to one object, is a linearization of that object. The state that an operation
+  requires was produced by an update of the same object, or by that object's initial write, which precedes all of the
+  object's operations. No other update of the object lies between the producer and the operation.
+
+The same holds for every prefix of a batch. So if the search cannot get past some return, all objects before the one
+with that return are linearizable. That object is left to be checked individually, and the search continues with the
+objects after it.
 """
 
 from __future__ import annotations
@@ -20,57 +26,77 @@ from ..by_key import SelectedOperations, concatenate_objects
 from ..models.base import Model
 from . import compiled_depth, resolve_info_ops
 from .arrays import NONE, OrderFound, ProblemArrays, Refuted, from_assignment_form, from_columns, renumber_states
-from .problem import NEVER
+from .problem import NEVER, NO_LIMIT
 
-_PATIENCE = 1 << 10
-"""So many nodes a search may try without getting further: objects are small, and one that is hard has searches of its own."""
-_STUCK = 4
-"""A train in which more than every so manieth object has to be left out is given up: it would cost more than it spares."""
+_MAX_STALLED_NODES = 1 << 10
+"""The search may visit this many nodes without progress. It is low because a hard object is checked individually."""
+_MIN_OBJECTS_PER_RESTART = 4
+"""A batch is abandoned if more than about one object in this many is skipped. It would cost more than it saves."""
+_FREE_RESTARTS = 4
+"""This many restarts are allowed before `_MIN_OBJECTS_PER_RESTART` applies."""
 
 
 def find_valid_objects(model: Model, objects: Sequence[SelectedOperations], meter: BudgetMeter) -> list[bool] | None:
-    """Which of the objects were shown to have an order; None for models that are no registers. Raises `OutOfBudgetError`."""
-    found = np.zeros(len(objects), np.bool_)
-    coupled = _coupled(model, objects)
-    if coupled is None:
+    """Returns for each object whether it was proved linearizable. False means undecided, not invalid.
+
+    Returns None if the model has no assignment form. Raises `OutOfBudgetError`.
+    """
+    is_valid = np.zeros(len(objects), np.bool_)
+    concatenation = _build_batch(model, objects)
+    if concatenation is None:
         return None
-    train, span = coupled
-    begin, stuck = 0, 0
-    while len(train.invoked) and stuck <= _STUCK + begin // _STUCK:
-        settled, owner = resolve_info_ops.resolve(train), train.invoked // span
-        if isinstance(settled, Refuted):
-            odd = int(train.invoked[settled.evidence[0]]) // span
-            left = owner != odd
+    batch, positions_per_object = concatenation
+    objects_passed = 0
+    restarts = 0
+    while len(batch.invoked) and restarts <= _FREE_RESTARTS + objects_passed // _MIN_OBJECTS_PER_RESTART:
+        resolved = resolve_info_ops.resolve(batch)
+        object_of_op = batch.invoked // positions_per_object
+        if isinstance(resolved, Refuted):
+            refuted_object = int(batch.invoked[resolved.evidence[0]]) // positions_per_object
+            is_remaining = object_of_op != refuted_object
         else:
-            own = meter.make_share()
-            said = compiled_depth.search(settled, None, own, 1 << 62, patience=_PATIENCE)
-            odd = len(objects) if isinstance(said, OrderFound) else own.progress[0] // span
-            passed = np.unique(owner)
-            found[passed[passed < odd]] = True
-            begin, left = odd, owner > odd
-        train = train.select(np.flatnonzero(left), train.returned)
-        stuck += 1
-    return found.tolist()
+            search_meter = meter.make_share()
+            outcome = compiled_depth.search(resolved, None, search_meter, NO_LIMIT, patience=_MAX_STALLED_NODES)
+            if isinstance(outcome, OrderFound):
+                objects_passed = len(objects)
+            else:
+                objects_passed = search_meter.progress[0] // positions_per_object
+            searched_objects = np.unique(object_of_op)
+            is_valid[searched_objects[searched_objects < objects_passed]] = True
+            is_remaining = object_of_op > objects_passed  # This skips the object at which the search stopped.
+        batch = batch.select(np.flatnonzero(is_remaining), batch.returned)
+        restarts += 1
+    return is_valid.tolist()
 
 
-def _coupled(model: Model, objects: Sequence[SelectedOperations]) -> tuple[ProblemArrays, int] | None:
-    """The train of these objects, and how many places in the order of events each of them has; None for other models."""
-    columns, owner = concatenate_objects(objects)
-    form = from_columns(model, columns)
-    if form is None:
+def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[ProblemArrays, int] | None:
+    """Returns the batch and the number of event positions per object, or None if the model has no assignment form."""
+    columns, object_of_row = concatenate_objects(objects)
+    arrays = from_columns(model, columns)
+    if arrays is None:
         return None
-    owner, own = owner[form.rows], np.arange(len(objects))
-    span = 3 + int(max(form.invoked.max(initial=0), form.returned[form.returned != NEVER].max(initial=0)))
-    requires, produces = (
-        np.where(states == NONE, NONE, owner * form.state_count + states) for states in (form.requires, form.produces)
+    object_of_op = object_of_row[arrays.rows]
+    all_objects = np.arange(len(objects))
+
+    # In each array below, the initial writes of all objects come first, followed by the real operations.
+    state_offsets = object_of_op * arrays.state_count
+    requires = np.where(arrays.requires == NONE, NONE, state_offsets + arrays.requires)
+    produces = np.where(arrays.produces == NONE, NONE, state_offsets + arrays.produces)
+    requires = np.concatenate([np.full(len(objects), NONE), requires])
+    produces = np.concatenate([all_objects * arrays.state_count + arrays.initial_state, produces])
+    # The batch starts in a state that belongs to no object.
+    initial_state, state_count = renumber_states(requires, produces, len(objects) * arrays.state_count)
+
+    # The first two positions of each object are the invocation and the return of its initial write.
+    last_position = int(max(arrays.invoked.max(initial=0), arrays.returned[arrays.returned != NEVER].max(initial=0)))
+    positions_per_object = last_position + 3
+    position_offsets = object_of_op * positions_per_object + 2
+    invoked = np.concatenate([all_objects * positions_per_object, position_offsets + arrays.invoked])
+    returned = np.where(arrays.returned == NEVER, NEVER, position_offsets + arrays.returned)
+    returned = np.concatenate([all_objects * positions_per_object + 1, returned])
+
+    rows = np.arange(len(invoked))
+    batch = from_assignment_form(
+        requires, produces, invoked, returned, initial_state=initial_state, state_count=state_count, rows=rows
     )
-    requires = np.concatenate([np.full(len(own), NONE), requires])
-    produces = np.concatenate([own * form.state_count + form.initial_state, produces])
-    initial, states = renumber_states(requires, produces, len(own) * form.state_count)
-    invoked = np.concatenate([own * span, owner * span + 2 + form.invoked])
-    returned = np.where(form.returned == NEVER, NEVER, owner * span + 2 + form.returned)
-    ends = np.concatenate([own * span + 1, returned])
-    train = from_assignment_form(
-        requires, produces, invoked, ends, initial=initial, states=states, rows=np.arange(len(invoked))
-    )
-    return train.select(np.argsort(invoked, kind="stable"), train.returned), span
+    return batch.select(np.argsort(invoked, kind="stable"), batch.returned), positions_per_object

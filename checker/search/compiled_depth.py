@@ -1,12 +1,18 @@
-"""Depth first, just in time, compiled: the search of `depth.py` on arrays (proofs stand there; needs numba).
+"""Compiled depth-first search with just-in-time linearization (requires numba).
 
-A node is (event, state, done, used): `event` is the place of the return that waits to be passed. What is open at an event is not
-stored; a cursor walks the events forth and, where the search turns back, back. Few arrays, each with several columns: every
-array that a function takes costs time at each call.
+This is the algorithm of `depth.py`, which explains why it is exact. A node is (event, state, done, used), where `event`
+is the index of the next return that the search has to get past. Nodes do not store which operations are open. Instead,
+a cursor walks forwards through the events, and backwards when the search backtracks, and tracks the open operations.
+
+Info operations of one class form a *group*. A *move* is either the index of an open update, or `-1 - group` for the
+next unused info operation of a group.
+
+The data is packed into a few arrays with several columns, because every array argument adds to the cost of a call.
 """
 
 from __future__ import annotations
 
+import math
 from typing import NamedTuple
 
 import numpy as np
@@ -28,119 +34,180 @@ from .arrays import (
     encode_events,
     make_step_arrays,
 )
-from .kernels import DEAD, DONE, FULL, MISSING, PAUSED, hash_int, kernel, lowest_set_bit, step
+from .kernels import hash_int, kernel, lowest_set_bit, step
 from .problem import NEVER, OpKind
 
-_READER, _BLIND = int(OpKind.READER), int(OpKind.BLIND)
-_COMPARISONS = 64
-"""How many nodes one is compared with before it is visited: any limit is sound."""
-_FIRST_STEPS, _MOST_STEPS = 1 << 12, 1 << 17
-"""Steps between two looks at the budget."""
-_NODES_BETWEEN_LOOKS = 1 << 17
-"""Of those that are put into a larger table: some hundredths of a second, as each is somewhere else in memory."""
-_LANES, _LANE_BITS, _MOST_USED = 4, 16, (1 << 15) - 1
-"""Uses of unanswered operations stand four to a word; the upper bit of each lane is free for comparisons."""
-_UPPER = -9223231297218904064  # 0x8000 in each lane
+# Statuses that the kernels return.
+_SUCCESS = 0  # `_search` found a linearization, or `_descend` found a new node.
+_EXHAUSTED = 1  # There is nothing left to try.
+_MISSING_TRANSITION = 2  # The table lacks the cell in `cursor[_MISSING_KEY]`. The search state is unchanged.
+_OUT_OF_NODES = 3  # The node table is full, or too many nodes were visited without progress.
+_PAUSED = 4  # It is time to check the budget.
 
-_CLASS, _KIND, _SLOT, _RETURN, _GROUP = range(5)
-"""Columns of `operations`; _SLOT: the bit while it is open; _RETURN: the place of its return; _GROUP: of an unanswered one, else -1."""
-_COUNTED, _LOOKS, _AVAILABLE, _USED = range(4)
-"""Columns of `groups`, one for each class of unanswered operations: the class, whether it looks at the state, how many were invoked
-before the present event, how many are used."""
-_NODE, _MOVE, _TRIED = range(3)
-"""Columns of `path`: the node, the operation or -1 - group that led to it, how many of its candidates were tried."""
-_EVENT, _STATE, _DONE, _OPEN, _READERS, _BLINDS, _UPDATES = range(7)
-"""In `cursor` the present node: its event, its state, which operations are done, open, readers and blind, how many are updates."""
-_TOP, _NODES, _BEST, _SINCE, _PATIENCE, _STEPS, _PAUSE, _MISSING = range(7, 15)
-"""The end of the path, how many nodes there are, the furthest event, how many nodes there were when it was reached, and how many more may
-be tried without getting further; steps that were taken, and until when; the cell that the table lacks."""
-_OPENED, _UPDATED = 15, 15 + SLOT_COUNT
-"""Then the operation in each slot, and then the open updates, oldest first."""
+_READER = int(OpKind.READER)
+_BLIND = int(OpKind.BLIND)
+
+_MAX_COMPARISONS = 64
+"""A new node is checked for dominance against at most this many visited nodes. Any limit is sound."""
+_INITIAL_STEPS_PER_CALL = 1 << 12
+_MAX_STEPS_PER_CALL = 1 << 17
+"""These two bound the number of steps that the kernel takes between two checks of the budget."""
+_INITIAL_NODE_CAPACITY = 1 << 12
+_REHASH_CHUNK_NODES = 1 << 17
+"""This many nodes are rehashed between checks of the budget. With a cache miss for each, that takes tens of ms."""
+_HASH_BYTES_PER_NODE = 20
+"""An upper bound on the memory per node in `_NodeStore.buckets` and `_NodeStore.next_node`."""
+
+# The numbers of used info operations are packed four to a word. The top bit of each counter is kept free, so that all
+# four counters can be compared with one subtraction.
+_COUNTERS_PER_WORD = 4
+_COUNTER_BITS = 16
+_MAX_COUNTER = (1 << 15) - 1
+_COUNTER_TOP_BITS = -9223231297218904064  # 0x8000800080008000 as a signed integer.
+
+# Columns of `_EventTable.operations`.
+_CLASS = 0
+_KIND = 1
+_SLOT = 2  # The operation's bit while it is open.
+_RETURN_EVENT = 3  # The index of its return in `events`.
+_GROUP = 4  # The group of an info operation, or -1.
+_OPERATION_COLUMNS = 5
+
+# Columns of `groups`, which has one row per group of info operations.
+_GROUP_CLASS = 0
+_IS_OBSERVER = 1  # Whether the operations depend on the state, that is, are not blind writes.
+_AVAILABLE = 2  # How many were invoked before the current event.
+_USED = 3  # How many have taken effect on the current path.
+_GROUP_COLUMNS = 4
+
+# Columns of `_NodeStore.nodes`.
+_NODE_EVENT = 0
+_NODE_STATE = 1
+_NODE_DONE = 2
+_NODE_USED = 3  # The first word of packed counters.
+
+# Columns of `_NodeStore.path`.
+_PATH_NODE = 0
+_PATH_MOVE = 1  # The move that led to the node.
+_PATH_TRIED = 2  # How many of the node's candidate moves have been tried.
+_PATH_COLUMNS = 3
+
+# Entries of `cursor`, which holds the current node and the progress of the search.
+_EVENT = 0
+_STATE = 1
+_DONE = 2  # The bit mask of the open operations that are linearized.
+_OPEN = 3  # The bit mask of the open operations.
+_READERS = 4  # The bit mask of the open readers.
+_BLIND_WRITES = 5  # The bit mask of the open blind writes.
+_UPDATE_COUNT = 6  # The number of open updates.
+_DEPTH = 7  # The index of the last row of the path.
+_NODE_COUNT = 8
+_FURTHEST_EVENT = 9
+_NODES_AT_LAST_PROGRESS = 10  # The node count when the furthest event was reached.
+_MAX_STALLED_NODES = 11  # How many nodes may be visited without reaching a further event.
+_STEPS = 12
+_PAUSE_AT_STEPS = 13
+_MISSING_KEY = 14  # The key of the transition that the table lacks.
+_SLOT_OPS = 15  # The start of a list that holds the operation in each slot.
+_OPEN_UPDATES = _SLOT_OPS + SLOT_COUNT  # The start of the list of open updates, in invocation order.
+_CURSOR_SIZE = _OPEN_UPDATES + SLOT_COUNT + 1
+
+# Values of the `change` argument of `_update_open_ops`.
+_OPENS = 1
+_CLOSES = -1
 
 
-class Memory(NamedTuple):
-    """Nodes that were visited, and the path to the present one."""
+class _NodeStore(NamedTuple):
+    """Holds the visited nodes in a hash table that is keyed by (event, state, done), and the current path."""
 
-    nodes: Int64Array  # event, state, done, then uses in lanes
-    heads: Int32Array  # hash table: the newest node of each (event, state, done); -1: none
-    chain: Int32Array  # the next older node of the same, or -1
+    nodes: Int64Array
+    buckets: Int32Array  # The newest node with each key; -1 for a free bucket.
+    next_node: Int32Array  # For each node, the next older node with the same key, or -1.
     path: Int32Array
 
 
-class Layout(NamedTuple):
-    """The operations and the events in order."""
+class _EventTable(NamedTuple):
+    """Holds the input of the search, which does not change while the search runs."""
 
     operations: Int32Array
-    events: Int32Array  # operation * 2, + 1 for its return
-    members: Int64Array  # unanswered operations by group, oldest first
-    starts: Int64Array  # where each group begins in `members`
+    events: Int32Array  # See `arrays.encode_events`.
+    info_ops: Int64Array  # Sorted by group, and by invocation within each group.
+    group_starts: Int64Array  # The index in `info_ops` at which each group starts.
 
 
 @kernel
-def _lay_out(events: Int32Array, operations: Int32Array) -> bool:
-    """Gives each answered operation the lowest free bit; False if more are open at once than a word has."""
-    taken = int64(0)
-    every = (int64(1) << SLOT_COUNT) - 1
-    for place in range(len(events)):
-        number = events[place] >> 1
-        if operations[number, _GROUP] >= 0:
+def _assign_slots(events: Int32Array, operations: Int32Array) -> bool:
+    """Gives each completed operation the lowest slot that is free at its invocation. Returns False if none is free."""
+    occupied = int64(0)
+    all_slots = (int64(1) << SLOT_COUNT) - 1
+    for event in range(len(events)):
+        index = events[event] >> 1
+        if operations[index, _GROUP] >= 0:
             continue
-        if events[place] & 1:
-            taken &= ~(int64(1) << operations[number, _SLOT])
-            operations[number, _RETURN] = place
+        if events[event] & 1:
+            occupied &= ~(int64(1) << operations[index, _SLOT])
+            operations[index, _RETURN_EVENT] = event
         else:
-            if taken == every:
+            if occupied == all_slots:
                 return False
-            operations[number, _SLOT] = lowest_set_bit(int(~taken))
-            taken |= int64(1) << operations[number, _SLOT]
+            operations[index, _SLOT] = lowest_set_bit(int(~occupied))
+            occupied |= int64(1) << operations[index, _SLOT]
     return True
 
 
 @kernel
-def _turn(operations: Int32Array, code: int, groups: Int64Array, cursor: Int64Array, way: int) -> None:
-    """Opens (way 1) or closes (-1) the operation of an event, whichever way the event is passed."""
-    number = code >> 1
-    if operations[number, _GROUP] >= 0:
-        groups[operations[number, _GROUP], _AVAILABLE] += way
+def _update_open_ops(
+    operations: Int32Array, event_code: int, groups: Int64Array, cursor: Int64Array, change: int
+) -> None:
+    """Opens or closes the operation of an event. `change` is `_OPENS` or `_CLOSES`."""
+    index = event_code >> 1
+    if operations[index, _GROUP] >= 0:
+        groups[operations[index, _GROUP], _AVAILABLE] += change
         return
-    bit = int64(1) << operations[number, _SLOT]
+    bit = int64(1) << operations[index, _SLOT]
     cursor[_OPEN] ^= bit
-    kind = operations[number, _KIND]
+    kind = operations[index, _KIND]
     if kind == _READER:
         cursor[_READERS] ^= bit
     elif kind == _BLIND:
-        cursor[_BLINDS] ^= bit
-    if way == 1:
-        cursor[_OPENED + operations[number, _SLOT]] = number
+        cursor[_BLIND_WRITES] ^= bit
+    if change == _OPENS:
+        cursor[_SLOT_OPS + operations[index, _SLOT]] = index
     if kind == _READER:
         return
-    # Operations are numbered in the order of their invocations, so the updates are kept sorted.
-    place = _UPDATED + cursor[_UPDATES]
-    cursor[_UPDATES] += way
-    if way == 1:
-        while place > _UPDATED and cursor[place - 1] > number:
-            cursor[place] = cursor[place - 1]
-            place -= 1
-        cursor[place] = number
+    # Operations are indexed in invocation order, so the list of open updates is kept sorted by index.
+    entry = _OPEN_UPDATES + cursor[_UPDATE_COUNT]
+    cursor[_UPDATE_COUNT] += change
+    if change == _OPENS:
+        while entry > _OPEN_UPDATES and cursor[entry - 1] > index:
+            cursor[entry] = cursor[entry - 1]
+            entry -= 1
+        cursor[entry] = index
     else:
-        place -= 1
-        moved = cursor[place]
-        while moved != number:
-            place -= 1
-            moved, cursor[place] = cursor[place], moved
+        entry -= 1
+        displaced = cursor[entry]
+        while displaced != index:
+            entry -= 1
+            displaced, cursor[entry] = cursor[entry], displaced
 
 
 @kernel
-def _go_to(operations: Int32Array, events: Int32Array, groups: Int64Array, cursor: Int64Array, event: int) -> None:
-    """Walks to an event."""
+def _seek_event(operations: Int32Array, events: Int32Array, groups: Int64Array, cursor: Int64Array, event: int) -> None:
+    """Moves the cursor backwards or forwards to an event, and updates the set of open operations."""
     while cursor[_EVENT] > event:
         cursor[_EVENT] -= 1
-        code = events[cursor[_EVENT]]
-        _turn(operations, code, groups, cursor, 1 if code & 1 else -1)
+        event_code = events[cursor[_EVENT]]
+        if event_code & 1:
+            _update_open_ops(operations, event_code, groups, cursor, _OPENS)
+        else:
+            _update_open_ops(operations, event_code, groups, cursor, _CLOSES)
     while cursor[_EVENT] < event:
-        code = events[cursor[_EVENT]]
+        event_code = events[cursor[_EVENT]]
         cursor[_EVENT] += 1
-        _turn(operations, code, groups, cursor, -1 if code & 1 else 1)
+        if event_code & 1:
+            _update_open_ops(operations, event_code, groups, cursor, _CLOSES)
+        else:
+            _update_open_ops(operations, event_code, groups, cursor, _OPENS)
 
 
 @kernel
@@ -151,148 +218,182 @@ def _advance(
     groups: Int64Array,
     cursor: Int64Array,
     order: Int64Array,
-    ordered: int,
+    order_length: int,
 ) -> int:
-    """Linearizes open readers that are legal now (reduction 1), and passes the returns whose operations are done.
+    """Linearizes the open readers that are legal now (reduction 1), and passes the returns of linearized operations.
 
-    Notes the readers in `order`, if it is not empty, from place `ordered` on, and returns the next one; -2 where a cell is missing.
+    Unless `order` is empty, the readers are written to it from index `order_length` on. Returns the new length of the
+    order, or UNKNOWN if the table lacks a transition.
     """
     while True:
         while cursor[_EVENT] < len(events) and events[cursor[_EVENT]] & 1 == 0:
-            _turn(operations, events[cursor[_EVENT]], groups, cursor, 1)
+            _update_open_ops(operations, events[cursor[_EVENT]], groups, cursor, _OPENS)
             cursor[_EVENT] += 1
-        left = cursor[_READERS] & ~cursor[_DONE]
-        while left:
-            slot = lowest_set_bit(left)
-            left &= left - 1
-            number = cursor[_OPENED + slot]
-            after = _step(steps, cursor, cursor[_STATE], operations[number, _CLASS])
-            if after == UNKNOWN:
+        readers = cursor[_READERS] & ~cursor[_DONE]
+        while readers:
+            slot = lowest_set_bit(readers)
+            readers &= readers - 1
+            index = cursor[_SLOT_OPS + slot]
+            next_state = _step(steps, cursor, cursor[_STATE], operations[index, _CLASS])
+            if next_state == UNKNOWN:
                 return UNKNOWN
-            if after != NONE:
+            if next_state != NONE:
                 cursor[_DONE] |= int64(1) << slot
                 if len(order):
-                    order[ordered] = number
-                    ordered += 1
+                    order[order_length] = index
+                    order_length += 1
         if cursor[_EVENT] == len(events):
-            return ordered
-        code = events[cursor[_EVENT]]
-        bit = int64(1) << operations[code >> 1, _SLOT]
+            return order_length
+        event_code = events[cursor[_EVENT]]
+        bit = int64(1) << operations[event_code >> 1, _SLOT]
         if cursor[_DONE] & bit == 0:
-            return ordered
+            return order_length
         cursor[_DONE] &= ~bit
-        _turn(operations, code, groups, cursor, -1)
+        _update_open_ops(operations, event_code, groups, cursor, _CLOSES)
         cursor[_EVENT] += 1
 
 
 @kernel
-def _step(steps: StepArrays, cursor: Int64Array, state: int, klass: int) -> int:
-    """The state after an operation of a class; notes the cell that the table lacks."""
-    after = step(steps, state, klass)
-    if after == UNKNOWN:
-        cursor[_MISSING] = state * steps.width + klass
-    return after
+def _step(steps: StepArrays, cursor: Int64Array, state: int, op_class: int) -> int:
+    """Calls `kernels.step`, and records the key of the transition if the table lacks it."""
+    next_state = step(steps, state, op_class)
+    if next_state == UNKNOWN:
+        cursor[_MISSING_KEY] = state * steps.width + op_class
+    return next_state
 
 
 @kernel
-def _place_of(nodes: Int64Array, heads: Int32Array, node: int) -> int:
-    """Where in the hash table the newest node stands that differs from this one in its uses alone, or may stand."""
-    size = len(heads)
-    event, state, done = nodes[node, 0], nodes[node, 1], nodes[node, 2]
-    place = hash_int(hash_int(hash_int(event) + state) + done) & (size - 1)
-    head = heads[place]
-    while head >= 0 and not (nodes[head, 0] == event and nodes[head, 1] == state and nodes[head, 2] == done):
-        place = (place + 1) & (size - 1)
-        head = heads[place]
-    return place
+def _find_bucket(nodes: Int64Array, buckets: Int32Array, node: int) -> int:
+    """Returns the bucket for the node's key (event, state, done), or the free bucket in which that key belongs."""
+    size = len(buckets)
+    event, state, done = nodes[node, _NODE_EVENT], nodes[node, _NODE_STATE], nodes[node, _NODE_DONE]
+    bucket = hash_int(hash_int(hash_int(event) + state) + done) & (size - 1)
+    head = buckets[bucket]
+    while head >= 0 and not (
+        nodes[head, _NODE_EVENT] == event and nodes[head, _NODE_STATE] == state and nodes[head, _NODE_DONE] == done
+    ):
+        bucket = (bucket + 1) & (size - 1)
+        head = buckets[bucket]
+    return bucket
 
 
 @kernel
-def _remember(memory: Memory, groups: Int64Array, cursor: Int64Array) -> bool:
-    """Notes the present node; False if one was visited that differs from it by having used no more of any class."""
-    nodes, new = memory.nodes, cursor[_NODES]
-    nodes[new, 0], nodes[new, 1], nodes[new, 2] = cursor[_EVENT], cursor[_STATE], cursor[_DONE]
-    for word in range(3, nodes.shape[1]):
+def _add_node(store: _NodeStore, groups: Int64Array, cursor: Int64Array) -> bool:
+    """Records the current node. Returns False instead if a visited node dominates it (see `depth._VisitedNodes`)."""
+    nodes = store.nodes
+    new = cursor[_NODE_COUNT]
+    nodes[new, _NODE_EVENT] = cursor[_EVENT]
+    nodes[new, _NODE_STATE] = cursor[_STATE]
+    nodes[new, _NODE_DONE] = cursor[_DONE]
+    for word in range(_NODE_USED, nodes.shape[1]):
         nodes[new, word] = 0
     for group in range(len(groups)):
-        nodes[new, 3 + group // _LANES] |= groups[group, _USED] << (_LANE_BITS * (group % _LANES))
-    place = _place_of(nodes, memory.heads, new)
-    rival, compared = memory.heads[place], 0
-    memory.chain[new] = rival
-    while rival >= 0 and compared < _COMPARISONS:
-        no_more = True
-        for word in range(3, nodes.shape[1]):  # then no lane borrows from its upper bit
-            if ((nodes[new, word] | _UPPER) - nodes[rival, word]) & _UPPER != _UPPER:
-                no_more = False
-        if no_more:
+        shift = _COUNTER_BITS * (group % _COUNTERS_PER_WORD)
+        nodes[new, _NODE_USED + group // _COUNTERS_PER_WORD] |= groups[group, _USED] << shift
+    bucket = _find_bucket(nodes, store.buckets, new)
+    other = store.buckets[bucket]
+    store.next_node[new] = other
+    comparisons = 0
+    while other >= 0 and comparisons < _MAX_COMPARISONS:
+        is_dominated = True
+        for word in range(_NODE_USED, nodes.shape[1]):
+            # The subtraction borrows the top bit of a counter exactly if the other node has used more of that group.
+            if ((nodes[new, word] | _COUNTER_TOP_BITS) - nodes[other, word]) & _COUNTER_TOP_BITS != _COUNTER_TOP_BITS:
+                is_dominated = False
+        if is_dominated:
             return False
-        rival = memory.chain[rival]
-        compared += 1
-    memory.heads[place] = new
-    cursor[_NODES] += 1
+        other = store.next_node[other]
+        comparisons += 1
+    store.buckets[bucket] = new
+    cursor[_NODE_COUNT] += 1
     return True
 
 
 @kernel
-def _is_awaited(operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, state: int) -> int:
-    """Whether an operation that looks at the state could be next; -2 where a cell of the table is missing."""
-    left = cursor[_OPEN] & ~cursor[_DONE] & ~cursor[_BLINDS]
-    while left:
-        number = cursor[_OPENED + lowest_set_bit(left)]
-        left &= left - 1
-        after = _step(steps, cursor, state, operations[number, _CLASS])
-        if after != NONE:
-            return 1 if after != UNKNOWN else UNKNOWN
+def _has_observer(operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, state: int) -> int:
+    """Returns 1 if an operation that depends on the state could be linearized next in `state`, and 0 otherwise.
+
+    Returns UNKNOWN if the table lacks a transition.
+    """
+    observers = cursor[_OPEN] & ~cursor[_DONE] & ~cursor[_BLIND_WRITES]
+    while observers:
+        index = cursor[_SLOT_OPS + lowest_set_bit(observers)]
+        observers &= observers - 1
+        next_state = _step(steps, cursor, state, operations[index, _CLASS])
+        if next_state == UNKNOWN:
+            return UNKNOWN
+        if next_state != NONE:
+            return 1
     for group in range(len(groups)):
-        if groups[group, _LOOKS] and groups[group, _AVAILABLE] > 0:
-            after = _step(steps, cursor, state, groups[group, _COUNTED])
-            if after != NONE:
-                return 1 if after != UNKNOWN else UNKNOWN
+        if groups[group, _IS_OBSERVER] and groups[group, _AVAILABLE] > 0:
+            next_state = _step(steps, cursor, state, groups[group, _GROUP_CLASS])
+            if next_state == UNKNOWN:
+                return UNKNOWN
+            if next_state != NONE:
+                return 1
     return 0
 
 
 @kernel
-def _candidate(operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, place: int) -> int:
-    """The state after the candidate in this place, if it is worth trying: open updates by age, then unanswered operations."""
+def _try_candidate(
+    operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, candidate: int
+) -> int:
+    """Returns the state after a candidate move, NONE if the move is illegal or pruned, or UNKNOWN.
+
+    The candidates are numbered: first the open updates in invocation order, then the groups of info operations.
+    """
     state = cursor[_STATE]
-    group = place - cursor[_UPDATES]
+    group = candidate - cursor[_UPDATE_COUNT]
     if group >= 0:
-        if groups[group, _USED] >= min(groups[group, _AVAILABLE], _MOST_USED):
+        if groups[group, _USED] >= min(groups[group, _AVAILABLE], _MAX_COUNTER):
             return NONE
-        after = _step(steps, cursor, state, groups[group, _COUNTED])
-        if after < 0 or after == state:
-            return UNKNOWN if after == UNKNOWN else NONE
-        awaited = _is_awaited(operations, steps, groups, cursor, after)
-        return UNKNOWN if awaited == UNKNOWN else after if awaited else NONE
-    number = cursor[_UPDATED + place]
-    if cursor[_DONE] & int64(1) << operations[number, _SLOT]:
+        next_state = _step(steps, cursor, state, groups[group, _GROUP_CLASS])
+        if next_state < 0:
+            return next_state
+        if next_state == state:
+            return NONE
+        has_observer = _has_observer(operations, steps, groups, cursor, next_state)
+        if has_observer == UNKNOWN:
+            return UNKNOWN
+        if has_observer:
+            return next_state
         return NONE
-    klass = operations[number, _CLASS]
-    after = _step(steps, cursor, state, klass)
-    if after >= 0:
-        for other_place in range(_UPDATED, _UPDATED + cursor[_UPDATES]):
-            other = cursor[other_place]
+    index = cursor[_OPEN_UPDATES + candidate]
+    if cursor[_DONE] & int64(1) << operations[index, _SLOT]:
+        return NONE
+    op_class = operations[index, _CLASS]
+    next_state = _step(steps, cursor, state, op_class)
+    if next_state >= 0:
+        for entry in range(_OPEN_UPDATES, _OPEN_UPDATES + cursor[_UPDATE_COUNT]):
+            other = cursor[entry]
             if (
-                operations[other, _CLASS] == klass
-                and operations[other, _RETURN] < operations[number, _RETURN]
+                operations[other, _CLASS] == op_class
+                and operations[other, _RETURN_EVENT] < operations[index, _RETURN_EVENT]
                 and cursor[_DONE] & int64(1) << operations[other, _SLOT] == 0
             ):
-                return NONE  # the twin that returns earlier goes first (reduction 4)
-    return after
+                return NONE  # An update of the same class that returns earlier goes first (reduction 4).
+    return next_state
 
 
 @kernel
-def _passes(operations: Int32Array, waiting: int, steps: StepArrays, cursor: Int64Array, after: int, move: int) -> int:
-    """Whether the return that waits is passed if this move leads to this state; -2 where a cell is missing."""
-    if operations[waiting, _KIND] != _READER:
-        return 1 if move == waiting else 0
-    then = _step(steps, cursor, after, operations[waiting, _CLASS])
-    return UNKNOWN if then == UNKNOWN else 0 if then == NONE else 1
+def _passes_return(
+    operations: Int32Array, returning_op: int, steps: StepArrays, cursor: Int64Array, next_state: int, move: int
+) -> int:
+    """Returns 1 if the move, which leads to `next_state`, gets past the next return, and 0 otherwise.
+
+    Returns UNKNOWN if the table lacks a transition.
+    """
+    if operations[returning_op, _KIND] != _READER:
+        return int(move == returning_op)
+    state_after_read = _step(steps, cursor, next_state, operations[returning_op, _CLASS])
+    if state_after_read == UNKNOWN:
+        return UNKNOWN
+    return int(state_after_read != NONE)
 
 
 @kernel
-def _make(operations: Int32Array, groups: Int64Array, cursor: Int64Array, after: int, move: int) -> None:
-    cursor[_STATE] = after
+def _apply_move(operations: Int32Array, groups: Int64Array, cursor: Int64Array, next_state: int, move: int) -> None:
+    cursor[_STATE] = next_state
     if move >= 0:
         cursor[_DONE] |= int64(1) << operations[move, _SLOT]
     else:
@@ -301,120 +402,141 @@ def _make(operations: Int32Array, groups: Int64Array, cursor: Int64Array, after:
 
 @kernel
 def _descend(
-    layout: Layout,
+    event_table: _EventTable,
     steps: StepArrays,
     groups: Int64Array,
     cursor: Int64Array,
-    memory: Memory,
+    store: _NodeStore,
     order: Int64Array,
-    passing_first: int,
+    rounds: int,
 ) -> int:
-    """Goes on to the first new node that a candidate of the present one leads to; DEAD if there is none."""
-    operations, events, path = layout.operations, layout.events, memory.path
-    top = cursor[_TOP]
-    event, state, done, updates = cursor[_EVENT], cursor[_STATE], cursor[_DONE], cursor[_UPDATES]
-    waiting = events[event] >> 1
-    width = updates + len(groups)
-    while path[top, _TRIED] < width * (1 + passing_first):
+    """Moves to the next unvisited successor of the current node. Returns `_EXHAUSTED` if there is none.
+
+    If `rounds` is 1, the candidates are tried in order. If it is 2, the first round tries only the moves that get past
+    the next return, and the second round tries the others.
+    """
+    operations, events, path = event_table.operations, event_table.events, store.path
+    depth = cursor[_DEPTH]
+    event, state, done = cursor[_EVENT], cursor[_STATE], cursor[_DONE]
+    update_count = cursor[_UPDATE_COUNT]
+    returning_op = events[event] >> 1
+    candidate_count = update_count + len(groups)
+    while path[depth, _PATH_TRIED] < candidate_count * rounds:
         cursor[_STEPS] += 1
-        place = path[top, _TRIED] % width
-        move = cursor[_UPDATED + place] if place < updates else updates - 1 - place
-        after = _candidate(operations, steps, groups, cursor, place)
-        if after >= 0 and passing_first:
-            passes = _passes(operations, waiting, steps, cursor, after, move)
-            after = UNKNOWN if passes == UNKNOWN else after if passes == (path[top, _TRIED] < width) else NONE
-        if after == UNKNOWN:
-            return MISSING
-        if after >= 0:
-            _make(operations, groups, cursor, after, move)
-            known = _advance(operations, events, steps, groups, cursor, order, 0) != UNKNOWN
-            if known and _remember(memory, groups, cursor):
-                path[top, _TRIED] += 1
-                path[top + 1, _NODE], path[top + 1, _MOVE], path[top + 1, _TRIED] = cursor[_NODES] - 1, move, 0
-                cursor[_TOP] += 1
-                return DONE
+        candidate = path[depth, _PATH_TRIED] % candidate_count
+        if candidate < update_count:
+            move = cursor[_OPEN_UPDATES + candidate]
+        else:
+            move = -1 - (candidate - update_count)
+        next_state = _try_candidate(operations, steps, groups, cursor, candidate)
+        if next_state == UNKNOWN:
+            return _MISSING_TRANSITION
+        if next_state >= 0 and rounds == 2:
+            passes_return = _passes_return(operations, returning_op, steps, cursor, next_state, move)
+            if passes_return == UNKNOWN:
+                return _MISSING_TRANSITION
+            is_first_round = path[depth, _PATH_TRIED] < candidate_count
+            if passes_return != is_first_round:
+                next_state = NONE
+        if next_state >= 0:
+            _apply_move(operations, groups, cursor, next_state, move)
+            has_advanced = _advance(operations, events, steps, groups, cursor, order, 0) != UNKNOWN
+            if has_advanced and _add_node(store, groups, cursor):
+                path[depth, _PATH_TRIED] += 1
+                path[depth + 1, _PATH_NODE] = cursor[_NODE_COUNT] - 1
+                path[depth + 1, _PATH_MOVE] = move
+                path[depth + 1, _PATH_TRIED] = 0
+                cursor[_DEPTH] += 1
+                return _SUCCESS
+            # Undo the move.
             if move < 0:
                 groups[-1 - move, _USED] -= 1
-            _go_to(operations, events, groups, cursor, event)
+            _seek_event(operations, events, groups, cursor, event)
             cursor[_STATE], cursor[_DONE] = state, done
-            if not known:
-                return MISSING
-        path[top, _TRIED] += 1
-    return DEAD
+            if not has_advanced:
+                return _MISSING_TRANSITION
+        path[depth, _PATH_TRIED] += 1
+    return _EXHAUSTED
 
 
 @kernel
 def _search(
-    layout: Layout,
+    event_table: _EventTable,
     steps: StepArrays,
     groups: Int64Array,
     cursor: Int64Array,
-    memory: Memory,
+    store: _NodeStore,
     order: Int64Array,
-    passing_first: int,
+    rounds: int,
 ) -> int:
-    """Goes on until there is an order, or none, or something is missing; then it may be called again."""
-    nodes, path = memory.nodes, memory.path
-    if cursor[_NODES] == 0:
-        cursor[_DONE] = 0  # what an earlier call began before it missed a cell
-        _go_to(layout.operations, layout.events, groups, cursor, 0)
-        if _advance(layout.operations, layout.events, steps, groups, cursor, order, 0) == UNKNOWN:
-            return MISSING
-        _remember(memory, groups, cursor)
-    while cursor[_TOP] >= 0:
-        if cursor[_EVENT] == len(layout.events):
-            return DONE
-        if cursor[_NODES] == len(nodes) or cursor[_NODES] - cursor[_SINCE] > cursor[_PATIENCE]:
-            return FULL
-        if cursor[_STEPS] >= cursor[_PAUSE]:
-            return PAUSED
-        status = _descend(layout, steps, groups, cursor, memory, order, passing_first)
-        if status == MISSING:
-            return MISSING
-        if cursor[_EVENT] > cursor[_BEST]:
-            cursor[_BEST], cursor[_SINCE] = cursor[_EVENT], cursor[_NODES]
-        if status == DEAD:
-            top = cursor[_TOP]
-            cursor[_TOP] -= 1
-            if top > 0:
-                if path[top, _MOVE] < 0:
-                    groups[-1 - path[top, _MOVE], _USED] -= 1
-                node = path[top - 1, _NODE]
-                _go_to(layout.operations, layout.events, groups, cursor, nodes[node, 0])
-                cursor[_STATE], cursor[_DONE] = nodes[node, 1], nodes[node, 2]
-    return DEAD
+    """Searches until the problem is decided or the caller has to act, and returns a status. A new call resumes."""
+    nodes, path = store.nodes, store.path
+    if cursor[_NODE_COUNT] == 0:
+        cursor[_DONE] = 0  # An earlier call may have been interrupted here by a missing transition.
+        _seek_event(event_table.operations, event_table.events, groups, cursor, 0)
+        if _advance(event_table.operations, event_table.events, steps, groups, cursor, order, 0) == UNKNOWN:
+            return _MISSING_TRANSITION
+        _add_node(store, groups, cursor)
+    while cursor[_DEPTH] >= 0:
+        if cursor[_EVENT] == len(event_table.events):
+            return _SUCCESS
+        stalled_nodes = cursor[_NODE_COUNT] - cursor[_NODES_AT_LAST_PROGRESS]
+        if cursor[_NODE_COUNT] == len(nodes) or stalled_nodes > cursor[_MAX_STALLED_NODES]:
+            return _OUT_OF_NODES
+        if cursor[_STEPS] >= cursor[_PAUSE_AT_STEPS]:
+            return _PAUSED
+        status = _descend(event_table, steps, groups, cursor, store, order, rounds)
+        if status == _MISSING_TRANSITION:
+            return _MISSING_TRANSITION
+        if cursor[_EVENT] > cursor[_FURTHEST_EVENT]:
+            cursor[_FURTHEST_EVENT] = cursor[_EVENT]
+            cursor[_NODES_AT_LAST_PROGRESS] = cursor[_NODE_COUNT]
+        if status == _EXHAUSTED:  # Backtrack to the parent node.
+            depth = cursor[_DEPTH]
+            cursor[_DEPTH] -= 1
+            if depth > 0:
+                if path[depth, _PATH_MOVE] < 0:
+                    groups[-1 - path[depth, _PATH_MOVE], _USED] -= 1
+                parent = path[depth - 1, _PATH_NODE]
+                _seek_event(event_table.operations, event_table.events, groups, cursor, nodes[parent, _NODE_EVENT])
+                cursor[_STATE], cursor[_DONE] = nodes[parent, _NODE_STATE], nodes[parent, _NODE_DONE]
+    return _EXHAUSTED
 
 
 @kernel
-def _replay(
-    layout: Layout,
+def _replay_path(
+    event_table: _EventTable,
     steps: StepArrays,
     groups: Int64Array,
     cursor: Int64Array,
     path: Int32Array,
-    top: int,
+    final_depth: int,
     order: Int64Array,
 ) -> int:
-    """Walks the path that was found once more, from the first event on; notes the order and returns its length."""
-    operations, events = layout.operations, layout.events
-    ordered = _advance(operations, events, steps, groups, cursor, order, 0)
-    for place in range(1, top + 1):
-        move = path[place, _MOVE]
-        group = -1 - move
-        klass = operations[move, _CLASS] if move >= 0 else groups[group, _COUNTED]
-        order[ordered] = move if move >= 0 else layout.members[layout.starts[group] + groups[group, _USED]]
-        _make(operations, groups, cursor, step(steps, cursor[_STATE], klass), move)
-        ordered = _advance(operations, events, steps, groups, cursor, order, ordered + 1)
-    return ordered
+    """Replays a successful path from the first event, writes the linearization to `order`, and returns its length."""
+    operations, events = event_table.operations, event_table.events
+    order_length = _advance(operations, events, steps, groups, cursor, order, 0)
+    for depth in range(1, final_depth + 1):
+        move = path[depth, _PATH_MOVE]
+        if move >= 0:
+            op_class = operations[move, _CLASS]
+            order[order_length] = move
+        else:
+            group = -1 - move
+            op_class = groups[group, _GROUP_CLASS]
+            order[order_length] = event_table.info_ops[event_table.group_starts[group] + groups[group, _USED]]
+        _apply_move(operations, groups, cursor, step(steps, cursor[_STATE], op_class), move)
+        order_length = _advance(operations, events, steps, groups, cursor, order, order_length + 1)
+    return order_length
 
 
 @kernel
-def _rehash(nodes: Int64Array, heads: Int32Array, chain: Int32Array, begin: int, end: int) -> None:
-    """Puts these nodes into the hash table, which holds those before them."""
-    for node in range(begin, end):
-        place = _place_of(nodes, heads, node)
-        chain[node] = heads[place]
-        heads[place] = node
+def _rehash(nodes: Int64Array, buckets: Int32Array, next_node: Int32Array, start: int, end: int) -> None:
+    """Inserts the nodes in `range(start, end)` into the hash table, which must already hold all earlier nodes."""
+    for node in range(start, end):
+        bucket = _find_bucket(nodes, buckets, node)
+        next_node[node] = buckets[bucket]
+        buckets[bucket] = node
 
 
 def search(
@@ -427,111 +549,117 @@ def search(
     patience: int | None = None,
     witness: bool = False,
 ) -> OrderFound | Refuted | GaveUp:
-    """Decides the problem, or gives up after `limit` nodes, or after `patience` of them that led no further than before.
+    """Decides the problem, or gives up after `limit` nodes in total or `patience` nodes without progress.
 
-    Operations are in the order of their invocations. Raises `OutOfBudgetError`.
+    The operations must be in invocation order. `depth.search` explains `oldest_first`. Raises `OutOfBudgetError`.
     """
-    layout, groups = _layout_of(arrays)
-    if layout is None:
+    event_table, groups = _build_event_table(arrays)
+    if not _assign_slots(event_table.events, event_table.operations):
         return GaveUp(f"more than {SLOT_COUNT} operations were open at once")
-    words = 3 + -(-len(groups) // _LANES)
-    depth = len(arrays.invoked) + 1
-    memory = _memory(min(limit, 1 << 12) + 1, words, np.zeros((depth, 3), np.int32))
-    cursor, steps, nothing = (
-        _cursor(arrays),
-        make_step_arrays(arrays, table, layout.operations[:, _CLASS]),
-        np.zeros(0, np.int64),
-    )
-    cursor[_PATIENCE] = limit if patience is None else patience
-    pace = KernelPacer(meter, _FIRST_STEPS, _MOST_STEPS)
+    node_words = _NODE_USED + math.ceil(len(groups) / _COUNTERS_PER_WORD)
+    path = np.zeros((len(arrays.invoked) + 1, _PATH_COLUMNS), np.int32)
+    store = _allocate_store(min(limit, _INITIAL_NODE_CAPACITY) + 1, node_words, path)
+    cursor = _initial_cursor(arrays)
+    if patience is None:
+        patience = limit
+    cursor[_MAX_STALLED_NODES] = patience
+    steps = make_step_arrays(arrays, table, event_table.operations[:, _CLASS])
+    no_order = np.zeros(0, np.int64)
+    rounds = 1 if oldest_first else 2
+    pace = KernelPacer(meter, _INITIAL_STEPS_PER_CALL, _MAX_STEPS_PER_CALL)
     while True:
-        before = int(cursor[_STEPS])
-        cursor[_PAUSE] = before + pace.steps
-        status = _search(layout, steps, groups, cursor, memory, nothing, int(not oldest_first))
-        held = sum(each.nbytes for each in (*layout, *memory)) + (table.size_bytes if table else 0)
+        steps_before = int(cursor[_STEPS])
+        cursor[_PAUSE_AT_STEPS] = steps_before + pace.steps
+        status = _search(event_table, steps, groups, cursor, store, no_order, rounds)
+        size_bytes = sum(array.nbytes for array in (*event_table, *store))
+        if table is not None:
+            size_bytes += table.size_bytes
         meter.progress = (
-            _place_in_history(arrays, layout, max(0, cursor[_BEST] - 1)),
-            _place_in_history(arrays, layout, -1),
+            _event_position(arrays, event_table, max(0, cursor[_FURTHEST_EVENT] - 1)),
+            _event_position(arrays, event_table, -1),
         )
-        pace.spend(int(cursor[_STEPS]) - before, held)
-        if status == MISSING:
+        pace.spend(int(cursor[_STEPS]) - steps_before, size_bytes)
+        if status == _MISSING_TRANSITION:
             assert table is not None
-            table.fill(*divmod(int(cursor[_MISSING]), table.width))
-            steps = make_step_arrays(arrays, table, layout.operations[:, _CLASS])
-        elif status == FULL:
-            stalled = cursor[_NODES] - cursor[_SINCE] > cursor[_PATIENCE]
-            if stalled or cursor[_NODES] > limit:
-                reached = f"got past {cursor[_BEST]:,} of {len(layout.events):,} events"
-                return GaveUp(f"a depth-first search of {cursor[_NODES]:,} nodes {reached}")
-            size = min(limit + 1, 2 * len(memory.nodes))
-            meter.spend(0, held + size * (8 * words + 20))
-            memory = _enlarged(memory, size, meter)
-        elif status == DEAD:
-            return Refuted(_not_passed(layout, int(cursor[_BEST])))
-        elif status == DONE:
+            table.fill(*divmod(int(cursor[_MISSING_KEY]), table.width))
+            steps = make_step_arrays(arrays, table, event_table.operations[:, _CLASS])
+        elif status == _OUT_OF_NODES:
+            if cursor[_NODE_COUNT] - cursor[_NODES_AT_LAST_PROGRESS] > patience or cursor[_NODE_COUNT] > limit:
+                progress = f"got past {cursor[_FURTHEST_EVENT]:,} of {len(event_table.events):,} events"
+                return GaveUp(f"a depth-first search of {cursor[_NODE_COUNT]:,} nodes {progress}")
+            capacity = min(limit + 1, 2 * len(store.nodes))
+            meter.spend(0, size_bytes + capacity * (store.nodes.itemsize * node_words + _HASH_BYTES_PER_NODE))
+            store = _grow_store(store, capacity, meter)
+        elif status == _EXHAUSTED:
+            return Refuted(_find_blocking_op(event_table, int(cursor[_FURTHEST_EVENT])))
+        elif status == _SUCCESS:
             if not witness:
                 return OrderFound()
-            groups[:, _AVAILABLE:] = 0
+            groups[:, [_AVAILABLE, _USED]] = 0
             order = np.zeros(len(arrays.invoked), np.int64)
-            length = _replay(layout, steps, groups, _cursor(arrays), memory.path, cursor[_TOP], order)
+            length = _replay_path(event_table, steps, groups, _initial_cursor(arrays), path, cursor[_DEPTH], order)
             return OrderFound(order[:length])
 
 
-def _not_passed(layout: Layout, best: int) -> tuple[int, ...]:
-    """The operation whose return no path passed: where to look first for the first event that nothing explains."""
-    number, end = divmod(int(layout.events[best]), 2) if best < len(layout.events) else (0, 0)
-    return (number,) if end else ()
+def _find_blocking_op(event_table: _EventTable, furthest_event: int) -> tuple[int, ...]:
+    """Returns the operation whose return no path got past, if any. It is the first suspect for the explanation."""
+    if furthest_event >= len(event_table.events):
+        return ()
+    index, is_return = divmod(int(event_table.events[furthest_event]), 2)
+    if not is_return:
+        return ()
+    return (index,)
 
 
-def _place_in_history(arrays: ProblemArrays, layout: Layout, event: int) -> int:
-    if not len(layout.events):
+def _event_position(arrays: ProblemArrays, event_table: _EventTable, event: int) -> int:
+    """Converts an index into `event_table.events` to a position in the whole history."""
+    if not len(event_table.events):
         return 0
-    number, end = divmod(int(layout.events[event]), 2)
-    return int((arrays.returned if end else arrays.invoked)[number])
+    index, is_return = divmod(int(event_table.events[event]), 2)
+    if is_return:
+        return int(arrays.returned[index])
+    return int(arrays.invoked[index])
 
 
-def _layout_of(arrays: ProblemArrays) -> tuple[Layout | None, Int64Array]:
-    """The layout (None: too many operations are open at once), and the groups of unanswered operations."""
-    count = len(arrays.invoked)
-    classes, unanswered = arrays.classes, np.flatnonzero(arrays.returned == NEVER)
-    counted, first, places = np.unique(classes[unanswered], return_index=True, return_inverse=True)
-    groups = np.zeros((len(counted), 4), np.int64)
-    groups[:, _COUNTED] = counted
-    groups[:, _LOOKS] = arrays.kinds[unanswered[first]] != _BLIND
-    operations = np.full((count, 5), -1, np.int32)
+def _build_event_table(arrays: ProblemArrays) -> tuple[_EventTable, Int64Array]:
+    """Returns the event table, in which no slots are assigned yet, and the `groups` array."""
+    classes = arrays.classes
+    info_ops = np.flatnonzero(arrays.returned == NEVER)
+    group_classes, first_members, group_of_op = np.unique(classes[info_ops], return_index=True, return_inverse=True)
+    groups = np.zeros((len(group_classes), _GROUP_COLUMNS), np.int64)
+    groups[:, _GROUP_CLASS] = group_classes
+    groups[:, _IS_OBSERVER] = arrays.kinds[info_ops[first_members]] != _BLIND
+    operations = np.full((len(arrays.invoked), _OPERATION_COLUMNS), -1, np.int32)
     operations[:, _CLASS] = classes
     operations[:, _KIND] = arrays.kinds
-    operations[unanswered, _GROUP] = places
-    events = encode_events(arrays)
-    by_group = np.argsort(places, kind="stable")
-    starts = np.searchsorted(places[by_group], np.arange(len(counted)))
-    fits = _lay_out(events, operations)
-    return Layout(operations, events, unanswered[by_group], starts) if fits else None, groups
+    operations[info_ops, _GROUP] = group_of_op
+    by_group = np.argsort(group_of_op, kind="stable")
+    group_starts = np.searchsorted(group_of_op[by_group], np.arange(len(group_classes)))
+    return _EventTable(operations, encode_events(arrays), info_ops[by_group], group_starts), groups
 
 
-def _cursor(arrays: ProblemArrays) -> Int64Array:
-    cursor = np.zeros(_UPDATED + SLOT_COUNT + 1, np.int64)
+def _initial_cursor(arrays: ProblemArrays) -> Int64Array:
+    cursor = np.zeros(_CURSOR_SIZE, np.int64)
     cursor[_STATE] = arrays.initial_state
     return cursor
 
 
-def _memory(size: int, words: int, path: Int32Array) -> Memory:
-    """Memory for so many nodes."""
-    return Memory(
-        nodes=np.empty((size, words), np.int64),
-        heads=np.full(1 << (2 * size - 1).bit_length(), -1, np.int32),
-        chain=np.empty(size, np.int32),
+def _allocate_store(capacity: int, node_words: int, path: Int32Array) -> _NodeStore:
+    return _NodeStore(
+        nodes=np.empty((capacity, node_words), np.int64),
+        buckets=np.full(1 << (2 * capacity - 1).bit_length(), -1, np.int32),
+        next_node=np.empty(capacity, np.int32),
         path=path,
     )
 
 
-def _enlarged(before: Memory, size: int, meter: BudgetMeter) -> Memory:
-    """Memory for so many nodes, with those that are there. Raises `OutOfBudgetError`."""
-    count = len(before.nodes)
-    memory = _memory(size, before.nodes.shape[1], before.path)
-    for begin in range(0, count, _NODES_BETWEEN_LOOKS):
-        end = min(count, begin + _NODES_BETWEEN_LOOKS)
-        memory.nodes[begin:end] = before.nodes[begin:end]
-        _rehash(memory.nodes, memory.heads, memory.chain, begin, end)
+def _grow_store(old_store: _NodeStore, capacity: int, meter: BudgetMeter) -> _NodeStore:
+    """Copies a full store into a new one with room for `capacity` nodes. Raises `OutOfBudgetError`."""
+    node_count, node_words = old_store.nodes.shape
+    store = _allocate_store(capacity, node_words, old_store.path)
+    for start in range(0, node_count, _REHASH_CHUNK_NODES):
+        end = min(node_count, start + _REHASH_CHUNK_NODES)
+        store.nodes[start:end] = old_store.nodes[start:end]
+        _rehash(store.nodes, store.buckets, store.next_node, start, end)
         meter.check_limits()
-    return memory
+    return store

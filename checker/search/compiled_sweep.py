@@ -1,17 +1,19 @@
-"""The compiled frontier sweep: the driver of `layout.py`, which gives it memory, answers of the model and pauses."""
+"""Drives the compiled frontier sweep in `sweep_kernel.py`: allocates memory, calls the model and checks the budget."""
 
 from __future__ import annotations
 
 import copy
+import math
 
 import numpy as np
 
 from ..budget import BudgetMeter, KernelPacer
 from ..verdict import GaveUp
-from . import frontier as layout
+from . import sweep_kernel as kernel
 from .arrays import (
     NONE,
     SLOT_COUNT,
+    Int64Array,
     OrderFound,
     ProblemArrays,
     Refuted,
@@ -19,23 +21,26 @@ from .arrays import (
     encode_events,
     make_step_arrays,
 )
-from .frontier import Input, Memory
 from .problem import OpKind
-from .sweep import ALL_REDUCTIONS, ONLY_RELAXED, Reductions, SweepResult
+from .sweep import ALL_REDUCTIONS, RELAXED_INCONCLUSIVE, Reductions, SweepResult
+from .sweep_kernel import SweepInput, SweepMemory
 
-_FIRST_STEPS, _MOST_STEPS = 1 << 12, 1 << 17
-"""Steps between two looks at the budget."""
-_FIRST_ROWS = 1 << 10
-_QUEUE_ROWS = 4
-"""How many times as many rows the queue of a closure has as a layout."""
-_GENERATIONS = 1 << 29
-"""So many closures may use a hash table before it has to be emptied: their number has 31 bits there."""
+_INITIAL_STEPS_PER_CALL = 1 << 12
+_MAX_STEPS_PER_CALL = 1 << 17
+"""These two bound the number of steps that the kernel takes between two checks of the budget."""
+_INITIAL_CAPACITY = 1 << 10
+_QUEUE_FACTOR = 4
+"""The queue of paths initially has this many times as many rows as the frontier."""
+_MIN_NEW_GROUPS = 8
+"""At least this many columns are added when the kernel needs one for a new group of info operations."""
+_MAX_GENERATION = 1 << 29
+"""The hash tables are cleared after this many generations, because an entry has only 31 bits for its generation."""
 
 
 class CompiledSweep:
-    """A sweep that can be carried on: its frontier, and what is open, is all that it knows of the past.
+    """A compiled sweep that can be resumed. Its state consists only of the frontier and the open operations.
 
-    `width` makes it a beam, and `relaxed` lets unanswered operations never run out, as in `sweep.Sweep`.
+    `width` and `relaxed` have the same meaning as in `sweep.Sweep`.
     """
 
     def __init__(
@@ -49,142 +54,199 @@ class CompiledSweep:
         relaxed: bool = False,
         reductions: Reductions = ALL_REDUCTIONS,
     ) -> None:
-        self.arrays, self.table, self.meter, self.limit = arrays, table, meter, limit
-        self._pace = KernelPacer(meter, _FIRST_STEPS, _MOST_STEPS)
-        self._input = _input(arrays)
-        self._memory = Memory(
-            numbers=np.zeros(layout.NUMBERS, np.int64),
-            rows=np.zeros((1, layout.USED), np.int64),
-            tables=np.zeros((2, 1), np.int64),
-            moves=np.zeros((5, SLOT_COUNT), np.int64),
-            states=np.zeros((3, arrays.state_count + 1), np.int64),
+        self.arrays = arrays
+        self._table = table
+        self._meter = meter
+        self._limit = limit
+        self._width = width
+        self._relaxed = relaxed
+        self._pace = KernelPacer(meter, _INITIAL_STEPS_PER_CALL, _MAX_STEPS_PER_CALL)
+        self._input = _build_input(arrays)
+        self._memory = SweepMemory(
+            scalars=np.zeros(kernel.SCALAR_COUNT, np.int64),
+            rows=np.zeros((1, kernel.USED), np.int64),
+            hash_tables=_allocate_hash_tables(1),
+            moves=np.zeros((kernel.MOVE_ROWS, SLOT_COUNT), np.int64),
+            states=np.zeros((kernel.STATE_ROWS, arrays.state_count + 1), np.int64),
             steps=make_step_arrays(arrays, table, self._input.classes),
         )
-        self._memory.rows[0, layout.STATE] = arrays.initial_state
-        to_come = np.bincount(arrays.requires[arrays.requires != NONE], minlength=arrays.state_count + 1)
-        self._memory.states[layout.TO_COME] = to_come
-        numbers = self._memory.numbers
-        numbers[: layout.CAPACITY] = (arrays.has_assignment_form, *reductions, relaxed, width)
-        numbers[layout.MERGING] &= arrays.has_assignment_form
-        numbers[layout.CONFIGURATIONS] = 1
-        self._resize(min(limit, _FIRST_ROWS), min(limit, _QUEUE_ROWS * _FIRST_ROWS), layout.USED)
+        self._memory.rows[0, kernel.STATE] = arrays.initial_state
+        required_states = arrays.requires[arrays.requires != NONE]
+        self._memory.states[kernel.REQUIRED_BY_FUTURE] = np.bincount(required_states, minlength=arrays.state_count + 1)
+        scalars = self._memory.scalars
+        scalars[kernel.HAS_ASSIGNMENT_FORM] = arrays.has_assignment_form
+        scalars[kernel.HIDDEN_WRITES] = reductions.hidden_writes
+        scalars[kernel.EARLIEST_FIRST] = reductions.earliest_first
+        scalars[kernel.FEWEST_USED] = reductions.fewest_used
+        scalars[kernel.DOMINANCE] = reductions.dominance
+        scalars[kernel.MERGING] = reductions.merging and arrays.has_assignment_form
+        scalars[kernel.RELAXED] = relaxed
+        scalars[kernel.BEAM_WIDTH] = width
+        scalars[kernel.FRONTIER_SIZE] = 1
+        self._resize(min(limit, _INITIAL_CAPACITY), min(limit, _QUEUE_FACTOR * _INITIAL_CAPACITY), kernel.USED)
 
     def decide(self) -> OrderFound | Refuted | GaveUp:
-        """Decides the problem, or gives up when a frontier or a closure outgrows the limit. Raises `OutOfBudgetError`."""
-        stopped = self.run()
-        if stopped.give_up_reason:
-            return GaveUp(stopped.give_up_reason)
-        relaxed, width = self._memory.numbers[[layout.RELAXED, layout.WIDTH]].tolist()
-        if stopped.impossible_op is None:
-            return GaveUp(ONLY_RELAXED) if relaxed else OrderFound()
-        if width:
-            return GaveUp(f"a beam of {width} configurations found no order")
-        return Refuted(() if relaxed else (stopped.impossible_op,))
+        """Decides the problem, or gives up if there are too many configurations. Raises `OutOfBudgetError`."""
+        result = self.run()
+        if result.give_up_reason is not None:
+            return GaveUp(result.give_up_reason)
+        if result.impossible_op is None:
+            if self._relaxed:
+                return GaveUp(RELAXED_INCONCLUSIVE)
+            return OrderFound()
+        if self._width:
+            return GaveUp(f"a beam of {self._width} configurations found no order")
+        if self._relaxed:
+            return Refuted()  # The exact sweep might fail at an earlier operation, so there is no evidence.
+        return Refuted((result.impossible_op,))
 
     def run(self, upto: int | None = None) -> SweepResult:
-        """Sweeps on to event `upto`, or to the end; stops at a return that nothing explains. Raises `OutOfBudgetError`."""
-        numbers, end = self._memory.numbers, len(self._input.events)
+        """Processes the events before index `upto` (by default all), unless the sweep has to stop earlier.
+
+        The `position` of the result is an index into this object's events. Raises `OutOfBudgetError`.
+        """
+        scalars = self._memory.scalars
+        event_count = len(self._input.events)
+        if upto is None:
+            upto = event_count
         while True:
-            status = layout.run(self._input, self._memory, end if upto is None else upto, self._pace.steps)
-            place = int(numbers[layout.PLACE])
-            self.meter.progress = (place, end)
-            self._pace.spend(int(numbers[layout.STEPS]), self.size_bytes)
-            if status == layout.FINISHED:
-                return SweepResult(place)
-            if status == layout.IMPOSSIBLE:
-                return SweepResult(place, int(self._input.events[place]) >> 1)
-            if status == layout.CROWDED:
-                return SweepResult(
-                    place, give_up_reason=f"more than {SLOT_COUNT} operations are open at event {place:,} of {end:,}"
-                )
-            if status == layout.OVERFLOWN:
-                return SweepResult(
-                    place,
-                    give_up_reason=f"more than {layout.MOST_USED:,} unanswered operations of one kind at event {place:,}",
-                )
-            if status == layout.FULL and not self._grow():
-                return SweepResult(
-                    place, give_up_reason=f"more than {self.limit:,} configurations at event {place:,} of {end:,}"
-                )
-            self._help(status)
+            status = kernel.run(self._input, self._memory, upto, self._pace.steps)
+            event = int(scalars[kernel.EVENT])
+            self._meter.progress = (event, event_count)
+            self._pace.spend(int(scalars[kernel.STEPS]), self.size_bytes)
+            if status == kernel.FINISHED:
+                return SweepResult(event)
+            if status == kernel.IMPOSSIBLE:
+                return SweepResult(event, int(self._input.events[event]) >> 1)
+            if status == kernel.OUT_OF_SLOTS:
+                reason = f"more than {SLOT_COUNT} operations are open at event {event:,} of {event_count:,}"
+                return SweepResult(event, give_up_reason=reason)
+            if status == kernel.COUNTER_OVERFLOW:
+                reason = f"more than {kernel.MAX_COUNTER:,} unanswered operations of one kind at event {event:,}"
+                return SweepResult(event, give_up_reason=reason)
+            if status == kernel.OUT_OF_ROWS and not self._grow_rows():
+                reason = f"more than {self._limit:,} configurations at event {event:,} of {event_count:,}"
+                return SweepResult(event, give_up_reason=reason)
+            if scalars[kernel.GENERATION] >= _MAX_GENERATION and scalars[kernel.PHASE] == kernel.NOT_STARTED:
+                self._memory.hash_tables[:] = 0
+                scalars[kernel.GENERATION] = 0
+            if status == kernel.MISSING_TRANSITION:
+                self._fill_missing_transition()
+            elif status == kernel.OUT_OF_GROUPS:
+                self._add_group_columns()
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of the sweep's memory beside the arrays of the problem."""
-        own = (*self._memory[:5], self._input.events, self._input.slot_of, self._input.by_class)
-        return sum(each.nbytes for each in own) + (0 if self.table is None else self.table.size_bytes)
+        """Returns the memory that the sweep occupies in addition to the arrays of the problem."""
+        memory, inputs = self._memory, self._input
+        arrays = (memory.scalars, memory.rows, memory.hash_tables, memory.moves, memory.states)
+        size = sum(array.nbytes for array in (*arrays, inputs.events, inputs.slot_of_op, inputs.by_class))
+        if self._table is not None:
+            size += self._table.size_bytes
+        return size
 
-    def _help(self, status: int) -> None:
-        """Removes what the kernel was stopped by."""
-        memory, numbers = self._memory, self._memory.numbers
-        if numbers[layout.GENERATION] >= _GENERATIONS and numbers[layout.PHASE] == 0:
-            memory.tables[:] = 0
-            numbers[layout.GENERATION] = 0
-        if status == layout.MISSING:
-            assert self.table is not None
-            self.table.fill(int(numbers[layout.MISSING_STATE]), int(numbers[layout.MISSING_CLASS]))
-            self._memory = memory._replace(steps=make_step_arrays(self.arrays, self.table, self._input.classes))
-        elif status == layout.NARROW:
-            more = np.zeros((len(memory.moves), max(8, memory.moves.shape[1] - SLOT_COUNT)), np.int64)
-            more[layout.CLASS] = NONE
-            self._memory = memory._replace(moves=np.concatenate([memory.moves, more], axis=1))
-            rows, words = int(numbers[layout.CAPACITY]), -(-(self._memory.moves.shape[1] - SLOT_COUNT) // layout.LANES)
-            self._resize(rows, len(memory.rows) - 2 * rows, layout.USED + words)
+    def _fill_missing_transition(self) -> None:
+        assert self._table is not None
+        scalars = self._memory.scalars
+        self._table.fill(int(scalars[kernel.MISSING_STATE]), int(scalars[kernel.MISSING_CLASS]))
+        self._memory = self._memory._replace(steps=make_step_arrays(self.arrays, self._table, self._input.classes))
 
-    def _grow(self) -> bool:
-        """Twice the rows, within the limit and the budget; False if there are as many as there may be."""
-        rows = int(self._memory.numbers[layout.CAPACITY])
-        queue = len(self._memory.rows) - 2 * rows
-        if rows >= self.limit and queue >= self.limit:
+    def _add_group_columns(self) -> None:
+        """Doubles the number of columns for groups of info operations, and widens the rows for their counters."""
+        moves = self._memory.moves
+        group_count = moves.shape[1] - SLOT_COUNT
+        new_group_count = max(_MIN_NEW_GROUPS, group_count)
+        new_columns = np.zeros((kernel.MOVE_ROWS, new_group_count), np.int64)
+        new_columns[kernel.CLASS] = NONE
+        self._memory = self._memory._replace(moves=np.concatenate([moves, new_columns], axis=1))
+        counter_words = math.ceil((group_count + new_group_count) / kernel.COUNTERS_PER_WORD)
+        capacity, queue_capacity = self._get_capacities()
+        self._resize(capacity, queue_capacity, kernel.USED + counter_words)
+
+    def _grow_rows(self) -> bool:
+        """Doubles the frontier and the queue, up to the limit. Returns False if both are already at the limit."""
+        capacity, queue_capacity = self._get_capacities()
+        if capacity >= self._limit and queue_capacity >= self._limit:
             return False
-        self._resize(min(self.limit, 2 * rows), min(self.limit, 2 * queue), self._memory.rows.shape[1])
+        self._resize(min(self._limit, 2 * capacity), min(self._limit, 2 * queue_capacity), self._memory.rows.shape[1])
         return True
 
-    def _resize(self, rows: int, queue: int, width: int) -> None:
-        """Makes room; a closure that was under way starts anew."""
-        numbers = self._memory.numbers
-        kept = self._memory.rows[: numbers[layout.CONFIGURATIONS]].copy()
-        # What is there is given back before more is taken, so that never both are held.
-        self._memory = self._memory._replace(rows=kept, tables=np.zeros((2, 1), np.int64))
-        every, size = 2 * rows + queue, 1 << (2 * max(rows, queue) - 1).bit_length()
-        self.meter.spend(0, self.size_bytes + 8 * (every * width + 2 * size))
-        more = np.zeros((every, width), np.int64)
-        more[: len(kept), : min(width, kept.shape[1])] = kept[:, :width]
-        self._memory = self._memory._replace(rows=more, tables=np.zeros((2, size), np.int64))
-        numbers[layout.CAPACITY], numbers[layout.PHASE], numbers[layout.GENERATION] = rows, 0, 0
+    def _get_capacities(self) -> tuple[int, int]:
+        """Returns the numbers of rows that are allocated for the frontier and for the queue."""
+        capacity = int(self._memory.scalars[kernel.CAPACITY])
+        return capacity, len(self._memory.rows) - 2 * capacity
+
+    def _resize(self, capacity: int, queue_capacity: int, row_words: int) -> None:
+        """Reallocates the rows and the hash tables. The frontier is kept, and an unfinished closure starts over."""
+        scalars = self._memory.scalars
+        frontier = self._memory.rows[: scalars[kernel.FRONTIER_SIZE]].copy()
+        # The old arrays are released first, so that the old and the new ones are never in memory together.
+        self._memory = self._memory._replace(rows=frontier, hash_tables=_allocate_hash_tables(1))
+        row_count = 2 * capacity + queue_capacity
+        bucket_count = 1 << (2 * max(capacity, queue_capacity) - 1).bit_length()
+        new_words = row_count * row_words + kernel.HASH_TABLE_COUNT * bucket_count
+        self._meter.spend(0, self.size_bytes + frontier.itemsize * new_words)
+        rows = np.zeros((row_count, row_words), np.int64)
+        rows[: len(frontier), : min(row_words, frontier.shape[1])] = frontier[:, :row_words]
+        self._memory = self._memory._replace(rows=rows, hash_tables=_allocate_hash_tables(bucket_count))
+        scalars[kernel.CAPACITY] = capacity
+        scalars[kernel.PHASE] = kernel.NOT_STARTED
+        scalars[kernel.GENERATION] = 0
+
+    def copy_with_reader(self, index: int, state: int) -> CompiledSweep:
+        """Returns an independent copy in which a future operation is replaced by a reader that requires `state`."""
+        inputs = self._input
+        memory = copy.deepcopy(self._memory)
+        # The reader gets a new class of its own.
+        classes = inputs.classes.copy()
+        classes[index] = len(memory.steps.requires)
+        kinds = inputs.kinds.copy()
+        kinds[index] = OpKind.READER
+        steps = memory.steps._replace(
+            requires=np.append(memory.steps.requires, state), produces=np.append(memory.steps.produces, NONE)
+        )
+        by_class = np.append(inputs.by_class, _allocate_by_class(1), axis=1)
+        sweep = copy.copy(self)
+        sweep._input = inputs._replace(  # noqa: SLF001 - the copy is of this class
+            classes=classes, kinds=kinds, slot_of_op=inputs.slot_of_op.copy(), by_class=by_class
+        )
+        sweep._memory = memory._replace(steps=steps)  # noqa: SLF001 - the copy is of this class
+        return sweep
 
 
-def count_events_before(arrays: ProblemArrays, place: int, *, end: bool = False) -> int:
-    """How many events come before the invocation, or the return, at this place."""
-    return int(np.count_nonzero(arrays.invoked < place + end) + np.count_nonzero(arrays.returned < place))
+def count_events_before(arrays: ProblemArrays, position: int, *, end: bool = False) -> int:
+    """Returns the number of events before an invocation at `position` or, with `end`, before a return at `position`."""
+    return int(np.count_nonzero(arrays.invoked < position + end) + np.count_nonzero(arrays.returned < position))
 
 
-def can_observe_state(sweep: CompiledSweep, operation: int, state: int) -> bool:
-    """Whether some order leads to this state while an operation runs, of answered ones one that is yet to be invoked.
+def can_observe_state(sweep: CompiledSweep, index: int, state: int) -> bool:
+    """Checks whether some linearization passes through `state` while the operation at `index` is open.
 
-    It is asked about as a reader of that state, up to its return, with a class of its own. The sweep itself stays where it is.
+    The operation must have a return, and the sweep must not have processed its invocation yet. A copy of the sweep
+    treats the operation as a reader of `state` and runs through its return. The sweep itself does not advance.
     """
-    given, memory = sweep._input, copy.deepcopy(sweep._memory)  # noqa: SLF001 - what belongs to the class is copied here
-    classes, kinds, steps = given.classes.copy(), given.kinds.copy(), memory.steps
-    classes[operation], kinds[operation] = len(steps.requires), OpKind.READER
-    steps = steps._replace(requires=np.append(steps.requires, state), produces=np.append(steps.produces, NONE))
-    by_class = np.append(given.by_class, [[0], [NONE]], axis=1)
-    other = copy.copy(sweep)
-    other._input = given._replace(classes=classes, kinds=kinds, slot_of=given.slot_of.copy(), by_class=by_class)  # noqa: SLF001
-    other._memory = memory._replace(steps=steps)  # noqa: SLF001
-    stopped = other.run(upto=count_events_before(sweep.arrays, int(given.returned[operation]), end=True) + 1)
-    return stopped.impossible_op is None and not stopped.give_up_reason
+    return_event = count_events_before(sweep.arrays, int(sweep.arrays.returned[index]), end=True)
+    result = sweep.copy_with_reader(index, state).run(upto=return_event + 1)
+    return result.impossible_op is None and result.give_up_reason is None
 
 
-def _input(arrays: ProblemArrays) -> Input:
+def _build_input(arrays: ProblemArrays) -> SweepInput:
     classes = arrays.classes
-    by_class = np.zeros((2, classes.max(initial=0) + 1), np.int64)
-    by_class[layout.COLUMN] = NONE
-    return Input(
+    return SweepInput(
         events=encode_events(arrays),
         classes=classes,
         kinds=arrays.kinds,
         returned=arrays.returned,
-        slot_of=np.full(len(arrays.invoked), NONE, np.int8),
-        by_class=by_class,
+        slot_of_op=np.full(len(arrays.invoked), NONE, np.int8),
+        by_class=_allocate_by_class(int(classes.max(initial=0)) + 1),
     )
+
+
+def _allocate_by_class(class_count: int) -> Int64Array:
+    by_class = np.zeros((kernel.BY_CLASS_ROWS, class_count), np.int64)
+    by_class[kernel.GROUP_MOVE] = NONE
+    return by_class
+
+
+def _allocate_hash_tables(bucket_count: int) -> Int64Array:
+    return np.zeros((kernel.HASH_TABLE_COUNT, bucket_count), np.int64)

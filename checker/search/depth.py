@@ -1,207 +1,231 @@
-"""Depth first, just in time: the exact search that finds an order fastest where there is one.
+"""Depth-first search with just-in-time linearization: the fastest exact search on linearizable histories.
 
-An operation is linearized only when the return of some operation forces it (Lowe 2017, "Testing for linearizability": move
-each operation of a linearization as late as possible without passing the first return that needs it). So at the return of
-x it is enough to try sequences of open operations that end in x. A node is (returns passed, state, which open operations
-are done, how many unanswered operations of each class were used): exact, and small, since all that returned before is done.
+This is the Wing-Gong search with Lowe's memoization and just-in-time linearization (Lowe 2017, "Testing for
+linearizability"). An operation is linearized only when the return of some operation forces it. No linearization is
+lost, because each operation of a linearization can be moved as late as possible without passing the first return that
+needs it. So at the return of x, it is enough to try the sequences of open operations that end in x.
+
+A search node is (number of returns passed, state, which open operations are linearized, how many info operations of
+each class have been used). This determines the rest of the search exactly. It is also small, because every operation
+that has already returned is linearized and need not be recorded.
+
+`problem.py` defines the terms and lists the numbered reductions.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from operator import le
 
 from ..budget import BudgetMeter
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .problem import ILLEGAL, NEVER, OpKind, Problem
+from .problem import ILLEGAL, NEVER, NO_LIMIT, OpKind, Problem
 
 NODE_BYTES = 300
-"""What a remembered node costs: a tuple of four, its integers and its place in a set, measured on CPython 3.11."""
-_COMPARISONS = 64
-"""How many nodes one is compared with before it is visited: any limit is sound."""
-OPEN_BYTES = 200
-"""What the layout holds of each open operation at each return, measured likewise."""
+"""The memory per visited node (a 4-tuple, its integers and a hash table entry), measured on CPython 3.11."""
+OPEN_OP_BYTES = 200
+"""The memory that `_ReturnTable` needs per open operation and return, measured on CPython 3.11."""
+_MAX_COMPARISONS = 64
+"""A new node is checked for dominance against at most this many visited nodes. Any limit is sound."""
 
 _Node = tuple[int, int, int, tuple[int, ...]]
+"""(returns passed, state, bit mask of the linearized open operations, info operations used per class)."""
 _Move = tuple[_Node, list[int]]
+"""A successor node, and the operations that are linearized on the way to it."""
 
 
-class _Layout:
-    """For each return in order: its operation, the open operations, and the unanswered ones invoked so far.
+class _ReturnTable:
+    """Precomputes, for each return in order, which operations are open and which info operations have been invoked.
 
-    `updates` has (operation, its bit, its class, the bits of its twins that return earlier) of each open update, oldest
-    first; `readers` has (operation, its bit, its class), `lookers` (bit, class) of all that are not blind.
+    Each open operation has a bit in `bits`, which is reused after its return. These lists have one entry per return:
+
+    - `returning_ops`: the operation that returns.
+    - `updates`: (operation, bit, class, bits of the open updates of that class that return earlier) for each open
+      update, in invocation order.
+    - `readers`: (operation, bit, class) for each open reader.
+    - `observers`: (bit, class) for each open operation that is not a blind write.
+    - `available`: the number of info operations invoked so far, for each entry of `info_ops`.
     """
 
     def __init__(self, problem: Problem, meter: BudgetMeter) -> None:
-        self.held = 0
+        self.size_bytes = 0
         self.bits = [0] * len(problem)
-        self.targets: list[int] = []
+        self.returning_ops: list[int] = []
         self.updates: list[list[tuple[int, int, int, int]]] = []
         self.readers: list[list[tuple[int, int, int]]] = []
+        self.observers: list[list[tuple[int, int]]] = []
         self.available: list[tuple[int, ...]] = []
-        self.unanswered = list(problem.info_ops_by_class.items())
-        self.unanswered_lookers = [
-            (place, klass)
-            for place, (klass, numbers) in enumerate(self.unanswered)
-            if problem.kinds[numbers[0]] != OpKind.BLIND
+        self.info_ops = list(problem.info_ops_by_class.items())
+        self.info_observers = [
+            (group, op_class)
+            for group, (op_class, indices) in enumerate(self.info_ops)
+            if problem.kinds[indices[0]] != OpKind.BLIND
         ]
-        self.lookers: list[list[tuple[int, int]]] = []
-        free: list[int] = []
-        opened: dict[int, None] = {}
-        counts = dict.fromkeys(problem.info_ops_by_class, 0)
-        for _, end, number in problem.events:
-            if problem.returned[number] == NEVER:
-                counts[problem.classes[number]] += 1
-            elif not end:
-                self.bits[number] = 1 << (free.pop() if free else len(opened))
-                opened[number] = None
+        free_bits: list[int] = []
+        open_ops: dict[int, None] = {}
+        info_counts = dict.fromkeys(problem.info_ops_by_class, 0)
+        for _, is_return, index in problem.events:
+            if problem.returned[index] == NEVER:
+                info_counts[problem.classes[index]] += 1
+            elif not is_return:
+                if free_bits:
+                    self.bits[index] = free_bits.pop()
+                else:
+                    self.bits[index] = 1 << len(open_ops)
+                open_ops[index] = None
             else:
-                self.targets.append(number)
-                self.available.append(tuple(counts.values()))
-                self._look(problem, opened)
-                self.held += OPEN_BYTES * len(opened)
-                meter.spend(1, self.held)
-                del opened[number]
-                free.append(self.bits[number].bit_length() - 1)
+                self.returning_ops.append(index)
+                self.available.append(tuple(info_counts.values()))
+                self._record_open_ops(problem, open_ops)
+                self.size_bytes += OPEN_OP_BYTES * len(open_ops)
+                meter.spend(1, self.size_bytes)
+                del open_ops[index]
+                free_bits.append(self.bits[index])
 
-    def _look(self, problem: Problem, opened: dict[int, None]) -> None:
-        """Notes the open operations at a return."""
+    def _record_open_ops(self, problem: Problem, open_ops: dict[int, None]) -> None:
         bits, kinds, returned = self.bits, problem.kinds, problem.returned
-        rows = [(number, bits[number], problem.classes[number]) for number in opened]
-        updates = [row for row in rows if kinds[row[0]] != OpKind.READER]
-        twins: dict[int, list[int]] = {}
-        for number, _, klass in updates:
-            twins.setdefault(klass, []).append(number)
+        rows = [(index, bits[index], problem.classes[index]) for index in open_ops]
         self.readers.append([row for row in rows if kinds[row[0]] == OpKind.READER])
-        self.lookers.append([(bit, klass) for number, bit, klass in rows if kinds[number] != OpKind.BLIND])
-        self.updates.append(
-            [
-                (number, bit, klass, sum(bits[other] for other in twins[klass] if returned[other] < returned[number]))
-                for number, bit, klass in updates
-            ]
-        )
+        self.observers.append([(bit, op_class) for index, bit, op_class in rows if kinds[index] != OpKind.BLIND])
+        update_rows = [row for row in rows if kinds[row[0]] != OpKind.READER]
+        updates_by_class: dict[int, list[int]] = {}
+        for index, _, op_class in update_rows:
+            updates_by_class.setdefault(op_class, []).append(index)
+        updates = []
+        for index, bit, op_class in update_rows:
+            earlier_bits = sum(bits[other] for other in updates_by_class[op_class] if returned[other] < returned[index])
+            updates.append((index, bit, op_class, earlier_bits))
+        self.updates.append(updates)
 
 
 def search(
-    problem: Problem, meter: BudgetMeter, limit: int, *, oldest_first: bool = False, patience: int = 1 << 62
+    problem: Problem, meter: BudgetMeter, limit: int, *, oldest_first: bool = False, patience: int = NO_LIMIT
 ) -> Outcome:
-    """Decides the problem, or gives up after `limit` nodes, or after `patience` of them that led no further. Raises `OutOfBudgetError`.
+    """Decides the problem, or gives up after `limit` nodes in total or `patience` nodes without progress.
 
-    First are tried operations after which the return is passed; measured with 20 to 50 clients that needs 2 to 10 times fewer nodes
-    than to try the oldest invocations first, but now and then it is the other way round, so there are both.
+    By default, moves that get past the next return are tried first. With 20 to 50 clients, this was measured to need 2
+    to 10 times fewer nodes than trying the oldest invocations first. Occasionally `oldest_first` is better, so both
+    orders are available. Raises `OutOfBudgetError`.
     """
-    layout = _Layout(problem, meter)
-    goal = len(layout.targets)
-    node, order = _advance(problem, layout, (0, 0, 0, (0,) * len(layout.unanswered)))
-    memo = _Memo()
-    memo.add(node)
-    moves = _moves if oldest_first else _passing_first
-    path: list[tuple[Iterator[_Move], list[int]]] = [(moves(problem, layout, node), order)]
-    best, since = node[0], 0
-    while node[0] < goal:
+    table = _ReturnTable(problem, meter)
+    return_count = len(table.returning_ops)
+    node, linearized = _advance(problem, table, (0, 0, 0, (0,) * len(table.info_ops)))
+    visited = _VisitedNodes()
+    visited.add(node)
+    successors: Callable[[Problem, _ReturnTable, _Node], Iterator[_Move]] = _successors_by_progress
+    if oldest_first:
+        successors = _successors
+    path: list[tuple[Iterator[_Move], list[int]]] = [(successors(problem, table, node), linearized)]
+    furthest = node[0]
+    nodes_at_last_progress = 0
+    while node[0] < return_count:
         move = next(path[-1][0], None)
         if move is None:
             path.pop()
             if not path:
-                return Invalid(problem.operations_at([layout.targets[best]]))  # no path passed its return
+                # The evidence is the first return that no path got past.
+                return Invalid(problem.operations_at([table.returning_ops[furthest]]))
             continue
-        node, order = move
-        if not memo.add(node):
+        node, linearized = move
+        if not visited.add(node):
             continue
-        meter.progress = (problem.returned[layout.targets[best]], problem.events[-1][0])
-        meter.spend(1, layout.held + problem.transitions.size_bytes + memo.nodes * NODE_BYTES)
-        if memo.nodes > limit or memo.nodes - since > patience:
-            return GaveUp(f"a depth-first search of {memo.nodes:,} nodes got past {best:,} of {goal:,} returns")
-        if node[0] > best:
-            best, since = node[0], memo.nodes
-        path.append((moves(problem, layout, node), order))
-    return Valid(problem.operations_at([number for _, numbers in path for number in numbers]))
+        meter.progress = (problem.returned[table.returning_ops[furthest]], problem.events[-1][0])
+        meter.spend(1, table.size_bytes + problem.transitions.size_bytes + visited.count * NODE_BYTES)
+        if visited.count > limit or visited.count - nodes_at_last_progress > patience:
+            progress = f"got past {furthest:,} of {return_count:,} returns"
+            return GaveUp(f"a depth-first search of {visited.count:,} nodes {progress}")
+        if node[0] > furthest:
+            furthest = node[0]
+            nodes_at_last_progress = visited.count
+        path.append((successors(problem, table, node), linearized))
+    return Valid(problem.operations_at([index for _, indices in path for index in indices]))
 
 
-class _Memo:
-    """The nodes that were visited, by all but their use of unanswered operations.
+class _VisitedNodes:
+    """Remembers the visited nodes, grouped by everything except their use of info operations.
 
-    A node is not worth visiting if one was that differs from it by having used no more of any class (reduction 2): whatever
-    order continues this one continues that one. That one either failed, or it is on the path to this one, and then its own
-    branches will find that order.
+    A visited node *dominates* a new one if the two are equal, except that the visited node has used no more info
+    operations of any class (reduction 2). Every continuation of the new node is then also a continuation of the visited
+    one, so the new node can be skipped. Either the visited node has already failed, or it lies on the current path and
+    its remaining branches will find that continuation.
     """
 
     def __init__(self) -> None:
-        self.nodes = 0
-        self._used: dict[tuple[int, int, int], list[tuple[int, ...]]] = {}
+        self.count = 0
+        self._used_counts: dict[tuple[int, int, int], list[tuple[int, ...]]] = {}
 
     def add(self, node: _Node) -> bool:
-        """Notes the node; False if it is not worth visiting."""
+        """Records the node. Returns False instead if a visited node dominates it."""
         passed, state, done, used = node
-        rivals = self._used.setdefault((passed, state, done), [])
-        if used in rivals or any(all(map(le, rival, used)) for rival in rivals[:_COMPARISONS]):
+        visited = self._used_counts.setdefault((passed, state, done), [])
+        if used in visited or any(all(map(le, other, used)) for other in visited[:_MAX_COMPARISONS]):
             return False
-        rivals.append(used)
-        self.nodes += 1
+        visited.append(used)
+        self.count += 1
         return True
 
 
-def _passing_first(problem: Problem, layout: _Layout, node: _Node) -> Iterator[_Move]:
-    """The moves that pass a return, then the others; both by age."""
-    return iter(sorted(_moves(problem, layout, node), key=lambda move: move[0][0] == node[0]))
+def _successors_by_progress(problem: Problem, table: _ReturnTable, node: _Node) -> Iterator[_Move]:
+    """Yields the moves that get past a return first, then the others. Both groups are in invocation order."""
+    return iter(sorted(_successors(problem, table, node), key=lambda move: move[0][0] == node[0]))
 
 
-def _moves(problem: Problem, layout: _Layout, node: _Node) -> Iterator[_Move]:
-    """The nodes that one more operation can lead to, with the operations that are then linearized in order."""
+def _successors(problem: Problem, table: _ReturnTable, node: _Node) -> Iterator[_Move]:
+    """Yields the moves that linearize one more update: open updates in invocation order, then info operations."""
     passed, state, done, used = node
-    if passed == len(layout.targets):
+    if passed == len(table.returning_ops):
         return
     step = problem.transitions.step
-    for number, bit, klass, earlier_twins in layout.updates[passed]:
-        # Of open operations with equal steps the one that returns first goes first (reduction 4): in any continuation
-        # that takes the other one now the two can be swapped.
-        if done & bit or earlier_twins & ~done:
+    for index, bit, op_class, earlier_bits in table.updates[passed]:
+        # Of the open updates of one class, the one that returns first goes first (reduction 4). If a continuation takes
+        # another one now, the two can be swapped.
+        if done & bit or earlier_bits & ~done:
             continue
-        after = step(state, klass)
-        if after != ILLEGAL:
-            reached, readers = _advance(problem, layout, (passed, after, done | bit, used))
-            yield reached, [number, *readers]
-    for place, (klass, numbers) in enumerate(layout.unanswered):
-        # Unanswered operations of one class are counted, not told apart (reduction 2). One that leaves the state as it is,
-        # or after which nobody looks at the state, may be left out: with it the order would be none the worse without it.
-        if used[place] < layout.available[passed][place]:
-            after = step(state, klass)
-            if after not in {ILLEGAL, state} and _is_awaited(problem, layout, passed, after, done):
-                spent = (*used[:place], used[place] + 1, *used[place + 1 :])
-                reached, readers = _advance(problem, layout, (passed, after, done, spent))
-                yield reached, [numbers[used[place]], *readers]
+        next_state = step(state, op_class)
+        if next_state != ILLEGAL:
+            successor, readers = _advance(problem, table, (passed, next_state, done | bit, used))
+            yield successor, [index, *readers]
+    for group, (op_class, indices) in enumerate(table.info_ops):
+        # Info operations of one class are counted instead of being told apart (reduction 2). One that leaves the state
+        # unchanged, or whose resulting state is not observed, is skipped: removing it from a linearization is harmless.
+        if used[group] < table.available[passed][group]:
+            next_state = step(state, op_class)
+            if next_state not in {ILLEGAL, state} and _has_observer(problem, table, passed, next_state, done):
+                next_used = (*used[:group], used[group] + 1, *used[group + 1 :])
+                successor, readers = _advance(problem, table, (passed, next_state, done, next_used))
+                yield successor, [indices[used[group]], *readers]
 
 
-def _is_awaited(problem: Problem, layout: _Layout, passed: int, state: int, done: int) -> bool:
-    """Whether an open operation that looks at the state could be the next one.
+def _has_observer(problem: Problem, table: _ReturnTable, passed: int, state: int, done: int) -> bool:
+    """Checks whether an operation that depends on the state could be linearized next in `state`.
 
-    The next one is open, since the sequence ends in the operation that returns. If it is blind, what stood before it is
-    overwritten unseen.
+    Only operations that have been invoked can be next, because the sequence ends in the operation that returns. If the
+    next operation is a blind write, it overwrites `state` before anything has observed it.
     """
     step = problem.transitions.step
-    if any(not done & bit and step(state, klass) != ILLEGAL for bit, klass in layout.lookers[passed]):
+    if any(not done & bit and step(state, op_class) != ILLEGAL for bit, op_class in table.observers[passed]):
         return True
-    available = layout.available[passed]
-    return any(available[place] and step(state, klass) != ILLEGAL for place, klass in layout.unanswered_lookers)
+    available = table.available[passed]
+    return any(available[group] and step(state, op_class) != ILLEGAL for group, op_class in table.info_observers)
 
 
-def _advance(problem: Problem, layout: _Layout, node: _Node) -> _Move:
-    """Linearizes open readers that are legal now (reduction 1), and passes the returns whose operations are done.
+def _advance(problem: Problem, table: _ReturnTable, node: _Node) -> _Move:
+    """Linearizes the open readers that are legal now, and passes the returns of operations that are linearized.
 
-    Eager reads lose nothing: in any continuation move the reader to the front; it is legal there and changes no state.
+    Eager reads (reduction 1) lose no linearization. In any continuation, the reader can be moved to the front, because
+    it is legal there and does not change the state.
     """
     passed, state, done, used = node
     step = problem.transitions.step
-    read: list[int] = []
-    while passed < len(layout.targets):
-        for number, bit, klass in layout.readers[passed]:
-            if not done & bit and step(state, klass) != ILLEGAL:
+    readers: list[int] = []
+    while passed < len(table.returning_ops):
+        for index, bit, op_class in table.readers[passed]:
+            if not done & bit and step(state, op_class) != ILLEGAL:
                 done |= bit
-                read.append(number)
-        bit = layout.bits[layout.targets[passed]]
+                readers.append(index)
+        bit = table.bits[table.returning_ops[passed]]
         if not done & bit:
             break
         done &= ~bit
         passed += 1
-    return (passed, state, done, used), read
+    return (passed, state, done, used), readers

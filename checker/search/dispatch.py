@@ -1,15 +1,13 @@
-"""The searches of one object: in plain Python if it is small, else compiled.
+"""Runs the search algorithms on one object: in plain Python if the history is small, and compiled otherwise.
 
-Each of them exists twice, since neither text can serve both: as plain Python the compiled ones take fifteen times as long as their
-readable twins, and to load them takes a second. The twins are also the reference for tests, and of the two sweeps only the readable
-one knows the order that it found.
+The depth-first search and the sweep are each implemented twice, because one source cannot serve both purposes. Loading
+the compiled versions takes a second, and their source is fifteen times slower than the plain versions when it is
+interpreted. The plain versions are also the reference in tests, and only the plain sweep can return a linearization.
 """
 
 from __future__ import annotations
 
-import importlib
 from functools import cached_property
-from typing import Any
 
 import numpy as np
 
@@ -17,96 +15,108 @@ from ..budget import BudgetMeter
 from ..fast import zones
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 from . import depth, resolve_info_ops
-from .arrays import SLOT_COUNT, OrderFound, Refuted, TransitionTable, encode_events, encode_problem
+from .arrays import SLOT_COUNT, OrderFound, ProblemArrays, Refuted, TransitionTable, encode_events, encode_problem
 from .infer_model import infer_declarations
-from .problem import NEVER, Problem
+from .problem import NEVER, NO_LIMIT, Problem
 from .sweep import Sweep
 
-_RELAXED = 1 << 9
-"""Appends that never run out make states without end, each of which is asked of the model."""
+_MAX_RELAXED_CONFIGURATIONS = 1 << 9
+"""Limits a relaxed sweep that calls the model, because reusable info appends create infinitely many states."""
 
 
 class ObjectSearch:
-    """The algorithms on the operations of a problem that are left when the unanswered ones are settled.
+    """Resolves the info operations of a problem as far as possible, and runs algorithms on the remaining problem.
 
-    With `witness` what is valid comes with its order.
+    With `witness`, a valid outcome includes a linearization. With `large`, the compiled searches are used. A caller may
+    clear `compiled` to force the plain Python searches.
     """
 
     def __init__(self, problem: Problem, meter: BudgetMeter, *, witness: bool = True, large: bool = False) -> None:
-        self._problem, self._witness, self._large = problem, witness, large
-        form, transitions, self._named = encode_problem(problem, large=large)
-        if large and transitions is not None:
-            form = infer_declarations(form, transitions, meter)
+        self._problem = problem
+        self._witness = witness
+        self.compiled: bool | None = large
+        arrays, transitions, self._operations_at = encode_problem(problem, large=large)
         self._table: TransitionTable | None = None
-        if large and transitions is not None and not form.has_assignment_form:
-            self._table = TransitionTable(transitions, int(form.classes.max(initial=0)) + 1)
-        settled = resolve_info_ops.resolve(form) if form.has_assignment_form else form
-        self._is_whole = settled is form
-        self.arrays = form if isinstance(settled, Refuted) else settled
-        self._refuted = self._told(settled) if isinstance(settled, Refuted) else None
+        if large and transitions is not None:
+            arrays = infer_declarations(arrays, transitions, meter)
+            if not arrays.has_assignment_form:
+                self._table = TransitionTable(transitions, int(arrays.classes.max(initial=0)) + 1)
+        self.arrays: ProblemArrays = arrays
+        self._is_reduced = False
+        self._refutation: Outcome | None = None
+        if arrays.has_assignment_form:
+            resolved = resolve_info_ops.resolve(arrays)
+            self._is_reduced = resolved is not arrays
+            if isinstance(resolved, Refuted):
+                self._refutation = self._to_outcome(resolved)
+            else:
+                self.arrays = resolved
 
     def __len__(self) -> int:
         return len(self.arrays.rows)
 
     @cached_property
-    def compiled(self) -> tuple[Any, Any] | None:
-        """The compiled searches, depth first and sweep, if the object is large."""
-        # By name and only now: to import numba takes a second.
-        names = (".compiled_depth", ".compiled_sweep") if self._large else ()
-        return tuple(importlib.import_module(name, __package__) for name in names) or None  # type: ignore[return-value]
-
-    @cached_property
-    def _plain(self) -> Problem:
-        """The problem that is left, for searches in plain Python."""
-        if self._is_whole:
+    def _plain_problem(self) -> Problem:
+        """Returns the remaining problem in the form that the plain Python searches need."""
+        if not self._is_reduced:
             return self._problem
-        plain = Problem(self._problem.model, self._named(self.arrays.rows), self._problem.meter)
-        plain.returned = self.arrays.returned.tolist()
-        return plain
+        problem = Problem(self._problem.model, self._operations_at(self.arrays.rows), self._problem.meter)
+        problem.returned = self.arrays.returned.tolist()
+        return problem
 
     @property
     def has_info_ops(self) -> bool:
-        """Whether some operation never returned and could not be settled."""
+        """Checks whether any info operation could not be resolved."""
         return bool((self.arrays.returned == NEVER).any())
 
     @property
     def has_too_many_open_ops(self) -> bool:
-        """Whether more operations are open at once than a word has bits: then no compiled search can decide."""
+        """Checks whether more operations are open at once than the compiled searches have slots for."""
         codes = encode_events(self.arrays)
-        answered = self.arrays.returned[codes >> 1] != NEVER
-        return bool(np.cumsum(np.where(codes & 1, -1, 1) * answered).max(initial=0) > SLOT_COUNT)
+        is_completed = self.arrays.returned[codes >> 1] != NEVER
+        open_counts = np.cumsum(np.where(codes & 1, -1, 1) * is_completed)
+        return bool(open_counts.max(initial=0) > SLOT_COUNT)
 
     def check_info_ops(self) -> Outcome:
-        """Whether an answer came from an operation that was not invoked yet."""
-        return self._refuted or GaveUp("every answer may come from operations that had been invoked")
+        """Returns Invalid if a value was observed before its only producer, an info operation, was invoked."""
+        return self._refutation or GaveUp("every answer may come from operations that had been invoked")
 
     def check_zones(self) -> Outcome:
-        """Near linear, if each value that an operation requires has one producer."""
-        return self._told(zones.decide(self.arrays, witness=self._witness))
+        """Runs the Gibbons-Korach algorithm, which applies if each required value has exactly one producer."""
+        return self._to_outcome(zones.decide(self.arrays, witness=self._witness))
 
     def run_depth_first(
-        self, meter: BudgetMeter, limit: int, *, oldest_first: bool = False, patience: int = 1 << 62
+        self, meter: BudgetMeter, limit: int, *, oldest_first: bool = False, patience: int = NO_LIMIT
     ) -> Outcome:
-        """Exact, up to so many nodes, or to so many that led no further than before."""
-        if self.compiled is None:
-            return depth.search(self._plain, meter, limit, oldest_first=oldest_first, patience=patience)
-        options = {"oldest_first": oldest_first, "patience": patience, "witness": self._witness}
-        return self._told(self.compiled[0].search(self.arrays, self._table, meter, limit, **options))
+        """Runs the depth-first search, which gives up after `limit` nodes or `patience` nodes without progress."""
+        if not self.compiled:
+            return depth.search(self._plain_problem, meter, limit, oldest_first=oldest_first, patience=patience)
+        from . import compiled_depth  # Importing numba takes a second.
+
+        result = compiled_depth.search(
+            self.arrays, self._table, meter, limit, oldest_first=oldest_first, patience=patience, witness=self._witness
+        )
+        return self._to_outcome(result)
 
     def run_sweep(self, meter: BudgetMeter, limit: int, *, width: int = 0, relaxed: bool = False) -> Outcome:
-        """Exact, up to so many configurations at one event; see `sweep.Sweep`."""
+        """Runs the frontier sweep, which gives up above `limit` configurations at one event. See `sweep.Sweep`."""
         if relaxed and not (self.compiled and self.arrays.has_assignment_form):
-            limit = min(limit, _RELAXED)
-        if self.compiled is not None:
-            options = {"width": width, "relaxed": relaxed}
-            said = self.compiled[1].CompiledSweep(self.arrays, self._table, meter, limit, **options).decide()
-            if not (self._witness and isinstance(said, OrderFound)):
-                return self._told(said)
-        return Sweep(self._plain, meter, limit, width=width, relaxed=relaxed).decide()
+            limit = min(limit, _MAX_RELAXED_CONFIGURATIONS)
+        if self.compiled:
+            from .compiled_sweep import CompiledSweep  # Importing numba takes a second.
 
-    def _told(self, said: OrderFound | Refuted | GaveUp) -> Outcome:
-        if isinstance(said, GaveUp):
-            return said
-        if isinstance(said, Refuted):
-            return Invalid(self._named(self.arrays.rows[np.array(said.evidence, np.int64)]))
-        return Valid(() if said.order is None else self._named(self.arrays.rows[said.order]))
+            result = CompiledSweep(self.arrays, self._table, meter, limit, width=width, relaxed=relaxed).decide()
+            # The compiled sweep does not record a linearization, so a witness needs a second run in plain Python.
+            if not (self._witness and isinstance(result, OrderFound)):
+                return self._to_outcome(result)
+        return Sweep(self._plain_problem, meter, limit, width=width, relaxed=relaxed).decide()
+
+    def _to_outcome(self, result: OrderFound | Refuted | GaveUp) -> Outcome:
+        """Converts a result that refers to operation indices into one that holds the operations."""
+        if isinstance(result, GaveUp):
+            return result
+        if isinstance(result, Refuted):
+            return Invalid(self._operations_at(self.arrays.rows[np.array(result.evidence, np.int64)]))
+        if result.order is None:
+            return Valid(())
+        return Valid(self._operations_at(self.arrays.rows[result.order]))

@@ -1,6 +1,7 @@
-"""Finds out what the operations of a model that declares nothing do, by trying all of them in all states if these are few.
+"""Infers the declarations of a model with few states by trying every class of operations in every state.
 
-So a model that defines only `step` is searched like one that declares everything.
+This lets a model that only defines `step` use the same reductions as one that declares readers, blind writes and
+effects.
 """
 
 from __future__ import annotations
@@ -8,53 +9,76 @@ from __future__ import annotations
 import numpy as np
 
 from ..budget import BudgetMeter, OutOfBudgetError
-from .arrays import NONE, ProblemArrays
+from .arrays import NONE, Int64Array, ProblemArrays
 from .problem import ILLEGAL, OpKind, Transitions
 
 MAX_STEP_CALLS = 1 << 14
-"""How often `step` may be called for this: some hundredths of a second. Less often for small problems (`_FEW`, `_EACH`)."""
-_FEW, _EACH = 256, 4
-_SHARE = 20
-"""A step may be slow: no more than this part of the seconds that are left goes into learning."""
+"""Inference calls the model's `step` at most this often, which takes a few hundredths of a second."""
+_BASE_STEP_CALLS = 256
+_STEP_CALLS_PER_OP = 4
+"""A small problem has a lower limit: `_BASE_STEP_CALLS` plus this many calls per operation."""
+_TIME_DIVISOR = 20
+"""A model's `step` may be slow, so inference gets only the remaining time divided by this number."""
 
 
-def infer_declarations(form: ProblemArrays, transitions: Transitions, meter: BudgetMeter) -> ProblemArrays:
-    """The arrays with kinds, and with the assignment form where all operations have it; as they are if the states are too many.
+def infer_declarations(arrays: ProblemArrays, transitions: Transitions, meter: BudgetMeter) -> ProblemArrays:
+    """Returns the problem with inferred operation kinds, and in assignment form if all operations fit that form.
 
-    All states that operations of these classes can reach from the initial one, in any order and number, are tried: no search
-    can meet another one, so what holds in all of these holds wherever a reduction needs it. (A table that was filled as a
-    search went along could not say so: it has holes.)
+    Returns the problem unchanged if the model has too many states.
+
+    The inference is sound because it tries every state that operations of these classes can reach from the initial
+    state, in any order and any number of times. No search can reach another state, so a property of all these states
+    holds wherever a reduction relies on it. A table that is filled lazily during a search has gaps and cannot give this
+    guarantee.
     """
-    classes = int(form.classes.max(initial=-1)) + 1
-    calls = min(MAX_STEP_CALLS, _FEW + _EACH * len(form.rows))
-    left = meter.seconds_left()
-    own = meter.make_share(seconds=None if left is None else left / _SHARE)
-    found: list[list[int]] = []
-    while len(found) < len(transitions.states):
-        if len(transitions.states) * classes > calls:
-            return form
-        try:
-            found.append([transitions.step(len(found), klass) for klass in own.iter_with_budget(range(classes))])
-        except OutOfBudgetError:
-            return form
-    after = np.array(found, np.int64)
-    states = len(after)
-    legal = after != ILLEGAL
-    reads = (~legal | (after == np.arange(states)[:, None])).all(axis=0)
-    result = after.max(axis=0, initial=ILLEGAL)
-    constant = (~legal | (after == result)).all(axis=0)
-    times = legal.sum(axis=0)
-    blind = constant & (times == states) & ~reads
-    kinds = np.where(reads, OpKind.READER, np.where(blind, OpKind.BLIND, OpKind.OTHER)).astype(np.int8)[form.classes]
-    if not ((reads | constant) & ((times <= 1) | (times == states))).all():
-        return form._replace(kinds=kinds)
-    # What is legal nowhere requires a state that there is not.
-    required = np.where(times == states, NONE, np.where(times == 1, legal.argmax(axis=0), states))
-    produced = np.where(reads, NONE, result)
-    return form._replace(
+    next_states = _explore_all_states(arrays, transitions, meter)
+    if next_states is None:
+        return arrays
+    state_count = len(next_states)
+    is_legal = next_states != ILLEGAL
+    # The following arrays have one entry per class.
+    is_reader = (~is_legal | (next_states == np.arange(state_count)[:, None])).all(axis=0)
+    result_state = next_states.max(axis=0, initial=ILLEGAL)
+    has_one_result = (~is_legal | (next_states == result_state)).all(axis=0)
+    legal_count = is_legal.sum(axis=0)
+    is_always_legal = legal_count == state_count
+    is_blind = has_one_result & is_always_legal & ~is_reader
+    class_kinds = np.where(is_reader, OpKind.READER, np.where(is_blind, OpKind.BLIND, OpKind.OTHER)).astype(np.int8)
+    kinds = class_kinds[arrays.classes]
+    is_assignment = (is_reader | has_one_result) & ((legal_count <= 1) | is_always_legal)
+    if not is_assignment.all():
+        return arrays._replace(kinds=kinds)
+    # A class that is never legal requires an extra state that nothing produces.
+    unreachable_state = state_count
+    only_legal_state = np.where(legal_count == 1, is_legal.argmax(axis=0), unreachable_state)
+    requires = np.where(is_always_legal, NONE, only_legal_state)
+    produces = np.where(is_reader, NONE, result_state)
+    return arrays._replace(
         kinds=kinds,
-        requires=required[form.classes],
-        produces=produced[form.classes],
-        state_count=states + 1,
+        requires=requires[arrays.classes],
+        produces=produces[arrays.classes],
+        state_count=state_count + 1,
         table_classes=None,
     )
+
+
+def _explore_all_states(arrays: ProblemArrays, transitions: Transitions, meter: BudgetMeter) -> Int64Array | None:
+    """Returns the complete transition matrix, indexed by (state, class), or None if that is too expensive."""
+    class_count = int(arrays.classes.max(initial=-1)) + 1
+    max_calls = min(MAX_STEP_CALLS, _BASE_STEP_CALLS + _STEP_CALLS_PER_OP * len(arrays.rows))
+    seconds = meter.seconds_left()
+    if seconds is not None:
+        seconds /= _TIME_DIVISOR
+    inference_meter = meter.make_share(seconds=seconds)
+    rows: list[list[int]] = []
+    while len(rows) < len(transitions.states):  # Each step may discover a new state.
+        if len(transitions.states) * class_count > max_calls:
+            return None
+        state = len(rows)
+        try:
+            rows.append(
+                [transitions.step(state, op_class) for op_class in inference_meter.iter_with_budget(range(class_count))]
+            )
+        except OutOfBudgetError:
+            return None
+    return np.array(rows, np.int64)

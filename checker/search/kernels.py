@@ -1,8 +1,11 @@
-"""What all compiled searches share: statuses, the step of a model, hashes, and masks of open operations (needs numba).
+"""Provides what the compiled searches share: numba decorators, the transition function, hashing and bit tricks.
 
-A kernel knows no model. It stops where a transition is not in the table yet, where its memory is full, and when the budget is due, and
-continues where it was; tests stop it everywhere it can be stopped. Kernels take few arrays with several columns each: a record of
-twenty arrays made every call four times as expensive.
+A *kernel* is a function that numba compiles. Kernels never call the model. A kernel returns a status when a transition
+is missing from the table, when its memory is full, or when the budget is due for a check, and the next call resumes
+where it stopped. The tests interrupt the kernels at every point where they can stop.
+
+Kernels take a few arrays with several columns each, because passing a record of twenty arrays made every call four
+times as expensive.
 """
 
 from __future__ import annotations
@@ -23,19 +26,15 @@ from numba.core.options import DefaultOptions
 from numba.extending import register_jitable
 
 from ..budget import CLOCK
-from .arrays import NONE, UNKNOWN, StepArrays
-
-DONE, DEAD, MISSING, FULL, PAUSED = range(5)
-"""Why a kernel came back: an order was found; there is none; a cell of the table is unknown (named; nothing was changed);
-its memory is full; it is time to look at the budget."""
+from .arrays import EMPTY_KEY, HASH_MULTIPLIER, NONE, UNKNOWN, StepArrays
 
 _Function = TypeVar("_Function", bound=Callable[..., object])
 
 
-def _may_keep() -> bool:
-    """Whether what was compiled can be kept on disk: beside the modules, in the user's cache, or where NUMBA_CACHE_DIR says."""
+def _can_cache_on_disk() -> bool:
+    """Checks whether numba can write its cache next to the modules, in the user's cache or in NUMBA_CACHE_DIR."""
     try:
-        njit(cache=True)(_may_keep)  # or any other function of this file
+        njit(cache=True)(_can_cache_on_disk)  # Any function of this file would do.
     except RuntimeError as error:
         warnings.warn(
             f"the checker compiles its search anew in each process, which takes some ten seconds: {error};"
@@ -47,96 +46,105 @@ def _may_keep() -> bool:
     return True
 
 
-_KEPT = _may_keep()
+_CACHE_ON_DISK = _can_cache_on_disk()
 
 
-class _Teller(event.Listener):
-    """Says once that something is being compiled: no command does that in silence. No budget pays for it."""
+class _CompileListener(event.Listener):
+    """Logs one warning when numba starts compiling, and keeps the compile time out of all budgets."""
 
-    told = not _KEPT  # else a warning says it already
+    has_warned = not _CACHE_ON_DISK  # Without a cache, `_can_cache_on_disk` has already warned.
 
     def on_start(self, event: object) -> None:
         CLOCK.pause()
-        if not self.told:
-            self.told = True
+        if not self.has_warned:
+            self.has_warned = True
             logging.getLogger(__name__).warning("compiling the checker's search, once; this takes some ten seconds")
 
     def on_end(self, event: object) -> None:
         CLOCK.resume()
 
 
-event.register("numba:compile", _Teller())  # type: ignore[no-untyped-call]
+event.register("numba:compile", _CompileListener())  # type: ignore[no-untyped-call]
 
 
 def kernel(function: _Function) -> _Function:
-    """Compiles a function when it is first called, and keeps it on disk where that is possible."""
-    return cast("_Function", njit(cache=_KEPT)(function))
+    """Compiles a function on its first call, and caches the machine code on disk if possible."""
+    return cast("_Function", njit(cache=_CACHE_ON_DISK)(function))
 
 
 @functools.cache
 def compile_loop(loop: FunctionType) -> Callable[..., int]:
-    """A loop that is plain Python elsewhere (`transactions/kernels.py`), with the functions of its module that it calls."""
+    """Compiles a plain Python loop, such as those in `transactions/kernels.py`, and the functions that it calls."""
     for name in loop.__code__.co_names:
-        called = loop.__globals__.get(name)
-        if isinstance(called, FunctionType):
-            register_jitable(called)
+        callee = loop.__globals__.get(name)
+        if isinstance(callee, FunctionType):
+            register_jitable(callee)
     return kernel(loop)
 
 
-_PART = {
+_INNER_KERNEL_OPTIONS = {
     name: value
     for name, value in {"_nrt": False, "no_cpython_wrapper": True, "no_cfunc_wrapper": True}.items()
     if hasattr(DefaultOptions, name)
 }
-"""Options that numba has for its own use; without them the code is the same, but takes five times as long."""
+"""These options are internal to numba. Without them the results are the same, but the code is five times slower."""
 
 
 def inner_kernel(function: _Function) -> _Function:
-    """Compiles a function that is called by kernels alone, with the kernel that calls it, and makes no arrays.
+    """Compiles a function that only kernels call and that allocates no arrays. It is compiled as part of its caller.
 
-    References to arrays are not counted in it, which costs more than what small functions do: the kernel's caller holds them.
+    Reference counting of arrays is disabled, because it costs more than the work of a small function. This is safe
+    because the Python caller of the outer kernel holds references to all arrays.
     """
-    return cast("_Function", cast("Callable[..., Any]", njit)(**_PART)(function))
+    return cast("_Function", cast("Callable[..., Any]", njit)(**_INNER_KERNEL_OPTIONS)(function))
 
 
-SOURCES = zlib.crc32(b"".join(each.read_bytes() for each in sorted(Path(__file__).parent.glob("*.py"))))
-"""Of all that kernels here may be made of. Numba takes what it kept for a kernel unless the kernel's own file has changed; one
-that calls parts in other files has this as the default of a parameter, which is in the name of what is kept."""
+SOURCE_CHECKSUM = zlib.crc32(b"".join(path.read_bytes() for path in sorted(Path(__file__).parent.glob("*.py"))))
+"""The checksum of all source files in this folder.
 
-_BRUIJN = 0x03F79D71B4CB0A89
-_PLACES = np.zeros(64, np.int64)
-for _place in range(64):
-    _PLACES[((_BRUIJN << _place) & (2**64 - 1)) >> 58] = _place
+Numba invalidates a cached kernel only when the kernel's own file changes. A kernel that calls functions in other files
+takes this checksum as a parameter default, which makes it part of the cache key.
+"""
+
+_DE_BRUIJN = 0x03F79D71B4CB0A89
+_DE_BRUIJN_SHIFT = 58
+_DE_BRUIJN_BITS = np.zeros(64, np.int64)
+for _bit in range(64):
+    _DE_BRUIJN_BITS[((_DE_BRUIJN << _bit) & (2**64 - 1)) >> _DE_BRUIJN_SHIFT] = _bit
 
 
-@njit(cache=_KEPT, inline="always")
+@njit(cache=_CACHE_ON_DISK, inline="always")
 def lowest_set_bit(mask: int) -> int:
-    """The place of the lowest bit that is set, by a de Bruijn sequence (Leiserson, Prokop & Randall 1998)."""
-    return int(_PLACES[int64((uint64(mask & -mask) * uint64(0x03F79D71B4CB0A89)) >> uint64(58))])
+    """Returns the index of the lowest set bit, using a de Bruijn sequence (Leiserson, Prokop & Randall 1998)."""
+    return int(_DE_BRUIJN_BITS[int64((uint64(mask & -mask) * uint64(_DE_BRUIJN)) >> uint64(_DE_BRUIJN_SHIFT))])
 
 
-@njit(cache=_KEPT, inline="always")
+@njit(cache=_CACHE_ON_DISK, inline="always")
 def hash_int(number: int) -> int:
-    """A number whose low bits depend on all bits of the given one (Fibonacci hashing)."""
-    spread = int64(number) * int64(-7046029254386353131)
-    return int(spread ^ int64(uint64(spread) >> uint64(32)))
+    """Returns a hash whose low bits depend on all bits of the number (Fibonacci hashing)."""
+    product = int64(number) * int64(HASH_MULTIPLIER)
+    return int(product ^ int64(uint64(product) >> uint64(32)))
 
 
 @kernel
-def step(steps: StepArrays, state: int, klass: int) -> int:
-    """The state after an operation of the class; -1 if it is illegal, -2 if the model was not asked yet."""
-    if len(steps.cells) == 0:
-        requires, produces = steps.requires[klass], steps.produces[klass]
-        if requires != NONE and requires != state:  # noqa: PLR1714 - a tuple is slower to compile and to ask
+def step(steps: StepArrays, state: int, op_class: int) -> int:
+    """Returns the state after an operation of the class, NONE if it is illegal, or UNKNOWN if the table lacks it."""
+    if len(steps.cells) == 0:  # Assignment form.
+        requires, produces = steps.requires[op_class], steps.produces[op_class]
+        if requires != NONE and requires != state:  # noqa: PLR1714 - a tuple is slower to compile and to test
             return NONE
-        return int(produces) if produces != NONE else state
-    key = state * steps.width + klass
+        if produces == NONE:
+            return state
+        return int(produces)
+    key = state * steps.width + op_class
     size = len(steps.keys)
-    if size == 0:
-        return int(steps.cells[key]) if key < len(steps.cells) else UNKNOWN
-    place = hash_int(key) & (size - 1)
-    while steps.keys[place] != key:
-        if steps.keys[place] == -1:
+    if size == 0:  # A dense table.
+        if key < len(steps.cells):
+            return int(steps.cells[key])
+        return UNKNOWN
+    bucket = hash_int(key) & (size - 1)
+    while steps.keys[bucket] != key:
+        if steps.keys[bucket] == EMPTY_KEY:
             return UNKNOWN
-        place = (place + 1) & (size - 1)
-    return int(steps.cells[place])
+        bucket = (bucket + 1) & (size - 1)
+    return int(steps.cells[bucket])

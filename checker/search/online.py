@@ -1,22 +1,23 @@
-"""The frontier sweep of one object while its history grows: what is decided is forgotten.
+"""Runs the frontier sweep on one object while its history is still growing, and discards what has been decided.
 
-An event is processed when every operation invoked before it is complete: only then is it known which of the open
-operations happened and what they answered. So the sweep lags behind by as long as operations take, and otherwise does what
-`sweep.Sweep` does, event by event. Of the past it keeps the frontier, the open operations, and the unanswered
-ones that some configuration has not used.
+An event is processed once every operation that was invoked before it has ended. Only then is it known which of the open
+operations took effect and what they returned. The sweep therefore lags behind the history by the duration of an
+operation, but otherwise works event by event like `sweep.Sweep`. It keeps only the frontier, the open operations, and
+the info operations that some configuration has not used yet.
 
-If an answer says more than that the operation happened (what a dequeue took), knowing it beforehand may show a
-contradiction a few events before the first prefix that is impossible by itself; the violation is the same.
+A result can carry more information than the fact that the operation took effect, such as the element that a dequeue
+removed. Knowing that result in advance may reveal a contradiction a few events before the first prefix that is invalid
+on its own. The violation is the same.
 
-An operation that does not end would block the sweep for ever. After a while it is taken as unanswered: it may happen at any time,
-with any answer, or never. Every possible end is one of these cases, so what is impossible then stays impossible.
-But if it is answered or fails after all, the frontier holds too much, and the object is left to a check of the whole.
+An operation that never ends would block the sweep forever, so after a while it is presumed to be an info operation: it
+may take effect at any time, with any result, or never. That covers every possible ending, so a violation that is found
+under this presumption is real. But if the operation later succeeds or fails, the frontier may contain configurations
+that are not possible, and the object is left to the offline check of the whole history.
 """
 
 from __future__ import annotations
 
 import heapq
-from typing import Any
 
 from ..budget import BudgetMeter
 from ..history import Op
@@ -26,180 +27,199 @@ from .problem import NEVER, Problem, can_affect_verdict, kind_of
 from .sweep import Sweep
 
 _RENUMBER_AFTER_OPS = 512
-"""After so many operations the numbers of states and operations are given anew, to those that are still needed."""
+"""After this many operations, the states and operations that are still needed are renumbered and the rest are freed."""
 
 _MAX_WAITING_EVENTS = 1024
-"""When so many events wait for an operation that does not end, it is taken for one that will never be answered."""
+"""When this many events are waiting for an operation to end, that operation is presumed to be an info operation."""
 
 
 class CannotCheckOnlineError(Exception):
-    """The frontier outgrew its limit, or was followed on a wrong guess: this object can't be followed as it grows."""
+    """The object cannot be checked while its history grows, for example because the frontier exceeded its limit."""
 
 
 def require_plain_result(model: Model, op: Op) -> None:
-    """Raises `Outgrown` for a result that only a check of the whole history can interpret."""
+    """Raises `CannotCheckOnlineError` if interpreting the operation's result needs the whole history."""
     if has_informative_result(model, op):
         raise CannotCheckOnlineError(f"the meaning of the results of {op.f} depends on the whole history")
 
 
 class _GrowingProblem(Problem):
-    """A problem to which operations are added in the order of their events."""
+    """A problem to which operations are appended in the order of their invocations."""
 
     def __init__(self, model: Model) -> None:
         super().__init__(model, ())
-        columns = self.operations, self.effects, self.invoked, self.returned, self.kinds, self.classes
-        self._columns: tuple[list[Any], ...] = columns
+        self.operations = []
+        self.effects = []
+        self.invoked = []
+        self.returned = []
+        self.kinds = []
+        self.classes = []
         self.info_ops_by_class: dict[int, list[int]] = {}
 
     def add(self, op: Op) -> int:
-        """The number of one more operation."""
+        """Appends an operation and returns its index."""
         effect = self.model.effect(op)
-        returned = NEVER if op.returned is None else op.returned
-        row = (op, effect, op.invoked, returned, kind_of(self.model, op), self.transitions.class_of(op, effect))
-        for column, entry in zip(self._columns, row, strict=True):
-            column.append(entry)
+        kind = kind_of(self.model, op)
+        op_class = self.transitions.class_of(op, effect)
+        self.operations.append(op)
+        self.effects.append(effect)
+        self.invoked.append(op.invoked)
+        if op.returned is None:
+            self.returned.append(NEVER)
+        else:
+            self.returned.append(op.returned)
+        self.kinds.append(kind)
+        self.classes.append(op_class)
         return len(self.operations) - 1
 
 
 class OnlineSweep:
-    """One object: `invoke` and `complete` as its operations do, then `advance`."""
+    """Checks one object incrementally. Call `invoke` and `complete` for each operation, and then `advance`."""
 
     def __init__(self, model: Model, meter: BudgetMeter, limit: int) -> None:
-        self._model, self._meter, self._limit = model, meter, limit
-        self._open: dict[int, Op] = {}
-        self._presumed: set[int] = set()
-        self._waiting: list[tuple[int, int, Op]] = []
-        self._numbers: dict[int, int] = {}
-        self._renew()
+        self._model = model
+        self._meter = meter
+        self._limit = limit
+        # The next three collections identify an operation by the position of its invocation.
+        self._running_ops: dict[int, Op] = {}  # These have not ended yet in the history.
+        self._presumed_info_ops: set[int] = set()
+        self._open_op_indices: dict[int, int] = {}  # The sweep has processed their invocation, but not their return.
+        self._waiting_events: list[tuple[int, int, Op]] = []  # A heap of (position, is_return, operation).
+        self._problem = _GrowingProblem(model)
+        self._sweep = Sweep(self._problem, meter, limit)
 
     @property
     def processed_until(self) -> int:
-        """The place up to which every event is taken: that of the oldest open invocation."""
-        return next(iter(self._open), NEVER)
+        """Returns the position before which all events can be processed: the invocation of the oldest running op."""
+        return next(iter(self._running_ops), NEVER)
 
     @property
     def possible_states(self) -> list[State]:
-        """The states of the frontier."""
+        """Returns the distinct states in the frontier."""
         states = self._problem.transitions.states
         return [states[number] for number in dict.fromkeys(state for state, *_ in self._sweep.frontier)]
 
     def invoke(self, op: Op) -> None:
-        """An operation was invoked; `op` is what is known of it until it is complete: it is unanswered."""
-        self._open[op.invoked] = op
+        """Records an invocation. `op` has the form of an info operation, because its outcome is not known yet."""
+        self._running_ops[op.invoked] = op
 
     def complete(self, op: Op) -> None:
-        """An operation is complete: answered, failed, or known to be unanswered. Raises `Outgrown`."""
+        """Records that an operation ended as ok, fail or info. Raises `CannotCheckOnlineError`."""
         require_plain_result(self._model, op)
-        if op.invoked in self._presumed:
-            self._presumed.remove(op.invoked)
+        if op.invoked in self._presumed_info_ops:
+            self._presumed_info_ops.remove(op.invoked)
             if op.returned is not None:
                 raise CannotCheckOnlineError(
                     f"{op.f} of process {op.process} ended so late that it was treated as unanswered"
                 )
             return
-        del self._open[op.invoked]
-        self._await(op)
+        del self._running_ops[op.invoked]
+        self._enqueue_events(op)
 
-    def _await(self, op: Op) -> None:
+    def _enqueue_events(self, op: Op) -> None:
         if can_affect_verdict(self._model, op):
-            heapq.heappush(self._waiting, (op.invoked, 0, op))
+            heapq.heappush(self._waiting_events, (op.invoked, 0, op))
             if op.returned is not None:
-                heapq.heappush(self._waiting, (op.returned, 1, op))
+                heapq.heappush(self._waiting_events, (op.returned, 1, op))
 
     def advance(self) -> Op | None:
-        """Takes the events that can be taken; the operation whose return nothing explains, if there is one. Raises `Outgrown`."""
-        while self._waiting:
-            if self._waiting[0][0] >= self.processed_until:
-                if len(self._waiting) < _MAX_WAITING_EVENTS:
+        """Processes all events that are ready. Returns the first operation that cannot be linearized, or None.
+
+        Raises `CannotCheckOnlineError`.
+        """
+        while self._waiting_events:
+            if self._waiting_events[0][0] >= self.processed_until:
+                if len(self._waiting_events) < _MAX_WAITING_EVENTS:
                     break
-                oldest = self._open.pop(self.processed_until)
-                self._presumed.add(oldest.invoked)
-                self._await(oldest)
+                oldest = self._running_ops.pop(self.processed_until)
+                self._presumed_info_ops.add(oldest.invoked)
+                self._enqueue_events(oldest)
                 continue
-            _, end, op = heapq.heappop(self._waiting)
-            if end:
-                if self._return(op):
+            _, is_return, op = heapq.heappop(self._waiting_events)
+            if is_return:
+                if not self._process_return(op):
                     return op
             elif op.returned is None:
-                self._count(op)
+                self._add_info_op(op)
             else:
-                self._numbers[op.invoked] = number = self._problem.add(op)
-                self._sweep.invoke(number)
+                index = self._problem.add(op)
+                self._open_op_indices[op.invoked] = index
+                self._sweep.process_invocation(index)
         return None
 
-    def _return(self, op: Op) -> bool:
-        number = self._numbers.pop(op.invoked)
-        stopped = self._sweep.take_return(op.returned or 0, number)
-        if stopped is not None and stopped.give_up_reason:
-            raise CannotCheckOnlineError(stopped.give_up_reason)
-        if stopped is not None:
-            return True
-        self._forget_used()
-        if len(self._problem) >= _RENUMBER_AFTER_OPS + len(self._numbers):
-            self._renew()
-        return False
+    def _process_return(self, op: Op) -> bool:
+        """Processes the return of an operation. Returns False if the operation cannot be linearized."""
+        index = self._open_op_indices.pop(op.invoked)
+        result = self._sweep.process_return(op.returned or 0, index)
+        if result is not None:
+            if result.give_up_reason is not None:
+                raise CannotCheckOnlineError(result.give_up_reason)
+            return False
+        self._trim_frontier()
+        if len(self._problem) >= _RENUMBER_AFTER_OPS + len(self._open_op_indices):
+            self._renumber()
+        return True
 
-    def _count(self, op: Op) -> None:
-        """One more operation of its class may happen from now on, or never."""
+    def _add_info_op(self, op: Op) -> None:
+        """Makes one more info operation of its class available to all configurations."""
         problem, sweep = self._problem, self._sweep
-        number = problem.add(op)
-        klass = problem.classes[number]
-        if klass not in problem.info_ops_by_class:
-            problem.info_ops_by_class[klass] = []
-            sweep.info_classes.append(klass)
-            sweep.available[klass] = 0
-            sweep.frontier = {(state, done, marked, (*used, 0)): None for state, done, marked, used in sweep.frontier}
-        problem.info_ops_by_class[klass].append(number)
-        sweep.available[klass] += 1
+        index = problem.add(op)
+        op_class = problem.classes[index]
+        if op_class not in problem.info_ops_by_class:
+            problem.info_ops_by_class[op_class] = []
+            sweep.info_classes.append(op_class)
+            sweep.available[op_class] = 0
+            sweep.frontier = {
+                (state, done, hideable, (*used, 0)): None for state, done, hideable, used in sweep.frontier
+            }
+        problem.info_ops_by_class[op_class].append(index)
+        sweep.available[op_class] += 1
 
-    def _forget_used(self) -> None:
-        """Forgets how the frontier was reached, and of unanswered operations those that all configurations have used."""
+    def _trim_frontier(self) -> None:
+        """Discards the trails that led to the frontier, and the info operations that every configuration has used."""
         sweep = self._sweep
-        least = list(map(min, zip(*(used for *_, used in sweep.frontier), strict=True)))
-        if not any(least):
+        used_by_all = list(map(min, zip(*(used for *_, used in sweep.frontier), strict=True)))
+        if not any(used_by_all):
             sweep.frontier = dict.fromkeys(sweep.frontier)
             return
-        for klass, spent in zip(sweep.info_classes, least, strict=True):
-            sweep.available[klass] -= spent
-            del self._problem.info_ops_by_class[klass][:spent]
-        sweep.frontier = {
-            (state, done, marked, tuple(mine - spent for mine, spent in zip(used, least, strict=True))): None
-            for state, done, marked, used in sweep.frontier
-        }
+        for op_class, count in zip(sweep.info_classes, used_by_all, strict=True):
+            sweep.available[op_class] -= count
+            del self._problem.info_ops_by_class[op_class][:count]
+        old_frontier = sweep.frontier
+        sweep.frontier = {}
+        for state, done, hideable, used in old_frontier:
+            remaining = tuple(count - common for count, common in zip(used, used_by_all, strict=True))
+            sweep.frontier[state, done, hideable, remaining] = None
 
-    def _renew(self) -> None:
-        """Gives numbers anew, to the states of the frontier, the open operations and the unanswered ones that are left."""
+    def _renumber(self) -> None:
+        """Moves the frontier, the open operations and the unused info operations into a new problem and sweep."""
+        old_problem, old_sweep = self._problem, self._sweep
         problem = _GrowingProblem(self._model)
         sweep = Sweep(problem, self._meter, self._limit)
-        before: Sweep | None = getattr(self, "_sweep", None)
-        if before is not None:
-            self._carry(before, problem, sweep)
-        self._problem, self._sweep = problem, sweep
 
-    def _carry(self, before: Sweep, problem: _GrowingProblem, sweep: Sweep) -> None:
-        old = self._problem
-        for place, number in self._numbers.items():
-            fresh = problem.add(old.operations[number])
-            bit = sweep.bits[fresh] = before.bits[number]
-            for among, kept in ((before.readers, sweep.readers), (before.updates, sweep.updates)):
-                if number in among:
-                    kept[fresh] = bit
-            self._numbers[place] = fresh
-        sweep.blind = before.blind
-        columns = [column for column, klass in enumerate(before.info_classes) if before.available[klass]]
-        for column in columns:
-            klass = before.info_classes[column]
-            numbers = [problem.add(old.operations[number]) for number in old.info_ops_by_class[klass]]
-            fresh_class = problem.classes[numbers[0]]
-            problem.info_ops_by_class[fresh_class] = numbers
-            sweep.info_classes.append(fresh_class)
-            sweep.available[fresh_class] = before.available[klass]
-        sweep.frontier = {
-            (
-                problem.transitions.state_number(old.transitions.states[state]),
-                done,
-                marked,
-                tuple(used[column] for column in columns),
-            ): None
-            for state, done, marked, used in before.frontier
-        }
+        for position, old_index in self._open_op_indices.items():
+            index = problem.add(old_problem.operations[old_index])
+            bit = old_sweep.bits[old_index]
+            sweep.bits[index] = bit
+            if old_index in old_sweep.readers:
+                sweep.readers[index] = bit
+            else:
+                sweep.updates[index] = bit
+            self._open_op_indices[position] = index
+        sweep.blind_bits = old_sweep.blind_bits
+
+        groups = [group for group, op_class in enumerate(old_sweep.info_classes) if old_sweep.available[op_class]]
+        for group in groups:
+            old_class = old_sweep.info_classes[group]
+            old_indices = old_problem.info_ops_by_class[old_class]
+            indices = [problem.add(old_problem.operations[old_index]) for old_index in old_indices]
+            op_class = problem.classes[indices[0]]
+            problem.info_ops_by_class[op_class] = indices
+            sweep.info_classes.append(op_class)
+            sweep.available[op_class] = old_sweep.available[old_class]
+
+        sweep.frontier = {}
+        for old_state, done, hideable, used in old_sweep.frontier:
+            state = problem.transitions.state_number(old_problem.transitions.states[old_state])
+            sweep.frontier[state, done, hideable, tuple(used[group] for group in groups)] = None
+        self._problem, self._sweep = problem, sweep

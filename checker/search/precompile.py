@@ -1,7 +1,8 @@
-"""`python -m splitbrain.checker.search.precompile`: compiles the searches and the loops over transactions ahead of time.
+"""Compiles the searches and the transaction loops ahead of time: `python -m splitbrain.checker.search.precompile`.
 
-A command compiles what it needs at first use, and says so. The set-up of the tests runs this module instead, and users may. Numba keeps
-the result beside the modules, or where NUMBA_CACHE_DIR says; each kernel is compiled for the types that it is called with.
+Normally a command compiles the kernels that it needs on first use and prints a notice. The test setup runs this module
+instead, and users may do the same. Numba caches the result next to the modules or in NUMBA_CACHE_DIR. It compiles each
+kernel for the argument types of the call, so the calls below must use the same types as a real check.
 """
 
 from __future__ import annotations
@@ -19,64 +20,71 @@ from . import kernels
 from .dispatch import ObjectSearch
 from .problem import Problem
 
-_WRITES = 12
-_NODES = 1 << 13
-"""More than the first table holds."""
+_CONCURRENT_WRITES = 12
+_NODE_LIMIT = 1 << 13
+"""This exceeds the initial size of the depth-first search's node table, so the kernel that grows the table runs too."""
 
 
-def build() -> bool:
-    """Runs every kernel once on a small problem: what is in the cache already costs milliseconds. True if all went well.
+def compile_all() -> bool:
+    """Runs every kernel once on a small problem, and returns True on success. Cached kernels take only milliseconds.
 
-    Two processes share the work, since it takes long and each kernel is compiled by one core.
+    Two processes share the work, because compiling is slow and uses only one core.
     """
-    helper = multiprocessing.get_context("spawn").Process(target=search_in_breadth)
-    helper.start()
-    search_in_depth()
+    sweep_process = multiprocessing.get_context("spawn").Process(target=compile_sweep)
+    sweep_process.start()
+    compile_depth_first()
     compile_transaction_loops()
-    helper.join()
-    return helper.exitcode == 0
+    sweep_process.join()
+    return sweep_process.exitcode == 0
 
 
-def search_in_depth() -> None:
-    """Zones and the search depth first, which finds an order, and then outgrows its first table of nodes."""
+def compile_depth_first() -> None:
+    """Compiles the zone check and the depth-first search, including the kernels for witnesses and for rehashing."""
     search = ObjectSearch(Problem(Register(), ()), BudgetMeter(Budget()), large=True)
     with compile_threshold(0):
         search.check_zones()
     search.run_depth_first(BudgetMeter(Budget()), 1)
-    # Writes at once and a read of what none of them wrote: it tries each order of each part of them, in some 24,000 nodes.
-    ops = [Op(process=n, f="write", value=n, type=OK, invoked=n, returned=_WRITES + n) for n in range(_WRITES)]
-    ops.append(Op(process=0, f="read", result=-1, type=OK, invoked=2 * _WRITES, returned=2 * _WRITES + 1))
-    ObjectSearch(Problem(Register(), ops), BudgetMeter(Budget()), witness=False, large=True).run_depth_first(
-        BudgetMeter(Budget()), _NODES
-    )
+    # Concurrent writes are followed by a read of a value that none of them wrote. A complete search would try every
+    # subset of the writes with every last write, which takes about 24,000 nodes.
+    count = _CONCURRENT_WRITES
+    ops = [Op(process=n, f="write", value=n, type=OK, invoked=n, returned=count + n) for n in range(count)]
+    ops.append(Op(process=0, f="read", result=-1, type=OK, invoked=2 * count, returned=2 * count + 1))
+    search = ObjectSearch(Problem(Register(), ops), BudgetMeter(Budget()), witness=False, large=True)
+    search.run_depth_first(BudgetMeter(Budget()), _NODE_LIMIT)
 
 
-def search_in_breadth() -> None:
-    """The sweeps."""
-    logging.getLogger(kernels.__name__).disabled = True
+def compile_sweep() -> None:
+    _disable_compile_notice()
     search = ObjectSearch(Problem(Register(), ()), BudgetMeter(Budget()), large=True)
     search.run_sweep(BudgetMeter(Budget()), 1)
 
 
 def compile_transaction_loops() -> None:
-    """The loops over transactions: of two that did not see each other, so that each loop has something to do."""
-    steps = ([["r", "x", []], ["append", "y", 1]], [["r", "y", []], ["append", "x", 1]])
+    """Compiles the transaction analysis. The two transactions miss each other's appends, so that every loop runs."""
+    transactions = ([["r", "x", []], ["append", "y", 1]], [["r", "y", []], ["append", "x", 1]])
     ops = [
-        Op(process=n, f="txn", value=each, type=OK, result=each, invoked=n, returned=2 + n)
-        for n, each in enumerate(steps)
+        Op(process=n, f="txn", value=transaction, type=OK, result=transaction, invoked=n, returned=2 + n)
+        for n, transaction in enumerate(transactions)
     ]
     with compile_threshold(0):
         analyze_history(History(ops), BudgetMeter(Budget(seconds=None)), of_lists=True)
 
 
+def _disable_compile_notice() -> None:
+    """Silences the warning about compiling, because `main` prints its own notice."""
+    logging.getLogger(kernels.__name__).disabled = True
+
+
 def main() -> int:
-    """Compiles, and says how long it took."""
+    """Compiles all kernels, prints how long that took, and returns the exit status."""
     meter = BudgetMeter(Budget(seconds=None))
-    logging.getLogger(kernels.__name__).disabled = True  # this line says it
+    _disable_compile_notice()
     print("compiling the search ... ", end="", flush=True)
-    went_well = build()
+    succeeded = compile_all()
     print(f"{meter.elapsed_seconds():.1f} s")
-    return 0 if went_well else 1
+    if succeeded:
+        return 0
+    return 1
 
 
 if __name__ == "__main__":

@@ -1,14 +1,38 @@
-"""The problem that the algorithms solve: the operations of one object, compiled to small numbers.
+"""Encodes the operations on one object as small integers, which is the input of every linearizability algorithm.
 
-States and classes of operations are numbered; transitions are asked of the model once and remembered. Which operations
-matter at all (failed ones do not, unanswered reads do not) is decided here; how to search is not.
+States and classes of operations are numbered, and each transition is computed by the model once and then cached. This
+module also decides which operations can affect the verdict at all. It does not search.
+
+The modules in `search/` and `fast/` share these terms:
+
+- A *position* is a point in the history's order of events (invocations and returns).
+- A *completed* operation has a return. It is *open* between its invocation and its return.
+- An *info* operation is indeterminate (Jepsen's `:info`). It has no return, so it may take effect at any time after its
+  invocation, or never.
+- A *reader* never changes the state. Every other operation is an *update*. A *blind write* is an update that is legal
+  in every state and whose resulting state does not depend on the previous one.
+- Operations of one *class* have the same transition in every state, so the model cannot tell them apart.
+- A problem is in *assignment form* if each operation requires at most one state and produces at most one state, as the
+  reads, writes and compare-and-sets (cas) of a register do.
+
+The searches use seven reductions, none of which changes the verdict. Each is justified where it is implemented:
+
+1. Eager reads: an open reader is linearized as soon as it is legal (`depth.py`, `sweep.py`).
+2. Counted info operations: info operations of one class are counted instead of being told apart, and having used fewer
+   of them is never worse (`depth.py`, `sweep.py`).
+3. Hidden writes: a blind write that nothing observes is placed directly before another blind write (`sweep.py`).
+4. Earliest return first: of the open updates of one class, the one that returns first is linearized first (`depth.py`,
+   `sweep.py`).
+5. Unobservable info operations are dropped (`resolve_info_ops.py`).
+6. Info operations that must have taken effect are given a return (`resolve_info_ops.py`).
+7. State merging: states that no remaining operation requires are treated as one state (`sweep_kernel.py`).
 """
 
 from __future__ import annotations
 
 import enum
 import sys
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import cached_property, partial
 from typing import TypeVar
 
@@ -22,63 +46,71 @@ from ..models.versioned import Versioned
 _Item = TypeVar("_Item")
 
 NEVER = columns.NEVER
-"""The place of a return that never came: after every event."""
+"""The return position of an info operation. It is greater than the position of every event."""
 ILLEGAL = -1
+"""The state number that `Transitions.step` returns for an operation that is not legal in the given state."""
+NO_LIMIT = 1 << 62
+"""A limit on nodes or configurations that no search reaches."""
 STATE_BYTES = 600
-"""What a state costs beside itself: its number, its row of transitions and places in two dictionaries (CPython 3.11)."""
+"""The memory overhead per state on CPython 3.11: its number, its row of transitions and two dictionary entries."""
 
 
 class OpKind(enum.IntEnum):
-    """What an operation can do to the state, by the declarations of its model."""
+    """Classifies an operation by the effect that its model declares: reader, blind write, or any other update."""
 
     READER = 0
     BLIND = 1
     OTHER = 2
 
 
-_READER, _BLIND, _OTHER = OpKind  # to look one up in the class takes longer than the rest of `kind_of`
+_READER, _BLIND, _OTHER = OpKind  # Looking up an enum member takes longer than the rest of `kind_of`.
 
 
 class Transitions:
-    """The model's transitions between numbered states by numbered classes, filled on demand.
+    """Caches the model's transition function over numbered states and numbered classes of operations.
 
-    Two operations are of one class if they have the same effect, or the same `guard.signature`: `step` may look at nothing
-    else. `held` is how many bytes the states take, nearly.
+    Two operations are in the same class if they have the same effect or the same `operation_signature`, which covers
+    everything that `Model.step` may inspect. `size_bytes` estimates the memory that the states occupy.
     """
 
     def __init__(self, model: Model, meter: BudgetMeter | None = None) -> None:
-        self._model, self._meter = model, meter
-        self._ask = user_model_guard.guarded_step(model)
-        self._signature = (
-            model.signature if isinstance(model, Versioned) else partial(user_model_guard.operation_signature, model)
-        )
+        self._meter = meter
+        self._model_step = user_model_guard.guarded_step(model)
+        self._signature: Callable[[Op], Hashable]
+        if isinstance(model, Versioned):
+            self._signature = model.signature
+        else:
+            self._signature = partial(user_model_guard.operation_signature, model)
         self.states: list[State] = [model.init]
         self._state_numbers: dict[State, int] = {model.init: 0}
-        self._samples: list[Op] = []
+        self._representatives: list[Op] = []  # One operation of each class.
         self._class_numbers: dict[Hashable, int] = {}
         self._rows: list[dict[int, int]] = [{}]
         self.size_bytes = 0
 
     def class_of(self, op: Op, effect: Effect | None) -> int:
-        """The number of the operation's class."""
-        known = self._signature(op) if effect is None else effect
-        number = self._class_numbers.setdefault(known, len(self._samples))
-        if number == len(self._samples):
-            self._samples.append(op)
-        return number
+        """Returns the number of the operation's class, and allocates a number if the class is new."""
+        class_key: Hashable = effect
+        if effect is None:
+            class_key = self._signature(op)
+        op_class = self._class_numbers.setdefault(class_key, len(self._representatives))
+        if op_class == len(self._representatives):
+            self._representatives.append(op)
+        return op_class
 
-    def step(self, state: int, klass: int) -> int:
-        """The number of the state after an operation of the class, or ILLEGAL. Raises `OutOfBudgetError`."""
+    def step(self, state: int, op_class: int) -> int:
+        """Returns the number of the state after an operation of the class, or ILLEGAL. Raises `OutOfBudgetError`."""
         row = self._rows[state]
-        after = row.get(klass)
-        if after is None:
+        next_state = row.get(op_class)
+        if next_state is None:
             if self._meter is not None:
-                self._meter.check_deadline()  # a step of a user's model may take seconds
-            after = row[klass] = self.state_number(self._ask(self.states[state], self._samples[klass]))
-        return after
+                self._meter.check_deadline()  # One step of a user-defined model may take seconds.
+            next_state = self.state_number(self._model_step(self.states[state], self._representatives[op_class]))
+            row[op_class] = next_state
+        return next_state
 
     def state_number(self, state: State | None) -> int:
-        """The number of a state; ILLEGAL for None."""
+        """Returns the number of a state, and allocates a number if the state is new. Returns ILLEGAL for None."""
         if state is None:
             return ILLEGAL
         number = self._state_numbers.setdefault(state, len(self.states))
@@ -90,11 +122,11 @@ class Transitions:
 
 
 class Problem:
-    """The operations of one object that matter, as columns; the number of an operation is its place in these columns.
+    """Holds the operations on one object that can affect the verdict, as parallel lists.
 
-    `invoked` and `returned` are places in the order of events; an operation that never returned has `returned` NEVER:
-    it may take effect at any time after its invocation, or never. Making the columns looks at the budget of `meter`, if there
-    is one, and raises `OutOfBudgetError`.
+    The algorithms identify an operation by its index in these lists. `invoked` and `returned` hold positions in the
+    order of events; `returned` is NEVER for an info operation. The lists are built on first use. If there is a `meter`,
+    building them checks the budget and may raise `OutOfBudgetError`.
     """
 
     def __init__(self, model: Model, operations: Sequence[Op], meter: BudgetMeter | None = None) -> None:
@@ -103,8 +135,10 @@ class Problem:
         self.meter = meter
 
     def iter_with_budget(self, items: Iterable[_Item]) -> Iterable[_Item]:
-        """The items, with looks at the budget while they are passed: for loops over all operations, or all events."""
-        return items if self.meter is None else self.meter.iter_with_budget(items)
+        """Yields the items and checks the budget periodically. Use it for loops over all operations or events."""
+        if self.meter is None:
+            return items
+        return self.meter.iter_with_budget(items)
 
     @cached_property
     def operations(self) -> list[Op]:
@@ -137,33 +171,36 @@ class Problem:
 
     @cached_property
     def info_ops_by_class(self) -> dict[int, list[int]]:
-        """The operations that never returned, by class, oldest first."""
-        found: dict[int, list[int]] = {}
-        numbers = (number for number, place in enumerate(self.returned) if place == NEVER)
-        for number in sorted(numbers, key=self.invoked.__getitem__):
-            found.setdefault(self.classes[number], []).append(number)
-        return found
+        """Maps each class to the indices of its info operations, in invocation order."""
+        by_class: dict[int, list[int]] = {}
+        info_ops = (index for index, position in enumerate(self.returned) if position == NEVER)
+        for index in sorted(info_ops, key=self.invoked.__getitem__):
+            by_class.setdefault(self.classes[index], []).append(index)
+        return by_class
 
     @cached_property
     def events(self) -> list[tuple[int, int, int]]:
-        """(place, 0 for an invocation or 1 for a return, operation) in order; equal places count as at the same time."""
-        found = [(place, 0, number) for number, place in enumerate(self.invoked)]
-        found += [(place, 1, number) for number, place in enumerate(self.returned) if place != NEVER]
-        found.sort()
-        return found
+        """Lists all events in order, as (position, 0 for an invocation or 1 for a return, operation index).
+
+        At equal positions, invocations come before returns, so the operations count as concurrent.
+        """
+        events = [(position, 0, index) for index, position in enumerate(self.invoked)]
+        events += [(position, 1, index) for index, position in enumerate(self.returned) if position != NEVER]
+        events.sort()
+        return events
 
     def __len__(self) -> int:
         return len(self.operations)
 
-    def operations_at(self, numbers: Sequence[int]) -> tuple[Op, ...]:
-        """The operations of these numbers."""
-        return tuple(self.operations[number] for number in numbers)
+    def operations_at(self, indices: Sequence[int]) -> tuple[Op, ...]:
+        return tuple(self.operations[index] for index in indices)
 
 
 def can_affect_verdict(model: Model, op: Op) -> bool:
-    """Failed operations are in no order, unless the model says that they observed something.
+    """Checks whether the search has to consider the operation.
 
-    An operation that is read-only and never returned may be left out of every order: no answer, no change.
+    A failed operation is in no linearization, unless the model declares that the failure observed the state. A
+    read-only info operation can be left out of every linearization, because it has no result and changes nothing.
     """
     if op.type == FAIL:
         return model.observes(op)
@@ -171,7 +208,9 @@ def can_affect_verdict(model: Model, op: Op) -> bool:
 
 
 def kind_of(model: Model, op: Op) -> OpKind:
-    """What an operation can do, by the declarations of its model."""
+    """Classifies an operation according to the declarations of its model."""
     if model.readonly(op):
         return _READER
-    return _BLIND if model.blind(op) else _OTHER
+    if model.blind(op):
+        return _BLIND
+    return _OTHER

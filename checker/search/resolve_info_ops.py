@@ -1,22 +1,28 @@
-"""Unanswered operations that can be settled before any search: those that nobody can see, and those that must have been.
+"""Resolves info operations before the search: drops the unobservable ones and gives the forced ones a return.
 
-Both need the assignment form (each operation requires one state or none, and produces one or none) and no operation
-that observes "not v": such an operation has no effect in that form, so its object is not settled.
+Both reductions need the assignment form, in which each operation requires at most one state and produces at most one.
+An operation that observes "the value is not v" does not fit that form, so an object with one is not reduced.
 
-*Nobody can see it* (reduction 5). Let A be the least set with: what an answered operation requires is in A; if an unanswered
-operation requires a and produces b in A, then a is in A. Unanswered operations that produce a value outside A are
-dropped. Proof: delete them all from a linearization. While the old state was in A, its producer was kept, so the
-new state is the same; the operations kept require only states in A. "Its value is never read" alone would be wrong:
-0; info write(1); info cas(1, 2); read 2 needs the write although nobody reads 1.
+*Unobservable operations* (reduction 5). Let A be the smallest set of states such that
 
-*It must have been* (reduction 6). If an answered operation requires v, and the only producer of v (the initial value included) is
-an unanswered operation, then that took effect before the earliest return of those that require v: it gets that
-return. If its invocation comes later, the problem is invalid.
+- every state that a completed operation requires is in A, and
+- if an info operation requires a and produces b, and b is in A, then a is in A.
 
-The two are repeated until nothing changes: a cas that must have been requires a value itself.
+Info operations that produce a state outside A are dropped. Proof: delete all of them from a linearization. Wherever the
+state was in A, its producer is kept, so the state there is unchanged; and the kept operations require only states in A.
+The simpler rule "drop it if its value is never read" would be wrong. Starting from 0, the history info write(1), info
+cas(1, 2), read 2 needs the write, although no read returns 1.
+
+*Forced operations* (reduction 6). Suppose that a completed operation requires v, and that the only producer of v is an
+info operation (the initial value counts as a producer). That info operation took effect before the earliest return of
+the operations that require v, so it is given that return. If it was invoked after that return, the history is invalid.
+
+The two reductions are repeated until nothing changes, because a forced cas requires a state in turn.
 """
 
 from __future__ import annotations
+
+from typing import NamedTuple
 
 import numpy as np
 
@@ -24,70 +30,73 @@ from .arrays import BoolArray, Int64Array, ProblemArrays, Refuted
 from .problem import NEVER
 
 
+class _Observations(NamedTuple):
+    """Records for each state the completed operation that requires it and returns first.
+
+    Both arrays have an extra last entry, so that they can be indexed with NONE (-1).
+    """
+
+    first_return: Int64Array  # NEVER if no completed operation requires the state.
+    first_observer: Int64Array
+
+
 def resolve(arrays: ProblemArrays) -> ProblemArrays | Refuted:
-    """The problem without the unanswered operations that can be settled; same verdict. Needs the assignment form."""
+    """Returns an equivalent problem with fewer info operations. The problem must be in assignment form."""
     assert arrays.has_assignment_form
-    unanswered = np.flatnonzero(arrays.returned == NEVER)
-    if not len(unanswered):
+    info_ops = np.flatnonzero(arrays.returned == NEVER)
+    if not len(info_ops):
         return arrays
     returned = arrays.returned.copy()
-    asked_first, first_asker, makers = _askers(arrays)
+    size = arrays.state_count + 1
+    observations = _Observations(np.full(size, NEVER, np.int64), np.full(size, -1, np.int64))
+    _record_observations(observations, arrays, returned, np.flatnonzero(returned != NEVER))
+    producer_counts = np.bincount(arrays.produces[arrays.produces >= 0], minlength=size)
+    producer_counts[arrays.initial_state] += 1
     dropped: list[Int64Array] = []
-    while len(unanswered):
-        wanted = _wanted(arrays, asked_first, unanswered)
-        seen = wanted[arrays.produces[unanswered]]
-        dropped.append(unanswered[~seen])
-        np.subtract.at(makers, arrays.produces[unanswered[~seen]], 1)
-        unanswered = unanswered[seen]
-        produced = arrays.produces[unanswered]
-        sure = (makers[produced] == 1) & (asked_first[produced] != NEVER)
-        if not sure.any():
+    while len(info_ops):
+        # Drop the unobservable operations (reduction 5).
+        is_observable = _observable_states(arrays, observations, info_ops)[arrays.produces[info_ops]]
+        dropped.append(info_ops[~is_observable])
+        np.subtract.at(producer_counts, arrays.produces[info_ops[~is_observable]], 1)
+        info_ops = info_ops[is_observable]
+
+        # Give the forced operations a return (reduction 6).
+        produced = arrays.produces[info_ops]
+        is_forced = (producer_counts[produced] == 1) & (observations.first_return[produced] != NEVER)
+        if not is_forced.any():
             break
-        settled, produced = unanswered[sure], produced[sure]
-        returned[settled] = asked_first[produced]
-        late = np.flatnonzero(returned[settled] < arrays.invoked[settled])
-        if len(late):
-            return Refuted((int(first_asker[produced[late[0]]]), int(settled[late[0]])))
-        unanswered = unanswered[~sure]
-        _ask(arrays, returned, settled, asked_first, first_asker)
-    if not sum(len(each) for each in dropped):
+        forced, produced = info_ops[is_forced], produced[is_forced]
+        returned[forced] = observations.first_return[produced]
+        too_late = np.flatnonzero(returned[forced] < arrays.invoked[forced])
+        if len(too_late):
+            return Refuted((int(observations.first_observer[produced[too_late[0]]]), int(forced[too_late[0]])))
+        info_ops = info_ops[~is_forced]
+        _record_observations(observations, arrays, returned, forced)
+    if not any(len(indices) for indices in dropped):
         return arrays._replace(returned=returned)
-    kept = np.ones(len(returned), np.bool_)
-    kept[np.concatenate(dropped)] = False
-    return arrays.select(np.flatnonzero(kept), returned)
+    is_kept = np.ones(len(returned), np.bool_)
+    is_kept[np.concatenate(dropped)] = False
+    return arrays.select(np.flatnonzero(is_kept), returned)
 
 
-def _askers(arrays: ProblemArrays) -> tuple[Int64Array, Int64Array, Int64Array]:
-    """By state, and once more for "none" in the last place: the earliest return of an answered operation that requires it,
-    (NEVER: nobody asks), which operation that is, and how many operations produce it, the initial value included.
-    """
-    asked_first = np.full(arrays.state_count + 1, NEVER, np.int64)
-    first_asker = np.full(arrays.state_count + 1, -1, np.int64)
-    answered = np.flatnonzero((arrays.returned != NEVER) & (arrays.requires >= 0))
-    _ask(arrays, arrays.returned, answered, asked_first, first_asker)
-    makers = np.bincount(arrays.produces[arrays.produces >= 0], minlength=arrays.state_count + 1)
-    makers[arrays.initial_state] += 1
-    return asked_first, first_asker, makers
-
-
-def _ask(
-    arrays: ProblemArrays, returned: Int64Array, numbers: Int64Array, asked_first: Int64Array, first_asker: Int64Array
+def _record_observations(
+    observations: _Observations, arrays: ProblemArrays, returned: Int64Array, completed_ops: Int64Array
 ) -> None:
-    """Notes what these operations require, and when they returned."""
-    numbers = numbers[arrays.requires[numbers] >= 0]
-    required = arrays.requires[numbers]
-    np.minimum.at(asked_first, required, returned[numbers])
-    first = numbers[asked_first[required] == returned[numbers]]
-    first_asker[arrays.requires[first]] = first
+    """Adds the states that `completed_ops` require to `observations`."""
+    observers = completed_ops[arrays.requires[completed_ops] >= 0]
+    required = arrays.requires[observers]
+    np.minimum.at(observations.first_return, required, returned[observers])
+    first_observers = observers[observations.first_return[required] == returned[observers]]
+    observations.first_observer[arrays.requires[first_observers]] = first_observers
 
 
-def _wanted(arrays: ProblemArrays, asked_first: Int64Array, unanswered: Int64Array) -> BoolArray:
-    """The set A: what answered operations require, and backwards through unanswered ones."""
-    wanted: BoolArray = asked_first != NEVER
-    conditional = unanswered[arrays.requires[unanswered] >= 0]
+def _observable_states(arrays: ProblemArrays, observations: _Observations, info_ops: Int64Array) -> BoolArray:
+    """Computes the set A: the states that completed operations require, closed backwards over info operations."""
+    is_observable: BoolArray = observations.first_return != NEVER
+    conditional_ops = info_ops[arrays.requires[info_ops] >= 0]
     while True:
-        more = arrays.requires[conditional[wanted[arrays.produces[conditional]]]]
-        more = more[~wanted[more]]
-        if not len(more):
-            return wanted
-        wanted[more] = True
+        new_states = arrays.requires[conditional_ops[is_observable[arrays.produces[conditional_ops]]]]
+        new_states = new_states[~is_observable[new_states]]
+        if not len(new_states):
+            return is_observable
+        is_observable[new_states] = True

@@ -1,13 +1,23 @@
-"""The frontier sweep: every configuration that is still possible, carried through the events in order.
+"""The frontier sweep: a breadth-first search that carries all possible configurations through the events in order.
 
-A configuration is (state, done, marked, used): which open operations are linearized, which open blind writes may be
-discharged for free, how many unanswered operations of each class were used. At the return of x every configuration is
-extended by sequences of open operations that end in x (just in time, Lowe 2017); those that can't be are gone. Invariant:
-each operation that returned before the current event is linearized in every configuration kept. So the first event
-at which no configuration is left is the first one that nothing can explain: the sweep looks at nothing that comes later.
+A *configuration* is a tuple (state, done, hideable, used):
 
-Exact by itself. Cut short it is a beam, which can only prove validity; with unanswered operations that never run out it is
-relaxed, and can only prove the opposite.
+- `done` is the bit mask of the open operations that are already linearized.
+- `hideable` is the bit mask of the open blind writes that can be linearized retroactively, without changing the state.
+  Another blind write was linearized while they were open, so they can be placed directly before that write, where
+  nothing observes them (reduction 3).
+- `used` counts the info operations of each class that have taken effect (reduction 2).
+
+The *frontier* is the current set of configurations. At the return of x, each configuration is extended by the sequences
+of open operations that end in x (just-in-time linearization, Lowe 2017). Configurations without such an extension are
+dropped. The invariant is that every operation that returned before the current event is linearized in every
+configuration of the frontier. The sweep never looks ahead, so the event at which the frontier becomes empty is the
+first event that no linearization can explain.
+
+The sweep is exact, but it has two one-sided variants. A *beam search* truncates the frontier, so it can only prove a
+history valid. A *relaxed* sweep may use each info operation any number of times, so it can only prove it invalid.
+
+`problem.py` defines the other terms and lists the numbered reductions.
 """
 
 from __future__ import annotations
@@ -19,44 +29,53 @@ from ..verdict import GaveUp, Invalid, Outcome, Valid
 from .problem import ILLEGAL, NEVER, OpKind, Problem
 
 CONFIGURATION_BYTES = 500
-"""What a configuration costs in a frontier with its link and its place in a dictionary, measured on CPython 3.11."""
-_COMPARISONS = 64
-"""How many configurations of the same state one is compared with before it is kept: any limit is sound."""
+"""The memory per configuration, including its trail and its dictionary entry, measured on CPython 3.11."""
+BEAM_PATHS_PER_CONFIGURATION = 4
+"""Once a beam is full, the closure of a return stops after extending this many times the beam's width in paths."""
+_MAX_COMPARISONS = 64
+"""A configuration is checked for dominance against at most this many others with the same state. Any limit is sound."""
+_CONFIGURATIONS_PER_STEP = 16
+"""Cheap passes over the frontier cost one step of the budget per this many configurations."""
 
-ONLY_RELAXED = "possible if unanswered operations could happen any number of times"
+RELAXED_INCONCLUSIVE = "possible if unanswered operations could happen any number of times"
+"""The reason for giving up when a relaxed sweep reaches the end of the history."""
 
 _Configuration = tuple[int, int, int, tuple[int, ...]]
-Link = tuple["Link | None", int]
-"""How a configuration was reached: an operation's number, or the complement of one that was discharged as hidden."""
+"""(state, done, hideable, used); see the module's docstring."""
+Trail = tuple["Trail | None", int]
+"""A linked list of the operations that led to a configuration, newest first. A hidden write is stored as `~index`."""
 
 
 class Reductions(NamedTuple):
-    """Switches: the verdict must be the same with each of them off. `merging`, reduction 7, is in the compiled sweep alone."""
+    """Switches the reductions of the sweep on or off. No switch may change a verdict."""
 
-    hidden_writes: bool = True
-    earliest_first: bool = True
-    fewest_used: bool = True
-    dominance: bool = True
-    merging: bool = True
+    hidden_writes: bool = True  # Reduction 3.
+    earliest_first: bool = True  # Reduction 4.
+    fewest_used: bool = True  # Reduction 2, within the closure of one return.
+    dominance: bool = True  # Drops dominated configurations from the frontier.
+    merging: bool = True  # Reduction 7, which only the compiled sweep implements.
 
 
 ALL_REDUCTIONS = Reductions()
 
 
 class SweepResult(NamedTuple):
-    """Where a sweep ended: before which event, the operation whose return nothing explains, or why it gave up."""
+    """Describes where a sweep stopped. Both optional fields are None if the sweep processed all requested events."""
 
-    position: int
-    impossible_op: int | None = None
-    give_up_reason: str = ""
+    position: int  # The first event that was not processed.
+    impossible_op: int | None = None  # The index of the operation that could not be linearized before its return.
+    give_up_reason: str | None = None
 
 
 class Sweep:
-    """One sweep: the open operations by slot, and the frontier.
+    """Holds the frontier and the open operations of one sweep.
 
-    With a `width` it is a beam: it keeps so many configurations, those that used the fewest unanswered operations, so only finding an
-    order proves something. `relaxed`: unanswered operations may happen any number of times; if even that explains nothing, nothing does.
-    `closure` are the states that were passed through at the last return; from the event `watched_from` on, at all returns.
+    A nonzero `width` selects a beam search, which keeps that many configurations and prefers those that have used the
+    fewest info operations. Its result is conclusive only if it finds a linearization. With `relaxed`, info operations
+    may take effect any number of times. If there is no linearization even then, the history is invalid.
+
+    `visited_states` holds the states that the sweep passed through at the most recent return. It accumulates over all
+    returns after the position `watched_from`.
     """
 
     def __init__(
@@ -70,281 +89,327 @@ class Sweep:
         reductions: Reductions = ALL_REDUCTIONS,
         watched_from: int = NEVER,
     ) -> None:
-        self.problem, self.meter, self.limit, self.width, self.relaxed = problem, meter, limit, width, relaxed
+        self.problem = problem
+        self.meter = meter
+        self.limit = limit
+        self.width = width
+        self.relaxed = relaxed
         self.reductions = reductions
-        self.info_classes = list(problem.info_ops_by_class)
-        self.available = dict.fromkeys(self.info_classes, 0)
-        self.bits: dict[int, int] = {}
-        self.readers: dict[int, int] = {}
-        self.updates: dict[int, int] = {}
-        self.blind = 0
-        self.frontier: dict[_Configuration, Link | None] = {(0, 0, 0, (0,) * len(self.info_classes)): None}
+        self.info_classes = list(problem.info_ops_by_class)  # The class of each entry of a configuration's `used`.
+        self.available = dict.fromkeys(self.info_classes, 0)  # The number of info operations invoked, by class.
+        self.bits: dict[int, int] = {}  # The bit of each open operation, by index.
+        self.readers: dict[int, int] = {}  # The entries of `bits` that belong to readers.
+        self.updates: dict[int, int] = {}  # The entries of `bits` that belong to updates.
+        self.blind_bits = 0  # The bits of the open blind writes.
+        self.frontier: dict[_Configuration, Trail | None] = {(0, 0, 0, (0,) * len(self.info_classes)): None}
         self.visited_states: set[int] = set()
         self._watched_from = watched_from
 
     def decide(self) -> Outcome:
-        """Decides the problem, or gives up when a frontier outgrows the limit. Raises `OutOfBudgetError`."""
-        stopped = self.run()
-        if stopped.give_up_reason:
-            return GaveUp(stopped.give_up_reason)
-        if stopped.impossible_op is None:
-            order = order_of(self.problem, next(iter(self.frontier.values())))
-            return GaveUp(ONLY_RELAXED) if self.relaxed else Valid(self.problem.operations_at(order))
+        """Decides the problem, or gives up when the frontier exceeds the limit. Raises `OutOfBudgetError`."""
+        result = self.run()
+        if result.give_up_reason is not None:
+            return GaveUp(result.give_up_reason)
+        if result.impossible_op is None:
+            if self.relaxed:
+                return GaveUp(RELAXED_INCONCLUSIVE)
+            order = trail_to_order(self.problem, next(iter(self.frontier.values())))
+            return Valid(self.problem.operations_at(order))
         if self.width:
             return GaveUp(f"a beam of {self.width} configurations found no order")
-        return Invalid(self.problem.operations_at([stopped.impossible_op]))
+        return Invalid(self.problem.operations_at([result.impossible_op]))
 
     def run(self) -> SweepResult:
-        """Sweeps to the end, or to the first event that nothing explains, or until the frontier outgrows its limit."""
+        """Processes events until the history ends, or the frontier becomes empty or exceeds the limit."""
         returned = self.problem.returned
-        for place, end, number in self.problem.events:
-            if end:
-                self.meter.progress = (place, self.problem.events[-1][0])
-                stopped = self.take_return(place, number)
-                if stopped is not None:
-                    return stopped
-            elif returned[number] == NEVER:
-                self.available[self.problem.classes[number]] += 1
+        for position, is_return, index in self.problem.events:
+            if is_return:
+                self.meter.progress = (position, self.problem.events[-1][0])
+                result = self.process_return(position, index)
+                if result is not None:
+                    return result
+            elif returned[index] == NEVER:
+                self.available[self.problem.classes[index]] += 1
             else:
-                self.invoke(number)
+                self.process_invocation(index)
         return SweepResult(len(self.problem.events))
 
-    def take_return(self, place: int, number: int) -> SweepResult | None:
-        """Takes the return of an operation; where it ends if nothing explains that, or if the frontier outgrows its limit."""
-        closure = _Closure(self, number)
-        if not closure.run():
-            return SweepResult(place, give_up_reason=f"more than {self.limit:,} configurations at event {place:,}")
-        before = self.visited_states if self.problem.returned[number] > self._watched_from else set()
-        self.visited_states = before | closure.states
+    def process_return(self, position: int, index: int) -> SweepResult | None:
+        """Processes the return of an operation. Returns a result if the sweep has to stop, and None otherwise."""
+        closure = _Closure(self, index)
+        if not closure.compute():
+            reason = f"more than {self.limit:,} configurations at event {position:,}"
+            return SweepResult(position, give_up_reason=reason)
+        earlier_states: set[int] = set()
+        if self.problem.returned[index] > self._watched_from:
+            earlier_states = self.visited_states
+        self.visited_states = earlier_states | closure.states
         if not closure.reached:
-            return SweepResult(place, number)
-        self.blind &= ~self.bits.pop(number)
-        self.readers.pop(number, None)
-        self.updates.pop(number, None)
-        self.frontier = self._pruned(closure.reached)
+            return SweepResult(position, index)
+        self.blind_bits &= ~self.bits.pop(index)
+        self.readers.pop(index, None)
+        self.updates.pop(index, None)
+        self.frontier = self._prune(closure.reached)
         return None
 
-    def invoke(self, number: int) -> None:
-        """Takes the invocation of an operation that will return."""
-        taken = sum(self.bits.values())
-        bit = self.bits[number] = ~taken & (taken + 1)
-        kind = self.problem.kinds[number]
+    def process_invocation(self, index: int) -> None:
+        """Processes the invocation of an operation that has a return."""
+        used_bits = sum(self.bits.values())
+        bit = ~used_bits & (used_bits + 1)  # The lowest free bit.
+        self.bits[index] = bit
+        kind = self.problem.kinds[index]
         if kind != OpKind.READER:
-            self.updates[number] = bit
-            self.blind |= bit if kind == OpKind.BLIND else 0
+            self.updates[index] = bit
+            if kind == OpKind.BLIND:
+                self.blind_bits |= bit
             return
-        self.meter.spend(len(self.frontier) // 16)
-        self.readers[number] = bit
-        klass, step = self.problem.classes[number], self.problem.transitions.step
-        legal = {state for state, *_ in self.frontier if step(state, klass) != ILLEGAL}
-        self.frontier = {
-            (state, done | (bit if state in legal else 0), marked, used): (link, number) if state in legal else link
-            for (state, done, marked, used), link in self.frontier.items()
-        }
+        # A reader is linearized at once in every configuration in which it is legal (reduction 1).
+        self.meter.spend(len(self.frontier) // _CONFIGURATIONS_PER_STEP)
+        self.readers[index] = bit
+        op_class = self.problem.classes[index]
+        step = self.problem.transitions.step
+        frontier: dict[_Configuration, Trail | None] = {}
+        legal_states = {state for state, *_ in self.frontier if step(state, op_class) != ILLEGAL}
+        for configuration, trail in self.frontier.items():
+            state, done, hideable, used = configuration
+            if state in legal_states:
+                frontier[state, done | bit, hideable, used] = (trail, index)
+            else:
+                frontier[configuration] = trail
+        self.frontier = frontier
 
-    def _pruned(self, found: dict[_Configuration, Link | None]) -> dict[_Configuration, Link | None]:
-        """Without configurations that another one dominates, and no more than the beam is wide."""
-        kept = found
-        if len(found) > 1 and self.reductions.dominance:
-            kept = {}
+    def _prune(self, reached: dict[_Configuration, Trail | None]) -> dict[_Configuration, Trail | None]:
+        """Returns the configurations that no other one dominates, truncated to the width of the beam."""
+        frontier = reached
+        if len(reached) > 1 and self.reductions.dominance:
+            frontier = {}
             by_state: dict[int, list[_Configuration]] = {}
-            for place, candidate in enumerate(sorted(found, key=lambda configuration: sum(configuration[3])), 1):
-                self.meter.spend(
-                    place % 16 == 0, 2 * len(found) * CONFIGURATION_BYTES + self.problem.transitions.size_bytes
-                )
-                rivals = by_state.setdefault(candidate[0], [])
-                if not any(self._dominates(rival, candidate) for rival in rivals[:_COMPARISONS]):
-                    rivals.append(candidate)
-                    kept[candidate] = found[candidate]
-        if self.width and len(kept) > self.width:
-            fewest = sorted(kept, key=lambda configuration: sum(configuration[3]))[: self.width]
-            kept = {configuration: kept[configuration] for configuration in fewest}
-        return kept
+            size_bytes = 2 * len(reached) * CONFIGURATION_BYTES + self.problem.transitions.size_bytes
+            for count, candidate in enumerate(sorted(reached, key=_count_info_ops_used), 1):
+                self.meter.spend(count % _CONFIGURATIONS_PER_STEP == 0, size_bytes)
+                same_state = by_state.setdefault(candidate[0], [])
+                if not any(self._dominates(other, candidate) for other in same_state[:_MAX_COMPARISONS]):
+                    same_state.append(candidate)
+                    frontier[candidate] = reached[candidate]
+        if self.width and len(frontier) > self.width:
+            beam = sorted(frontier, key=_count_info_ops_used)[: self.width]
+            frontier = {configuration: frontier[configuration] for configuration in beam}
+        return frontier
 
     def _dominates(self, strong: _Configuration, weak: _Configuration) -> bool:
-        """Whether every continuation of `weak` is one of `strong`, too; their states are the same.
+        """Checks whether every continuation of `weak` is also one of `strong`. Both must have the same state.
 
-        Unanswered operations: who has used no more of any class can repeat what the other does (reduction 2). Open
-        operations that differ must be readers that `strong` has done, or blind writes that it may discharge for free and
-        may still use (reduction 3); what `weak` may discharge for free, `strong` may, too.
+        That is the case if three conditions hold:
+
+        - Each open operation that only one of the two has linearized is either a reader that `strong` has linearized,
+          or a blind write that `strong` has not linearized but can hide. `strong` can then still choose between hiding
+          that write and using it (reduction 3).
+        - `strong` can hide every outstanding write that `weak` can hide.
+        - `strong` has used no more info operations of any class, so it can repeat whatever `weak` does (reduction 2).
         """
-        _, done, marked, used = strong
-        _, weak_done, weak_marked, weak_used = weak
-        differ = done ^ weak_done
-        if differ:
-            readers = sum(self.readers.values())
-            if differ & ~((differ & marked & ~done) | (differ & done & readers)):
+        _, done, hideable, used = strong
+        _, weak_done, weak_hideable, weak_used = weak
+        differing = done ^ weak_done
+        if differing:
+            reader_bits = sum(self.readers.values())
+            if differing & ~((differing & hideable & ~done) | (differing & done & reader_bits)):
                 return False
-        if weak_marked & ~weak_done & ~done & ~marked:
+        if weak_hideable & ~weak_done & ~done & ~hideable:
             return False
-        return all(mine <= other for mine, other in zip(used, weak_used, strict=True))
+        return all(count <= weak_count for count, weak_count in zip(used, weak_used, strict=True))
+
+
+def _count_info_ops_used(configuration: _Configuration) -> int:
+    return sum(configuration[3])
 
 
 class _Path(NamedTuple):
-    """A configuration on its way to the return; `unseen`: its last operation was one that nobody has looked at yet."""
+    """An intermediate configuration in which the returning operation is not linearized yet."""
 
     configuration: _Configuration
-    unseen: bool
-    link: Link | None
+    is_unobserved: bool  # The last operation was a blind write or an info operation, and nothing has observed it yet.
+    trail: Trail | None
 
 
 class _Closure:
-    """All extensions of a frontier by sequences of open operations that end in the returning one."""
+    """Computes all extensions of a frontier by sequences of open operations that end in the returning operation."""
 
     def __init__(self, sweep: Sweep, target: int) -> None:
         self.sweep = sweep
+        self.target = target  # The index of the returning operation.
         self.target_bit = sweep.bits[target]
-        self.target = target
-        self.reached: dict[_Configuration, Link | None] = {}
-        self.queue: list[_Path] = []
-        self.least: dict[tuple[int, int, int, bool], list[tuple[int, ...]]] = {}
-        self.states: set[int] = set()
-        self._awaited: dict[tuple[int, int], bool] = {}
-        self._twins: dict[int, dict[int, int]] = {}  # the open updates by class
-        for number, bit in sweep.updates.items() if sweep.reductions.earliest_first else ():
-            self._twins.setdefault(sweep.problem.classes[number], {})[number] = bit
+        self.reached: dict[_Configuration, Trail | None] = {}  # The configurations after the return.
+        self.states: set[int] = set()  # All states that any path passed through.
+        self._queue: list[_Path] = []
+        self._queued_used_counts: dict[tuple[int, int, int, bool], list[tuple[int, ...]]] = {}
+        self._has_observer_cache: dict[tuple[int, int], bool] = {}
+        self._updates_by_class: dict[int, dict[int, int]] = {}
+        if sweep.reductions.earliest_first:
+            for index, bit in sweep.updates.items():
+                self._updates_by_class.setdefault(sweep.problem.classes[index], {})[index] = bit
 
-    def run(self) -> bool:
-        """Fills `reached`; False if there are more configurations than the sweep's limit."""
+    def compute(self) -> bool:
+        """Fills `reached`. Returns False if the number of configurations exceeds the sweep's limit."""
         sweep, bit = self.sweep, self.target_bit
-        for configuration, link in sweep.frontier.items():
-            state, done, marked, used = configuration
+        for configuration, trail in sweep.frontier.items():
+            state, done, hideable, used = configuration
             if done & bit:
-                self._reach(configuration, link)
+                self._add_reached(configuration, trail)
                 continue
-            if marked & bit:
-                # Hidden behind a later blind write: its place is right before the one that set the mark.
-                self._reach((state, done | bit, marked, used), (link, ~self.target))
-            self._enqueue(_Path(configuration, unseen=False, link=link))
-        for position, path in enumerate(self.queue):  # grows while it is walked
-            if sweep.width and len(self.reached) >= sweep.width and position >= 4 * sweep.width:
+            if hideable & bit:
+                # The target can be hidden: it is linearized directly before the blind write that made it hideable.
+                self._add_reached((state, done | bit, hideable, used), (trail, ~self.target))
+            self._enqueue(_Path(configuration, is_unobserved=False, trail=trail))
+        max_beam_paths = BEAM_PATHS_PER_CONFIGURATION * sweep.width
+        for extended_count, path in enumerate(self._queue):  # The queue grows during the iteration.
+            if sweep.width and len(self.reached) >= sweep.width and extended_count >= max_beam_paths:
                 return True
-            held = len(self.queue) + len(self.reached)
-            if held > sweep.limit:
+            size = len(self._queue) + len(self.reached)
+            if size > sweep.limit:
                 return False
-            sweep.meter.spend(1, held * CONFIGURATION_BYTES + sweep.problem.transitions.size_bytes)
-            self._extend_answered(path)
-            self._extend_unanswered(path)
+            sweep.meter.spend(1, size * CONFIGURATION_BYTES + sweep.problem.transitions.size_bytes)
+            self._extend_by_open_updates(path)
+            self._extend_by_info_ops(path)
         return True
 
-    def _reach(self, configuration: _Configuration, link: Link | None) -> None:
-        state, done, marked, used = configuration
+    def _add_reached(self, configuration: _Configuration, trail: Trail | None) -> None:
+        """Records a configuration in which the target is linearized, and frees the target's bit in it."""
+        state, done, hideable, used = configuration
         self.states.add(state)
-        self.reached.setdefault((state, done & ~self.target_bit, marked & ~self.target_bit, used), link)
+        self.reached.setdefault((state, done & ~self.target_bit, hideable & ~self.target_bit, used), trail)
 
     def _enqueue(self, path: _Path) -> None:
-        """Queues it unless an equal one used no more unanswered operations; else two of them could walk in circles."""
-        state, done, marked, used = path.configuration
+        """Queues a path, unless an otherwise equal path has used no more info operations of any class.
+
+        Without this check, two info operations could lead back and forth between the same states.
+        """
+        state, done, hideable, used = path.configuration
         self.states.add(state)
-        rivals = self.least.setdefault((state, done, marked, path.unseen), [])
+        queued = self._queued_used_counts.setdefault((state, done, hideable, path.is_unobserved), [])
         if self.sweep.reductions.fewest_used:
-            if any(all(mine <= other for mine, other in zip(rival, used, strict=True)) for rival in rivals):
+            if any(all(old <= new for old, new in zip(other, used, strict=True)) for other in queued):
                 return
-        elif used in rivals:
+        elif used in queued:
             return
-        rivals.append(used)
-        self.queue.append(path)
+        queued.append(used)
+        self._queue.append(path)
 
-    def _extend_answered(self, path: _Path) -> None:
-        """Linearizes one more open update.
+    def _extend_by_open_updates(self, path: _Path) -> None:
+        """Extends the path by each open update that is worth trying.
 
-        A blind write behind another unseen one is not tried: the first is hidden, and its mark stands for that order.
+        A blind write is not tried directly after an unobserved write. That order would hide the first write, and it is
+        already covered by the first write's bit in `hideable` (reduction 3).
         """
         sweep = self.sweep
-        problem, hidden = sweep.problem, sweep.reductions.hidden_writes
-        state, done, marked, used = path.configuration
-        for number, bit in sweep.updates.items():
-            blind = hidden and bool(bit & sweep.blind)
-            if done & bit or (path.unseen and blind) or self._twin_first(number, bit, done, marked):
+        problem = sweep.problem
+        hides_writes = sweep.reductions.hidden_writes
+        state, done, hideable, used = path.configuration
+        for index, bit in sweep.updates.items():
+            is_blind = hides_writes and bool(bit & sweep.blind_bits)
+            if done & bit or (path.is_unobserved and is_blind) or self._must_wait(index, bit, done, hideable):
                 continue
-            after = problem.transitions.step(state, problem.classes[number])
-            if after == ILLEGAL or (blind and number != self.target and not self._is_awaited(after, done)):
+            next_state = problem.transitions.step(state, problem.classes[index])
+            if next_state == ILLEGAL:
                 continue
-            now = done | bit
-            left = marked & ~bit
-            if blind:
-                left |= sweep.blind & ~now
-            self._follow(_Path((after, now, left, used), blind, (path.link, number)))
+            if is_blind and index != self.target and not self._has_observer(next_state, done):
+                continue
+            next_done = done | bit
+            next_hideable = hideable & ~bit
+            if is_blind:
+                next_hideable |= sweep.blind_bits & ~next_done
+            self._add_extension(_Path((next_state, next_done, next_hideable, used), is_blind, (path.trail, index)))
 
-    def _extend_unanswered(self, path: _Path) -> None:
-        """Lets one unanswered operation of each class take effect, if somebody open waits for what it brings."""
+    def _extend_by_info_ops(self, path: _Path) -> None:
+        """Extends the path by one info operation of each class, if another operation could observe its effect."""
         sweep = self.sweep
-        problem, hidden = sweep.problem, sweep.reductions.hidden_writes
-        state, done, marked, used = path.configuration
-        for place, klass in enumerate(sweep.info_classes):
-            if used[place] >= sweep.available[klass]:
+        problem = sweep.problem
+        hides_writes = sweep.reductions.hidden_writes
+        state, done, hideable, used = path.configuration
+        for group, op_class in enumerate(sweep.info_classes):
+            if used[group] >= sweep.available[op_class]:
                 continue
-            after = problem.transitions.step(state, klass)
-            number = problem.info_ops_by_class[klass][used[place]]
-            blind = hidden and problem.kinds[number] == OpKind.BLIND
-            # One that leaves the state as it is may be left out, unless it hides a write: 1; write 2 beside an unanswered
-            # write 1 and cas(1, 3); read 3 needs the order write 2, write 1, cas, read.
-            hides = blind and bool(sweep.blind & ~(done | marked))
-            if after == ILLEGAL or (after == state and not hides):
+            next_state = problem.transitions.step(state, op_class)
+            index = problem.info_ops_by_class[op_class][used[group]]
+            is_blind = hides_writes and problem.kinds[index] == OpKind.BLIND
+            # An info operation that leaves the state unchanged can be skipped, unless it hides a write. For example, in
+            # state 1, let write(2) be concurrent with an info write(1) and a cas(1, 3), and let a later read return 3.
+            # That history may need the order write(2), write(1), cas, read.
+            hides_a_write = is_blind and bool(sweep.blind_bits & ~(done | hideable))
+            if next_state == ILLEGAL or (next_state == state and not hides_a_write):
                 continue
-            if (path.unseen and blind) or (hidden and not self._is_awaited(after, done)):
+            if (path.is_unobserved and is_blind) or (hides_writes and not self._has_observer(next_state, done)):
                 continue
-            if any(not bit & (done | marked) for bit in self._twins.get(klass, {}).values()):
-                continue  # an open twin must go first: unanswered ones can wait for ever (reduction 4)
-            spent = used if sweep.relaxed else (*used[:place], used[place] + 1, *used[place + 1 :])
-            left = marked | (sweep.blind & ~done if blind else 0)
-            self._follow(_Path((after, done, left, spent), hidden, (path.link, number)))
+            if any(not bit & (done | hideable) for bit in self._updates_by_class.get(op_class, {}).values()):
+                continue  # An open update of this class goes first, because an info op can wait forever (reduction 4).
+            next_used = used
+            if not sweep.relaxed:
+                next_used = (*used[:group], used[group] + 1, *used[group + 1 :])
+            next_hideable = hideable
+            if is_blind:
+                next_hideable |= sweep.blind_bits & ~done
+            self._add_extension(_Path((next_state, done, next_hideable, next_used), hides_writes, (path.trail, index)))
 
-    def _follow(self, path: _Path) -> None:
-        """Lets open readers read at once (reduction 1), then notes what was reached."""
-        (state, before, marked, used), unseen, link = path
-        done = before
+    def _add_extension(self, path: _Path) -> None:
+        """Linearizes the open readers that are now legal (reduction 1), and then records or queues the result."""
+        (state, done_before, hideable, used), is_unobserved, trail = path
+        done = done_before
         problem = self.sweep.problem
-        for number, bit in self.sweep.readers.items():
-            if not done & bit and problem.transitions.step(state, problem.classes[number]) != ILLEGAL:
+        for index, bit in self.sweep.readers.items():
+            if not done & bit and problem.transitions.step(state, problem.classes[index]) != ILLEGAL:
                 done |= bit
-                link = (link, number)
+                trail = (trail, index)
         if done & self.target_bit:
-            self._reach((state, done, marked, used), link)
+            self._add_reached((state, done, hideable, used), trail)
         else:
-            self._enqueue(_Path((state, done, marked, used), unseen and done == before, link))
+            self._enqueue(_Path((state, done, hideable, used), is_unobserved and done == done_before, trail))
 
-    def _twin_first(self, number: int, bit: int, done: int, marked: int) -> bool:
-        """Whether an open twin that returns earlier must go first (reduction 4).
+    def _must_wait(self, index: int, bit: int, done: int, hideable: int) -> bool:
+        """Checks whether an open update of the same class returns earlier and therefore goes first (reduction 4).
 
-        The two are swapped in any continuation; that needs the other one to be able to take this one's place. If the
-        earlier one is marked its place may lie in the past, so then both are tried unless this one is marked, too.
+        The reduction swaps the two updates in a continuation, so this update must be able to take the position of the
+        earlier one. If the earlier one is hideable, its position may lie in the past. In that case both orders are
+        tried, unless this update is hideable too.
         """
         returned = self.sweep.problem.returned
         return any(
-            not done & other_bit and returned[other] < returned[number] and (not marked & other_bit or marked & bit)
-            for other, other_bit in self._twins.get(self.sweep.problem.classes[number], {}).items()
+            not done & other_bit and returned[other] < returned[index] and (not hideable & other_bit or hideable & bit)
+            for other, other_bit in self._updates_by_class.get(self.sweep.problem.classes[index], {}).items()
         )
 
-    def _is_awaited(self, state: int, done: int) -> bool:
-        """Whether an open operation that looks at the state could be next in this one.
+    def _has_observer(self, state: int, done: int) -> bool:
+        """Checks whether an open or info operation that depends on the state could be linearized next in `state`.
 
-        A write that nobody looks at is not worth linearizing before its return: it is as well hidden behind the next write
-        (reduction 3), or, unanswered, left out.
+        A write that nothing observes need not be linearized before its return. It can equally well be hidden before the
+        next write (reduction 3) or, if it is an info operation, be left out.
         """
-        if (state, done) not in self._awaited:
-            sweep, problem, step = self.sweep, self.sweep.problem, self.sweep.problem.transitions.step
-            self._awaited[state, done] = any(
-                not bit & (done | sweep.blind) and step(state, problem.classes[number]) != ILLEGAL
-                for number, bit in (*sweep.readers.items(), *sweep.updates.items())
-            ) or any(
-                sweep.available[klass] and problem.kinds[numbers[0]] != OpKind.BLIND and step(state, klass) != ILLEGAL
-                for klass, numbers in problem.info_ops_by_class.items()
+        if (state, done) not in self._has_observer_cache:
+            sweep = self.sweep
+            problem = sweep.problem
+            step = problem.transitions.step
+            has_open_observer = any(
+                not bit & (done | sweep.blind_bits) and step(state, problem.classes[index]) != ILLEGAL
+                for index, bit in (*sweep.readers.items(), *sweep.updates.items())
             )
-        return self._awaited[state, done]
+            self._has_observer_cache[state, done] = has_open_observer or any(
+                sweep.available[op_class]
+                and problem.kinds[indices[0]] != OpKind.BLIND
+                and step(state, op_class) != ILLEGAL
+                for op_class, indices in problem.info_ops_by_class.items()
+            )
+        return self._has_observer_cache[state, done]
 
 
-def order_of(problem: Problem, link: Link | None) -> list[int]:
-    """The operations that led to a configuration, in order; hidden writes stand right before the write that hid them."""
-    numbers = []
-    while link is not None:
-        link, number = link
-        numbers.append(number)
+def trail_to_order(problem: Problem, trail: Trail | None) -> list[int]:
+    """Returns the linearization that a trail describes. A hidden write goes directly before the latest blind write."""
+    entries = []
+    while trail is not None:
+        trail, entry = trail
+        entries.append(entry)
     order: list[int] = []
-    for number in reversed(numbers):
-        if number >= 0:
-            order.append(number)
+    for entry in reversed(entries):
+        if entry >= 0:
+            order.append(entry)
             continue
-        behind = next(place for place in range(len(order) - 1, -1, -1) if problem.kinds[order[place]] == OpKind.BLIND)
-        order.insert(behind, ~number)
+        hiding_write = next(i for i in reversed(range(len(order))) if problem.kinds[order[i]] == OpKind.BLIND)
+        order.insert(hiding_write, ~entry)
     return order
