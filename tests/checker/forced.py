@@ -1,4 +1,4 @@
-"""The door with compiled ways and columns forced upon small histories, where brute force can tell what is right."""
+"""Runs `check` on small histories with the compiled, columnar code forced on, and compares it with brute force."""
 
 from __future__ import annotations
 
@@ -13,52 +13,59 @@ from splitbrain.checker.models import warnings
 from splitbrain.checker.models.aliases import normalize_history
 from splitbrain.checker.models.base import Model
 
-_SURE = {"valid": True, "invalid": False}
+_IS_VALID = {"valid": True, "invalid": False}
 
 
 def verdict_matches(verdict: Verdict, *, expected: bool) -> bool:
-    """Whether a verdict is what brute force says.
+    """Checks whether a verdict agrees with brute force, which found the history linearizable if `expected` is True.
 
-    A history that was spoilt can look as if the store had not been empty at its start: the etcd model says so, and does not judge it.
+    A corrupted history can look as if the store had not been empty at the start. The etcd model then returns "unknown",
+    which is accepted for an invalid history.
     """
-    withheld = verdict.verdict == "unknown" and verdict.way == "revisions" and not expected
-    return withheld or _SURE.get(verdict.verdict) is expected
+    is_withheld = verdict.verdict == "unknown" and verdict.way == "revisions" and not expected
+    return is_withheld or _IS_VALID.get(verdict.verdict) is expected
 
 
 @contextmanager
 def force_compiled_algorithms() -> Iterator[None]:
-    """As if every history were large: it is kept in columns, its models are learned, compiled ways decide and explain it."""
-    before = algorithms.MIN_OPS_FOR_COMPILED_SEARCH, by_key._MIN_OPS_FOR_COLUMNS
+    """Treats every history as large, so that columns, model inference and the compiled algorithms are used."""
+    original = algorithms.MIN_OPS_FOR_COMPILED_SEARCH, by_key._MIN_OPS_FOR_COLUMNS
     algorithms.MIN_OPS_FOR_COMPILED_SEARCH, by_key._MIN_OPS_FOR_COLUMNS = 0, 0
     try:
         yield
     finally:
-        algorithms.MIN_OPS_FOR_COMPILED_SEARCH, by_key._MIN_OPS_FOR_COLUMNS = before
+        algorithms.MIN_OPS_FOR_COMPILED_SEARCH, by_key._MIN_OPS_FOR_COLUMNS = original
 
 
 def find_disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
-    """What the door says of the operations of one object, given as objects and in columns, that brute force contradicts.
+    """Returns a message for each way in which `check` disagrees with brute force on the operations of one object.
 
-    An order that it gives is replayed by the door itself; that one was wrong, or that explaining failed, is a disagreement as well.
-    What it warns of in the history itself (a write that gave back another value) is none.
+    The history is checked both as `Op` objects and in columnar form. `check` replays its own witness and warns if the
+    witness is wrong or if the explanation failed, so such warnings count as disagreements. Warnings about the history
+    itself, such as a write that returned a different value, do not.
     """
     return find_contradictions(model, operations, expected=referee.is_linearizable(model, operations))
 
 
 def find_contradictions(model: Model, operations: Sequence[Op], *, expected: bool, witness: bool = True) -> list[str]:
-    """The same of any history, of which brute force said this; `witness`: an order is asked for where it is valid."""
+    """Works like `find_disagreements`, but for any history whose validity is known to be `expected`.
+
+    With `witness`, a valid verdict must include a linearization.
+    """
     builder = HistoryBuilder()
     for op in operations:
         builder.add(op)
-    wrong = []
+    problems = []
     with force_compiled_algorithms():
-        for form, history in (("objects", History(operations)), ("columns", builder.finish())):
+        for representation, history in (("objects", History(operations)), ("columns", builder.finish())):
             verdict = check(history, model, Budget(seconds=None, steps=1 << 20), workers=1, witness=witness)
             if not verdict_matches(verdict, expected=expected):
-                wrong.append(f"check of {form}: {verdict.verdict} by {verdict.way} {verdict.reason}")
+                problems.append(f"check of {representation}: {verdict.verdict} by {verdict.way} {verdict.reason}")
             if witness and operations and expected and not verdict.witness:
-                wrong.append(f"check of {form}: no order is given")
-            asked = normalize_history(history, model)
-            told = warnings.history_warnings(asked, model)
-            wrong += [f"check of {form} warns: {text}" for text in verdict.warnings if text not in told]
-    return wrong
+                problems.append(f"check of {representation}: no order is given")
+            normalized = normalize_history(history, model)
+            expected_warnings = warnings.history_warnings(normalized, model)
+            for text in verdict.warnings:
+                if text not in expected_warnings:
+                    problems.append(f"check of {representation} warns: {text}")
+    return problems

@@ -1,4 +1,4 @@
-"""Every way to a verdict agrees with brute force, each reduction may be switched off, and every witness can be replayed."""
+"""Tests that the plain Python algorithms agree with brute force and give valid witnesses, even without a reduction."""
 
 from __future__ import annotations
 
@@ -59,48 +59,48 @@ STRING_SHAPES: list[simulate.Shape] = [
 LOCK_SHAPES: list[simulate.Shape] = [("acquire", None, None), ("release", None, None)]
 
 
-def meter() -> BudgetMeter:
+def make_meter() -> BudgetMeter:
     return BudgetMeter(Budget(seconds=None))
 
 
-def outcomes(model: Model, operations: Sequence[Op]) -> dict[str, Outcome]:
-    """What every way says, those that only approximate included."""
+def run_all_algorithms(model: Model, operations: Sequence[Op]) -> dict[str, Outcome]:
+    """Returns the outcome of each algorithm by name, including the algorithms that may give up."""
     problem = Problem(model, operations)
-    said: dict[str, Outcome] = {
-        "depth": depth.search(problem, meter(), 1 << 16),
-        "depth, oldest first": depth.search(problem, meter(), 1 << 16, oldest_first=True),
-        "sweep": Sweep(problem, meter(), 1 << 16).decide(),
+    outcomes: dict[str, Outcome] = {
+        "depth": depth.search(problem, make_meter(), 1 << 16),
+        "depth, oldest first": depth.search(problem, make_meter(), 1 << 16, oldest_first=True),
+        "sweep": Sweep(problem, make_meter(), 1 << 16).decide(),
         "prefixes": append_only.decide(problem),
-        "relaxed": Sweep(problem, meter(), 1 << 6, relaxed=True).decide(),
-        "beam": Sweep(problem, meter(), 1 << 20, width=2).decide(),
-        "portfolio": algorithms.decide(model, operations, meter()),
+        "relaxed": Sweep(problem, make_meter(), 1 << 6, relaxed=True).decide(),
+        "beam": Sweep(problem, make_meter(), 1 << 20, width=2).decide(),
+        "portfolio": algorithms.decide(model, operations, make_meter()),
     }
     narrowed = algorithms.build_problem(model, operations)
     if narrowed.model is not model:
-        said["narrowed, depth"] = depth.search(narrowed, meter(), 1 << 16)
-        said["narrowed, sweep"] = Sweep(narrowed, meter(), 1 << 16).decide()
-    search = ObjectSearch(problem, meter())
-    said["settling"] = search.check_info_ops()
-    said["settled, zones"] = search.check_zones()
-    said["settled, depth"] = search.run_depth_first(meter(), 1 << 16)
-    said["settled, sweep"] = search.run_sweep(meter(), 1 << 16)
-    return said
+        outcomes["narrowed, depth"] = depth.search(narrowed, make_meter(), 1 << 16)
+        outcomes["narrowed, sweep"] = Sweep(narrowed, make_meter(), 1 << 16).decide()
+    search = ObjectSearch(problem, make_meter())
+    outcomes["settling"] = search.check_info_ops()
+    outcomes["settled, zones"] = search.check_zones()
+    outcomes["settled, depth"] = search.run_depth_first(make_meter(), 1 << 16)
+    outcomes["settled, sweep"] = search.run_sweep(make_meter(), 1 << 16)
+    return outcomes
 
 
 def find_disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
-    """The ways that contradict the referee, or that prove validity by an order that is none."""
+    """Returns a message for each algorithm that contradicts brute force, returns a bad witness, or wrongly gives up."""
     expected = referee.is_linearizable(model, operations)
-    wrong = []
-    for way, outcome in outcomes(model, operations).items():
+    problems = []
+    for algorithm, outcome in run_all_algorithms(model, operations).items():
         if isinstance(outcome, Valid):
-            fault = referee.find_witness_error(model, operations, outcome.witness)
-            if not expected or fault:
-                wrong.append(f"{way}: valid, {fault or 'but there is no order'}")
+            witness_error = referee.find_witness_error(model, operations, outcome.witness)
+            if not expected or witness_error:
+                problems.append(f"{algorithm}: valid, {witness_error or 'but there is no order'}")
         elif isinstance(outcome, Invalid) and expected:
-            wrong.append(f"{way}: invalid")
-        elif isinstance(outcome, GaveUp) and way in {"depth", "depth, oldest first", "sweep", "portfolio"}:
-            wrong.append(f"{way}: gave up on {len(operations)} operations: {outcome.reason}")
-    return wrong
+            problems.append(f"{algorithm}: invalid")
+        elif isinstance(outcome, GaveUp) and algorithm in {"depth", "depth, oldest first", "sweep", "portfolio"}:
+            problems.append(f"{algorithm}: gave up on {len(operations)} operations: {outcome.reason}")
+    return problems
 
 
 @pytest.mark.parametrize(
@@ -115,13 +115,11 @@ def find_disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
         (Mutex("held"), LOCK_SHAPES, 3),
     ],
 )
-def test_all_small_histories_are_judged_as_by_the_definition(
-    model: Model, shapes: list[simulate.Shape], count: int
-) -> None:
-    """Fast path, search and brute force agree on every history of so many operations."""
+def test_all_small_histories_agree_with_brute_force(model: Model, shapes: list[simulate.Shape], count: int) -> None:
+    """The fast algorithms, the searches and brute force agree on every history of `count` operations."""
     for spans in simulate.interleavings(count):
-        for chosen in itertools.product(shapes, repeat=count):
-            operations = simulate.build_operations(chosen, spans)
+        for op_shapes in itertools.product(shapes, repeat=count):
+            operations = simulate.build_operations(op_shapes, spans)
             assert find_disagreements(model, operations) == [], operations
 
 
@@ -136,71 +134,74 @@ def test_all_small_histories_are_judged_as_by_the_definition(
         (Mutex(), LOCK_SHAPES, 5, 1),
     ],
 )
-def test_larger_small_histories_are_judged_as_by_the_definition(
+def test_sampled_longer_histories_agree_with_brute_force(
     model: Model, shapes: list[simulate.Shape], count: int, one_in: int
 ) -> None:
-    """The same with three operations, and one in so many (a prime) with four."""
-    every = itertools.product(simulate.interleavings(count), itertools.product(shapes, repeat=count))
-    for spans, chosen in drawn(itertools.islice(every, 0, None, one_in)):
-        operations = simulate.build_operations(chosen, spans)
+    """Checks one history in every `one_in`, which is a prime where there are too many histories to check them all."""
+    cases = itertools.product(simulate.interleavings(count), itertools.product(shapes, repeat=count))
+    for spans, op_shapes in drawn(itertools.islice(cases, 0, None, one_in)):
+        operations = simulate.build_operations(op_shapes, spans)
         assert find_disagreements(model, operations) == [], operations
 
 
 @settings(max_examples=400, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
 @given(st.integers(0, 1 << 32), st.sampled_from([Register(), AppendList()]))
-def test_random_histories_are_judged_as_by_the_definition(seed: int, model: Model) -> None:
-    """Up to nine operations with equal stamps, repeated values, unanswered operations and refused cas."""
+def test_random_histories_agree_with_brute_force(seed: int, model: Model) -> None:
+    """Each history has up to nine operations, with equal timestamps, repeated values, info ops and failed cas."""
     operations = simulate.small_history(Random(seed), model)
     assert find_disagreements(model, operations) == []
 
 
 @pytest.mark.parametrize("switch", Reductions._fields[:-1])
-def test_a_reduction_switched_off_changes_no_verdict(switch: str) -> None:
-    """Each reduction off: the verdict must not change, the node count may."""
-    without = Reductions(**{switch: False})
+def test_disabling_a_reduction_changes_no_verdict(switch: str) -> None:
+    reductions = Reductions(**{switch: False})
     for seed in seeds(300):
-        model: Model = Register() if seed % 3 else AppendList()
+        model = (AppendList(), Register(), Register())[seed % 3]
         operations = simulate.small_history(Random(seed), model)
-        outcome = Sweep(Problem(model, operations), meter(), 1 << 16, reductions=without).decide()
+        outcome = Sweep(Problem(model, operations), make_meter(), 1 << 16, reductions=reductions).decide()
         assert isinstance(outcome, Valid) == referee.is_linearizable(model, operations), seed
         if isinstance(outcome, Valid):
             assert referee.find_witness_error(model, operations, outcome.witness) == "", seed
 
 
-def test_each_reduction_saves_work_somewhere() -> None:
-    """A switch that does nothing would pass the test above."""
-    spent = dict.fromkeys(["none", *Reductions._fields[:-1]], 0)
+def test_each_reduction_saves_steps() -> None:
+    """A switch that had no effect would also pass the previous test."""
+    steps_by_switch = dict.fromkeys(["none", *Reductions._fields[:-1]], 0)
     for seed in seeds(60):
         history = simulate.register_history(Random(seed), operations=60, clients=5, unanswered=0.1, values=2)
         problem = Problem(Register(), history.operations)
-        for switch in spent:
-            counted = meter()
-            off = Reductions() if switch == "none" else Reductions(**{switch: False})
-            Sweep(problem, counted, 3000, reductions=off).decide()
-            spent[switch] += counted.steps
-    assert all(steps > spent["none"] for switch, steps in spent.items() if switch != "none"), spent
+        for switch in steps_by_switch:
+            meter = make_meter()
+            reductions = Reductions()
+            if switch != "none":
+                reductions = Reductions(**{switch: False})
+            Sweep(problem, meter, 3000, reductions=reductions).decide()
+            steps_by_switch[switch] += meter.steps
+    baseline = steps_by_switch.pop("none")
+    assert all(steps > baseline for steps in steps_by_switch.values()), (baseline, steps_by_switch)
 
 
-@pytest.mark.parametrize("way", ["zones", "depth first", "relaxed sweep", "beam of 32", "sweep"])
-def test_the_others_answer_alike_when_a_way_is_starved(way: str) -> None:
-    """Each algorithm is starved in turn, so that the next one in line is exercised."""
+@pytest.mark.parametrize("algorithm", ["zones", "depth first", "relaxed sweep", "beam of 32", "sweep"])
+def test_verdict_is_unchanged_when_an_algorithm_is_skipped(algorithm: str) -> None:
+    """Skipping each algorithm in turn exercises the ones that come after it."""
     for seed in seeds(120):
         model = Register()
         operations = simulate.small_history(Random(seed), model)
         problem = Problem(model, operations)
-        both = itertools.chain(
-            algorithms.quick_algorithms(problem, meter()), algorithms.thorough_algorithms(problem, meter())
+        portfolio = itertools.chain(
+            algorithms.quick_algorithms(problem, make_meter()), algorithms.thorough_algorithms(problem, make_meter())
         )
-        rest = ((name, tried) for name, tried in both if name != way)
-        outcome = algorithms.run_algorithms(rest, meter()).outcome
+        remaining = ((name, run) for name, run in portfolio if name != algorithm)
+        outcome = algorithms.run_algorithms(remaining, make_meter()).outcome
         if not isinstance(outcome, GaveUp):
             assert isinstance(outcome, Valid) == referee.is_linearizable(model, operations), seed
 
 
-def test_an_unanswered_write_of_the_present_value_may_hide_another_write() -> None:
-    """The prototype, and the sweep for a while, left it out, since it "changes nothing": a false alarm.
+def test_info_write_of_the_current_value_can_hide_another_write() -> None:
+    """Skipping such a write because it "changes nothing" would report a false violation.
 
-    1; write 2 beside an unanswered write 1 and a cas from 1 to 3, which returns first; read 3.
+    In state 1, write(2) is concurrent with an info write(1) and with a cas(1, 3) that returns first.
+    A later read returns 3.
     """
     operations = [
         Op(process=0, f="write", value=1, type="ok", invoked=0, returned=1),
@@ -214,56 +215,62 @@ def test_an_unanswered_write_of_the_present_value_may_hide_another_write() -> No
 
 
 def test_a_beam_never_says_invalid_and_a_relaxed_search_never_says_valid() -> None:
-    """The prototype did, for one revision."""
-    valid, invalid = Random(1), Random(2)
-    good = simulate.register_history(valid, operations=40, clients=4, unanswered=0.1, values=3)
-    bad = simulate.plant_stale_read(
-        invalid, simulate.register_history(invalid, operations=80, clients=3, unanswered=0.1)
-    )
-    assert bad is not None
-    assert isinstance(Sweep(Problem(Register(), good.operations), meter(), 1 << 20, width=64).decide(), Valid)
-    assert isinstance(Sweep(Problem(Register(), good.operations), meter(), 1 << 12, relaxed=True).decide(), GaveUp)
-    assert isinstance(Sweep(Problem(Register(), bad.operations), meter(), 1 << 20, width=64).decide(), GaveUp)
-    assert isinstance(Sweep(Problem(Register(), bad.operations), meter(), 1 << 12, relaxed=True).decide(), Invalid)
+    """Both variants are one-sided, so each must give up on the kind of history that it cannot decide."""
+    valid_history = simulate.register_history(Random(1), operations=40, clients=4, unanswered=0.1, values=3)
+    rng = Random(2)
+    history = simulate.register_history(rng, operations=80, clients=3, unanswered=0.1)
+    invalid_history = simulate.plant_stale_read(rng, history)
+    assert invalid_history is not None
+    valid = Problem(Register(), valid_history.operations)
+    invalid = Problem(Register(), invalid_history.operations)
+    assert isinstance(Sweep(valid, make_meter(), 1 << 20, width=64).decide(), Valid)
+    assert isinstance(Sweep(valid, make_meter(), 1 << 12, relaxed=True).decide(), GaveUp)
+    assert isinstance(Sweep(invalid, make_meter(), 1 << 20, width=64).decide(), GaveUp)
+    assert isinstance(Sweep(invalid, make_meter(), 1 << 12, relaxed=True).decide(), Invalid)
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_large_valid_histories_are_valid_by_a_witness(seed: int) -> None:
+def test_large_valid_histories_have_correct_witnesses(seed: int) -> None:
     history = simulate.register_history(
-        Random(seed), operations=600, clients=4 + seed, unanswered=0.02, values=0 if seed % 2 else 5
+        Random(seed), operations=600, clients=4 + seed, unanswered=0.02, values=(5, 0)[seed % 2]
     )
-    for way in (lambda p: depth.search(p, meter(), 1 << 18), lambda p: Sweep(p, meter(), 1 << 20, width=256).decide()):
-        outcome = way(Problem(Register(), history.operations))
+    for algorithm in (
+        lambda p: depth.search(p, make_meter(), 1 << 18),
+        lambda p: Sweep(p, make_meter(), 1 << 20, width=256).decide(),
+    ):
+        outcome = algorithm(Problem(Register(), history.operations))
         if isinstance(outcome, Valid):
             assert referee.find_witness_error(Register(), history.operations, outcome.witness) == ""
-    assert isinstance(algorithms.decide(Register(), history.operations, meter()), Valid)
+    assert isinstance(algorithms.decide(Register(), history.operations, make_meter()), Valid)
 
 
 def test_concurrent_appends_to_a_string_have_few_states() -> None:
-    """Twelve concurrent appends have 479,001,600 orders, and a get that shows one of them has thirteen prefixes."""
+    """Twelve concurrent appends have 479,001,600 orders, but only the thirteen prefixes of the get's result matter."""
     letters = "abcdefghijkl"
     appends = [Op(process=n, f="append", value=c, type="ok", invoked=n, returned=20 + n) for n, c in enumerate(letters)]
-    for answer, expected in ((letters[::-1], Valid), (letters[:-1], Invalid)):
-        get = Op(process=50, f="get", result=answer, type="ok", invoked=60, returned=61)
+    for result, expected in ((letters[::-1], Valid), (letters[:-1], Invalid)):
+        get = Op(process=50, f="get", result=result, type="ok", invoked=60, returned=61)
         outcome = algorithms.decide(KeyValueStrings(), [*appends, get], BudgetMeter(Budget(steps=60_000, seconds=None)))
         assert isinstance(outcome, expected)
 
 
-def test_unanswered_operations_cost_depth_first_few_nodes() -> None:
-    """17,425 steps for 12,000 operations; 18,978 if unseen ones are tried, 29,697 if nodes that used more are kept apart."""
-    counted = meter()
+def test_info_operations_add_few_nodes_to_depth_first_search() -> None:
+    """The 12,000 operations take 17,425 steps.
+
+    They would take 18,978 if unobserved info operations were tried, and 29,697 without dominance between nodes.
+    """
+    meter = make_meter()
     for clients, unanswered, values in ((20, 0.1, 5), (30, 0.2, 5), (30, 0.4, 5), (40, 0.5, 6)):
         for seed in range(6):
             history = simulate.register_history(
                 Random(seed), operations=500, clients=clients, unanswered=unanswered, values=values
             )
             problem = Problem(Register(), history.operations)
-            for oldest_first in (False, True):
-                spent = meter() if oldest_first else counted
-                outcome = depth.search(problem, spent, 1 << 16, oldest_first=oldest_first)
+            for oldest_first, run_meter in ((False, meter), (True, make_meter())):
+                outcome = depth.search(problem, run_meter, 1 << 16, oldest_first=oldest_first)
                 assert isinstance(outcome, Valid)
                 assert referee.find_witness_error(Register(), history.operations, outcome.witness) == ""
-    assert counted.steps < 18_000
+    assert meter.steps < 18_000
 
 
 @pytest.mark.parametrize("seed", range(10))

@@ -1,4 +1,4 @@
-"""Problems as arrays: the same operations, the same steps, whichever form the model has."""
+"""Tests that every array encoding of a problem has the same operations and transitions as the model."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from splitbrain.checker.search.kernels import step
 from splitbrain.checker.search.problem import Problem
 
 
-class _Plain(Model):
-    """A register that declares nothing, as a user's first model does."""
+class _StepOnlyRegister(Model):
+    """A register that only defines `step`, as a user's first model does."""
 
     name, functions = "plain", frozenset({"read", "write", "cas", "delete"})
 
@@ -32,115 +32,130 @@ class _Plain(Model):
         return self._register.step(state, op)
 
 
-def _stepped(form: arrays.ProblemArrays, table: TransitionTable | None, state: int, klass: int) -> int:
+def _step_and_fill(encoded: arrays.ProblemArrays, table: TransitionTable | None, state: int, op_class: int) -> int:
+    """Calls the compiled transition function, and fills the table if it lacks the transition."""
     while True:
-        after = int(step(make_step_arrays(form, table, form.classes), state, klass))
-        if after != arrays.UNKNOWN:
-            return after
+        next_state = int(step(make_step_arrays(encoded, table, encoded.classes), state, op_class))
+        if next_state != arrays.UNKNOWN:
+            return next_state
         assert table is not None
-        table.fill(state, klass)
+        table.fill(state, op_class)
 
 
 @pytest.mark.parametrize("cells", [1 << 22, 100, 10])
-@pytest.mark.parametrize("model", [_Plain(), KeyValueStrings()])
-def test_the_table_says_what_the_model_says_dense_and_as_a_hash_table(
-    monkeypatch: pytest.MonkeyPatch, model: Model, cells: int
-) -> None:
+@pytest.mark.parametrize("model", [_StepOnlyRegister(), KeyValueStrings()])
+def test_dense_and_hashed_tables_match_the_model(monkeypatch: pytest.MonkeyPatch, model: Model, cells: int) -> None:
     monkeypatch.setattr(arrays, "MAX_DENSE_CELLS", cells)
     for seed in range(20):
         problem = Problem(model, simulate.small_history(Random(seed), model, 30))
         if not len(problem):
             continue
-        form = arrays.from_problem(problem)
-        assert not form.has_assignment_form
+        encoded = arrays.from_problem(problem)
+        assert not encoded.has_assignment_form
         table = TransitionTable(problem.transitions, len(set(problem.classes)))
-        for _ in range(3):  # the states that three steps reach
+        for _ in range(3):  # Covers the states that are reachable in three steps.
             for state in range(len(problem.transitions.states)):
-                for klass in set(problem.classes):
-                    assert _stepped(form, table, state, klass) == problem.transitions.step(state, klass)
+                for op_class in set(problem.classes):
+                    assert _step_and_fill(encoded, table, state, op_class) == problem.transitions.step(state, op_class)
 
 
-def test_requires_and_produces_say_what_the_model_says() -> None:
+def test_assignment_form_matches_the_model() -> None:
     for seed in seeds(100):
         model = Register()
         problem = Problem(model, simulate.small_history(Random(seed), model))
-        form = arrays.from_problem(problem)
-        if not form.has_assignment_form:
+        encoded = arrays.from_problem(problem)
+        if not encoded.has_assignment_form:
             continue
         states = {0: model.init}
-        for effect, requires, produces in zip(problem.effects, form.requires, form.produces, strict=True):
+        for effect, requires, produces in zip(problem.effects, encoded.requires, encoded.produces, strict=True):
             assert effect is not None
             states |= {int(requires): effect.requires, int(produces): effect.produces}
         numbers = {state: number for number, state in states.items() if number >= 0}
-        for op, klass in zip(problem.operations, form.classes, strict=True):
+        for op, op_class in zip(problem.operations, encoded.classes, strict=True):
             for number, state in states.items():
                 if number >= 0:
-                    after = model.step(state, op)
-                    assert _stepped(form, None, number, int(klass)) == (-1 if after is None else numbers[after])
+                    next_state = model.step(state, op)
+                    expected = arrays.NONE
+                    if next_state is not None:
+                        expected = numbers[next_state]
+                    assert _step_and_fill(encoded, None, number, int(op_class)) == expected
 
 
-def test_what_is_kept_keeps_its_states_and_gets_dense_classes() -> None:
+def test_select_keeps_state_numbers_and_renumbers_classes() -> None:
     problem = Problem(Register(), simulate.small_history(Random(3), Register()))
-    form = arrays.from_problem(problem)
-    numbers = np.arange(0, len(form.rows), 2)
-    kept = form.select(numbers, form.returned)
-    assert kept.rows.tolist() == numbers.tolist()
-    assert kept.requires.tolist() == form.requires[numbers].tolist()
-    assert sorted(set(kept.classes.tolist())) == list(range(len(set(form.classes[numbers].tolist()))))
+    encoded = arrays.from_problem(problem)
+    numbers = np.arange(0, len(encoded.rows), 2)
+    selection = encoded.select(numbers, encoded.returned)
+    assert selection.rows.tolist() == numbers.tolist()
+    assert selection.requires.tolist() == encoded.requires[numbers].tolist()
+    assert sorted(set(selection.classes.tolist())) == list(range(len(set(encoded.classes[numbers].tolist()))))
 
 
-def test_columns_give_the_arrays_that_their_operations_give() -> None:
-    """But for the numbers of states and classes, which may be others."""
-    seen = 0
+def test_columns_and_operations_have_the_same_encoding() -> None:
+    """The two encodings may differ only in how they number states and classes."""
+    compared = 0
     for seed in seeds(300):
         history = History(simulate.small_history(Random(seed), Register(), 30))
         problem = Problem(Register(), history.operations)
-        one, other = arrays.from_columns(Register(), history.columns), arrays.from_problem(problem)
-        assert (one is not None) == other.has_assignment_form
-        if one is None:
+        from_columns, from_ops = arrays.from_columns(Register(), history.columns), arrays.from_problem(problem)
+        assert (from_columns is not None) == from_ops.has_assignment_form
+        if from_columns is None:
             continue
-        seen += 1
-        assert [history.operations[row] for row in one.rows.tolist()] == problem.operations
+        compared += 1
+        assert [history.operations[row] for row in from_columns.rows.tolist()] == problem.operations
         for name in ("kinds", "invoked", "returned"):
-            assert getattr(one, name).tolist() == getattr(other, name).tolist()
-        states = {-1: -1, one.initial_state: other.initial_state}
+            assert getattr(from_columns, name).tolist() == getattr(from_ops, name).tolist()
+        states = {-1: -1, from_columns.initial_state: from_ops.initial_state}
         for name in ("requires", "produces"):
-            for mine, theirs in zip(getattr(one, name).tolist(), getattr(other, name).tolist(), strict=True):
-                assert states.setdefault(mine, theirs) == theirs
+            for column_state, op_state in zip(
+                getattr(from_columns, name).tolist(), getattr(from_ops, name).tolist(), strict=True
+            ):
+                assert states.setdefault(column_state, op_state) == op_state
         assert len(set(states.values())) == len(states)
-        assert max(states) < one.state_count
-        pairs = set(zip(one.classes.tolist(), one.requires.tolist(), one.produces.tolist(), strict=True))
-        assert (
-            len({klass for klass, _, _ in pairs}) == len({(needs, leaves) for _, needs, leaves in pairs}) == len(pairs)
+        assert max(states) < from_columns.state_count
+        triples = set(
+            zip(
+                from_columns.classes.tolist(),
+                from_columns.requires.tolist(),
+                from_columns.produces.tolist(),
+                strict=True,
+            )
         )
-        assert {klass for klass, _, _ in pairs} == set(range(len(pairs)))
-    assert seen >= some(100)
+        assert (
+            len({op_class for op_class, _, _ in triples})
+            == len({(required, produced) for _, required, produced in triples})
+            == len(triples)
+        )
+        assert {op_class for op_class, _, _ in triples} == set(range(len(triples)))
+    assert compared >= some(100)
 
 
-class _Odd(Register):
-    """A register whose reads say nothing; it does not override `assignment`, which is wrong for it."""
+class _RegisterWithStaleAssignment(Register):
+    """A register that overrides `effect` but inherits `assignment`, which therefore no longer matches."""
 
     def effect(self, op: Op) -> Effect | None:
-        return None if op.f == "read" else super().effect(op)
+        if op.f == "read":
+            return None
+        return super().effect(op)
 
 
-def test_a_model_that_changes_its_effects_alone_is_not_asked_for_columns() -> None:
+def test_inherited_assignment_is_not_used_if_effect_is_overridden() -> None:
     history = History(simulate.small_history(Random(1), Register(), 30))
-    assert arrays.from_columns(_Odd(), history.columns) is None
+    assert arrays.from_columns(_RegisterWithStaleAssignment(), history.columns) is None
 
 
-def test_what_a_model_refuses_is_found_in_columns_as_in_operations() -> None:
+def test_malformed_cas_gives_the_same_error_in_columns_and_operations() -> None:
     for value in ([1, 2, 3], 7, None, [], [1, 2]):
-        good = simulate.register_history(Random(1), operations=300, clients=3)
-        operations = [*good, Op(process=999, f="cas", value=value, invoked=10_000)]
+        valid = simulate.register_history(Random(1), operations=300, clients=3)
+        operations = [*valid, Op(process=999, f="cas", value=value, invoked=10_000)]
         builder = HistoryBuilder()
         for op in operations:
             builder.add(op)
-        errors = []
+        errors: list[str | None] = []
         for history in (History(operations), builder.finish()):
             try:
                 validate_operations(history, Register())
-                errors.append("")
+                errors.append(None)
             except HistoryError as error:
                 errors.append(str(error))
         assert errors[0] == errors[1]

@@ -1,4 +1,4 @@
-"""The compiled ways say what their readable twins and brute force say, and their orders can be replayed."""
+"""Tests that the compiled algorithms agree with brute force and give valid witnesses, and when they are compiled."""
 
 from __future__ import annotations
 
@@ -39,61 +39,74 @@ from splitbrain.checker.transactions.jit import compile_threshold
 from splitbrain.checker.verdict import GaveUp, Invalid, Valid
 
 
-def meter() -> BudgetMeter:
+def make_meter() -> BudgetMeter:
     return BudgetMeter(Budget(seconds=None))
 
 
-ROOM = 1 << 16
-"""Nodes and configurations enough for ten operations of which none was answered: a way that gives up is a disagreement."""
+_Result = OrderFound | Refuted | GaveUp
+
+SEARCH_LIMIT = 1 << 16
+"""This many nodes or configurations suffice for ten info operations, so giving up counts as a disagreement."""
 
 
-def _said(problem: Problem) -> dict[str, OrderFound | Refuted | GaveUp]:
-    """What each compiled way says."""
-    form = arrays.from_problem(problem)
-    said = _searched(form, problem, "")
-    if form.has_assignment_form:
-        settled = resolve_info_ops.resolve(form)
-        if isinstance(settled, Refuted):
-            return {**said, "settling": settled}
-        said |= _searched(settled, problem, "settled, ")
-        said["settled, zones"] = _of_all(zones.decide(settled, witness=True), settled)
-    return said
+def _run_compiled_algorithms(problem: Problem) -> dict[str, _Result]:
+    """Returns the result of each compiled algorithm by name, before and after resolving the info operations."""
+    encoded = arrays.from_problem(problem)
+    results = _run_searches(encoded, problem, "")
+    if encoded.has_assignment_form:
+        resolved = resolve_info_ops.resolve(encoded)
+        if isinstance(resolved, Refuted):
+            return {**results, "settling": resolved}
+        results |= _run_searches(resolved, problem, "settled, ")
+        results["settled, zones"] = _with_original_indices(zones.decide(resolved, witness=True), resolved)
+    return results
 
 
-def _searched(form: ProblemArrays, problem: Problem, name: str) -> dict[str, OrderFound | Refuted | GaveUp]:
-    table = None if form.has_assignment_form else arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
-    said: dict[str, OrderFound | Refuted | GaveUp] = {}
+def make_table(encoded: ProblemArrays, problem: Problem) -> arrays.TransitionTable | None:
+    """Returns the transition table that the searches need, or None for a problem in assignment form."""
+    if encoded.has_assignment_form:
+        return None
+    return arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
+
+
+def _run_searches(encoded: ProblemArrays, problem: Problem, name: str) -> dict[str, _Result]:
+    table = make_table(encoded, problem)
+    results: dict[str, _Result] = {}
     for oldest_first in (False, True):
-        way = f"{name}depth first, oldest first: {oldest_first}"
-        said[way] = compiled_depth.search(form, table, meter(), ROOM, oldest_first=oldest_first, witness=True)
-    said[f"{name}sweep"] = CompiledSweep(form, table, meter(), ROOM).decide()
-    said[f"{name}impatient"] = compiled_depth.search(form, table, meter(), 1 << 12, patience=1, witness=True)
-    if form.has_assignment_form:
-        said |= {way: _of_all(outcome, form) for way, outcome in said.items()}
-    return said
+        algorithm = f"{name}depth first, oldest first: {oldest_first}"
+        results[algorithm] = compiled_depth.search(
+            encoded, table, make_meter(), SEARCH_LIMIT, oldest_first=oldest_first, witness=True
+        )
+    results[f"{name}sweep"] = CompiledSweep(encoded, table, make_meter(), SEARCH_LIMIT).decide()
+    results[f"{name}impatient"] = compiled_depth.search(encoded, table, make_meter(), 1 << 12, patience=1, witness=True)
+    if encoded.has_assignment_form:
+        results |= {algorithm: _with_original_indices(outcome, encoded) for algorithm, outcome in results.items()}
+    return results
 
 
-def _of_all(outcome: OrderFound | Refuted | GaveUp, form: ProblemArrays) -> OrderFound | Refuted | GaveUp:
-    """With the numbers that the operations have in the problem that nothing was settled in."""
+def _with_original_indices(outcome: _Result, encoded: ProblemArrays) -> _Result:
+    """Translates a witness to the indices that the operations had before the info operations were resolved."""
     if isinstance(outcome, OrderFound) and outcome.order is not None:
-        return OrderFound(form.rows[outcome.order])
+        return OrderFound(encoded.rows[outcome.order])
     return outcome
 
 
 def find_disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
+    """Returns a message for each algorithm that contradicts brute force, returns a bad witness, or wrongly gives up."""
     problem = Problem(model, operations)
     expected = referee.is_linearizable(model, operations)
-    wrong = []
-    for way, outcome in _said(problem).items():
+    problems = []
+    for algorithm, outcome in _run_compiled_algorithms(problem).items():
         if isinstance(outcome, GaveUp):
-            if "zones" not in way and "impatient" not in way:
-                wrong.append(f"{way}: {outcome.reason}")
+            if "zones" not in algorithm and "impatient" not in algorithm:
+                problems.append(f"{algorithm}: {outcome.reason}")
         elif isinstance(outcome, OrderFound) != expected:
-            wrong.append(f"{way}: {outcome}, expected {expected}")
+            problems.append(f"{algorithm}: {outcome}, expected {expected}")
         elif isinstance(outcome, OrderFound) and outcome.order is not None:
-            fault = referee.find_witness_error(model, operations, problem.operations_at(outcome.order.tolist()))
-            wrong += [f"{way}: {fault}"] if fault else []
-    return wrong
+            witness_error = referee.find_witness_error(model, operations, problem.operations_at(outcome.order.tolist()))
+            if witness_error:
+                problems.append(f"{algorithm}: {witness_error}")
+    return problems
 
 
 @pytest.mark.thorough("checker")
@@ -107,67 +120,69 @@ def find_disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
         (Mutex(), LOCK_SHAPES, 4, 1),
     ],
 )
-def test_small_histories_are_judged_as_by_the_definition(
+def test_small_histories_agree_with_brute_force(
     model: Model, shapes: list[simulate.Shape], count: int, one_in: int
 ) -> None:
-    every = itertools.product(simulate.interleavings(count), itertools.product(shapes, repeat=count))
-    for spans, chosen in itertools.islice(every, 0, None, one_in):
-        operations = simulate.build_operations(chosen, spans)
+    cases = itertools.product(simulate.interleavings(count), itertools.product(shapes, repeat=count))
+    for spans, op_shapes in itertools.islice(cases, 0, None, one_in):
+        operations = simulate.build_operations(op_shapes, spans)
         assert find_disagreements(model, operations) == [], operations
 
 
 @pytest.mark.parametrize("model", [Register(), AppendList(), KeyValueStrings(), Mutex()])
-def test_random_histories_are_judged_as_by_the_definition(model: Model) -> None:
-    """Up to nine operations with equal stamps, repeated values, unanswered operations and refused cas."""
+def test_random_histories_agree_with_brute_force(model: Model) -> None:
+    """Each history has up to nine operations, with equal timestamps, repeated values, info ops and failed cas."""
     for seed in seeds(400):
         operations = simulate.small_history(Random(seed), model)
         assert find_disagreements(model, operations) == [], seed
 
 
 @pytest.mark.parametrize("model", [Register(), AppendList(), KeyValueStrings(), Mutex()])
-def test_the_portfolio_of_compiled_ways_judges_as_by_the_definition(
-    monkeypatch: pytest.MonkeyPatch, model: Model
-) -> None:
-    """With each of its algorithms starved in turn, so that the next one in line is exercised."""
+def test_compiled_portfolio_agrees_with_brute_force(monkeypatch: pytest.MonkeyPatch, model: Model) -> None:
+    """Skipping each algorithm in turn exercises the ones that come after it."""
     monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
-    answered = set()
+    deciding_algorithms = set()
     for seed in seeds(200):
         operations = simulate.small_history(Random(seed), model)
         problem = algorithms.build_problem(model, operations)
-        tried = [*algorithms.quick_algorithms(problem, meter()), *algorithms.thorough_algorithms(problem, meter())]
-        for starved in ["", *{name for name, _ in tried}]:
-            answer = algorithms.run_algorithms((way for way in tried if way[0] != starved), meter())
-            if isinstance(answer.outcome, GaveUp):
+        portfolio = [
+            *algorithms.quick_algorithms(problem, make_meter()),
+            *algorithms.thorough_algorithms(problem, make_meter()),
+        ]
+        for skipped in ["", *{name for name, _ in portfolio}]:
+            result = algorithms.run_algorithms((entry for entry in portfolio if entry[0] != skipped), make_meter())
+            if isinstance(result.outcome, GaveUp):
                 continue
-            answered.add(answer.algorithm)
-            assert isinstance(answer.outcome, Valid) == referee.is_linearizable(model, operations), (
+            deciding_algorithms.add(result.algorithm)
+            assert isinstance(result.outcome, Valid) == referee.is_linearizable(model, operations), (
                 seed,
-                answer.algorithm,
+                result.algorithm,
             )
-            if isinstance(answer.outcome, Valid):
-                assert referee.find_witness_error(model, operations, answer.outcome.witness) == "", (
+            if isinstance(result.outcome, Valid):
+                assert referee.find_witness_error(model, operations, result.outcome.witness) == "", (
                     seed,
-                    answer.algorithm,
+                    result.algorithm,
                 )
-    usual = {"depth first"} if isinstance(model, Mutex) else {"depth first", "sweep"}
-    assert usual <= answered  # a lock leaves nothing for a sweep: there is never a choice
+    assert "depth first" in deciding_algorithms
+    if not isinstance(model, Mutex):  # A mutex never has a choice, so the sweep is not needed.
+        assert "sweep" in deciding_algorithms
 
 
-def test_what_has_more_operations_open_at_once_than_a_word_has_bits_is_decided_by_the_plain_twins() -> None:
-    """72 clients write, each a value of two, then everybody reads the same: all of them, and once one of neither."""
+def test_too_many_open_operations_fall_back_to_plain_python() -> None:
+    """72 clients concurrently write 0 or 1, and then all reads return 1. In the invalid case, one read returns 2."""
     writes = [Op(process=n, f="write", value=n % 2, type=OK, invoked=n, returned=300 + n) for n in range(72)]
     for result, expected in ((1, Valid), (2, Invalid)):
         reads = [
-            Op(process=n, f="read", result=result if n == 400 else 1, type=OK, invoked=n, returned=n + 200)
-            for n in range(400, 540)
+            Op(process=n, f="read", result=value, type=OK, invoked=n, returned=n + 200)
+            for n, value in enumerate([result] + [1] * 139, start=400)
         ]
         problem = algorithms.build_problem(Register(), [*writes, *reads])
         assert ObjectSearch(problem, BudgetMeter(Budget()), large=True).has_too_many_open_ops
-        assert isinstance(algorithms.decide(Register(), [*writes, *reads], meter()), expected)
+        assert isinstance(algorithms.decide(Register(), [*writes, *reads], make_meter()), expected)
 
 
-class _Silent(Model):
-    """A register that declares nothing, as a user's first model does; a third kind of read tells whether the value is even."""
+class _UndeclaredRegister(Model):
+    """A register that only defines `step`, as a user's first model does. `even` returns whether the value is even."""
 
     name, functions, init = "silent", frozenset({"read", "write", "cas", "even"}), 0
 
@@ -175,58 +190,71 @@ class _Silent(Model):
         if op.f == "write":
             return op.value  # type: ignore[no-any-return]
         if op.f == "cas":
-            return op.value[1] if state == op.value[0] else None
-        seen = state if op.f == "read" else state in {0, 2}
-        return state if seen == op.result or op.type != OK else None
+            if state != op.value[0]:
+                return None
+            return op.value[1]
+        expected = state
+        if op.f == "even":
+            expected = state in {0, 2}
+        if op.type == OK and op.result != expected:
+            return None
+        return state
 
 
-def _silent_history(seed: int, most: int, *, whole: bool) -> History:
-    """Of writes, cas and reads; not `whole`: also of reads that tell half of the value."""
-    draw = Random(seed)
-    ops = simulate.small_history(draw, Register(0), most)
-    found = []
+def _undeclared_register_history(seed: int, max_ops: int, *, only_full_reads: bool) -> History:
+    """Generates writes, cas and reads. Unless `only_full_reads` is set, half of the reads become `even` operations."""
+    rng = Random(seed)
+    ops = simulate.small_history(rng, Register(0), max_ops)
+    converted = []
     for op in ops:
         if op.f == "delete" or op.type == FAIL:
-            op = msgspec.structs.replace(op, f="write", value=draw.randint(0, 3), type=OK, error=None)
-        if op.f == "read" and not whole and draw.random() < 0.5:
-            op = msgspec.structs.replace(op, f="even", result=draw.random() < 0.5)
-        found.append(op)
-    return History(found)
+            op = msgspec.structs.replace(op, f="write", value=rng.randint(0, 3), type=OK, error=None)
+        if op.f == "read" and not only_full_reads and rng.random() < 0.5:
+            op = msgspec.structs.replace(op, f="even", result=rng.random() < 0.5)
+        converted.append(op)
+    return History(converted)
 
 
 @pytest.mark.parametrize("calls", [1 << 14, 60, 0])
-@pytest.mark.parametrize("whole", [True, False])
-def test_a_model_that_declares_nothing_is_judged_as_by_the_definition(
-    monkeypatch: pytest.MonkeyPatch, calls: int, *, whole: bool
+@pytest.mark.parametrize("only_full_reads", [True, False])
+def test_model_without_declarations_agrees_with_brute_force(
+    monkeypatch: pytest.MonkeyPatch, calls: int, *, only_full_reads: bool
 ) -> None:
-    """What its operations do is learned where states are few, and asked for on demand where they are not."""
+    """The declarations are inferred if there are few states. Otherwise transitions are computed on demand."""
     monkeypatch.setattr(infer_model, "MAX_STEP_CALLS", calls)
     monkeypatch.setattr(by_key, "_MIN_OPS_FOR_COLUMNS", 0)
     monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
-    learned = 0
+    inferred_count = 0
     for seed in seeds(250):
-        given = _silent_history(seed, 8, whole=whole)
+        source_history = _undeclared_register_history(seed, 8, only_full_reads=only_full_reads)
         builder = HistoryBuilder()
-        for op in given:
+        for op in source_history:
             builder.add(op)
-        model = _Silent()
-        for history in (given, builder.finish()):
+        model = _UndeclaredRegister()
+        for history in (source_history, builder.finish()):
             (operations,) = by_key.split_by_object(history, model).values()
-            learned += ObjectSearch(
+            inferred_count += ObjectSearch(
                 algorithms.build_problem(model, operations), BudgetMeter(Budget()), large=True
             ).arrays.has_assignment_form
-            outcome = algorithms.decide(model, operations, meter())
-            assert isinstance(outcome, Valid) == referee.is_linearizable(model, given.operations), seed
+            outcome = algorithms.decide(model, operations, make_meter())
+            assert isinstance(outcome, Valid) == referee.is_linearizable(model, source_history.operations), seed
             if isinstance(outcome, Valid):
-                assert referee.find_witness_error(model, given.operations, outcome.witness) == "", seed
-    assert bool(learned) == (calls > 0)
+                assert referee.find_witness_error(model, source_history.operations, outcome.witness) == "", seed
+    assert bool(inferred_count) == (calls > 0)
 
 
-def test_operations_of_a_model_that_declares_nothing_are_asked_about_once_a_class() -> None:
-    """A user's own model of 15 lines gets the compiled search unchanged, by memoised transitions."""
+def _replace_none(value: int | None) -> int:
+    """Maps None, which a model cannot use as a state, to -1."""
+    if value is None:
+        return -1
+    return value
+
+
+def test_model_without_declarations_is_called_once_per_transition() -> None:
+    """Memoized transitions let a short user-defined model use the compiled search without any changes."""
     calls = []
 
-    class Counted(_Silent):
+    class CountingRegister(_UndeclaredRegister):
         def step(self, state: State, op: Op) -> State | None:
             calls.append(op)
             return super().step(state, op)
@@ -235,15 +263,18 @@ def test_operations_of_a_model_that_declares_nothing_are_asked_about_once_a_clas
     builder = HistoryBuilder()
     builder.add(Op(process=10**6, f="write", value=-1, type=OK, invoked=-2, returned=-1))
     for op in history:
-        cas = op.f == "cas" and [-1 if each is None else each for each in op.value]
-        result = -1 if op.f == "read" and op.result is None else op.result
+        value, result = op.value, op.result
+        if op.f == "cas":
+            value = [_replace_none(part) for part in op.value]
+        elif op.f == "read":
+            result = _replace_none(op.result)
         if op.type != FAIL:
-            builder.add(msgspec.structs.replace(op, key=None, value=cas or op.value, result=result))
-    assert check(builder.finish(), Counted(), workers=1).verdict == "valid"
+            builder.add(msgspec.structs.replace(op, key=None, value=value, result=result))
+    assert check(builder.finish(), CountingRegister(), workers=1).verdict == "valid"
     assert len(calls) < 500 + _PROBED_OPERATIONS, "the probe for unchecked results adds a constant number of calls"
 
 
-def _run(program: str, environment: dict[str, str]) -> subprocess.CompletedProcess[str]:
+def _run_python(program: str, environment: dict[str, str]) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [sys.executable, "-c", program],
         cwd=Path(__file__).parents[2],
@@ -254,17 +285,17 @@ def _run(program: str, environment: dict[str, str]) -> subprocess.CompletedProce
     )
 
 
-def _in_a_new_process(program: str, **environment: str) -> str:
-    done = _run(program, environment)
-    assert done.returncode == 0, done.stderr
-    return done.stdout.strip()
+def _stdout_of(program: str, **environment: str) -> str:
+    process = _run_python(program, environment)
+    assert process.returncode == 0, process.stderr
+    return process.stdout.strip()
 
 
-def _told_by(program: str, **environment: str) -> str:
-    return _run(program, environment).stderr
+def _stderr_of(program: str, **environment: str) -> str:
+    return _run_python(program, environment).stderr
 
 
-_CHECKED = """
+_CHECK_RANDOM_HISTORY = """
 import sys
 from random import Random
 import simulate
@@ -273,148 +304,154 @@ import test_agreement
 from splitbrain.checker import check, make_model
 history = simulate.register_history(Random(1), operations={operations}, clients=4, unanswered=0.05, values=3)
 verdict = check(history, make_model("register"), workers=1)
-print(verdict.verdict, sys.modules.get("numba") is not None, sys.modules.get("splitbrain.checker.search.compiled_depth") is not None)
+modules = ("numba", "splitbrain.checker.search.compiled_depth")
+print(verdict.verdict, *(sys.modules.get(name) is not None for name in modules))
 """
 
 
-_SEARCHED = """
+_CHECK_HARD_HISTORY = """
 from splitbrain.checker import History, Op, check, make_model
 def op(f, value, begin, end):
     return Op(process=begin, f=f, value=value if f == "write" else None, result=value if f == "read" else None,
               type="ok", invoked=begin, returned=end)
-known = [op("read" if n % 3 == 2 else "write", 1, 2 * n, 2 * n + 1) for n in range(210)]  # not for zones: 1 is written twice
+# The value 1 is written more than once, so the zone algorithm does not apply.
+prefix = [op(f, 1, 2 * n, 2 * n + 1) for n, f in enumerate(["write", "write", "read"] * 70)]
 writes = [op("write", n, 420 + n, 440 + n) for n in range(2, 14)]
-verdict = check(History([*known, *writes, op("read", -1, 480, 481)]), make_model("register"), workers=1)
+verdict = check(History([*prefix, *writes, op("read", -1, 480, 481)]), make_model("register"), workers=1)
 print(verdict.verdict)
 """
-"""Depth first it takes more nodes than the first table of nodes has room for."""
+"""The depth-first search of this history outgrows its initial node table."""
 
 
 def test_small_histories_are_decided_without_loading_compiled_code() -> None:
-    """Under 200 operations the search is plain Python, and numba is not imported."""
-    assert _in_a_new_process(_CHECKED.format(operations=150)) == "valid False False"
-    assert _in_a_new_process(_CHECKED.format(operations=300)) == "valid True True"
+    """Below 200 operations, the search runs in plain Python and numba is not imported."""
+    assert _stdout_of(_CHECK_RANDOM_HISTORY.format(operations=150)) == "valid False False"
+    assert _stdout_of(_CHECK_RANDOM_HISTORY.format(operations=300)) == "valid True True"
 
 
-def test_where_nothing_can_be_kept_it_says_so_once_and_goes_on() -> None:
-    """The folder of the cache is not writable."""
+def test_unwritable_cache_warns_once_and_still_compiles() -> None:
     program = """
 import warnings
 from numba.core import caching
-caching.CacheImpl._locator_classes = []  # root may write everywhere, so take away the places
-with warnings.catch_warnings(record=True) as told:
+caching.CacheImpl._locator_classes = []  # Root can write anywhere, so remove all cache locations instead.
+with warnings.catch_warnings(record=True) as caught:
     warnings.simplefilter("always")
     from splitbrain.checker.search import precompile, kernels
-print(len(told), "NUMBA_CACHE_DIR" in str(told[0].message), kernels._KEPT, kernels.lowest_set_bit(8))
+print(len(caught), "NUMBA_CACHE_DIR" in str(caught[0].message), kernels._CACHE_ON_DISK, kernels.lowest_set_bit(8))
 """
-    assert _in_a_new_process(program) == "1 True False 3"
+    assert _stdout_of(program) == "1 True False 3"
 
 
 @pytest.mark.thorough("checker")
-def test_whoever_compiles_where_nothing_was_compiled_ahead_is_told(tmp_path: Path) -> None:
-    """No command compiles in silence: it says so once, on standard error."""
+def test_compiling_on_first_use_prints_one_notice(tmp_path: Path) -> None:
+    """The notice goes to standard error, and it is not printed again once the cache is filled."""
     program = "import numpy; from splitbrain.checker.search import kernels; print(kernels.lowest_set_bit(8))"
-    assert _told_by(program, NUMBA_CACHE_DIR=str(tmp_path)).count("compiling the checker's search, once") == 1
-    assert _told_by(program, NUMBA_CACHE_DIR=str(tmp_path)) == ""
+    assert _stderr_of(program, NUMBA_CACHE_DIR=str(tmp_path)).count("compiling the checker's search, once") == 1
+    assert _stderr_of(program, NUMBA_CACHE_DIR=str(tmp_path)) == ""
 
 
 @pytest.mark.thorough("checker")
-def test_what_is_compiled_ahead_is_all_that_a_check_needs() -> None:
-    """A kernel that is called with other types than `build` calls it with would be compiled in silence."""
+def test_precompile_covers_every_kernel_signature() -> None:
+    """If a check called a kernel with other types than `precompile` does, the check would have to compile it."""
     program = """
 import gc
 from numba.core.dispatcher import Dispatcher
 from splitbrain.checker.search import precompile
 
-def compiled():
-    loops = [each for each in gc.get_objects() if isinstance(each, Dispatcher)]
+def list_signatures():
+    loops = [obj for obj in gc.get_objects() if isinstance(obj, Dispatcher)]
     return {(loop.py_func.__module__, loop.__name__, types) for loop in loops for types in loop.signatures}
 
-precompile.search_in_breadth()
-precompile.search_in_depth()
-precompile.compare_transactions()
-ahead = compiled()
-print(len(ahead) > 5)
+precompile.compile_sweep()
+precompile.compile_depth_first()
+precompile.compile_transaction_loops()
+precompiled = list_signatures()
+print(len(precompiled) > 5)
 """
-    for used, verdict in (_CHECKED.format(operations=300), "valid"), (_SEARCHED, "invalid"):
-        told = _in_a_new_process(program + used + "print(*compiled() - ahead)").split("\n")
-        assert (told[0], told[1].split()[0], told[2:]) == ("True", verdict, [])
+    for check_program, verdict in (
+        (_CHECK_RANDOM_HISTORY.format(operations=300), "valid"),
+        (_CHECK_HARD_HISTORY, "invalid"),
+    ):
+        lines = _stdout_of(program + check_program + "print(*list_signatures() - precompiled)").split("\n")
+        assert (lines[0], lines[1].split()[0], lines[2:]) == ("True", verdict, [])
 
 
-def test_settling_and_zones_answer_alike_in_plain_python_and_compiled() -> None:
-    """The same evidence, the same order; and settling alone shows two operations."""
-    answered = 0
+def test_zones_give_the_same_result_in_plain_python_and_compiled() -> None:
+    """The evidence and the witness are identical. A refutation by `resolve_info_ops` always names two operations."""
+    decided = 0
     for seed in seeds(600):
-        form = arrays.from_problem(Problem(Register(), simulate.small_history(Random(seed), Register())))
-        settled = resolve_info_ops.resolve(form) if form.has_assignment_form else form
-        if isinstance(settled, Refuted):
-            assert len(settled.evidence) == 2
+        encoded = arrays.from_problem(Problem(Register(), simulate.small_history(Random(seed), Register())))
+        resolved: ProblemArrays | Refuted = encoded
+        if encoded.has_assignment_form:
+            resolved = resolve_info_ops.resolve(encoded)
+        if isinstance(resolved, Refuted):
+            assert len(resolved.evidence) == 2
             continue
-        said = zones.decide(settled, witness=True)
+        result = zones.decide(resolved, witness=True)
         with compile_threshold(0):
-            assert str(zones.decide(settled, witness=True)) == str(said)
-        answered += not isinstance(said, GaveUp)
-        assert not isinstance(said, Refuted) or 1 <= len(said.evidence) <= 4
-    assert answered >= some(100)
+            assert str(zones.decide(resolved, witness=True)) == str(result)
+        decided += not isinstance(result, GaveUp)
+        assert not isinstance(result, Refuted) or 1 <= len(result.evidence) <= 4
+    assert decided >= some(100)
 
 
-@pytest.mark.parametrize("count", [100, 300])
-def test_what_may_happen_anywhere_and_changes_nothing_accuses_nobody(count: int) -> None:
-    """One client writes 1, pings so many times, and reads 1: a ping is in no block of zones (`fast/zones.py`)."""
-    given = [("write", 1, None), *[("ping", None, None)] * count, ("read", None, 1)]
-    spans = [(2 * number, 2 * number + 1) for number in range(len(given))]
+@pytest.mark.parametrize("count,expected_algorithm", [(100, "depth first"), (300, "zones")])
+def test_noop_between_write_and_read_is_valid(count: int, expected_algorithm: str) -> None:
+    """One client writes 1, pings `count` times, and reads 1. A ping belongs to no block in `fast/zones.py`."""
+    shapes = [("write", 1, None), *[("ping", None, None)] * count, ("read", None, 1)]
+    spans = [(2 * number, 2 * number + 1) for number in range(len(shapes))]
 
-    class Pinged(_Silent):
-        functions = _Silent.functions | {"ping"}
+    class PingRegister(_UndeclaredRegister):
+        functions = _UndeclaredRegister.functions | {"ping"}
 
         def step(self, state: State, op: Op) -> State | None:
-            return state if op.f == "ping" else super().step(state, op)
+            if op.f == "ping":
+                return state
+            return super().step(state, op)
 
     builder = HistoryBuilder()
-    for op in simulate.build_operations(given, spans):
+    for op in simulate.build_operations(shapes, spans):
         builder.add(op)
-    verdict = check(builder.finish(), Pinged(), workers=1, witness=True)
+    verdict = check(builder.finish(), PingRegister(), workers=1, witness=True)
     assert (verdict.verdict, verdict.way) == (
         "valid",
-        "zones" if count >= algorithms.MIN_OPS_FOR_COMPILED_SEARCH else "depth first",
+        expected_algorithm,
     )
-    assert [row["f"] for row in verdict.witness[0]["order"]] == [f for f, _, _ in given]
+    assert [row["f"] for row in verdict.witness[0]["order"]] == [f for f, _, _ in shapes]
 
 
-def test_random_models_of_users_are_judged_as_by_the_definition() -> None:
-    """Small tables of steps, declared or not: by the plain algorithms, by the compiled ones, and through the door with columns."""
+def test_random_user_models_agree_with_brute_force() -> None:
+    """Small random state machines are checked by the plain algorithms, the compiled algorithms, and `check`."""
     for seed in seeds(400):
         model, operations = tables.random_model_and_history(Random(seed))
-        assert test_agreement.disagreements(model, operations) == [], seed
+        assert test_agreement.find_disagreements(model, operations) == [], seed
         assert find_disagreements(model, operations) == [], seed
         assert forced.find_disagreements(model, operations) == [], seed
 
 
-def test_compiled_searches_that_end_early_say_nothing() -> None:
-    """With room for two nodes or two configurations they decide or give up: being out of room proves nothing."""
+def test_compiled_searches_give_up_when_they_reach_their_limit() -> None:
+    """With a limit of two nodes or configurations, a search must either be right or give up."""
     gave_up = 0
     for seed in seeds(300):
-        model: Model = AppendList() if seed % 3 == 0 else Register()
+        model = (AppendList(), Register(), Register())[seed % 3]
         operations = simulate.small_history(Random(seed), model)
         problem, expected = Problem(model, operations), referee.is_linearizable(model, operations)
-        form = arrays.from_problem(problem)
-        table = (
-            None if form.has_assignment_form else arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
-        )
+        encoded = arrays.from_problem(problem)
+        table = make_table(encoded, problem)
         for outcome in (
-            compiled_depth.search(form, table, meter(), 2),
-            compiled_depth.search(form, table, meter(), 2, oldest_first=True),
-            CompiledSweep(form, table, meter(), 2).decide(),
+            compiled_depth.search(encoded, table, make_meter(), 2),
+            compiled_depth.search(encoded, table, make_meter(), 2, oldest_first=True),
+            CompiledSweep(encoded, table, make_meter(), 2).decide(),
         ):
             gave_up += isinstance(outcome, GaveUp) and expected
             assert isinstance(outcome, GaveUp) or isinstance(outcome, OrderFound) == expected, seed
     assert gave_up >= some(50)
 
 
-def test_what_was_seen_before_it_was_invoked_is_settled_as_impossible() -> None:
-    """A read of 1 returned before the only write of 1, which never returned, was invoked: it came from nowhere (reduction 6)."""
+def test_info_write_that_is_read_before_its_invocation_is_refuted() -> None:
+    """A read of 1 returns before the only write of 1, an info operation, is invoked (reduction 6)."""
     read = Op(process=0, f="read", result=1, type=OK, invoked=0, returned=1)
     write = Op(process=1, f="write", value=1, type="info", invoked=2)
-    settled = resolve_info_ops.resolve(arrays.from_problem(Problem(Register(), [read, write])))
-    assert isinstance(settled, Refuted)
-    assert sorted(settled.evidence) == [0, 1]
+    resolved = resolve_info_ops.resolve(arrays.from_problem(Problem(Register(), [read, write])))
+    assert isinstance(resolved, Refuted)
+    assert sorted(resolved.evidence) == [0, 1]

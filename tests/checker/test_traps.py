@@ -1,4 +1,4 @@
-"""Small histories in which a way that forgets one condition goes wrong; each is judged as by the definition by every way."""
+"""Tests small histories that expose an algorithm that omits one condition of a reduction."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.verdict import GaveUp
 
 Step = tuple[str, Any, int, int | None]
-"""Function, its argument (of a read: its answer), invocation, return (None: never answered)."""
+"""(function, argument or the result of a read, invocation, return or None for an info operation)."""
 
 TRAPS: dict[str, list[Step]] = {
-    # A cas that fails must not be used up, and an unanswered write may be used once, by whoever needs it later.
-    "the node that used more is the one that goes on": [
+    # An inapplicable cas must not be used up, and an info write can be saved for a later operation that needs it.
+    "nodes differ only in the info operations used": [
         ("write", 2, 0, None),
         ("cas", [3, 1], 1, None),
         ("write", 2, 2, 7),
@@ -33,8 +33,8 @@ TRAPS: dict[str, list[Step]] = {
         ("cas", [3, 3], 9, 14),
         ("read", 2, 10, 12),
     ],
-    # Both writes of 2 are open while 3 is written; only the one that lasts may still bring 2.
-    "a write that is done dominates one that is not": [
+    # A write that is already linearized cannot produce its value again, so linearizing it is not always better.
+    "a linearized write does not dominate an outstanding one": [
         ("read", 1, 0, 9),
         ("write", 1, 1, None),
         ("cas", [2, 1], 2, 10),
@@ -45,37 +45,37 @@ TRAPS: dict[str, list[Step]] = {
         ("cas", [None, 2], 7, None),
         ("cas", [2, 1], 8, 13),
     ],
-    "a write that may be discharged for free is not worth less": [
+    "a hideable write is not dominated by one that is not hideable": [
         ("write", 2, 0, 3),
         ("write", 2, 1, 7),
         ("write", 3, 4, 8),
         ("read", 2, 16, 19),
     ],
-    # 1; write 2 beside an unanswered write 1 and a cas from 1 to 3, which returns first; read 3.
-    "an unanswered write of the present value hides another": [
+    # The only linearization is write(1), write(2), info write(1), cas(1, 3), read.
+    "an info write of the current value hides another write": [
         ("write", 1, 0, 1),
         ("write", 1, 2, None),
         ("write", 2, 3, 6),
         ("cas", [1, 3], 4, 5),
         ("read", 3, 7, 8),
     ],
-    # Nobody reads 1, and yet the write of 1 is needed (reduction 5 and its closure).
-    "an unanswered write that only an unanswered cas sees": [
+    # No read returns 1, but the write of 1 is still needed (the closure in reduction 5).
+    "an info write that only an info cas observes": [
         ("write", 0, 0, 1),
         ("write", 1, 2, None),
         ("cas", [1, 2], 3, None),
         ("read", 2, 4, 5),
     ],
-    # Using write 1 up as it "leaves this state unchanged" loses the only order (reduction 1).
-    "an update that changes nothing now": [
+    # Linearizing the second write(1) eagerly, like a reader, loses the only linearization (reduction 1).
+    "an update that leaves the current state unchanged": [
         ("write", 1, 0, 1),
         ("write", 1, 2, 9),
         ("write", 2, 3, 6),
         ("read", 2, 4, 7),
         ("read", 1, 8, 10),
     ],
-    # 3 was reached by the write or by the two cas; from 4 only the write reaches it again (reduction 2).
-    "fewer unanswered operations in all, but the one that is needed": [
+    # The first 3 can come from the write or from the two cas, but the second one only from the write (reduction 2).
+    "using fewer info operations in total uses up the needed one": [
         ("write", 1, 0, 1),
         ("write", 3, 2, None),
         ("cas", [1, 2], 3, None),
@@ -84,14 +84,14 @@ TRAPS: dict[str, list[Step]] = {
         ("write", 4, 7, 8),
         ("read", 3, 9, 10),
     ],
-    # The write that returns brings 2 for the cas, the unanswered one brings it for the read (reduction 4).
-    "an unanswered twin after one that is done": [
+    # The completed write produces 2 for the cas, and the info write produces it again for the read (reduction 4).
+    "an info write after a completed write of the same class": [
         ("write", 2, 4, None),
         ("cas", [2, 1], 8, 10),
         ("write", 2, 9, 16),
         ("read", 2, 12, 14),
     ],
-    # The write of 3 can hide behind the write of 1, not behind the cas.
+    # The write of 3 can only be hidden by another blind write, not by a cas.
     "a cas hides nothing": [
         ("write", 1, 0, 1),
         ("write", 3, 2, 9),
@@ -104,35 +104,33 @@ TRAPS: dict[str, list[Step]] = {
 
 
 @pytest.mark.parametrize("name", sorted(TRAPS))
-def test_a_trap_is_judged_as_by_the_definition(name: str) -> None:
+def test_all_algorithms_agree_with_brute_force_on_trap(name: str) -> None:
     operations = build_operations(TRAPS[name])
-    assert test_agreement.disagreements(Register(), operations) == []
-    assert test_compiled.disagreements(Register(), operations) == []
+    assert test_agreement.find_disagreements(Register(), operations) == []
+    assert test_compiled.find_disagreements(Register(), operations) == []
 
 
 def build_operations(steps: list[Step]) -> list[Op]:
-    """The operations of a trap."""
-    return [
-        Op(
-            process=number,
-            f=f,
-            value=None if f == "read" else value,
-            result=value if f == "read" else None,
-            type="info" if returned is None else "ok",
-            invoked=invoked,
-            returned=returned,
-        )
-        for number, (f, value, invoked, returned) in enumerate(steps)
-    ]
+    """Builds the operations of a trap, each in its own process."""
+    operations = []
+    for process, (f, value, invoked, returned) in enumerate(steps):
+        op_type = "ok"
+        if returned is None:
+            op_type = "info"
+        if f == "read":
+            operations.append(Op(process=process, f=f, result=value, type=op_type, invoked=invoked, returned=returned))
+        else:
+            operations.append(Op(process=process, f=f, value=value, type=op_type, invoked=invoked, returned=returned))
+    return operations
 
 
-def test_eight_transactions_of_which_most_were_not_answered_are_decided() -> None:
-    """A seed that needs more than 4,096 configurations: what the fuzz called a disagreement was a limit of its own."""
+def test_eight_mostly_indeterminate_transactions_are_decided() -> None:
+    """This fuzz case needs more than 4,096 configurations, so a sweep with that limit is right to give up."""
     case = fuzz.generate_case(704_128, "list-append")
     problem = Problem(case.model, case.operations)
-    form = arrays.from_problem(problem)
+    encoded = arrays.from_problem(problem)
     table = arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
-    small = CompiledSweep(form, table, BudgetMeter(Budget(seconds=None)), 1 << 12).decide()
-    assert isinstance(small, GaveUp)
-    assert "more than 4,096 configurations" in small.reason
-    assert test_compiled.disagreements(case.model, case.operations) == []
+    outcome = CompiledSweep(encoded, table, BudgetMeter(Budget(seconds=None)), 1 << 12).decide()
+    assert isinstance(outcome, GaveUp)
+    assert "more than 4,096 configurations" in outcome.reason
+    assert test_compiled.find_disagreements(case.model, case.operations) == []

@@ -1,0 +1,95 @@
+"""Tests that a batched search only accepts valid objects, and leaves few valid objects to be checked individually."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+import msgspec
+import pytest
+import simulate
+from share import seeds
+
+from splitbrain.checker import Budget, History, Progress, check, make_model
+from splitbrain.checker.budget import BudgetMeter
+from splitbrain.checker.by_key import SelectedOperations, split_by_object
+from splitbrain.checker.history import OK, HistoryBuilder
+from splitbrain.checker.scheduling import batching, key_check
+from splitbrain.checker.search import batch
+from splitbrain.checker.verdict import VALID, Valid
+
+MODEL = make_model("cas-register")
+
+
+def generate_many_keys(rng: Random, corruption_rate: float) -> History:
+    """Generates a history of many registers. With probability `corruption_rate`, a read gets another read's result."""
+    history = simulate.register_history(
+        rng,
+        operations=600,
+        clients=rng.choice([2, 6]),
+        unanswered=rng.choice([0.0, 0.1]),
+        values=rng.choice([0, 3]),
+        keys=rng.choice([20, 60]),
+    )
+    results = [op.result for op in history if op.f == "read" and op.type == OK]
+    builder = HistoryBuilder()
+    for op in history:
+        if op.f == "read" and op.type == OK and rng.random() < corruption_rate:
+            builder.add(msgspec.structs.replace(op, result=rng.choice(results)))
+        else:
+            builder.add(op)
+    return builder.finish()
+
+
+def test_objects_that_a_batch_accepts_are_valid() -> None:
+    valid_count = accepted_count = 0
+    for seed in seeds(40):
+        rng = Random(seed)
+        history = generate_many_keys(rng, rng.choice([0.0, 0.02, 0.3]))
+        objects = [
+            operations
+            for operations in split_by_object(history, MODEL).values()
+            if isinstance(operations, SelectedOperations)
+        ]
+        accepted = batch.find_valid_objects(MODEL, objects, BudgetMeter(Budget()))
+        assert accepted is not None
+        for operations, is_accepted in zip(objects, accepted, strict=True):
+            outcome = key_check.check_key(MODEL, operations, BudgetMeter(Budget()), hard=True).outcome
+            assert isinstance(outcome, Valid) or not is_accepted, (seed, list(operations))
+            valid_count += isinstance(outcome, Valid)
+            accepted_count += is_accepted
+    assert accepted_count >= 0.9 * valid_count
+
+
+@pytest.fixture
+def individual_checks(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
+    """Enables batching for small histories, and collects the objects that are checked individually."""
+    monkeypatch.setattr(batching, "_MIN_TOTAL_OPS", 1)
+    monkeypatch.setattr(batching, "_OPS_PER_BATCH", 100)
+    checked_objects: list[Any] = []
+    check_key = key_check.check_key
+
+    def record_check(*arguments: Any, **options: Any) -> Any:
+        checked_objects.append(arguments[1])
+        return check_key(*arguments, **options)
+
+    monkeypatch.setattr(key_check, "check_key", record_check)
+    return checked_objects
+
+
+def test_only_the_invalid_object_is_checked_individually(individual_checks: list[Any]) -> None:
+    """Checking 300,000 keys one by one would take minutes."""
+    history = generate_many_keys(Random(3), 0.0)
+    updates: list[Progress] = []
+    verdict = check(history, MODEL, workers=1, progress=updates.append)
+    assert (verdict.verdict, len(individual_checks)) == (VALID, 0)
+    assert updates[-1] == Progress(len(verdict.per_key), len(verdict.per_key), len(history), len(history))
+    last_read = max((op for op in history if op.f == "read" and op.type == OK), key=lambda op: op.invoked)
+    builder = HistoryBuilder()
+    for op in history:
+        if op == last_read:
+            builder.add(msgspec.structs.replace(op, result="nobody wrote this"))
+        else:
+            builder.add(op)
+    verdict = check(builder.finish(), MODEL, workers=1)
+    assert (verdict.verdict, verdict.key, len(individual_checks)) == ("invalid", last_read.key, 1)
