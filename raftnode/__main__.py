@@ -1,4 +1,4 @@
-"""`python -m raftnode`: one node from its command line."""
+"""The command line of `python -m raftnode`, which runs one node."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .bugs import BUGS
 from .build import CURRENT, Build
 from .messages import Limits
 from .routes import HTTP_VERSION
-from .server import EXIT_USAGE, Settings, say, serve
+from .server import EXIT_USAGE, Settings, log_line, serve
 
 CLI_VERSION = 2
 FORMATS = {
@@ -31,49 +31,52 @@ FORMATS = {
     "storage": storage.FORMAT,
 }
 
-MAX_SESSIONS = (1 << 63) - 1
+MAX_SESSIONS = (1 << 63) - 1  # the session limit is written to the log, which cannot hold a larger number
 
 T = TypeVar("T")
 
 
 class CommandLineError(Exception):
-    """A wrong argument; the sentence says which and what is expected."""
+    """An argument is invalid. The message names the argument and the expected form."""
 
 
 def parse_address(text: str) -> tuple[str, int]:
-    """HOST:PORT."""
+    """Parses HOST:PORT."""
     address = wire.parse_address(text)
     if address is None:
         raise CommandLineError(f"expected HOST:PORT, not {text!r}")
     return address
 
 
-def parse_map(text: str, value: Callable[[str], T]) -> dict[str, T]:
-    """NAME=VALUE,NAME=VALUE."""
-    found: dict[str, T] = {}
+def parse_map(text: str, parse_value: Callable[[str], T]) -> dict[str, T]:
+    """Parses NAME=VALUE,NAME=VALUE,... and converts each value with `parse_value`."""
+    result: dict[str, T] = {}
     for part in filter(None, text.split(",")):
-        name, equals, rest = part.partition("=")
-        if not equals or not name or name in found:
+        name, equals, value = part.partition("=")
+        if not equals or not name or name in result:
             raise CommandLineError(f"expected NAME=VALUE, each name once, not {part!r}")
-        found[name] = value(rest)
-    return found
+        result[name] = parse_value(value)
+    return result
 
 
-def suggest_similar(word: str, known: list[str]) -> str:
-    close = difflib.get_close_matches(word, known, n=3, cutoff=0.3)
-    return f"did you mean {' or '.join(close)}?" if close else f"known are {', '.join(known)}"
+def suggest_similar(name: str, known: list[str]) -> str:
+    """Returns a hint for a misspelled name: the most similar known names, or all of them if none is similar."""
+    similar = difflib.get_close_matches(name, known, n=3, cutoff=0.3)
+    if similar:
+        return f"did you mean {' or '.join(similar)}?"
+    return f"known are {', '.join(known)}"
 
 
 def parse_limits(text: str, limits: Limits) -> Limits:
-    """NAME=NUMBER,...: these limits replaced, the others as they were."""
+    """Parses NAME=NUMBER,... and returns `limits` with those values replaced."""
     known = list(Limits.__struct_fields__)
-    changed: dict[str, Any] = msgspec.structs.asdict(limits)
+    values: dict[str, Any] = msgspec.structs.asdict(limits)
     for name, value in parse_map(text, str).items():
-        if name not in changed:
+        if name not in values:
             raise CommandLineError(f"--limits: there is no limit {name!r}: {suggest_similar(name, known)}")
-        changed[name] = value
+        values[name] = value
     try:
-        result = msgspec.convert(changed, Limits, strict=False)
+        result = msgspec.convert(values, Limits, strict=False)
     except msgspec.ValidationError as error:
         raise CommandLineError(f"--limits: {error}") from error
     if not 0 < result.election_min <= result.election_max:
@@ -83,76 +86,78 @@ def parse_limits(text: str, limits: Limits) -> Limits:
     for name in ("heartbeat", "entries_per_message", "window", "request_timeout", "sessions", "apply_entries"):
         if getattr(result, name) < 1:
             raise CommandLineError(f"--limits: {name} must be above 0")
-    # It is written into the log, which holds no larger number.
     return msgspec.structs.replace(result, sessions=min(result.sessions, MAX_SESSIONS))
 
 
 def find_build(name: str) -> Build:
-    """`current`, or `bug:NAME`."""
+    """Returns the build with the given name, which is `current` or `bug:NAME`."""
     builds = {"current": CURRENT, **{bug.build.name: bug.build for bug in BUGS.values()}}
     if name in builds:
         return builds[name]
     raise CommandLineError(f"--build: there is no build {name!r}: {suggest_similar(name, list(builds))}")
 
 
-def certificates(*files: str) -> TlsFiles | None:
-    """The files of TLS, all three of them or none."""
-    if not any(files):
+def _validate_tls_files(certificate: str, key: str, authority: str) -> TlsFiles | None:
+    """Checks that all three files can be loaded. Returns None if none of them is given."""
+    if not (certificate or key or authority):
         return None
-    found = TlsFiles(*files)
+    files = TlsFiles(certificate, key, authority)
     try:
-        load_tls_contexts(found)
+        load_tls_contexts(files)
     except OSError as error:
-        raise CommandLineError(
-            f"--tls-certificate, --tls-key and --tls-authority must all name files: {error}"
-        ) from error
-    return found
+        message = f"--tls-certificate, --tls-key and --tls-authority must all name files: {error}"
+        raise CommandLineError(message) from error
+    return files
 
 
-def token(path: str) -> bytes:
-    """The token in a file; b"" where there is to be none."""
+def _load_token(path: str) -> bytes:
+    """Returns the token in the file, or an empty token if no file is given."""
+    if not path:
+        return b""
     try:
-        return read_token(path) if path else b""
+        return read_token(path)
     except (OSError, ValueError) as error:
         raise CommandLineError(f"--token-file: {error}") from error
 
 
-def _parser() -> argparse.ArgumentParser:
+def _make_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="raftnode", description="One node of a Raft key-value store.", allow_abbrev=False
     )
     add = parser.add_argument
 
-    def text(name: str, value: str, about: str) -> None:
-        add(name, default="", metavar=value, help=about)
+    def add_optional(name: str, metavar: str, help_text: str) -> None:
+        add(name, default="", metavar=metavar, help=help_text)
 
     add("--id", required=True, help="this node's id; never reuse that of another node, or of a node that lost its disk")
     add("--data", required=True, help="directory of its log; created if it does not exist")
     add("--client", required=True, metavar="HOST:PORT", help="where clients connect (port 0: any free one)")
     add("--peer", required=True, metavar="HOST:PORT", help="where peers connect (port 0: any free one)")
-    text("--members", "ID,...", "start a new cluster of these nodes, this one included")
-    joins = "instead of --members: wait until an existing cluster adds this node (POST /members)"
-    add("--join", action="store_true", help=joins)
-    text("--peers", "ID=HOST:PORT,...", "the others' addresses, unless the membership has them")
-    text("--clients", "ID=URL,...", "client addresses, for redirects")
+    add_optional("--members", "ID,...", "start a new cluster of these nodes, this one included")
+    join_help = "instead of --members: wait until an existing cluster adds this node (POST /members)"
+    add("--join", action="store_true", help=join_help)
+    add_optional("--peers", "ID=HOST:PORT,...", "the others' addresses, unless the membership has them")
+    add_optional("--clients", "ID=URL,...", "client addresses, for redirects")
     add("--cluster", required=True, metavar="NAME", help="the same for all nodes of the cluster")
     add("--seed", type=int, default=7, help="seed of the random election timeouts")
     add("--build", default="current", help="current, or bug:NAME for a planted bug")
-    text("--limits", "NAME=NUMBER,...", "such as heartbeat=50000000 (nanoseconds)")
-    secured = "this node's certificate (PEM), issued for its id; with the next two options, both ports use TLS"
-    text("--tls-certificate", "FILE", secured)
-    text("--tls-key", "FILE", "the certificate's key (PEM)")
-    text("--tls-authority", "FILE", "PEM: the authority that signed all certificates")
-    text("--token-file", "FILE", "clients must send the token in this file")
-    told = "append the protocol's events to this file or pipe, one JSON object per line (/dev/stdout: standard output)"
-    text("--events", "FILE", told)
+    add_optional("--limits", "NAME=NUMBER,...", "such as heartbeat=50000000 (nanoseconds)")
+    certificate_help = "this node's certificate (PEM), issued for its id; with the next two options, both ports use TLS"
+    add_optional("--tls-certificate", "FILE", certificate_help)
+    add_optional("--tls-key", "FILE", "the certificate's key (PEM)")
+    add_optional("--tls-authority", "FILE", "PEM: the authority that signed all certificates")
+    add_optional("--token-file", "FILE", "clients must send the token in this file")
+    events_help = (
+        "append the protocol's events to this file or pipe, one JSON object per line (/dev/stdout: standard output)"
+    )
+    add_optional("--events", "FILE", events_help)
     add("--formats", action="store_true", help="print the versions of all formats, and exit")
     return parser
 
 
 def parse_arguments(arguments: list[str]) -> tuple[Settings, Build]:
-    """The command line as settings and a build. Raises UsageError."""
-    options = _parser().parse_args(arguments)
+    """Parses the command line into settings and a build. Raises CommandLineError."""
+    options = _make_parser().parse_args(arguments)
     members = tuple(filter(None, options.members.split(",")))
     peers = parse_map(options.peers, parse_address)
     for name in (options.id, *members, *peers):
@@ -177,23 +182,23 @@ def parse_arguments(arguments: list[str]) -> tuple[Settings, Build]:
         clients=parse_map(options.clients, str),
         cluster=options.cluster,
         seed=options.seed,
-        certificates=certificates(options.tls_certificate, options.tls_key, options.tls_authority),
-        token=token(options.token_file),
+        tls_files=_validate_tls_files(options.tls_certificate, options.tls_key, options.tls_authority),
+        token=_load_token(options.token_file),
         events=options.events,
-        points=failpoints.are_asked_for(),
+        failpoints_enabled=failpoints.is_enabled(),
     )
     return settings, replace(build, limits=parse_limits(options.limits, build.limits))
 
 
 def main(arguments: list[str]) -> int:
-    """Runs a node; returns its exit status."""
+    """Runs a node and returns its exit status."""
     if "--formats" in arguments:
         print(msgspec.json.encode(FORMATS).decode())
         return 0
     try:
         settings, build = parse_arguments(arguments)
     except CommandLineError as error:
-        say(f"raftnode: {error}")
+        log_line(f"raftnode: {error}")
         return EXIT_USAGE
     return serve(settings, build)
 
@@ -201,5 +206,5 @@ def main(arguments: list[str]) -> int:
 if __name__ == "__main__":
     status = main(sys.argv[1:])
     sys.stdout.flush()
-    # Not sys.exit: a disk that hangs or a name that does not resolve must not hold up a node that is to stop.
+    # sys.exit would wait for threads, and a hung disk or DNS lookup must not keep a stopping node alive.
     os._exit(status)

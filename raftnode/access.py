@@ -1,8 +1,9 @@
-"""Who may talk to a node: TLS on both ports, mutual between peers, and one token shared by all clients. All of it is optional.
+"""Optional access control: TLS on both ports, mutual TLS between peers, and one bearer token shared by all clients.
 
-Peers are checked by node id and not by address, since an address may be that of a proxy. The certificate of n2 names `n2`; it must
-match the id that was dialled and the id in the Hello. A connection has HANDSHAKE_SECONDS to finish its handshake, and does not count
-towards the limit of connections before that.
+Peers are authenticated by node id and not by address, because an address may belong to a proxy. For example, the
+certificate of n2 must name `n2`, and that name must match both the id that was dialled and the id in the Hello. A
+connection must finish its TLS handshake within HANDSHAKE_TIMEOUT_SECONDS, and does not count towards the connection
+limit until then.
 """
 
 from __future__ import annotations
@@ -14,49 +15,49 @@ from typing import Any
 
 from .answers import HttpAnswer, error_response
 
-PUBLIC_PATHS = frozenset({b"/health"})  # what needs no token
+PUBLIC_PATHS = frozenset({b"/health"})  # these need no token
 HANDSHAKE_TIMEOUT_SECONDS = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """Files in PEM. The certificate names its node's id, and what clients call it, as subject alternative names."""
+    """Paths of PEM files. The certificate's subject alternative names must be the node id and its client host names."""
 
     certificate: str
     key: str
-    authority: str  # who has signed the certificates of all nodes
+    authority: str  # the certificate authority that signed the certificates of all nodes
 
 
 @dataclass(frozen=True, slots=True)
 class TlsContexts:
-    """How connections are secured: clients', those that peers dial, those that this node dials."""
+    """The TLS settings for each kind of connection."""
 
     clients: ssl.SSLContext
-    accepting: ssl.SSLContext
-    dialling: ssl.SSLContext
+    inbound_peers: ssl.SSLContext
+    outbound_peers: ssl.SSLContext
 
 
 def load_tls_contexts(files: TlsFiles) -> TlsContexts:
-    """Raises OSError (ssl.SSLError among it) for files that are not there or make no sense."""
+    """Loads the certificates. Raises OSError, which includes ssl.SSLError, if a file is missing or invalid."""
     clients = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    accepting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    dialling = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # asks for a certificate that names the peer's id
-    for context in (clients, accepting, dialling):
+    inbound_peers = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    outbound_peers = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # verifies that the certificate names the peer's id
+    for context in (clients, inbound_peers, outbound_peers):
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.load_cert_chain(files.certificate, files.key)
-    for context in (accepting, dialling):
+    for context in (inbound_peers, outbound_peers):
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(files.authority)
-    return TlsContexts(clients, accepting, dialling)
+    return TlsContexts(clients, inbound_peers, outbound_peers)
 
 
 def get_dns_names(certificate: dict[str, Any] | None) -> frozenset[str]:
-    """The nodes that a peer's certificate, which was verified, speaks for."""
+    """Returns the DNS names in a verified peer certificate. They are the node ids that the peer may use."""
     return frozenset(value for kind, value in (certificate or {}).get("subjectAltName", ()) if kind == "DNS")
 
 
 def read_token(path: str) -> bytes:
-    """The token in a file: its one line, so that it stands in no list of processes. Raises OSError, ValueError."""
+    """Reads the token from a file, which keeps it out of process listings. Raises OSError or ValueError."""
     with open(path, "rb") as file:
         token = file.read().strip()
     if not token or not token.isascii() or b" " in token:
@@ -65,8 +66,11 @@ def read_token(path: str) -> bytes:
 
 
 def check_authorization(target: bytes, authorization: bytes, token: bytes) -> HttpAnswer | None:
-    """What a request gets that does not bring the token (b"": there is none); None if it may pass. Takes the same time for every wrong one."""
+    """Returns a 401 response if the request lacks a required token, and None if the request may proceed.
+
+    An empty `token` disables the check. The comparison takes constant time.
+    """
     if not token or target.partition(b"?")[0] in PUBLIC_PATHS or hmac.compare_digest(authorization, b"Bearer " + token):
         return None
-    sentence = "send the header Authorization: Bearer <token>, with the token of this cluster"
-    return error_response(401, "unauthorized", sentence, definite=True, headers=(("www-authenticate", "Bearer"),))
+    message = "send the header Authorization: Bearer <token>, with the token of this cluster"
+    return error_response(401, "unauthorized", message, definite=True, headers=(("www-authenticate", "Bearer"),))

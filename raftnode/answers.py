@@ -1,8 +1,9 @@
-"""The answers to clients: each outcome as an HTTP status, a JSON body and headers.
+"""Converts the outcome of a request into an HTTP response: a status, a JSON body and headers.
 
-`Answers` is the record of the decisions here, and `HONEST` the right one; a planted bug replaces one of its functions.
-Every error has a field `definite`: true if the operation certainly did not happen and never will. A client's history is only as good
-as this field. Sockets and the parsing of requests live elsewhere.
+Every error has the field `definite`, which is true only if the operation certainly did not happen and never will. The
+correctness of a client's history depends on that field.
+
+`Answers` holds the decisions that a planted bug can replace, and `HONEST` is its correct version.
 """
 
 from __future__ import annotations
@@ -39,21 +40,23 @@ from .messages import (
     Value,
 )
 
-_RETRY_AFTER = ("retry-after", "1")  # whole seconds are all that the header knows
+_RETRY_AFTER = ("retry-after", "1")  # the header supports only whole seconds
 _encode = msgspec.json.Encoder(enc_hook=list).encode
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """A request that was understood: what the core is asked, and what the answer needs to know besides."""
+    """A valid client request: the payload for the core, and the details needed to build the response."""
 
-    route: str  # for the metrics: get, scan, put, delete, cas, append, txn, batch, session, transfer
+    route: str  # the label for metrics, such as "get", "txn" or "transfer"
     ask: RequestPayload
     identity: Identity | None
-    target: str  # path and query as they came, for the Location of a redirect
-    traced: bool = False  # the answer is to tell the life of the request (`trace.py`)
+    target: str  # the original path and query, for the Location header of a redirect
+    traced: bool = False  # whether the response should include a trace of the request (`trace.py`)
 
 
 class HttpAnswer(msgspec.Struct, frozen=True):
+    """An HTTP response."""
+
     status: int
     body: bytes
     headers: tuple[tuple[str, str], ...] = ()
@@ -65,8 +68,10 @@ def success_response(body: msgspec.Struct) -> HttpAnswer:
 
 
 def readiness_response(body: bodies.Readiness) -> HttpAnswer:
-    """200, or 503 for those that look at the status only: a balancer sends clients elsewhere."""
-    return success_response(body) if body.ready else HttpAnswer(503, _encode(body), (_RETRY_AFTER,))
+    """Returns 503 if the node is not ready, because a load balancer looks only at the status code."""
+    if body.ready:
+        return success_response(body)
+    return HttpAnswer(503, _encode(body), (_RETRY_AFTER,))
 
 
 def error_response(
@@ -76,15 +81,20 @@ def error_response(
     *,
     definite: bool,
     headers: tuple[tuple[str, str], ...] = (),
-    **more: Any,
+    **fields: Any,
 ) -> HttpAnswer:
-    """An error. `definite`: the operation certainly did not and will not happen. `more`: the other fields of its body."""
-    body = _encode(bodies.Refusal(code, message, definite, **more))
-    return HttpAnswer(status, body, (*headers, _RETRY_AFTER) if status == 503 else headers)
+    """Builds an error response, with `fields` as additional fields of its body.
+
+    `definite` means that the operation certainly did not happen and never will.
+    """
+    body = _encode(bodies.Refusal(code, message, definite, **fields))
+    if status == 503:
+        headers = (*headers, _RETRY_AFTER)
+    return HttpAnswer(status, body, headers)
 
 
 ERRORS = {
-    # What the state machine says.
+    # Results of the state machine.
     "key-not-found": (404, "there is no such key"),
     "cas-mismatch": (409, "the value is not the expected one"),
     "wrong-type": (409, "the value at this key is no list"),
@@ -96,7 +106,7 @@ ERRORS = {
         409,
         "this Idempotency-Key was used for another request: give each new request a higher number",
     ),
-    # The session may have been known, and this request applied under it, before it expired.
+    # These two are indefinite, because an earlier attempt of the same request may have been applied.
     "unknown-session": (
         409,
         "the session does not exist or has expired; if this is a repeated request, it may have been applied before",
@@ -105,12 +115,12 @@ ERRORS = {
         409,
         "a later request of this session was already applied, so the outcome of this one is unknown",
     ),
-    # What becomes of a request in the cluster.
+    # Failures of replication.
     "no-leader": (503, "no leader is known"),
     "busy": (503, "too many writes are waiting to be committed"),
     "overwritten": (503, "another leader's entry replaced this one in the log"),
     "unconfirmed": (503, "the read could not be confirmed before the leadership changed"),
-    # Why the members were not changed.
+    # Reasons to reject a membership change.
     "term-not-committed": (503, "this leader has not committed an entry of its term yet"),
     "change-under-way": (409, "another change of the members is still in progress"),
     "transfer-under-way": (503, "the leader is transferring its leadership"),
@@ -121,70 +131,82 @@ ERRORS = {
     "nothing-changes": (409, "the members already are as requested"),
     "named-twice": (400, "a node is named twice"),
 }
-"""The status and the message of errors, by their codes."""
+"""Maps each error code to its HTTP status and message."""
 
 
-def _refused(code: str, *, definite: bool = True, **more: Any) -> HttpAnswer:
+def _standard_error(code: str, *, definite: bool = True, **fields: Any) -> HttpAnswer:
     status, message = ERRORS[code]
-    return error_response(status, code, message, definite=definite, **more)
+    return error_response(status, code, message, definite=definite, **fields)
 
 
-# --- the right functions -------------------------------------------------------------------------------------------------
+# --- Responses to operations ------------------------------------------------------------------------------------------
 
 
 def applied_response(asked: Asked, answer: Answer) -> HttpAnswer:
-    """What the state machine said, or the value that was read."""
-    ask, code, value, index = asked.ask, answer.code, answer.value, answer.index
+    """Builds the response to a command that the state machine applied, or to a read."""
+    payload = asked.ask
+    code, value, index = answer.code, answer.value, answer.index
     match code:
-        case "ok" if type(ask) is Read:
-            return success_response(bodies.Found(ask.key, value, index))
-        case "ok" | "key-not-found" if type(ask) is Delete:
+        case "ok" if type(payload) is Read:
+            return success_response(bodies.Found(payload.key, value, index))
+        case "ok" | "key-not-found" if type(payload) is Delete:
             return success_response(bodies.Deleted(code == "ok" and value is not False, index))
-        case "ok" if type(ask) is Append:
+        case "ok" if type(payload) is Append:
             return success_response(bodies.Appended(value, index))
-        case "ok" if type(ask) is Register:
+        case "ok" if type(payload) is Register:
             return success_response(bodies.Opened(value))
-        case "ok" if type(ask) is Scan:
-            items = tuple(bodies.Item(*pair) for pair in value[0])
-            return success_response(bodies.Page(items, items[-1].key if value[1] else None, index))
-        case "ok" if type(ask) is Batch:
-            return success_response(bodies.BatchDone(results(ask.operations, value), index))
-        case "ok" if type(ask) is Txn:
-            succeeded, codes = value
-            chosen = ask.then if succeeded else ask.otherwise
-            return success_response(bodies.TxnDone(succeeded, results(chosen, codes), index))
+        case "ok" if type(payload) is Scan:
+            pairs, has_more = value
+            items = tuple(bodies.Item(*pair) for pair in pairs)
+            next_key = None
+            if has_more:
+                next_key = items[-1].key
+            return success_response(bodies.Page(items, next_key, index))
+        case "ok" if type(payload) is Batch:
+            return success_response(bodies.BatchDone(_build_results(payload.operations, value), index))
+        case "ok" if type(payload) is Txn:
+            succeeded, outcomes = value
+            branch = payload.then if succeeded else payload.otherwise
+            return success_response(bodies.TxnDone(succeeded, _build_results(branch, outcomes), index))
         case "ok":
             return success_response(bodies.Written(index))
         case "cas-mismatch":
-            return _refused(code, actual=value, index=index)
-        case "wrong-type" if type(ask) is Txn:
-            sentence = "an operation appends to a value that is not a list, so none of them was done"
-            return error_response(409, code, sentence, definite=True, position=value, index=index)
+            return _standard_error(code, actual=value, index=index)
+        case "wrong-type" if type(payload) is Txn:
+            message = "an operation appends to a value that is not a list, so none of them was done"
+            return error_response(409, code, message, definite=True, position=value, index=index)
         case "answer-too-large":
-            return _refused(code, position=value, index=index)
+            return _standard_error(code, position=value, index=index)
         case "key-not-found" | "wrong-type":
-            return _refused(code, index=index)
+            return _standard_error(code, index=index)
         case _:
-            return _refused(code, definite=code == "sequence-reused")
+            return _standard_error(code, definite=code == "sequence-reused")
 
 
-_TOLD_OF = {Get: "value", Delete: "existed", Append: "length"}
-"""What is told of an operation among others that was done."""
+_RESULT_FIELD_BY_OPERATION = {Get: "value", Delete: "existed", Append: "length"}
+"""The field of `bodies.Result` that holds the value of a successful operation in a batch or transaction."""
 
 
-def results(operations: Sequence[Operation], answers: Sequence[tuple[Any, Value]]) -> tuple[bodies.Result, ...]:
-    """What came of each operation."""
-    found = []
-    for operation, (code, value) in zip(operations, answers, strict=True):
-        told = _TOLD_OF.get(type(operation)) if code == "ok" else "actual" if code == "cas-mismatch" else None
-        found.append(bodies.Result(code, **{told: value} if told else {}))
-    return tuple(found)
+def _build_results(operations: Sequence[Operation], outcomes: Sequence[tuple[Any, Value]]) -> tuple[bodies.Result, ...]:
+    """Builds the result of each operation in a batch or transaction from its code and value."""
+    results = []
+    for operation, (code, value) in zip(operations, outcomes, strict=True):
+        fields = {}
+        if code == "cas-mismatch":
+            fields["actual"] = value
+        elif code == "ok" and type(operation) in _RESULT_FIELD_BY_OPERATION:
+            fields[_RESULT_FIELD_BY_OPERATION[type(operation)]] = value
+        results.append(bodies.Result(code, **fields))
+    return tuple(results)
 
 
 def not_leader_response(asked: Asked, leader: str, clients: Mapping[str, str]) -> HttpAnswer:
-    """307 to the leader, named by its id too, so that a client can stay on a link of its own; 503 without a leader."""
+    """Redirects to the leader with a 307, or returns 503 if no leader is known.
+
+    The response also has the leader's id, so that a client can use its own address for that node.
+    """
     if not leader:
-        return _refused("no-leader")
+        return _standard_error("no-leader")
     headers: tuple[tuple[str, str], ...] = (("x-raft-leader", leader),)
     if leader in clients:
         headers = (("location", clients[leader].rstrip("/") + asked.target), *headers)
@@ -192,18 +214,18 @@ def not_leader_response(asked: Asked, leader: str, clients: Mapping[str, str]) -
 
 
 def timeout_response(asked: Asked) -> HttpAnswer:
-    """After the node's own request timeout a write may still be committed; a read has no effect in any case."""
+    """Builds a 504. It is definite for a read, which has no effect, but a write may still be committed later."""
     if isinstance(asked.ask, Read | Scan):
         return error_response(504, "timeout", "the read was not confirmed in time", definite=True)
     return error_response(504, "timeout", "not committed in time: it may still take effect", definite=False)
 
 
-# --- the record ------------------------------------------------------------------------------------------------------------
+# --- Decisions that a planted bug can replace -------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Answers:
-    """What is told of what was applied, and of what took too long."""
+    """The functions that build the response to an applied request and to a request that timed out."""
 
     applied: Callable[[Asked, Answer], HttpAnswer] = applied_response
     timed_out: Callable[[Asked], HttpAnswer] = timeout_response
@@ -213,23 +235,23 @@ HONEST = Answers()
 
 
 def answer_for(answers: Answers, asked: Asked, outcome: Outcome, clients: Mapping[str, str]) -> HttpAnswer:
-    """The answer to a request. `clients`: node id to the address that clients use."""
+    """Builds the response to a request. `clients` maps node ids to their client URLs, for redirects."""
     match outcome:
         case Answer():
             return answers.applied(asked, outcome)
         case NotLeader(leader):
             return not_leader_response(asked, leader, clients)
         case Busy():
-            return _refused("busy")
+            return _standard_error("busy")
         case Overwritten():
-            return _refused("overwritten")
+            return _standard_error("overwritten")
         case Unconfirmed():
-            return _refused("unconfirmed")
+            return _standard_error("unconfirmed")
         case Transferred(leader):
             return success_response(bodies.Leads(leader))
-        case NotTransferred(why, definite):
-            return error_response(409, "not-transferred", why, definite=definite)
+        case NotTransferred(reason, definite):
+            return error_response(409, "not-transferred", reason, definite=definite)
         case Unchanged(code, definite):
-            return _refused(code, definite=definite)
+            return _standard_error(code, definite=definite)
         case _:
             assert_never(outcome)

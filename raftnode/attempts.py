@@ -1,7 +1,8 @@
-"""What a client does until a request is answered: which node it asks, when it asks again, and what an answer means.
+"""The client's retry logic: which node to send a request to, when to retry, and how to interpret a response.
 
-No I/O and no clock here: a plan is a generator that yields requests and pauses, and is sent what came of them. The clients in
-`client.py`, those of test runs and simulated ones carry such plans out, so that all of them share every decision.
+This module does no I/O. A `Plan` is a generator that yields requests and pauses, and receives the result of each
+request. The clients in `client.py`, the harness's clients and the simulated clients all execute such plans, so they all
+make the same decisions.
 """
 
 from __future__ import annotations
@@ -11,62 +12,68 @@ from typing import Any, TypeAlias, TypeVar
 
 import msgspec
 
-INITIAL_BACKOFF_NS, MAX_BACKOFF_NS = 40_000_000, 200_000_000  # ns between attempts that found nobody to answer
-MAX_REDIRECTS = 3  # redirects followed at once; after that nodes disagree on who leads, and pauses come in between
+# The pause after a failed attempt doubles from the first of these values up to the second.
+INITIAL_BACKOFF_NS = 40_000_000
+MAX_BACKOFF_NS = 200_000_000
+MAX_REDIRECTS = 3  # more redirects in a row mean that the nodes disagree about the leader, so the client pauses
 
 T = TypeVar("T")
 
 
 class HttpRequest(msgspec.Struct, frozen=True):
-    """A request, whichever node it goes to."""
+    """A request that can be sent to any node."""
 
     method: str
-    path: str  # and query
+    path: str  # includes the query
     content: bytes | None = None
-    key: str = ""  # the Idempotency-Key: the same for all attempts, so that a write happens at most once (thesis 6.3)
+    key: str = ""  # the Idempotency-Key; all attempts share it, so that a write happens at most once (thesis 6.3)
 
 
 class Try(msgspec.Struct, frozen=True):
-    """A request to send to one node."""
+    """Instructs the client to send a request to one node."""
 
     node: str
     request: HttpRequest
-    time: int  # ns to wait for the answer
+    time: int  # the timeout, in nanoseconds
 
 
 class Pause(msgspec.Struct, frozen=True):
-    """Time to let pass (ns)."""
+    """Instructs the client to sleep for `time` nanoseconds."""
 
     time: int
 
 
 class Got(msgspec.Struct, frozen=True):
-    """What came of a request to one node: its answer, or with status 0 the error that took its place."""
+    """The result of one attempt. If there was no usable response, `status` is 0 and `error` gives the reason."""
 
     node: str
     status: int = 0
-    error: str = ""  # the code of a refusal, or what happened on the way; "": it is done
-    sent: bool = True  # False only if the request certainly never left
-    definite: bool = False  # the node says that the operation certainly did not and will not happen
+    error: str = ""  # the response's error code, or the kind of transport error; empty on success
+    sent: bool = True  # False only if the request was certainly not sent
+    definite: bool = False  # the node reported that the operation certainly did not happen and never will
     body: Any = None
-    location: str = ""  # of a redirect: the leader's address
-    members: str = ""  # the log index of the configuration that the node goes by
+    location: str = ""  # the Location header of a redirect
+    members: str = ""  # the X-Raft-Members header: the log index of the node's configuration
 
     @property
     def harmless(self) -> bool:
-        """Whether this attempt certainly did nothing."""
-        return self.definite if self.status else not self.sent
+        """Checks whether this attempt certainly had no effect."""
+        if self.status:
+            return self.definite
+        return not self.sent
 
     @property
     def leader(self) -> str:
-        """Who leads, by the word of a node that does not."""
-        return str(self.body.get("leader", "")) if self.status == 307 else ""
+        """Returns the id of the leader that a redirect names, or "" for any other result."""
+        if self.status != 307:
+            return ""
+        return str(self.body.get("leader", ""))
 
     def is_final(self, method: str) -> bool:
-        """Whether another attempt could say nothing else: an answer of the store, its own mistake, or a request that is wrong in itself.
+        """Checks whether a retry is pointless: after a result from the store, an internal error or an invalid request.
 
-        So it is with a node that took an update in, waited for it in vain, and says that it certainly did not happen. The right node
-        never says so. But another attempt could only end without an answer, and hide a claim that can be wrong.
+        A definite timeout of a write is also final. A correct node never sends one, because the write could still be
+        committed. But a retry could end without a response, which would hide the node's false claim from the checker.
         """
         if self.status == 504:
             return self.error == "not-caught-up" or (self.definite and method != "GET")
@@ -74,11 +81,11 @@ class Got(msgspec.Struct, frozen=True):
 
 
 Plan: TypeAlias = Generator[Try | Pause, Got | None, T]
-"""Yields what to do, is sent what came of it (None after a pause), and returns its result."""
+"""A generator that yields instructions, receives the result of each (None for a pause), and returns a final result."""
 
 
 def understood(node: str, status: int, content: bytes, location: str = "", members: str = "") -> Got:
-    """An HTTP answer."""
+    """Decodes an HTTP response into the result of an attempt."""
     try:
         body = msgspec.json.decode(content)
     except msgspec.DecodeError:
@@ -87,68 +94,79 @@ def understood(node: str, status: int, content: bytes, location: str = "", membe
         return Got(node, error="unreadable", body={"message": f"it answered {status} without a JSON object"})
     if status == 200:
         return Got(node, 200, body=body, members=members)
-    code, definite = str(body.get("code", "no-code")), body.get("definite") is True
+    code = str(body.get("code", "no-code"))
+    definite = body.get("definite") is True
     return Got(node, status, code, definite=definite, body=body, location=location, members=members)
 
 
 def carry_out(plan: Plan[T], send: Callable[[Try], Got], sleep: Callable[[float], None]) -> T:
-    """Does what a plan wants, one after the other, and returns its result."""
-    got: Got | None = None
+    """Executes a plan with blocking I/O, and returns its result."""
+    last_result: Got | None = None
     try:
         while True:
-            wanted = plan.send(got)
-            if isinstance(wanted, Try):
-                got = send(wanted)
+            instruction = plan.send(last_result)
+            if isinstance(instruction, Try):
+                last_result = send(instruction)
             else:
-                got = None
-                sleep(wanted.time / 1e9)
-    except StopIteration as end:
-        result: T = end.value
+                last_result = None
+                sleep(instruction.time / 1e9)
+    except StopIteration as stop:
+        result: T = stop.value
         return result
 
 
 class KnownNodes:
-    """The nodes that a client knows, in the order in which it asks them."""
+    """The nodes that a client knows, in the order in which it tries them."""
 
     def __init__(self, names: Iterable[str]) -> None:
         self.order = list(names)
-        self.leader = ""  # who is asked first; "": nobody is known to lead
+        self.leader = ""  # the node to try first; empty if no leader is known
 
     def after(self, node: str) -> str:
-        """Who is asked after a node that could not answer and named nobody who can."""
-        place = self.order.index(node) + 1 if node in self.order else 0
-        return self.order[place % len(self.order)]
+        """Returns the node to try after `node` has failed without naming a leader."""
+        if node not in self.order:
+            return self.order[0]
+        return self.order[(self.order.index(node) + 1) % len(self.order)]
 
 
 class Asker:
-    """Whoever asks the nodes of a cluster."""
+    """The base class of clients that retry a request across the nodes of a cluster."""
 
     def __init__(self, nodes: KnownNodes, clock: Callable[[], int]) -> None:
-        """`clock` counts nanoseconds."""
-        self.nodes, self.clock = nodes, clock
+        """`clock` returns the time in nanoseconds."""
+        self.nodes = nodes
+        self.clock = clock
 
     def heard(self, request: HttpRequest, got: Got) -> Plan[None]:
-        """Called after each attempt; it may ask for more."""
+        """Runs after each attempt. A subclass can override this hook, and may make further requests in it."""
         yield from ()
 
-    def attempts(self, request: HttpRequest, first: str, patience: int, end: int) -> Plan[list[Got]]:
-        """Asks one node after the other, each for as long as `patience`, until one has answered or `end` has come; returns all attempts."""
-        nodes, made = self.nodes, list[Got]()
-        node, hops, pause = first, 0, INITIAL_BACKOFF_NS
-        while (left := end - self.clock()) > 0:
-            got = yield Try(node, request, min(patience, left))
-            assert got is not None, "a request has an outcome"
-            made.append(got)
-            yield from self.heard(request, got)
-            if got.is_final(request.method):
-                if got.status == 200 and request.method != "GET":
-                    nodes.leader = node
+    def attempts(self, request: HttpRequest, first_node: str, timeout_ns: int, deadline_ns: int) -> Plan[list[Got]]:
+        """Tries one node after another until a result is final or the deadline passes. Returns all results.
+
+        Each attempt waits for at most `timeout_ns`.
+        """
+        nodes = self.nodes
+        results: list[Got] = []
+        node = first_node
+        redirects = 0
+        backoff_ns = INITIAL_BACKOFF_NS
+        while (remaining_ns := deadline_ns - self.clock()) > 0:
+            result = yield Try(node, request, min(timeout_ns, remaining_ns))
+            assert result is not None, "a request has an outcome"
+            results.append(result)
+            yield from self.heard(request, result)
+            if result.is_final(request.method):
+                if result.status == 200 and request.method != "GET":
+                    nodes.leader = node  # only the leader accepts writes
                 break
-            if got.leader in nodes.order and got.leader != node and hops < MAX_REDIRECTS:
-                node = nodes.leader = got.leader
-                hops += 1
+            if result.leader in nodes.order and result.leader != node and redirects < MAX_REDIRECTS:
+                node = nodes.leader = result.leader
+                redirects += 1
             else:
-                nodes.leader, node, hops = "", nodes.after(node), 0
-                yield Pause(min(pause, max(end - self.clock(), 0)))
-                pause = min(2 * pause, MAX_BACKOFF_NS)
-        return made
+                nodes.leader = ""
+                node = nodes.after(node)
+                redirects = 0
+                yield Pause(min(backoff_ns, max(deadline_ns - self.clock(), 0)))
+                backoff_ns = min(2 * backoff_ns, MAX_BACKOFF_NS)
+        return results

@@ -1,7 +1,7 @@
-"""The JSON bodies of the HTTP API, each a type, and their limits: what requests carry and what answers contain. No behaviour here.
+"""The types of the HTTP API's JSON request and response bodies, and their size limits.
 
-The server decodes and encodes by these types, the client does the reverse, and the OpenAPI description is generated from
-them. A docstring here is a sentence of that description.
+The server and the client both encode and decode with these types. The OpenAPI document is generated from them, so the
+name and the docstring of each class are part of the published API.
 """
 
 from __future__ import annotations
@@ -15,17 +15,19 @@ from .messages import Append, Cas, Delete, Get, Noop, Put, Register, Value
 BODY_LIMIT = 1024 * 1024
 KEY_LIMIT = 512
 DEPTH_LIMIT = 64
-"""How deep lists and objects of a value may be nested: every node must be able to decode what one of them took in."""
+"""The deepest nesting of lists and objects in a value. Every node must be able to decode any accepted value."""
 PAGE_ITEMS = 100
+"""The default number of items in a page of a scan or of the log."""
 MAX_PAGE_ITEMS = 1000
-"""Items in a page of a scan or of the log: where it does not say, and at most."""
 MAX_OPERATIONS = 128
-"""Conditions and operations in one transaction or batch."""
-WORD, END = "[!-~]+", r"$(?!\n)"
-"""In patterns: ASCII without blanks, and the end, which for some is also before a last line break. Addresses end up in headers."""
+"""The limit on the total number of conditions and operations in one transaction or batch."""
+
+# Parts of regular expressions. Addresses end up in HTTP headers, so they must not contain spaces or newlines.
+VISIBLE_ASCII = "[!-~]+"
+END_OF_TEXT = r"$(?!\n)"  # in some regex engines, a plain `$` also matches before a trailing newline
 
 NODE_NAME = "[!-+.-<>-~-]{1,64}"
-"""The same without commas and equal signs, which part names on a node's command line."""
+"""A node id: visible ASCII except for commas and equals signs, which are separators on the command line."""
 
 
 class Step(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -40,8 +42,8 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     """
 
     step: str
-    node: str  # where it happened
-    ns: int  # since the request came, by the monotonic clock of the node that answers
+    node: str  # the node on which the step happened
+    ns: int  # the time since the request arrived, on the monotonic clock of the responding node
     index: int = 0
     term: int = 0
     to: str = ""
@@ -56,7 +58,7 @@ class Traced(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     trace: tuple[Step, ...] = ()
 
 
-# --- requests ---------------------------------------------------------------------------------------------------------------
+# --- Requests ---------------------------------------------------------------------------------------------------------
 
 
 class PutBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -159,9 +161,9 @@ class PointBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class NodeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A node to add, or to give another vote or address. `peer`: HOST:PORT for its peers; `client`: the URL for clients."""
 
-    id: Annotated[str, msgspec.Meta(pattern=f"^{NODE_NAME}{END}")]
-    peer: Annotated[str, msgspec.Meta(max_length=256, pattern=f"^({WORD}:[0-9]{{1,5}})?{END}")] = ""
-    client: Annotated[str, msgspec.Meta(max_length=256, pattern=f"^(https?://{WORD})?{END}")] = ""
+    id: Annotated[str, msgspec.Meta(pattern=f"^{NODE_NAME}{END_OF_TEXT}")]
+    peer: Annotated[str, msgspec.Meta(max_length=256, pattern=f"^({VISIBLE_ASCII}:[0-9]{{1,5}})?{END_OF_TEXT}")] = ""
+    client: Annotated[str, msgspec.Meta(max_length=256, pattern=f"^(https?://{VISIBLE_ASCII})?{END_OF_TEXT}")] = ""
 
 
 class ChangeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -172,7 +174,7 @@ class ChangeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     remove: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
 
 
-# --- answers ----------------------------------------------------------------------------------------------------------------
+# --- Responses --------------------------------------------------------------------------------------------------------
 
 
 class Found(Traced, frozen=True):
@@ -221,20 +223,20 @@ class Refusal(Traced, frozen=True):
     code: str
     message: str
     definite: bool
-    leader: str | msgspec.UnsetType = msgspec.UNSET  # of not-leader: the id of the node to ask
-    actual: Any = msgspec.UNSET  # of cas-mismatch: the value as it is
-    position: int | msgspec.UnsetType = msgspec.UNSET  # of a batch or transaction in vain: what cannot be done, from 0
-    index: int | msgspec.UnsetType = msgspec.UNSET  # of what was applied in vain: the entry; of a read: applied up to
+    leader: str | msgspec.UnsetType = msgspec.UNSET  # for not-leader: the leader's id
+    actual: Any = msgspec.UNSET  # for cas-mismatch: the current value
+    position: int | msgspec.UnsetType = msgspec.UNSET  # for a batch or transaction: the failing operation, from 0
+    index: int | msgspec.UnsetType = msgspec.UNSET  # the failed write's log index, or a read's applied index
 
 
 class Result(msgspec.Struct, frozen=True):
     """What came of one operation: "ok", or why it changed nothing, by the codes of errors."""
 
     code: Literal["ok", "key-not-found", "cas-mismatch", "wrong-type"]
-    value: Any = msgspec.UNSET  # of a get
-    existed: bool | msgspec.UnsetType = msgspec.UNSET  # of a delete
-    length: int | msgspec.UnsetType = msgspec.UNSET  # of an append
-    actual: Any = msgspec.UNSET  # of a cas-mismatch
+    value: Any = msgspec.UNSET  # for a get
+    existed: bool | msgspec.UnsetType = msgspec.UNSET  # for a delete
+    length: int | msgspec.UnsetType = msgspec.UNSET  # for an append
+    actual: Any = msgspec.UNSET  # for a cas-mismatch: the current value
 
 
 class TxnDone(Traced, frozen=True):
@@ -286,8 +288,8 @@ class Members(msgspec.Struct, frozen=True):
     """The configuration that a node goes by: the last one in its log, committed (as far as it knows) or not."""
 
     members: tuple[MemberFound, ...]
-    joint: bool  # a change goes on: both the old and the new voters must agree
-    index: int  # of its entry; 0: the one that the node was begun with
+    joint: bool  # a change is in progress, and decisions need majorities of both the old and the new voters
+    index: int  # the log index of the configuration, or 0 for the node's initial configuration
     committed: bool
 
 
@@ -297,23 +299,23 @@ class Status(msgspec.Struct, frozen=True):
     id: str
     role: str  # follower, pre-candidate, candidate or leader
     term: int
-    leader: str  # the node that it takes for the leader, "" where it knows none
+    leader: str  # the leader as far as this node knows, or "" if it knows none
     commit: int
     applied: int
     last: int  # the last index of its log
-    persisted: int  # how many writes of this life its disk has
+    persisted: int  # the number of Persist effects that this process has made durable
     members: tuple[str, ...]
     build: str
     pid: int
     leader_since_ms: int | None
-    last_quorum_ms: int | None  # since a majority, and the own disk, had last answered
+    last_quorum_ms: int | None  # the time since both a majority and the leader's disk last responded
     snapshot: int  # the last index that its newest durable snapshot includes, 0 if there is none
-    first: int  # the first index of its log: a snapshot stands for what is before it
-    disk: str  # ok, slow (a sync has been under way for long) or failed (the node is about to stop)
-    disk_error: str  # why it has failed
-    incarnation: str  # of its data directory
-    ignored: tuple[str, ...] = ()  # members who came back under their id without their disk: their answers do not count
-    problems: tuple[str, ...] = ()  # what is wrong with this node, or with another one that it knows of, and what to do
+    first: int  # the first index of its log; a snapshot covers the earlier entries
+    disk: str  # ok, slow (an fsync is taking long) or failed (the node is about to stop)
+    disk_error: str  # the error, if the disk has failed
+    incarnation: str  # identifies the node's data directory
+    ignored: tuple[str, ...] = ()  # members that lost their disk and reused their id; their replies are ignored
+    problems: tuple[str, ...] = ()  # known problems of this node or its peers, each with advice
 
 
 class SnapshotBegun(msgspec.Struct, frozen=True):
@@ -376,7 +378,7 @@ BODY_TYPE_BY_COMMAND = {
     Noop: NoopOp,
     Register: RegisterOp,
 }
-"""Commands as the log has them, and as the API writes them. Their fields are the same, in the same order."""
+"""Maps each command type of the log to its type in the API. Both have the same fields in the same order."""
 
 
 class LogEntry(msgspec.Struct, frozen=True):
@@ -395,10 +397,10 @@ class LogEntry(msgspec.Struct, frozen=True):
 class LogPage(msgspec.Struct, frozen=True):
     """A part of this node's own log, committed or not; `next` is the index to go on `from`, null at the end."""
 
-    first: int  # of the whole log
+    first: int  # the first index of the entire log, not of this page
     last: int
     commit: int
     applied: int
-    durable: int  # up to here the log is on this node's disk
+    durable: int  # the last index that is on this node's disk
     entries: tuple[LogEntry, ...]
     next: int | None

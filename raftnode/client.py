@@ -1,7 +1,8 @@
-"""Clients of the node's HTTP API over httpx, a synchronous and an asynchronous one with the same operations.
+"""Synchronous and asynchronous clients for the node's HTTP API. Both use httpx and have the same operations.
 
-An operation is sent until it is answered or its time is up: to the leader, which nodes name, and under one idempotency
-key. An error says whether it certainly did not happen. What each operation does stands in `operations.py`.
+A client retries an operation until it gets a result or the deadline passes. It follows redirects to the leader, and
+uses the same idempotency key for all attempts. Every error states whether the operation certainly did not happen. The
+operations are defined in `operations.py`.
 """
 
 from __future__ import annotations
@@ -69,8 +70,10 @@ T = TypeVar("T")
 Watcher = Callable[[Attempt], None]
 
 
-def _blocking(operation: Callable[Concatenate[Operations, P], Plan[T]]) -> Callable[Concatenate[Client, P], T]:
-    """An operation that returns once it is done."""
+def _make_blocking_method(
+    operation: Callable[Concatenate[Operations, P], Plan[T]],
+) -> Callable[Concatenate[Client, P], T]:
+    """Turns an operation's plan into a blocking method of `Client`."""
 
     @wraps(operation)
     def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -79,10 +82,10 @@ def _blocking(operation: Callable[Concatenate[Operations, P], Plan[T]]) -> Calla
     return method
 
 
-def _awaited(
+def _make_async_method(
     operation: Callable[Concatenate[Operations, P], Plan[T]],
 ) -> Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]]:
-    """The same for asyncio."""
+    """Turns an operation's plan into a coroutine method of `AsyncClient`."""
 
     @wraps(operation)
     async def method(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -92,9 +95,9 @@ def _awaited(
 
 
 class Client:
-    """A client of one cluster; not for several threads. Use as a context manager, or call `close`.
+    """A client for one cluster. It is not thread-safe. Use it as a context manager, or call `close`.
 
-    Every operation raises `KvError` if it does not succeed; `definite` says whether it certainly did not happen.
+    An operation that fails raises `KvError`, whose `definite` is true if the operation certainly did not happen.
     """
 
     def __init__(
@@ -107,61 +110,69 @@ class Client:
         token: str = "",
         authority: str = "",
     ) -> None:
-        """`endpoints`: node id to base URL, at least one; the client learns of the others, and of those that come later.
-        `deadline_seconds`: for one operation with all its attempts.
+        """Creates a client. Connections are opened on first use.
 
-        `on_attempt` is told of each request of an operation, with the life of the request as the node tells it. `token`: the
-        cluster's, where it asks for one. `authority`: the PEM file of who signed the nodes' certificates; "": those that httpx trusts.
+        Args:
+            endpoints: Maps at least one node id to its base URL. The client discovers the other nodes, including those
+                that join later.
+            deadline_seconds: The time limit for one operation, including all of its attempts.
+            transport: Replaces the default transport of httpx.
+            on_attempt: Is called after each HTTP request of an operation, with the node's trace of that request.
+            token: The cluster's bearer token, if the cluster requires one.
+            authority: A PEM file with the certificate authority that signed the nodes' certificates. By default, the
+                client trusts the same authorities as httpx.
         """
         self._operations = Operations(endpoints, deadline_seconds, time.monotonic_ns, on_attempt)
-        self._http = httpx.Client(**_settings(token, authority), transport=transport)
+        self._http = httpx.Client(**_make_httpx_options(token, authority), transport=transport)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(
-        self, _kind: type[BaseException] | None, _error: BaseException | None, _trace: TracebackType | None
+        self, _type: type[BaseException] | None, _error: BaseException | None, _traceback: TracebackType | None
     ) -> None:
         self.close()
 
     def close(self) -> None:
         self._http.close()
 
-    get = _blocking(Operations.get)
-    put = _blocking(Operations.put)
-    delete = _blocking(Operations.delete)
-    cas = _blocking(Operations.cas)
-    append = _blocking(Operations.append)
-    txn = _blocking(Operations.txn)
-    batch = _blocking(Operations.batch)
-    scan = _blocking(Operations.scan)
-    transfer = _blocking(Operations.transfer)
-    change = _blocking(Operations.change)
-    members = _blocking(Operations.members)
-    snapshot = _blocking(Operations.snapshot)
-    status = _blocking(Operations.status)
-    ready = _blocking(Operations.ready)
-    log = _blocking(Operations.log)
+    get = _make_blocking_method(Operations.get)
+    put = _make_blocking_method(Operations.put)
+    delete = _make_blocking_method(Operations.delete)
+    cas = _make_blocking_method(Operations.cas)
+    append = _make_blocking_method(Operations.append)
+    txn = _make_blocking_method(Operations.txn)
+    batch = _make_blocking_method(Operations.batch)
+    scan = _make_blocking_method(Operations.scan)
+    transfer = _make_blocking_method(Operations.transfer)
+    change = _make_blocking_method(Operations.change)
+    members = _make_blocking_method(Operations.members)
+    snapshot = _make_blocking_method(Operations.snapshot)
+    status = _make_blocking_method(Operations.status)
+    ready = _make_blocking_method(Operations.ready)
+    log = _make_blocking_method(Operations.log)
 
     def items(self, prefix: str = "") -> Iterator[Item]:
-        """All keys with this prefix and their values, page after page: the store may change between two pages."""
+        """Yields all items whose key has this prefix. The store may change between the pages that are fetched."""
         page = self.scan(prefix, limit=MAX_PAGE_ITEMS)
         yield from page.items
         while page.next is not None:
             page = self.scan(prefix, after=page.next, limit=MAX_PAGE_ITEMS)
             yield from page.items
 
-    def _send(self, wanted: Try) -> Got:
+    def _send(self, instruction: Try) -> Got:
         try:
-            return _got(wanted, self._http.request(**_sent(self._operations, wanted)))
+            return _decode_response(
+                instruction, self._http.request(**_make_request_arguments(self._operations, instruction))
+            )
         except httpx.TransportError as error:
-            return _unanswered(wanted, error)
+            return _classify_transport_error(instruction, error)
 
 
 class AsyncClient:
-    """As `Client`, for asyncio; tasks may share it. Use as an asynchronous context manager, or await `close`.
+    """The asyncio version of `Client`. Use it as an asynchronous context manager, or await `close`.
 
-    Operations that are under way at once are written under a session each.
+    Tasks may share one client. Each concurrent write uses a separate session.
     """
 
     def __init__(
@@ -176,34 +187,34 @@ class AsyncClient:
     ) -> None:
         """See `Client`."""
         self._operations = Operations(endpoints, deadline_seconds, time.monotonic_ns, on_attempt)
-        self._http = httpx.AsyncClient(**_settings(token, authority), transport=transport)
+        self._http = httpx.AsyncClient(**_make_httpx_options(token, authority), transport=transport)
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(
-        self, _kind: type[BaseException] | None, _error: BaseException | None, _trace: TracebackType | None
+        self, _type: type[BaseException] | None, _error: BaseException | None, _traceback: TracebackType | None
     ) -> None:
         await self.close()
 
     async def close(self) -> None:
         await self._http.aclose()
 
-    get = _awaited(Operations.get)
-    put = _awaited(Operations.put)
-    delete = _awaited(Operations.delete)
-    cas = _awaited(Operations.cas)
-    append = _awaited(Operations.append)
-    txn = _awaited(Operations.txn)
-    batch = _awaited(Operations.batch)
-    scan = _awaited(Operations.scan)
-    transfer = _awaited(Operations.transfer)
-    change = _awaited(Operations.change)
-    members = _awaited(Operations.members)
-    snapshot = _awaited(Operations.snapshot)
-    status = _awaited(Operations.status)
-    ready = _awaited(Operations.ready)
-    log = _awaited(Operations.log)
+    get = _make_async_method(Operations.get)
+    put = _make_async_method(Operations.put)
+    delete = _make_async_method(Operations.delete)
+    cas = _make_async_method(Operations.cas)
+    append = _make_async_method(Operations.append)
+    txn = _make_async_method(Operations.txn)
+    batch = _make_async_method(Operations.batch)
+    scan = _make_async_method(Operations.scan)
+    transfer = _make_async_method(Operations.transfer)
+    change = _make_async_method(Operations.change)
+    members = _make_async_method(Operations.members)
+    snapshot = _make_async_method(Operations.snapshot)
+    status = _make_async_method(Operations.status)
+    ready = _make_async_method(Operations.ready)
+    log = _make_async_method(Operations.log)
 
     async def items(self, prefix: str = "") -> AsyncIterator[Item]:
         """See `Client.items`."""
@@ -216,59 +227,68 @@ class AsyncClient:
                 yield item
 
     async def _run(self, plan: Plan[T]) -> T:
-        got: Got | None = None
+        last_result: Got | None = None
         try:
             while True:
-                wanted = plan.send(got)
-                if isinstance(wanted, Pause):
-                    await asyncio.sleep(wanted.time / 1e9)
-                    got = None
+                instruction = plan.send(last_result)
+                if isinstance(instruction, Pause):
+                    await asyncio.sleep(instruction.time / 1e9)
+                    last_result = None
                 else:
-                    got = await self._send(wanted)
-        except StopIteration as end:
-            result: T = end.value
+                    last_result = await self._send(instruction)
+        except StopIteration as stop:
+            result: T = stop.value
             return result
         finally:
-            plan.close()  # a task that is cancelled gives its session back
+            plan.close()  # releases the session if the task is cancelled
 
-    async def _send(self, wanted: Try) -> Got:
-        seconds = wanted.time / 1e9
+    async def _send(self, instruction: Try) -> Got:
+        timeout_seconds = instruction.time / 1e9
         try:
-            async with asyncio.timeout(seconds):
-                return _got(wanted, await self._http.request(**_sent(self._operations, wanted)))
+            async with asyncio.timeout(timeout_seconds):
+                return _decode_response(
+                    instruction, await self._http.request(**_make_request_arguments(self._operations, instruction))
+                )
         except httpx.TransportError as error:
-            return _unanswered(wanted, error)
+            return _classify_transport_error(instruction, error)
         except TimeoutError:
-            return Got(wanted.node, error="broken", body={"message": f"no answer within {seconds:g} s"})
+            return Got(instruction.node, error="broken", body={"message": f"no answer within {timeout_seconds:g} s"})
 
 
-def _settings(token: str, authority: str) -> dict[str, Any]:
-    """What both clients tell httpx."""
-    secured = {"verify": ssl.create_default_context(cafile=authority)} if authority else {}
-    headers = {"authorization": f"Bearer {token}"} if token else {}
-    return {"follow_redirects": False, "trust_env": False, "headers": headers, **secured}
+def _make_httpx_options(token: str, authority: str) -> dict[str, Any]:
+    """Returns the keyword arguments for both `httpx.Client` and `httpx.AsyncClient`."""
+    options: dict[str, Any] = {"follow_redirects": False, "trust_env": False}
+    if authority:
+        options["verify"] = ssl.create_default_context(cafile=authority)
+    if token:
+        options["headers"] = {"authorization": f"Bearer {token}"}
+    return options
 
 
-def _sent(operations: Operations, wanted: Try) -> dict[str, Any]:
-    """A request as httpx takes it."""
-    request = wanted.request
+def _make_request_arguments(operations: Operations, instruction: Try) -> dict[str, Any]:
+    """Returns the keyword arguments for the `request` method of an httpx client."""
+    request = instruction.request
+    headers = {}
+    if request.key:
+        headers["idempotency-key"] = request.key
     return {
         "method": request.method,
-        "url": operations.addresses.urls[wanted.node] + request.path,
+        "url": operations.addresses.urls[instruction.node] + request.path,
         "content": request.content,
-        "headers": {"idempotency-key": request.key} if request.key else {},
-        "timeout": wanted.time / 1e9,
+        "headers": headers,
+        "timeout": instruction.time / 1e9,
     }
 
 
-def _got(wanted: Try, answer: httpx.Response) -> Got:
-    location, members = (answer.headers.get(name, "") for name in ("location", "x-raft-members"))
-    return understood(wanted.node, answer.status_code, answer.content, location, members)
+def _decode_response(instruction: Try, response: httpx.Response) -> Got:
+    location = response.headers.get("location", "")
+    members = response.headers.get("x-raft-members", "")
+    return understood(instruction.node, response.status_code, response.content, location, members)
 
 
-def _unanswered(wanted: Try, error: httpx.TransportError) -> Got:
-    """A request without an answer: where no connection came about it was certainly not sent."""
-    about = {"message": str(error) or type(error).__name__}
+def _classify_transport_error(instruction: Try, error: httpx.TransportError) -> Got:
+    """Describes a request that got no response. The request was certainly not sent only if connecting failed."""
     if isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.PoolTimeout):
-        return Got(wanted.node, error="unreachable", sent=False, body=about)
-    return Got(wanted.node, error="broken", body={"message": f"{type(error).__name__} {error}".strip()})
+        message = str(error) or type(error).__name__
+        return Got(instruction.node, error="unreachable", sent=False, body={"message": message})
+    return Got(instruction.node, error="broken", body={"message": f"{type(error).__name__} {error}".strip()})

@@ -1,7 +1,8 @@
-"""Where a client finds the nodes of its cluster: at the addresses that it was given, and at those that the nodes have named since.
+"""A client's node addresses: the ones that it was configured with, and the ones that it has learned from the cluster.
 
-A client that goes on asking finds the cluster even if all of its first nodes have been replaced. A given address comes first, since
-it may be a link of this client's own; the one that the cluster names takes its place if the node has moved or cannot be reached.
+A client that keeps making requests can find the cluster even after all of its initial nodes have been replaced. A
+configured address takes precedence, because it may be a route that is specific to this client. The address that the
+cluster reports replaces it only if the node has moved or cannot be reached.
 """
 
 from __future__ import annotations
@@ -16,40 +17,53 @@ from .bodies import Members
 class ClientAddresses(KnownNodes):
     """The nodes that a client knows, with their base URLs."""
 
-    def __init__(self, given: Mapping[str, str]) -> None:
-        """`given`: node id to base URL, at least one."""
-        super().__init__(given)
-        self.urls = {name: url.rstrip("/") for name, url in given.items()}
-        self._given = dict(self.urls)
-        self._members: dict[str, str] = {}  # all that ever were members, with the addresses that they told last
-        self._index = -1  # of the latest configuration that was learnt
-        self._unreachable = ""  # the node to which no connection came about last
+    def __init__(self, endpoints: Mapping[str, str]) -> None:
+        """`endpoints` maps node ids to base URLs, and must not be empty."""
+        super().__init__(endpoints)
+        self.urls = {node: url.rstrip("/") for node, url in endpoints.items()}
+        self._configured_urls = dict(self.urls)
+        self._reported_urls: dict[str, str] = {}  # the last reported URL of every current or former member
+        self._configuration_index = -1  # the log index of the last configuration passed to `update_members`
+        self._unreachable_node: str | None = None  # the node of the most recent failure to connect
 
-    def record_attempt(self, got: Got) -> None:
-        """Takes in where a redirect leads. An address at which that node could not be reached is replaced."""
-        if not got.sent:
-            self._unreachable = got.node
-        elif got.node == self._unreachable:
-            self._unreachable = ""
-        if got.leader and got.location:
-            leader, named = got.leader, "{0.scheme}://{0.netloc}".format(urlsplit(got.location))
-            if leader not in self.urls:
-                self.urls[leader] = named
-                self.order.append(leader)
-            elif leader == self._unreachable:
-                self.urls[leader] = named if self.urls[leader] != named else self._given.get(leader, named)
+    def record_attempt(self, result: Got) -> None:
+        """Learns from the result of a request which node is unreachable, and where a redirect leads."""
+        if not result.sent:
+            self._unreachable_node = result.node
+        elif result.node == self._unreachable_node:
+            self._unreachable_node = None
+        if result.leader and result.location:
+            location = urlsplit(result.location)
+            self._record_redirect(result.leader, f"{location.scheme}://{location.netloc}")
+
+    def _record_redirect(self, leader: str, url: str) -> None:
+        if leader not in self.urls:
+            self.urls[leader] = url
+            self.order.append(leader)
+        elif leader == self._unreachable_node:
+            # Alternate between the redirect's address and the configured one until one of them works.
+            if self.urls[leader] != url:
+                self.urls[leader] = url
+            else:
+                self.urls[leader] = self._configured_urls.get(leader, url)
 
     def is_newer_configuration(self, index: str) -> bool:
-        """Whether a node goes by a later configuration than the one that was learnt; `index` as its answer says it."""
-        return index.isdecimal() and int(index) > self._index
+        """Checks whether an X-Raft-Members header refers to a later configuration than the known one."""
+        return index.isdecimal() and int(index) > self._configuration_index
 
     def update_members(self, members: Members) -> None:
-        """These are the members now. Those that have left are asked no more; a name that never was a member's may be a balancer's."""
-        now = {member.id: member.client.rstrip("/") for member in members.members}
-        for name, url in now.items():
-            if url and (name not in self.urls or url != self._members.get(name, url)):
-                self.urls[name] = url
-        self._members |= now
-        self._index = members.index
-        strangers = [name for name in self.order if name not in self._members]
-        self.order = [*(name for name in now if name in self.urls), *strangers] or self.order
+        """Adopts a new configuration, and stops sending requests to the nodes that have left it.
+
+        An endpoint that was never a member stays in use, because it may be a load balancer.
+        """
+        member_urls = {member.id: member.client.rstrip("/") for member in members.members}
+        for node, url in member_urls.items():
+            has_moved = url != self._reported_urls.get(node, url)
+            if url and (node not in self.urls or has_moved):
+                self.urls[node] = url
+        self._reported_urls |= member_urls
+        self._configuration_index = members.index
+        addressable_members = [node for node in member_urls if node in self.urls]
+        non_members = [node for node in self.order if node not in self._reported_urls]
+        if addressable_members or non_members:
+            self.order = addressable_members + non_members

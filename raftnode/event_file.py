@@ -1,8 +1,11 @@
-"""Writes the event lines of a node to a file or pipe, and never waits for their reader.
+"""Writes a node's event lines to a file or pipe without ever blocking on the reader.
 
-What is not taken at once is tried again with the next lines. If too much waits, further lines are dropped and counted. A reader must
-be able to see every gap, even if the node is killed before it can report one. So `events-late` is written while the pipe still has
-room: from this line on, lines may be missing. `events-whole` ends that: all lines have come except `lost` of them in this life.
+Bytes that cannot be written immediately are retried with the next lines. If too many bytes are pending, new lines are
+dropped and counted.
+
+The reader must be able to detect every gap, even if the node is killed before it can report one. So the node writes
+`events-late` while the pipe still has room, which means that lines may be missing from here on. `events-whole` ends
+that state: the reader has received all lines of this process, except for the number given in its `lost` field.
 """
 
 from __future__ import annotations
@@ -21,88 +24,111 @@ from typing import Any
 from .events import EventLog
 
 MAX_PENDING_BYTES = 1024 * 1024
-"""If more than this waits for the reader, further lines are dropped."""
-_FLAGS = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK
+"""New lines are dropped while more than this is waiting to be written."""
+_OPEN_FLAGS = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-_READINGS = 20
+_CLOCK_SAMPLES = 20
 
 
 def _measure_clock_offset_ns() -> int:
-    """By how many nanoseconds `_CLOCK` is ahead of the monotonic clock.
+    """Measures how far `_CLOCK` is ahead of the monotonic clock.
 
-    The process may be put aside between two readings, by a millisecond on a busy machine. All its events would be dated wrong by that,
-    and votes and copies would seem to come after what they caused. So the quickest of several pairs of readings counts.
+    On a busy machine, the process can be preempted for a millisecond between two clock readings. That error would shift
+    all of its timestamps, so that votes and replicated entries would seem to come after their effects. To avoid this,
+    the function takes several samples and uses the fastest one.
     """
-    found = []
-    for _ in range(_READINGS):
-        before, other, after = time.monotonic_ns(), time.clock_gettime_ns(_CLOCK), time.monotonic_ns()
-        found.append((after - before, other - (before + after) // 2))
-    return min(found)[1]
+    samples = []
+    for _ in range(_CLOCK_SAMPLES):
+        before_ns = time.monotonic_ns()
+        clock_ns = time.clock_gettime_ns(_CLOCK)
+        after_ns = time.monotonic_ns()
+        samples.append((after_ns - before_ns, clock_ns - (before_ns + after_ns) // 2))
+    _duration_ns, offset_ns = min(samples)
+    return offset_ns
 
 
-_AHEAD = _measure_clock_offset_ns()
+_CLOCK_OFFSET_NS = _measure_clock_offset_ns()
 
 
-def _now() -> int:
-    """The host's monotonic clock, asked in a way that stays true where somebody bends this node's clocks to test it."""
-    return time.clock_gettime_ns(_CLOCK) - _AHEAD
+def _host_monotonic_ns() -> int:
+    """Returns the host's monotonic time. It is derived from `_CLOCK`, which injected clock skew does not affect."""
+    return time.clock_gettime_ns(_CLOCK) - _CLOCK_OFFSET_NS
 
 
 class EventFile:
-    """Gathers events, and writes those of one turn of the loop together. Without a path it does nothing."""
+    """Buffers events and writes them together, once per turn of the event loop. With an empty path it does nothing."""
 
     def __init__(self, node: str, path: str) -> None:
-        """Raises OSError if the path cannot be opened, as that of a named pipe that nobody reads."""
-        self.lost = 0  # lines that were dropped
+        """Raises OSError if the path cannot be opened, for example if it is a named pipe without a reader."""
+        self.lost = 0  # the number of dropped lines
         self._log = EventLog(node)
-        # Opened anew even if it is this process's standard output: others that share it must not find it non-blocking.
-        self._file = os.open(path, _FLAGS, 0o644) if path else None
-        self._pipe = self._file if self._file is not None and stat.S_ISFIFO(os.fstat(self._file).st_mode) else None
-        self._room = _room(self._pipe) if self._pipe is not None else sys.maxsize
-        self._since = 0  # when the first of the gathered events happened; 0: there is none
-        self._rest = bytearray()  # not taken yet
-        self._late = False  # the reader has been told that lines may be missing
+        self._file: int | None = None
+        self._pipe: int | None = None  # the same descriptor as `_file`, if that is a pipe
+        self._max_unread_bytes = sys.maxsize
+        self._first_event_ns = 0  # the time of the first event in `_log`, or 0 if there is none
+        self._pending = bytearray()  # bytes that the file has not accepted yet
+        self._is_late = False  # whether the reader must assume that lines are missing
+        if not path:
+            return
+        # Even standard output is opened again, so that it stays blocking for the other processes that share it.
+        self._file = os.open(path, _OPEN_FLAGS, 0o644)
+        if stat.S_ISFIFO(os.fstat(self._file).st_mode):
+            self._pipe = self._file
+            self._max_unread_bytes = _get_max_unread_bytes(self._pipe)
 
     def add(self, kind: str, fields: Mapping[str, Any]) -> None:
-        """Gathers one event, which happens now."""
+        """Buffers an event with the current time."""
         if self._file is not None:
-            now = _now()
-            self._since = self._since or now
-            self._log.add(kind, fields, now)
+            now_ns = _host_monotonic_ns()
+            self._first_event_ns = self._first_event_ns or now_ns
+            self._log.add(kind, fields, now_ns)
 
     def write(self) -> None:
-        """Writes what was gathered, as far as it is taken at once."""
+        """Writes as many of the buffered lines as possible without blocking."""
         if self._file is None:
             return
-        text, since = self._log.take(), self._since or _now()
-        self._since = 0
-        if len(self._rest) > MAX_PENDING_BYTES:
-            self.lost += text.count(b"\n")
-        elif text or self._late:
-            self._rest += text if self._rest else self._standing(len(text), since) + text
-        if self._rest:
-            with contextlib.suppress(OSError):  # a full pipe, one without a reader, a full disk: perhaps the next time
-                del self._rest[: os.write(self._file, self._rest)]
-            self._late = self._late or bool(self._rest)
+        lines = self._log.take()
+        first_event_ns = self._first_event_ns or _host_monotonic_ns()
+        self._first_event_ns = 0
+        if len(self._pending) > MAX_PENDING_BYTES:
+            self.lost += lines.count(b"\n")
+        elif lines or self._is_late:
+            if not self._pending:
+                self._pending += self._update_late_state(len(lines), first_event_ns)
+            self._pending += lines
+        if self._pending:
+            # The pipe may be full or closed, or the disk may be full. The next call tries again.
+            with contextlib.suppress(OSError):
+                del self._pending[: os.write(self._file, self._pending)]
+            self._is_late = self._is_late or bool(self._pending)
 
-    def _standing(self, size: int, now: int) -> bytes:
-        """The line that a reader needs before the next ones of this size, if it falls behind or has caught up."""
-        unread = _unread(self._pipe) if self._pipe is not None else 0
-        late = unread > 0 if self._late else unread + size > self._room
-        if late == self._late:
+    def _update_late_state(self, new_bytes: int, now_ns: int) -> bytes:
+        """Returns the marker line to write if the reader has just fallen behind or caught up, and b"" otherwise."""
+        unread_bytes = 0
+        if self._pipe is not None:
+            unread_bytes = _count_unread_bytes(self._pipe)
+        if self._is_late and unread_bytes == 0:
+            self._is_late = False
+            self._log.add("events-whole", {"lost": self.lost}, now_ns)
+        elif not self._is_late and unread_bytes + new_bytes > self._max_unread_bytes:
+            self._is_late = True
+            self._log.add("events-late", {}, now_ns)
+        else:
             return b""
-        self._late = late
-        self._log.add("events-late" if late else "events-whole", {} if late else {"lost": self.lost}, now)
         return self._log.take()
 
 
-def _room(pipe: int) -> int:
-    """How many bytes may be unread before the reader counts as late.
+def _get_max_unread_bytes(pipe: int) -> int:
+    """Returns the number of unread bytes above which the reader counts as late.
 
-    A quarter of what the pipe holds: lines fill its pages badly, and there must be room for one more.
+    The limit is a quarter of the pipe's capacity, because small writes leave the pipe's pages partly empty, and there
+    must still be room for the `events-late` line.
     """
-    return fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ) // 4 if sys.platform == "linux" else select.PIPE_BUF
+    if sys.platform == "linux":
+        return fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ) // 4
+    else:
+        return select.PIPE_BUF
 
 
-def _unread(pipe: int) -> int:
+def _count_unread_bytes(pipe: int) -> int:
     return int.from_bytes(fcntl.ioctl(pipe, termios.FIONREAD, bytes(4)), sys.byteorder)

@@ -1,10 +1,12 @@
-"""The node's protocol events as JSON lines: elections, votes, what was appended, cut, committed and made durable.
+"""Encodes a node's protocol events, such as elections, votes, appends, truncations and commits, as JSON lines.
 
-Each line is {"v", "t", "node", "kind", ...}; `t` is nanoseconds of the host's monotonic clock. All lines of one turn of
-the loop leave in one write, so that the lines of several processes that share a file never mix. They leave before anything
-of that turn reaches the disk or a peer, so `kill -9` never loses an event that others can know about, unless the reader of a pipe
-is late. The kinds come from the core (its Note effects); the server adds `ready`, `torn-tail` and `stopping`, and `event_file.py`
-what a reader must know of missing lines.
+Each line is an object {"v", "t", "node", "kind", ...}, where `t` is the host's monotonic clock in nanoseconds. All
+lines from one turn of the event loop are written in one call, so lines from processes that share a file never
+interleave. They are written before anything from that turn reaches the disk or a peer. `kill -9` therefore never loses
+an event whose effects others can observe, unless the reader of a pipe has fallen behind.
+
+Most kinds come from the core's Note effects. The server adds `ready`, `torn-tail` and `stopping`, and `event_file.py`
+adds markers for missing lines.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ VERSION = 1
 
 
 class EventLog:
-    """Gathers event lines until they are taken to be written."""
+    """Buffers event lines until the caller takes them for writing."""
 
     __slots__ = ("_encoder", "_lines", "_node")
 
@@ -28,11 +30,11 @@ class EventLog:
         self._lines: list[bytes] = []
 
     def add(self, kind: str, fields: Mapping[str, Any], now: int) -> None:
-        """Gathers one event; `now` in nanoseconds."""
+        """Buffers one event. `now` is in nanoseconds."""
         self._lines.append(self._encoder.encode({"v": VERSION, "t": now, "node": self._node, "kind": kind, **fields}))
 
     def take(self) -> bytes:
-        """All lines gathered since the last call, each with its newline; b"" if there are none."""
+        """Returns the buffered lines, each ending in a newline, and clears the buffer."""
         if not self._lines:
             return b""
         self._lines.append(b"")

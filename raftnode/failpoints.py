@@ -1,7 +1,8 @@
-"""Named points in a node's work at which a test can have it crash, stall or fail.
+"""Failpoints: named points in the storage code at which a test can make the node crash, stall or fail.
 
-They lie where a crash is most telling: between a promise and the disk, and between the disk and whoever waits for it. A node has them only if
-its environment says so (`RAFTNODE_POINTS`); then `POST /points` sets one off at its nth pass from now on.
+The points are where a crash is most likely to expose a bug: just before data is written, and between an fsync and the
+acknowledgement that depends on it. Failpoints work only if the environment variable RAFTNODE_POINTS is set.
+`POST /points` then arms a failpoint, which fires the nth time that it is reached.
 """
 
 from __future__ import annotations
@@ -18,53 +19,57 @@ from .answers import HttpAnswer, error_response, success_response
 from .bodies import PointBody, Points
 
 ENVIRONMENT_VARIABLE = "RAFTNODE_POINTS"
-LEAVING_SECONDS = 0.01  # from a point to the crash there: what other threads are doing goes on for a moment
+CRASH_DELAY_SECONDS = 0.01  # lets the other threads run briefly between the failpoint and the crash
 STALL_SECONDS = 0.5
 
 
-def are_asked_for() -> bool:
-    """Whether this process may be set off."""
+def is_enabled() -> bool:
+    """Checks whether the environment allows failpoints in this process."""
     return bool(os.environ.get(ENVIRONMENT_VARIABLE))
 
 
 class Failpoints:
-    """What has been set off, and what has come of it in this life. Methods may be called from any thread."""
+    """Tracks the failpoints that are armed and those that have fired in this process. It is thread-safe."""
 
-    def __init__(self, *, allowed: bool) -> None:
-        self._allowed = allowed
-        self._orders: dict[str, PointBody] = {}
-        self._sprung: list[str] = []
+    def __init__(self, *, enabled: bool) -> None:
+        self._enabled = enabled
+        self._armed: dict[str, PointBody] = {}
+        self._fired: list[str] = []
         self._lock = threading.Lock()
 
-    def answer(self, order: PointBody | None) -> HttpAnswer:
-        """Takes an order, if there is one, in the place of an earlier one for the same point; says what waits and what has sprung."""
-        if not self._allowed:
-            return error_response(
-                403, "no-points", "only nodes started with RAFTNODE_POINTS=1 have points", definite=True
-            )
+    def handle_request(self, failpoint: PointBody | None) -> HttpAnswer:
+        """Arms `failpoint`, if given, replacing any earlier setting for that point. Lists armed and fired points."""
+        if not self._enabled:
+            message = "only nodes started with RAFTNODE_POINTS=1 have points"
+            return error_response(403, "no-points", message, definite=True)
         with self._lock:
-            if order is not None:
-                self._orders[order.point] = order
-            return success_response(Points(tuple(self._orders), tuple(self._sprung)))
+            if failpoint is not None:
+                self._armed[failpoint.point] = failpoint
+            return success_response(Points(tuple(self._armed), tuple(self._fired)))
 
-    def passes(self, point: str) -> None:
-        """The node's work has come to a point. Raises OSError where it is to fail there."""
-        order = self._due(point) if self._orders else None
-        if order is None:
+    def hit(self, point: str) -> None:
+        """Reports that execution has reached `point`. If the failpoint fires, stalls, raises OSError or crashes."""
+        if not self._armed:
             return
-        if order.act == "stall":
+        failpoint = self._count_hit(point)
+        if failpoint is None:
+            return
+        if failpoint.act == "stall":
             time.sleep(STALL_SECONDS)
-        elif order.act == "fail":
+        elif failpoint.act == "fail":
             raise OSError(errno.EIO, f"asked to fail at the point {point}")
         else:
-            time.sleep(LEAVING_SECONDS)
+            time.sleep(CRASH_DELAY_SECONDS)
             os.kill(os.getpid(), signal.SIGKILL)
 
-    def _due(self, point: str) -> PointBody | None:
+    def _count_hit(self, point: str) -> PointBody | None:
+        """Counts down an armed failpoint. Returns the failpoint if it fires now."""
         with self._lock:
-            order = self._orders.pop(point, None)
-            if order is None or order.nth == 1:
-                self._sprung += [point] if order else []
-                return order
-            self._orders[point] = msgspec.structs.replace(order, nth=order.nth - 1)
+            failpoint = self._armed.pop(point, None)
+            if failpoint is None:
+                return None
+            if failpoint.nth == 1:
+                self._fired.append(point)
+                return failpoint
+            self._armed[point] = msgspec.structs.replace(failpoint, nth=failpoint.nth - 1)
             return None

@@ -1,7 +1,7 @@
-"""The few file operations that the storage rests on, on a real disk.
+"""The file operations that the storage layer needs, and their implementation on a real disk.
 
-`Files` is what a simulated disk, one that forgets what was not synced, puts in their place. No formats live here, and
-no decision: an operation that fails raises OSError and is never tried again.
+The simulator implements the same `Files` protocol with a disk that loses unsynced data. This module knows nothing about
+file formats.
 """
 
 from __future__ import annotations
@@ -14,63 +14,63 @@ from typing import Protocol
 
 
 class Files(Protocol):
-    """File operations by path and handle. Each raises OSError if it fails; none is tried again."""
+    """File operations on paths and handles. An operation that fails raises OSError and is never retried."""
 
     def make_directory(self, path: str) -> None:
-        """Makes a directory with its parents, durably; no error if it is there."""
+        """Durably creates a directory and its parents, unless they exist."""
 
     def lock(self, path: str) -> None:
-        """Keeps other processes out until this one ends. Raises BlockingIOError if one is in already."""
+        """Takes an exclusive lock until this process exits. Raises BlockingIOError if another process holds it."""
 
     def exists(self, path: str) -> bool:
-        """Whether there is a file."""
+        """Checks whether a regular file exists."""
 
     def read(self, path: str) -> bytes:
-        """The whole of a file."""
+        """Returns the entire content of a file."""
 
     def read_part(self, path: str, offset: int, size: int) -> bytes:
-        """So many bytes of a file from `offset` on; fewer where it ends before that."""
+        """Returns `size` bytes starting at `offset`, or fewer if the file ends first."""
 
     def names(self, path: str) -> list[str]:
-        """The names in a directory, in alphabetical order."""
+        """Returns the sorted names in a directory."""
 
     def open(self, path: str) -> int:
-        """A handle that appends to a file, which is made if it is not there."""
+        """Opens a file for appending, creating it if necessary, and returns a handle."""
 
     def append(self, handle: int, data: bytes) -> None:
-        """Writes all of `data` behind the end. After an error any part of it may be in the file."""
+        """Appends all of `data`. After an error, the file may contain any part of the data."""
 
     def sync(self, handle: int) -> None:
-        """Makes everything appended so far durable, and the length of the file with it."""
+        """Makes all appended data and the file's length durable."""
 
     def truncate(self, handle: int, size: int) -> None:
-        """Cuts a file to `size` bytes. Not durable before a sync."""
+        """Truncates a file to `size` bytes. The change is durable only after `sync`."""
 
     def close(self, handle: int) -> None:
-        """Gives a handle back."""
+        """Releases a handle."""
 
     def rename(self, old: str, new: str) -> None:
-        """Puts a file in another's place. Not durable before a sync of the directory."""
+        """Renames a file, replacing any file at `new`. The change is durable only after `sync_directory`."""
 
     def remove(self, path: str) -> None:
-        """Takes a file's name away. Not durable before a sync of the directory."""
+        """Deletes a file. The change is durable only after `sync_directory`."""
 
     def sync_directory(self, path: str) -> None:
         """Makes the names in a directory durable."""
 
 
 class LocalFiles:
-    """`Files` of the operating system."""
+    """Implements `Files` with the operating system's file system."""
 
     def make_directory(self, path: str) -> None:
-        wanted = Path(path).absolute()
-        for directory in (*reversed(wanted.parents), wanted):
+        target = Path(path).absolute()
+        for directory in (*reversed(target.parents), target):
             if not directory.is_dir():
                 directory.mkdir(exist_ok=True)
                 self.sync_directory(str(directory.parent))
 
     def lock(self, path: str) -> None:
-        # The handle is left open on purpose: the lock goes with the process, also after kill -9.
+        # The handle stays open on purpose: the kernel releases the lock when the process exits or is killed.
         handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
@@ -92,12 +92,12 @@ class LocalFiles:
         return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o644)
 
     def append(self, handle: int, data: bytes) -> None:
-        rest = memoryview(data)
-        while rest:
-            written = os.write(handle, rest)
+        remaining = memoryview(data)
+        while remaining:
+            written = os.write(handle, remaining)
             if written == 0:
                 raise OSError(errno.EIO, "a write of the log wrote nothing")
-            rest = rest[written:]
+            remaining = remaining[written:]
 
     def sync(self, handle: int) -> None:
         os.fdatasync(handle)

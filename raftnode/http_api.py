@@ -1,7 +1,7 @@
-"""The client side of a node without sockets: a parsed HTTP request becomes a question to the core, or an answer.
+"""Validates a parsed HTTP request, and converts it into a request for the Raft core or into an error response.
 
-The server and the simulator share this. How an outcome reads in HTTP is in `answers.py`; whether this node may answer is decided by
-the core.
+This module does no I/O, so the server and the simulator share it. The core decides whether this node may serve the
+request, and `answers.py` converts the outcome into a response.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from .bodies import (
     PAGE_ITEMS,
     BatchOperation,
     ChangeBody,
+    NodeBody,
     PointBody,
     TxnBody,
 )
@@ -48,249 +49,296 @@ from .routes import KEY_PATH, ROUTES, Route
 from .wire import parse_address
 
 HEADER_LIMIT = 16 * 1024
-MOST_INDEX = (1 << 63) - 1
+MAX_INDEX = (1 << 63) - 1
 
 _KEY_PATH = KEY_PATH.encode()
 _ROUTES = {(route.path.encode(), route.method): route for route in ROUTES}
-_READ_AS: dict[type, Callable[..., Operation]] = {body: command for command, body in BODY_TYPE_BY_COMMAND.items()}
+_COMMAND_TYPE_BY_BODY: dict[type, Callable[..., Operation]] = {
+    body: command for command, body in BODY_TYPE_BY_COMMAND.items()
+}
 _DECODERS: dict[Any, msgspec.json.Decoder[Any]] = {
     route.body: msgspec.json.Decoder(route.body) for route in ROUTES if route.body
 }
-_storable = msgspec.msgpack.Encoder()
+_msgpack_encoder = msgspec.msgpack.Encoder()
 
 _IDEMPOTENCY_KEY = re.compile(rb"([!-9;-~]{1,64}):([1-9][0-9]{0,17})")
-_NOTHING: Mapping[str, str] = {}
-_BAD_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
+_NO_PARAMETERS: Mapping[str, str] = {}
+_BAD_PERCENT_ESCAPE = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 
 
 class Call(msgspec.Struct, frozen=True):
-    """An HTTP request as the parser saw it."""
+    """An HTTP request, with the only two headers that affect its meaning."""
 
     method: str
     target: bytes  # path and query, percent-encoded
     body: bytes = b""
-    idempotency_key: bytes | None = None  # the header, where it came
-    authorization: bytes = b""  # the same; b"": it did not
+    idempotency_key: bytes | None = None  # None if the header is absent
+    authorization: bytes = b""  # empty if the header is absent
 
 
 class LocalRequest(msgspec.Struct, frozen=True):
-    """A request that the shell answers by itself: `status`, `metrics` and the like."""
+    """A request that the server handles without consensus, such as /status or /metrics."""
 
     name: str
-    first: int = 0  # of the log: the first index, 0 where the request leaves it open
-    limit: int = PAGE_ITEMS  # of the log: so many entries at most
-    order: PointBody | None = None  # of a point that is to be set off
+    first: int = 0  # for /log: the first index, or 0 if the request does not specify one
+    limit: int = PAGE_ITEMS  # for /log: the maximum number of entries
+    failpoint: PointBody | None = None  # for POST /points: the failpoint to arm
 
 
-class _Refused(Exception):
-    """The error that a request gets at once."""
+class _InvalidRequestError(Exception):
+    """Aborts the parsing of a request, and carries the error response."""
 
     def __init__(self, status: int, code: str, message: str, headers: tuple[tuple[str, str], ...] = ()) -> None:
         super().__init__(message)
-        self.answer = error_response(status, code, message, definite=True, headers=headers)
+        self.response = error_response(status, code, message, definite=True, headers=headers)
 
 
 def read_call(call: Call) -> Asked | LocalRequest | HttpAnswer:
-    """What a request asks for, or the error that it gets at once. Never raises. A HEAD is a GET but for the body of the answer."""
+    """Returns the validated request, or an error response. This function never raises. HEAD is treated as GET."""
     path, _, query = call.target.partition(b"?")
     key = b""
     if path.startswith(b"/kv/"):
         key, slash, verb = path[4:].partition(b"/")
         path = _KEY_PATH + slash + verb
+    method = call.method
+    if method == "HEAD":
+        method = "GET"
     try:
-        route = _ROUTES.get((path, "GET" if call.method == "HEAD" else call.method)) or _nothing_there(call, path)
-        said = _query(query, route) if query else _NOTHING
+        route = _ROUTES.get((path, method))
+        if route is None:
+            _reject_unknown_route(call, path)
+        parameters = _NO_PARAMETERS
+        if query:
+            parameters = _parse_query(query, route)
         if route.is_local:
-            order = _body(call, route) if route.body else None
-            return LocalRequest(
-                route.name, _whole(said, "from", 0), _whole(said, "limit", PAGE_ITEMS, MAX_PAGE_ITEMS), order
-            )
-        ask = _ask(call, route, key, said)
-        # A query is no command, and a session that is opened has none to name yet.
-        identity = _identity(call.idempotency_key) if route.identified else None
-        return Asked(route.name, ask, identity, call.target.decode("latin-1"), _traced(said))
-    except _Refused as refused:
-        return refused.answer
+            return _parse_local_request(call, route, parameters)
+        payload = _parse_payload(call, route, key, parameters)
+        # The other routes ignore the header: reads need no deduplication, and POST /sessions has no session yet.
+        identity = None
+        if route.accepts_idempotency_key:
+            identity = _parse_idempotency_key(call.idempotency_key)
+        return Asked(route.name, payload, identity, call.target.decode("latin-1"), _is_trace_requested(parameters))
+    except _InvalidRequestError as error:
+        return error.response
 
 
-def _nothing_there(call: Call, path: bytes) -> NoReturn:
-    methods = [method for each, method in _ROUTES if each == path]
+def _reject_unknown_route(call: Call, path: bytes) -> NoReturn:
+    methods = [method for route_path, method in _ROUTES if route_path == path]
+    if "GET" in methods:
+        methods.append("HEAD")
     if methods:
-        allowed = ", ".join([*methods, "HEAD"] if "GET" in methods else methods)
-        raise _Refused(405, "method-not-allowed", f"expected {allowed}, not {call.method}", (("allow", allowed),))
+        allowed = ", ".join(methods)
+        message = f"expected {allowed}, not {call.method}"
+        raise _InvalidRequestError(405, "method-not-allowed", message, (("allow", allowed),))
     if path.startswith(_KEY_PATH):
-        raise _Refused(404, "unknown-path", "only /cas and /append can follow a key; write a slash in a key as %2F")
-    raise _Refused(404, "unknown-path", f"known paths are {', '.join(dict.fromkeys(each.path for each in ROUTES))}")
+        message = "only /cas and /append can follow a key; write a slash in a key as %2F"
+        raise _InvalidRequestError(404, "unknown-path", message)
+    known_paths = ", ".join(dict.fromkeys(route.path for route in ROUTES))
+    raise _InvalidRequestError(404, "unknown-path", f"known paths are {known_paths}")
 
 
-def _ask(call: Call, route: Route, key: bytes, said: Mapping[str, str]) -> RequestPayload:
+def _parse_local_request(call: Call, route: Route, parameters: Mapping[str, str]) -> LocalRequest:
+    failpoint = None
+    if route.body:
+        failpoint = _decode_body(call, route)
+    first = _parse_positive_int(parameters, "from", 0)
+    limit = _parse_positive_int(parameters, "limit", PAGE_ITEMS, MAX_PAGE_ITEMS)
+    return LocalRequest(route.name, first, limit, failpoint)
+
+
+def _parse_payload(call: Call, route: Route, key: bytes, parameters: Mapping[str, str]) -> RequestPayload:
     match route.name:
         case "get":
-            return Read(_key(key), stale=_stale(said), since=_whole(said, "since", 0))
+            return Read(
+                _decode_path_key(key),
+                stale=_is_stale_read(parameters),
+                since=_parse_positive_int(parameters, "since", 0),
+            )
         case "put":
-            return Put(_key(key), _storable_value(_body(call, route).value))
+            return Put(_decode_path_key(key), _validate_value(_decode_body(call, route).value))
         case "delete":
-            return Delete(_key(key))
+            return Delete(_decode_path_key(key))
         case "cas":
-            text, cas = _key(key), _body(call, route)
-            return Cas(text, _storable_value(cas.expect), _storable_value(cas.value))
+            decoded_key = _decode_path_key(key)
+            cas = _decode_body(call, route)
+            return Cas(decoded_key, _validate_value(cas.expect), _validate_value(cas.value))
         case "append":
-            return Append(_key(key), _storable_value(_body(call, route).element))
+            return Append(_decode_path_key(key), _validate_value(_decode_body(call, route).element))
         case "scan":
-            return _scan(said)
+            return _parse_scan(parameters)
         case "txn":
-            return _txn(_body(call, route))
+            return _parse_txn(_decode_body(call, route))
         case "batch":
-            operations = _body(call, route).operations
-            _check_number(len(operations))
-            return Batch(tuple(map(_operation, operations)))
+            operations = _decode_body(call, route).operations
+            _check_operation_count(len(operations))
+            return Batch(tuple(map(_parse_operation, operations)))
         case "transfer":
-            return Transfer(_body(call, route).target)
+            return Transfer(_decode_body(call, route).target)
         case "change":
-            return _change(_body(call, route))
+            return _parse_change(_decode_body(call, route))
         case _:
             return Register()
 
 
-def _change(body: ChangeBody) -> Change:
-    for one in (*body.voters, *body.learners):
-        if one.peer and parse_address(one.peer) is None:
-            raise _Refused(400, "bad-request", f"peer must be HOST:PORT, not {one.peer!r}")
-    voters, learners = (
-        tuple(Member(one.id, one.peer, one.client) for one in group) for group in (body.voters, body.learners)
-    )
+def _parse_change(body: ChangeBody) -> Change:
+    voters = tuple(map(_parse_member, body.voters))
+    learners = tuple(map(_parse_member, body.learners))
     return Change(voters, learners, body.remove)
 
 
-def _scan(said: Mapping[str, str]) -> Scan:
-    prefix, after = said.get("prefix", ""), said.get("after", "")
+def _parse_member(node: NodeBody) -> Member:
+    if node.peer and parse_address(node.peer) is None:
+        raise _InvalidRequestError(400, "bad-request", f"peer must be HOST:PORT, not {node.peer!r}")
+    return Member(node.id, node.peer, node.client)
+
+
+def _parse_scan(parameters: Mapping[str, str]) -> Scan:
+    prefix, after = parameters.get("prefix", ""), parameters.get("after", "")
     for text in (prefix, after):
         if len(text.encode()) > KEY_LIMIT:
-            raise _Refused(400, "bad-key", f"prefix and after can have at most {KEY_LIMIT} bytes")
-    return Scan(prefix, after, _whole(said, "limit", PAGE_ITEMS, MAX_PAGE_ITEMS), _stale(said))
+            raise _InvalidRequestError(400, "bad-key", f"prefix and after can have at most {KEY_LIMIT} bytes")
+    return Scan(
+        prefix, after, _parse_positive_int(parameters, "limit", PAGE_ITEMS, MAX_PAGE_ITEMS), _is_stale_read(parameters)
+    )
 
 
-def _whole(said: Mapping[str, str], name: str, default: int, most: int = MOST_INDEX) -> int:
-    word = said.get(name)
-    if word is None:
+def _parse_positive_int(parameters: Mapping[str, str], name: str, default: int, maximum: int = MAX_INDEX) -> int:
+    text = parameters.get(name)
+    if text is None:
         return default
-    if not (word.isascii() and word.isdecimal()) or len(word) > len(str(most)) or not 1 <= int(word) <= most:
-        raise _Refused(400, "bad-query", f"{name} is a whole number from 1 to {most}, not {word[:40]!r}")
-    return int(word)
+    if not (text.isascii() and text.isdecimal()) or len(text) > len(str(maximum)) or not 1 <= int(text) <= maximum:
+        raise _InvalidRequestError(400, "bad-query", f"{name} is a whole number from 1 to {maximum}, not {text[:40]!r}")
+    return int(text)
 
 
-def _txn(body: TxnBody) -> Txn:
-    _check_number(len(body.compare) + len(body.then) + len(body.otherwise))
-    compares = tuple(Compare(_text_key(one.key), one.op, _storable_value(one.value)) for one in body.compare)
-    then, otherwise = (tuple(map(_operation, branch)) for branch in (body.then, body.otherwise))
+def _parse_txn(body: TxnBody) -> Txn:
+    _check_operation_count(len(body.compare) + len(body.then) + len(body.otherwise))
+    compares = tuple(
+        Compare(_validate_body_key(condition.key), condition.op, _validate_value(condition.value))
+        for condition in body.compare
+    )
+    then = tuple(map(_parse_operation, body.then))
+    otherwise = tuple(map(_parse_operation, body.otherwise))
     return Txn(compares, then, otherwise)
 
 
-def _check_number(operations: int) -> None:
-    if not 1 <= operations <= MAX_OPERATIONS:
-        sentence = f"a request must have 1 to {MAX_OPERATIONS} conditions and operations; this one has {operations}"
-        raise _Refused(400, "bad-request", sentence)
+def _check_operation_count(count: int) -> None:
+    if not 1 <= count <= MAX_OPERATIONS:
+        message = f"a request must have 1 to {MAX_OPERATIONS} conditions and operations; this one has {count}"
+        raise _InvalidRequestError(400, "bad-request", message)
 
 
-def _operation(body: BatchOperation) -> Operation:
+def _parse_operation(body: BatchOperation) -> Operation:
     key, *values = msgspec.structs.astuple(body)
-    return _READ_AS[type(body)](_text_key(key), *map(_storable_value, values))
+    return _COMMAND_TYPE_BY_BODY[type(body)](_validate_body_key(key), *map(_validate_value, values))
 
 
-def _text_key(key: str) -> str:
-    """A key as it stands in a body. JSON can write half a surrogate pair, which no text has."""
+def _validate_body_key(key: str) -> str:
+    """Checks a key from a JSON body and returns it. JSON escapes can produce lone surrogates, which are not Unicode."""
     try:
         size = len(key.encode())
     except UnicodeEncodeError:
-        raise _Refused(400, "bad-key", "a key must be Unicode text, without halves of surrogate pairs") from None
+        raise _InvalidRequestError(
+            400, "bad-key", "a key must be Unicode text, without halves of surrogate pairs"
+        ) from None
     if not 1 <= size <= KEY_LIMIT:
-        raise _Refused(400, "bad-key", f"a key has 1 to {KEY_LIMIT} bytes, this one {size}")
+        raise _InvalidRequestError(400, "bad-key", f"a key has 1 to {KEY_LIMIT} bytes, this one {size}")
     return key
 
 
-def _key(raw: bytes) -> str:
+def _decode_path_key(raw: bytes) -> str:
     data = raw
     if b"%" in raw:
-        if _BAD_PERCENT.search(raw):
-            raise _Refused(400, "bad-key", "a % in the path must be followed by two hexadecimal digits")
+        if _BAD_PERCENT_ESCAPE.search(raw):
+            raise _InvalidRequestError(400, "bad-key", "a % in the path must be followed by two hexadecimal digits")
         data = unquote_to_bytes(raw)
     if not 1 <= len(data) <= KEY_LIMIT:
-        raise _Refused(400, "bad-key", f"a key has 1 to {KEY_LIMIT} bytes, this one {len(data)}")
+        raise _InvalidRequestError(400, "bad-key", f"a key has 1 to {KEY_LIMIT} bytes, this one {len(data)}")
     try:
         return data.decode()
     except UnicodeDecodeError:
-        raise _Refused(400, "bad-key", "a key must be UTF-8, percent-encoded in the path") from None
+        raise _InvalidRequestError(400, "bad-key", "a key must be UTF-8, percent-encoded in the path") from None
 
 
-def _query(raw: bytes, route: Route) -> dict[str, str]:
-    """The parameters of a query, each at most once."""
+def _parse_query(raw: bytes, route: Route) -> dict[str, str]:
+    """Parses a query string. Rejects unknown and repeated parameters."""
     known = [parameter.name for parameter in route.query]
     if not known:
-        raise _Refused(400, "bad-query", f"{route.path} has no parameters")
+        raise _InvalidRequestError(400, "bad-query", f"{route.path} has no parameters")
     try:
         pairs = parse_qsl(raw.decode("ascii"), keep_blank_values=True, strict_parsing=True, errors="strict")
     except ValueError:
-        raise _Refused(400, "bad-query", "the query must be NAME=VALUE&..., percent-encoded UTF-8") from None
-    said = dict(pairs)
-    unknown = [name for name in said if name not in known]
-    if unknown or len(said) < len(pairs):
-        what = f"there is no parameter {unknown[0]!r}" if unknown else "a parameter is given twice"
-        raise _Refused(400, "bad-query", f"{what}; known are {', '.join(known)}")
-    return said
+        raise _InvalidRequestError(
+            400, "bad-query", "the query must be NAME=VALUE&..., percent-encoded UTF-8"
+        ) from None
+    parameters = dict(pairs)
+    unknown = [name for name in parameters if name not in known]
+    if unknown:
+        problem = f"there is no parameter {unknown[0]!r}"
+    elif len(parameters) < len(pairs):
+        problem = "a parameter is given twice"
+    else:
+        return parameters
+    raise _InvalidRequestError(400, "bad-query", f"{problem}; known are {', '.join(known)}")
 
 
-def _stale(said: Mapping[str, str]) -> bool:
-    return bool(said) and _one_of(said, "consistency", "linearizable", "stale")
+def _is_stale_read(parameters: Mapping[str, str]) -> bool:
+    return bool(parameters) and _parse_switch(parameters, "consistency", "linearizable", "stale")
 
 
-def _traced(said: Mapping[str, str]) -> bool:
-    return bool(said) and _one_of(said, "trace", "false", "true")
+def _is_trace_requested(parameters: Mapping[str, str]) -> bool:
+    return bool(parameters) and _parse_switch(parameters, "trace", "false", "true")
 
 
-def _one_of(said: Mapping[str, str], name: str, default: str, other: str) -> bool:
-    """Whether a parameter has its other value."""
-    word = said.get(name, default)
-    if word not in {default, other}:
-        raise _Refused(400, "bad-query", f"{name} must be {default} (the default) or {other}, not {word!r}")
-    return word == other
+def _parse_switch(parameters: Mapping[str, str], name: str, default: str, other: str) -> bool:
+    """Parses a parameter with two allowed values. Returns False for `default` and True for `other`."""
+    text = parameters.get(name, default)
+    if text not in {default, other}:
+        raise _InvalidRequestError(400, "bad-query", f"{name} must be {default} (the default) or {other}, not {text!r}")
+    return text == other
 
 
-def _body(call: Call, route: Route) -> Any:
+def _decode_body(call: Call, route: Route) -> Any:
     try:
         return _DECODERS[route.body].decode(call.body)
     except msgspec.ValidationError as error:
-        raise _Refused(400, "bad-request", str(error)) from None
+        raise _InvalidRequestError(400, "bad-request", str(error)) from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise _Refused(400, "bad-json", f"the body is not JSON: {error}") from None
+        raise _InvalidRequestError(400, "bad-json", f"the body is not JSON: {error}") from None
     except RecursionError:
-        raise _Refused(400, "bad-value", f"nested deeper than {DEPTH_LIMIT}") from None
+        raise _InvalidRequestError(400, "bad-value", f"nested deeper than {DEPTH_LIMIT}") from None
 
 
-def _storable_value(value: Any) -> Any:
-    """The value itself, if every node can encode and decode it."""
+def _validate_value(value: Any) -> Any:
+    """Checks that every node can encode and decode the value, and returns it."""
     if type(value) is str or value is None or (type(value) is int and -(1 << 63) <= value < 1 << 64):
         return value
-    nested = [value]  # everything at one depth
+    nested = [value]  # all values at the current depth
     for _ in range(DEPTH_LIMIT + 1):
-        containers = [one for one in nested if isinstance(one, list | dict)]
+        containers = [element for element in nested if isinstance(element, list | dict)]
         if not containers:
             break
-        nested = [inner for one in containers for inner in (one.values() if isinstance(one, dict) else one)]
+        nested = []
+        for container in containers:
+            if isinstance(container, dict):
+                nested += container.values()
+            else:
+                nested += container
     else:
-        raise _Refused(400, "bad-value", f"nested deeper than {DEPTH_LIMIT}")
+        raise _InvalidRequestError(400, "bad-value", f"nested deeper than {DEPTH_LIMIT}")
     try:
-        _storable.encode(value)
+        _msgpack_encoder.encode(value)
     except OverflowError:
-        raise _Refused(400, "bad-value", "whole numbers are limited to -2**63 .. 2**64 - 1") from None
+        raise _InvalidRequestError(400, "bad-value", "whole numbers are limited to -2**63 .. 2**64 - 1") from None
     return value
 
 
-def _identity(header: bytes | None) -> Identity | None:
+def _parse_idempotency_key(header: bytes | None) -> Identity | None:
     if header is None:
         return None
     match = _IDEMPOTENCY_KEY.fullmatch(header)
     if match is None:
-        raise _Refused(
+        raise _InvalidRequestError(
             400,
             "bad-idempotency-key",
             "Idempotency-Key must be <session>:<sequence>: a session from POST /sessions, and a whole number above 0",

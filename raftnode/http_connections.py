@@ -1,7 +1,7 @@
-"""Clients' connections: bytes in, parsed calls to the node, answers out, and the limits that keep the node serving.
+"""Client connections: parses HTTP requests, passes them to the node, writes responses, and enforces resource limits.
 
-One protocol object per connection, and no task per request: the object itself is what waits for the answer. What a call
-means is in `http_api.py`, what an answer says in `answers.py`.
+Each connection is one asyncio protocol object, which also tracks the pending request, so there is no task per request.
+`http_api.py` interprets the requests, and `answers.py` builds the responses.
 """
 
 from __future__ import annotations
@@ -24,259 +24,279 @@ from .answers import Asked, HttpAnswer, error_response
 from .bodies import BODY_LIMIT
 from .http_api import HEADER_LIMIT, Call, LocalRequest, read_call
 
-SLOW_SECONDS = 10.0  # for a whole request to arrive from its first byte on, and for an answer to be taken
-IDLE_SECONDS = 75.0  # a connection without a request
-LINGER_SECONDS = 2.0  # after an error that closes: the rest of what the client sends is read and thrown away so long
-PIPELINE_LIMIT = 32  # if more requests wait on one connection, or bodies of more than BODY_LIMIT, it is not read
-BACKLOG = 1024  # new connections that may wait
-ACCEPTED_AT_ONCE = 4  # new connections that one turn of the loop takes; each costs a lone one an accept in vain
-MAX_BUFFERED_BYTES = 256 * 1024 * 1024  # bytes of bodies that wait on all connections together, whole or not
+SLOW_CLIENT_TIMEOUT_SECONDS = 10.0  # for a request to arrive after its first byte, and for a response to be read
+IDLE_TIMEOUT_SECONDS = 75.0
+LINGER_SECONDS = 2.0  # after the last response on a connection, further input is read and discarded for this long
+MAX_PIPELINED_REQUESTS = 32  # reading pauses while a connection has more requests than this queued
+MAX_BUFFERED_BYTES = 256 * 1024 * 1024  # for the complete and partial request bodies on all connections together
+MAX_CONTENT_LENGTH_DIGITS = 18
+BACKLOG = 1024
+# The number of connections that one loop iteration can accept (see `listen_for_clients`). A higher number costs more
+# failed accept calls whenever a single client connects.
+ACCEPTS_PER_ITERATION = 4
 
-_HEADS = {
+_STATUS_LINES = {
     status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n".encode()
     for status in HTTPStatus
     if status.value >= 200
 }
-_HEEDED = frozenset((b"idempotency-key", b"authorization", b"content-length", b"expect", b"host"))
-_CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
-_AUTHORITY = re.compile(rb"\Ahttps?://[^/?]*", re.IGNORECASE)  # that an absolute target begins with (RFC 9112, 3.2.2)
-_HOST = re.compile(rb"[\w.~%!$&'()*+,;=:\[\]-]*")  # the characters that it may have (RFC 3986, 3.2.2)
+_RELEVANT_HEADERS = frozenset((b"idempotency-key", b"authorization", b"content-length", b"expect", b"host"))
+_CONTINUE_RESPONSE = b"HTTP/1.1 100 Continue\r\n\r\n"
+_SCHEME_AND_AUTHORITY = re.compile(rb"\Ahttps?://[^/?]*", re.IGNORECASE)  # starts an absolute target (RFC 9112, 3.2.2)
+_VALID_HOST = re.compile(rb"[\w.~%!$&'()*+,;=:\[\]-]*")  # RFC 3986, 3.2.2
 
 
-def heeded(fields: Iterable[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
-    """The headers that mean something here, by their names. Several of one name are one list (RFC 9110, 5.3)."""
-    found: dict[bytes, bytes] = {}
+def select_relevant_headers(fields: Iterable[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
+    """Returns the headers that the server uses, by lowercase name. Repeated headers are joined (RFC 9110, 5.3)."""
+    headers: dict[bytes, bytes] = {}
     for name, value in fields:
-        lowered = name.lower()
-        if lowered in _HEEDED:
-            found[lowered] = value if lowered not in found else found[lowered] + b", " + value
-    return found
+        name = name.lower()
+        if name not in _RELEVANT_HEADERS:
+            continue
+        if name in headers:
+            headers[name] += b", " + value
+        else:
+            headers[name] = value
+    return headers
 
 
-def encode_common_headers(membership: int) -> bytes:
-    """The headers that every answer has for now. `membership`: the log index of the configuration that this node goes by."""
-    return b"date: %b\r\ncache-control: no-store\r\nx-raft-members: %d\r\n" % (
-        formatdate(usegmt=True).encode(),
-        membership,
-    )
+def encode_common_headers(configuration_index: int) -> bytes:
+    """Encodes the headers that every response has: the date, and the log index of the current configuration."""
+    date = formatdate(usegmt=True).encode()
+    return b"date: %b\r\ncache-control: no-store\r\nx-raft-members: %d\r\n" % (date, configuration_index)
 
 
-def response(answer: HttpAnswer, common: bytes, *, keep_alive: bool, with_body: bool) -> bytes:
-    """The bytes of an answer; `common` are the headers that every answer has."""
-    more = "" if keep_alive else "connection: close\r\n"
-    for name, value in answer.headers:
-        more += f"{name}: {value}\r\n"
-    head, kind, body = _HEADS[answer.status], answer.content_type.encode(), answer.body
+def encode_response(response: HttpAnswer, common_headers: bytes, *, keep_alive: bool, with_body: bool) -> bytes:
+    extra_headers = ""
+    if not keep_alive:
+        extra_headers = "connection: close\r\n"
+    for name, value in response.headers:
+        extra_headers += f"{name}: {value}\r\n"
+    body = b""
+    if with_body:
+        body = response.body
     return b"%bcontent-type: %b\r\ncontent-length: %d\r\n%b%b\r\n%b" % (
-        *(head, kind, len(body), common, more.encode("latin-1")),
-        body if with_body else b"",
+        _STATUS_LINES[response.status],
+        response.content_type.encode(),
+        len(response.body),
+        common_headers,
+        extra_headers.encode("latin-1"),
+        body,
     )
 
 
 class RequestReader:
-    """Cuts a stream of bytes into calls, by httptools, and enforces the limits of size.
+    """Parses a byte stream into requests with httptools, and enforces the size limits.
 
-    `ready` fills with complete calls, each with whether the connection may go on after it, in order. What is no HTTP or
-    over a limit becomes an answer in that queue, the last one: `ended` is true from then on and more bytes are ignored.
+    Complete requests are appended to `queue`, each with a flag that is true if the connection stays open afterwards.
+    Invalid or oversized input appends an error response instead. That sets `is_finished`, and later input is ignored.
     """
 
     def __init__(self) -> None:
         self._parser = httptools.HttpRequestParser(self)
-        self.ready: deque[tuple[Call | HttpAnswer, bool]] = deque()
-        self.buffered_bytes = 0  # bytes of bodies that are here, whole or not
-        self.begun = False  # a request has begun and is not complete
-        self.in_head = False  # ... and its headers are not complete
-        self.ended = False
-        self.wants_continue = False  # the client waits for our consent before it sends the body
-        self.on_message_begin()
-        self.begun = self.in_head = self._in_fields = False
+        self.queue: deque[tuple[Call | HttpAnswer, bool]] = deque()
+        self.buffered_bytes = 0  # the size of the complete and partial bodies held here
+        self.is_finished = False
+        self.expects_continue = False  # the client waits for "100 Continue" before it sends the body
+        self.on_message_begin()  # initializes the per-request state
+        self.in_request = False  # a request has started and is not complete
+        self._in_headers = False
+        self._in_fields = False  # in the headers or the trailers
 
     def feed(self, data: bytes) -> None:
-        if self.ended:
+        if self.is_finished:
             return
-        self._goes_on = self._in_fields  # the headers or trailers that are incomplete now began before this chunk
+        self._fields_span_feed = self._in_fields
         self._parse(data)
-        if self._in_fields and self._goes_on:
-            # A single header that never ends is seen by no callback.
-            self._head_fed += len(data)
-            self._check_head()
+        if self._in_fields and self._fields_span_feed:
+            # All of `data` belongs to unfinished headers or trailers. It must be counted here, because the parser makes
+            # no callback for a single header that never ends.
+            self._fed_header_bytes += len(data)
+            self._check_header_size()
 
     def _parse(self, data: bytes | memoryview) -> None:
         try:
-            while data and not self.ended:
-                data = self._parse_to_offer(data)
+            while data and not self.is_finished:
+                data = self._parse_until_upgrade(data)
         except httptools.HttpParserError as error:
-            self._refuse(400, "bad-http", f"this is not HTTP/1.1: {error}")
+            self._reject(400, "bad-http", f"this is not HTTP/1.1: {error}")
 
-    def _parse_to_offer(self, data: bytes | memoryview) -> bytes | memoryview:
-        """Reads up to the next offer of another protocol, and declines it; returns what stands behind it."""
+    def _parse_until_upgrade(self, data: bytes | memoryview) -> bytes | memoryview:
+        """Parses up to the next request for a protocol upgrade, ignores the upgrade, and returns the unparsed data."""
         try:
             self._parser.feed_data(data)
-        except httptools.HttpParserUpgrade as offer:
-            if not self.ended:
-                self._decline_offer()
-            return memoryview(data)[offer.args[0] :]
+        except httptools.HttpParserUpgrade as upgrade:
+            if not self.is_finished:
+                self._ignore_upgrade()
+            return memoryview(data)[upgrade.args[0] :]
         return b""
 
-    def _decline_offer(self) -> None:
-        """Goes on in HTTP/1.1 with a client that offers another protocol (RFC 9110, 7.8).
+    def _ignore_upgrade(self) -> None:
+        """Continues in HTTP/1.1 with a client that offered to switch protocols (RFC 9110, 7.8).
 
-        The parser has stopped behind the headers and would pass over the body, so a new one reads them without the offer.
+        The parser stops after the headers of such a request and would skip its body. So this method replays the headers
+        into a new parser, without the Upgrade header.
         """
-        line = b"%b %b HTTP/%b\r\n" % (
+        request_line = b"%b %b HTTP/%b\r\n" % (
             self._parser.get_method(),
             self._target,
             self._parser.get_http_version().encode(),
         )
-        fields = b"".join(b"%b: %b\r\n" % field for field in self._fields if field[0].lower() != b"upgrade")
+        fields = b"".join(b"%b: %b\r\n" % (name, value) for name, value in self._fields if name.lower() != b"upgrade")
         self._parser = httptools.HttpRequestParser(self)
-        self._parser.feed_data(line + fields + b"\r\n")
+        self._parser.feed_data(request_line + fields + b"\r\n")
 
     @property
-    def waits(self) -> bool:
-        """Whether there is something to do for the connection: a call, a consent, or its end."""
-        return bool(self.ready) or self.wants_continue or self.ended
+    def has_work(self) -> bool:
+        """Checks whether the connection must handle a request, send "100 Continue", or close."""
+        return bool(self.queue) or self.expects_continue or self.is_finished
 
     def pop_request(self) -> tuple[Call | HttpAnswer, bool]:
-        """The first of `ready`, which must not be empty."""
-        call, keep_alive = self.ready.popleft()
+        """Removes and returns the first item of `queue`, which must not be empty."""
+        call, keep_alive = self.queue.popleft()
         if isinstance(call, Call):
             self.buffered_bytes -= len(call.body)
         return call, keep_alive
 
-    def _refuse(self, status: int, code: str, message: str) -> None:
-        if not self.ended:
-            self.ended = True
-            self.ready.append((error_response(status, code, message, definite=True), False))
+    def _reject(self, status: int, code: str, message: str) -> None:
+        if not self.is_finished:
+            self.is_finished = True
+            self.queue.append((error_response(status, code, message, definite=True), False))
 
-    def _check_head(self) -> None:
-        if max(self._head_size, self._head_fed) > HEADER_LIMIT:
-            self._refuse(431, "headers-too-large", f"path and headers can have at most {HEADER_LIMIT} bytes together")
+    def _check_header_size(self) -> None:
+        if max(self._parsed_header_bytes, self._fed_header_bytes) > HEADER_LIMIT:
+            self._reject(431, "headers-too-large", f"path and headers can have at most {HEADER_LIMIT} bytes together")
 
-    # What httptools calls, in this order; after a refusal it goes on to the end of its chunk, in vain.
+    def _reject_large_body(self) -> None:
+        self.buffered_bytes -= sum(map(len, self._body_parts))
+        self._body_parts.clear()
+        self._reject(413, "too-large", f"a body can have at most {BODY_LIMIT} bytes")
+
+    # httptools calls the following methods in this order. After a rejection, it keeps calling them until it has
+    # consumed its current input.
 
     def on_message_begin(self) -> None:
-        self.begun = self.in_head = self._in_fields = True
-        self._goes_on = False
+        self.in_request = self._in_headers = self._in_fields = True
+        self._fields_span_feed = False  # the unfinished headers or trailers started before the current `feed`
         self._target = b""
-        self._fields: list[tuple[bytes, bytes]] = []  # the headers
-        self._body: list[bytes] = []
-        self._size = 0
-        self._head_size = 0  # what the callbacks have seen of path and headers, in bytes
-        self._head_fed = 0  # what came in whole chunks while they were incomplete
+        self._fields: list[tuple[bytes, bytes]] = []
+        self._body_parts: list[bytes] = []
+        self._body_bytes = 0
+        self._parsed_header_bytes = 0  # the size of the target and the headers that were passed to callbacks
+        self._fed_header_bytes = 0  # the size of the inputs that lay entirely within unfinished headers
 
     def on_url(self, part: bytes) -> None:
         self._target += part
-        self._head_size += len(part)
-        if self._head_size > HEADER_LIMIT:
-            self._check_head()
+        self._parsed_header_bytes += len(part)
+        if self._parsed_header_bytes > HEADER_LIMIT:
+            self._check_header_size()
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        self._head_size += len(name) + len(value)
-        if self._head_size > HEADER_LIMIT:
-            self._check_head()
-        if self.in_head:  # a trailer changes nothing of what is asked (RFC 9110, 6.5.1)
+        self._parsed_header_bytes += len(name) + len(value)
+        if self._parsed_header_bytes > HEADER_LIMIT:
+            self._check_header_size()
+        if self._in_headers:  # trailers must not change the meaning of a request (RFC 9110, 6.5.1)
             self._fields.append((name, value))
 
     def on_headers_complete(self) -> None:
-        self.in_head = self._in_fields = False
-        self._heeded = told = heeded(self._fields)
+        self._in_headers = self._in_fields = False
+        self._headers = headers = select_relevant_headers(self._fields)
         version = self._parser.get_http_version()
-        self._lasting = version == "1.1"  # a client of HTTP/1.0 would need to be told that the connection goes on
+        # Only HTTP/1.1 connections are kept alive. An HTTP/1.0 client would need an explicit keep-alive header.
+        self._is_http_1_1 = version == "1.1"
+        content_length = headers.get(b"content-length", b"0")
         if version == "2.0":
-            self._refuse(505, "bad-http", "this node speaks HTTP/1.1")
-        elif self._lasting and not _HOST.fullmatch(told.get(b"host", b" ")):
-            self._refuse(400, "bad-http", "a request must have one header Host, with a host and optionally a port")
-        elif len(length := told.get(b"content-length", b"0")) > 18 or int(length) > BODY_LIMIT:
-            self._refuse_body()
-        self.wants_continue = self._lasting and not self.ended and told.get(b"expect", b"").lower() == b"100-continue"
+            self._reject(505, "bad-http", "this node speaks HTTP/1.1")
+        elif self._is_http_1_1 and (b"host" not in headers or not _VALID_HOST.fullmatch(headers[b"host"])):
+            self._reject(400, "bad-http", "a request must have one header Host, with a host and optionally a port")
+        elif len(content_length) > MAX_CONTENT_LENGTH_DIGITS or int(content_length) > BODY_LIMIT:
+            self._reject_large_body()
+        self.expects_continue = (
+            self._is_http_1_1 and not self.is_finished and headers.get(b"expect", b"").lower() == b"100-continue"
+        )
 
     def on_chunk_header(self) -> None:
-        self._in_fields = True  # if this is the last chunk, trailers follow
+        self._in_fields = True  # trailers follow if this is the last chunk; otherwise `on_body` resets the flag
 
     def on_body(self, part: bytes) -> None:
-        self._in_fields = self._goes_on = False
-        self._size += len(part)
-        if self._size > BODY_LIMIT:
-            self._refuse_body()
+        self._in_fields = self._fields_span_feed = False
+        self._body_bytes += len(part)
+        if self._body_bytes > BODY_LIMIT:
+            self._reject_large_body()
         else:
             self.buffered_bytes += len(part)
-            self._body.append(part)
-
-    def _refuse_body(self) -> None:
-        self.buffered_bytes -= sum(map(len, self._body))
-        self._body.clear()
-        self._refuse(413, "too-large", f"a body can have at most {BODY_LIMIT} bytes")
+            self._body_parts.append(part)
 
     def on_message_complete(self) -> None:
-        self.begun = self.wants_continue = self._in_fields = False
+        self.in_request = self.expects_continue = self._in_fields = False
         method = self._parser.get_method().decode()
-        if self.ended or (self._parser.should_upgrade() and method != "CONNECT"):
+        if self.is_finished:
             return
+        if self._parser.should_upgrade() and method != "CONNECT":
+            return  # `_ignore_upgrade` will parse this request again
         target = self._target
         if not target.startswith(b"/"):
-            target = b"/" + _AUTHORITY.sub(b"", target).removeprefix(b"/")
-        told = self._heeded
-        call = Call(method, target, b"".join(self._body), told.get(b"idempotency-key"), told.get(b"authorization", b""))
-        keep_alive = self._lasting and self._parser.should_keep_alive() and method != "CONNECT"
-        self.ready.append((call, keep_alive))
-        self.ended = not keep_alive
+            target = b"/" + _SCHEME_AND_AUTHORITY.sub(b"", target).removeprefix(b"/")
+        headers = self._headers
+        body = b"".join(self._body_parts)
+        call = Call(method, target, body, headers.get(b"idempotency-key"), headers.get(b"authorization", b""))
+        keep_alive = self._is_http_1_1 and self._parser.should_keep_alive() and method != "CONNECT"
+        self.queue.append((call, keep_alive))
+        self.is_finished = not keep_alive
 
 
 @dataclass(frozen=True, slots=True)
 class NodeHandlers:
-    """What connections may ask of their node."""
+    """The interface through which client connections reach their node."""
 
-    submit_request: Callable[[Asked, ClientConnection], int]  # takes a question in; the token that names it
-    cancel_request: Callable[[int], None]  # nobody waits behind this token any more
+    submit_request: Callable[[Asked, ClientConnection], int]  # returns a nonzero token that identifies the request
+    cancel_request: Callable[[int], None]  # takes the token of a request whose client has disconnected
     serve_local_request: Callable[[LocalRequest], HttpAnswer]
-    auth_token: bytes  # that clients must bring; b"": none
-    record_response: Callable[
-        [str, int, float], None
-    ]  # (route, status) of an answer, and the seconds since its request came
+    auth_token: bytes  # the token that clients must send; empty if there is none
+    record_response: Callable[[str, int, float], None]  # takes the route, the status, and the latency in seconds
 
 
 class ConnectionTable:
-    """All open connections of clients, oldest first, and the limits of time and number."""
+    """Tracks the open client connections, oldest first, and limits their number, their memory and their idle time."""
 
-    def __init__(self, limit: int) -> None:
-        self.limit = limit
-        self.evicted = 0  # closed to make room
-        self.buffered_bytes = 0  # bytes of bodies on all open connections
-        self.common = b""  # the headers that every answer has
+    def __init__(self, max_connections: int) -> None:
+        self.max_connections = max_connections
+        self.evicted = 0  # the number of connections that were closed to make room
+        self.buffered_bytes = 0  # the size of the request bodies on all open connections
+        self.common_headers = b""  # see `encode_common_headers`
         self._open: dict[ClientConnection, None] = {}
 
     def __len__(self) -> int:
         return len(self._open)
 
     def add(self, connection: ClientConnection) -> None:
-        """Makes room by closing the oldest connection that nobody waits on; the newcomer goes if there is none."""
+        """Adds a connection. If the table is full, evicts the oldest one without a pending request, or the new one."""
         self._open[connection] = None
-        if len(self._open) > self.limit:
-            self.evicted += 1
-            victim = next((one for one in self._open if one.may_be_closed()), connection)
-            self.remove(victim)
-            victim.abort()
+        if len(self._open) > self.max_connections:
+            self._evict(next((candidate for candidate in self._open if candidate.can_be_evicted()), connection))
 
     def remove(self, connection: ClientConnection) -> None:
         if connection in self._open:
             del self._open[connection]
-            self.buffered_bytes -= connection.held
+            self.buffered_bytes -= connection.buffered_bytes
 
-    def hold(self, connection: ClientConnection, change: int) -> None:
-        """So many more bytes wait on this connection. Where all together are too many, whoever has the most must go."""
+    def add_buffered_bytes(self, connection: ClientConnection, delta: int) -> None:
+        """Records a change in a connection's buffered bytes. If the total is too high, evicts the largest user."""
         if connection not in self._open:
             return
-        self.buffered_bytes += change
-        if change > 0 and self.buffered_bytes > MAX_BUFFERED_BYTES:
-            self.evicted += 1
-            victim = max(self._open, key=lambda one: one.held)
-            self.remove(victim)
-            victim.abort()
+        self.buffered_bytes += delta
+        if delta > 0 and self.buffered_bytes > MAX_BUFFERED_BYTES:
+            self._evict(max(self._open, key=lambda candidate: candidate.buffered_bytes))
 
-    def sweep(self, now: float) -> None:
-        """Closes whoever is too slow; `now` by the loop's clock, in seconds."""
-        for connection in [one for one in self._open if one.overdue(now)]:
+    def _evict(self, connection: ClientConnection) -> None:
+        self.evicted += 1
+        self.remove(connection)
+        connection.abort()
+
+    def close_timed_out(self, now_seconds: float) -> None:
+        """Closes idle and slow connections. `now_seconds` is the time of the event loop's clock."""
+        timed_out = [connection for connection in self._open if connection.has_timed_out(now_seconds)]
+        for connection in timed_out:
             connection.abort()
 
     def abort_all(self) -> None:
@@ -285,26 +305,27 @@ class ConnectionTable:
 
 
 class ClientConnection(asyncio.Protocol):
-    """One connection. Requests on it are answered one after the other, in their order."""
+    """One client's connection. Its requests are handled one at a time, in order."""
 
-    def __init__(self, door: NodeHandlers, table: ConnectionTable, loop: asyncio.AbstractEventLoop) -> None:
-        self._door = door
+    def __init__(self, handlers: NodeHandlers, table: ConnectionTable, loop: asyncio.AbstractEventLoop) -> None:
+        self._handlers = handlers
         self._table = table
         self._loop = loop
         self._reader = RequestReader()
-        self.held = 0  # bytes of bodies here, as the table counts them
+        self.buffered_bytes = 0  # the size of this connection's request bodies, as last reported to the table
         self._transport: asyncio.Transport | None = None  # None before the connection is made and after it is lost
-        self._token = 0  # of the question under way; 0 = none
-        self._asked: Asked | None = None
-        self._keep_alive = True  # after the question under way
-        self._with_body = True  # its answer; that to a HEAD has none (RFC 9110, 9.3.2)
-        self._no_more = False  # the client has closed its side
-        self._draining = False  # our side is closed; the rest of the other's is thrown away
-        self._write_blocked = False
-        self._paused = False  # too much is waiting here: reading stops until some of it is answered
-        self._since = loop.time()  # when the present wait began: for a request, for its rest, or for a reader
+        self._pending_token = 0  # the token of the pending request, or 0 if there is none
+        self._pending_request: Asked | None = None
+        self._keep_alive = True  # whether the connection stays open after the current response
+        self._with_body = True  # false while responding to a HEAD request (RFC 9110, 9.3.2)
+        self._received_eof = False
+        self._is_draining = False  # the write side is closed, and further input is discarded
+        self._is_write_blocked = False
+        self._is_read_paused = False  # too much is queued, so reading stops until some requests are handled
+        # The time at which the connection started to wait for a request, the rest of a request, or a slow reader.
+        self._waiting_since = loop.time()
 
-    # --- what the loop calls
+    # --- Called by the event loop -------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -313,137 +334,156 @@ class ClientConnection(asyncio.Protocol):
     def connection_lost(self, _error: Exception | None) -> None:
         self._transport = None
         self._table.remove(self)
-        if self._token:
-            self._door.cancel_request(self._token)
-            self._token = 0
+        if self._pending_token:
+            self._handlers.cancel_request(self._pending_token)
+            self._pending_token = 0
 
     def data_received(self, data: bytes) -> None:
-        if self._draining or self._transport is None:
+        if self._is_draining or self._transport is None:
             return
         reader = self._reader
-        if not reader.begun:
-            self._since = self._loop.time()
+        if not reader.in_request:
+            self._waiting_since = self._loop.time()
         reader.feed(data)
-        self._count_held()
-        if not self._token and reader.waits:
-            self._go_on()
-        if reader.ready and self._holds_too_much() and not self._draining:
-            self._paused = True
+        self._report_buffered_bytes()
+        if not self._pending_token and reader.has_work:
+            self._process_requests()
+        if reader.queue and self._is_queue_full() and not self._is_draining:
+            self._is_read_paused = True
             self._transport.pause_reading()
 
     def eof_received(self) -> bool:
-        self._no_more = True
-        return bool(self._token or self._reader.ready)  # True: our side stays open until these are answered
+        self._received_eof = True
+        # Returning True keeps the write side open for the remaining responses.
+        return bool(self._pending_token or self._reader.queue)
 
     def pause_writing(self) -> None:
-        self._write_blocked = True
-        self._since = self._loop.time()
+        self._is_write_blocked = True
+        self._waiting_since = self._loop.time()
 
     def resume_writing(self) -> None:
-        self._write_blocked = False
-        self._since = self._loop.time()
-        self._go_on()
+        self._is_write_blocked = False
+        self._waiting_since = self._loop.time()
+        self._process_requests()
 
-    # --- what the node and the table call
+    # --- Called by the node and the connection table ------------------------------------------------------------------
 
-    def send_response(self, answer: HttpAnswer) -> None:
-        """The answer to the question under way."""
-        asked = self._asked
+    def send_response(self, response: HttpAnswer) -> None:
+        """Sends the response to the pending request, and continues with the next request."""
+        asked = self._pending_request
         assert asked is not None, "an answer without a question"
-        self._token = 0
-        self._asked = None
-        self._answer(asked.route, answer)
-        if self._transport is not None and (self._reader.waits or self._no_more):
-            self._go_on()
+        self._pending_token = 0
+        self._pending_request = None
+        self._write_response(asked.route, response)
+        if self._transport is not None and (self._reader.has_work or self._received_eof):
+            self._process_requests()
 
     def get_pending_request(self) -> Asked | None:
-        return self._asked
+        return self._pending_request
 
-    def may_be_closed(self) -> bool:
-        return not self._token
+    def can_be_evicted(self) -> bool:
+        return not self._pending_token
 
-    def overdue(self, now: float) -> bool:
-        waited = now - self._since
-        if self._draining:
-            return waited > LINGER_SECONDS
-        if self._write_blocked:
-            return waited > SLOW_SECONDS
-        if self._token:
-            return False
-        return waited > (SLOW_SECONDS if self._reader.begun else IDLE_SECONDS)
+    def has_timed_out(self, now_seconds: float) -> bool:
+        waited_seconds = now_seconds - self._waiting_since
+        if self._is_draining:
+            return waited_seconds > LINGER_SECONDS
+        if self._is_write_blocked:
+            return waited_seconds > SLOW_CLIENT_TIMEOUT_SECONDS
+        if self._pending_token:
+            return False  # the node's request timeout applies
+        if self._reader.in_request:
+            return waited_seconds > SLOW_CLIENT_TIMEOUT_SECONDS
+        return waited_seconds > IDLE_TIMEOUT_SECONDS
 
     def abort(self) -> None:
         if self._transport is not None:
             self._transport.abort()
 
-    # --- one call after the other
+    # --- Handling requests --------------------------------------------------------------------------------------------
 
-    def _count_held(self) -> None:
-        if change := self._reader.buffered_bytes - self.held:
-            self.held += change
-            self._table.hold(self, change)
+    def _report_buffered_bytes(self) -> None:
+        delta = self._reader.buffered_bytes - self.buffered_bytes
+        if delta:
+            self.buffered_bytes += delta
+            self._table.add_buffered_bytes(self, delta)
 
-    def _holds_too_much(self) -> bool:
-        return len(self._reader.ready) > PIPELINE_LIMIT or self._reader.buffered_bytes > BODY_LIMIT
+    def _is_queue_full(self) -> bool:
+        return len(self._reader.queue) > MAX_PIPELINED_REQUESTS or self._reader.buffered_bytes > BODY_LIMIT
 
-    def _read(self, call: Call) -> Asked | LocalRequest | HttpAnswer:
-        return check_authorization(call.target, call.authorization, self._door.auth_token) or read_call(call)
+    def _handle_call(self, call: Call) -> None:
+        """Submits a request to the core, or responds at once if the core is not needed."""
+        self._with_body = call.method != "HEAD"
+        result = check_authorization(call.target, call.authorization, self._handlers.auth_token) or read_call(call)
+        if isinstance(result, Asked):
+            self._pending_request = result
+            self._pending_token = self._handlers.submit_request(result, self)
+        elif isinstance(result, LocalRequest):
+            self._write_response(result.name, self._handlers.serve_local_request(result))
+        else:
+            self._write_response("refused", result)
 
-    def _go_on(self) -> None:
-        ready = self._reader.ready
-        while ready and not self._token and not self._write_blocked and self._transport is not None:
-            call, self._keep_alive = self._reader.pop_request()
-            result = self._read(call) if isinstance(call, Call) else call
-            self._with_body = not isinstance(call, Call) or call.method != "HEAD"
-            if isinstance(result, Asked):
-                self._asked = result
-                self._token = self._door.submit_request(result, self)
-                break
-            route = result.name if isinstance(result, LocalRequest) else "refused"
-            answer = self._door.serve_local_request(result) if isinstance(result, LocalRequest) else result
-            self._answer(route, answer)
-        self._count_held()
-        if self._transport is None or self._draining:
+    def _process_requests(self) -> None:
+        """Handles queued requests until one has to wait. Then sends "100 Continue", closes, or resumes reading."""
+        queue = self._reader.queue
+        while queue and not self._pending_token and not self._is_write_blocked and self._transport is not None:
+            call_or_error, self._keep_alive = self._reader.pop_request()
+            if isinstance(call_or_error, Call):
+                self._handle_call(call_or_error)
+            else:
+                self._with_body = True
+                self._write_response("refused", call_or_error)
+        self._report_buffered_bytes()
+        if self._transport is None or self._is_draining:
             return
-        if self._reader.wants_continue and not ready and not self._token:
-            self._reader.wants_continue = False
-            self._transport.write(_CONTINUE)
-        if not ready and not self._token and (self._no_more or self._reader.ended):
+        is_idle = not queue and not self._pending_token
+        if is_idle and self._reader.expects_continue:
+            self._reader.expects_continue = False
+            self._transport.write(_CONTINUE_RESPONSE)
+        if is_idle and (self._received_eof or self._reader.is_finished):
             self._transport.close()
-        elif self._paused and not self._holds_too_much():
-            self._paused = False
+        elif self._is_read_paused and not self._is_queue_full():
+            self._is_read_paused = False
             self._transport.resume_reading()
 
-    def _answer(self, route: str, answer: HttpAnswer) -> None:
-        """Writes an answer. While it was waited for, `_since` was when its request came, or the one before was answered."""
+    def _write_response(self, route: str, response: HttpAnswer) -> None:
+        """Writes a response and records its latency, counted from the request's arrival or the previous response."""
         now = self._loop.time()
-        self._door.record_response(route, answer.status, now - self._since)
-        self._since = now
+        self._handlers.record_response(route, response.status, now - self._waiting_since)
+        self._waiting_since = now
         if self._transport is None:
             return
-        common = self._table.common
-        self._transport.write(response(answer, common, keep_alive=self._keep_alive, with_body=self._with_body))
+        headers = self._table.common_headers
+        self._transport.write(
+            encode_response(response, headers, keep_alive=self._keep_alive, with_body=self._with_body)
+        )
         if not self._keep_alive:
-            # Closing with bytes unread would reset the connection, and the answer with it: only our side ends here.
-            self._draining = True
-            self._reader.ready.clear()
-            if not self._transport.can_write_eof():  # TLS ends both sides at once
+            # Closing a socket with unread input resets the connection, which could discard the response. So close only
+            # the write side, and keep reading.
+            self._is_draining = True
+            self._reader.queue.clear()
+            if not self._transport.can_write_eof():  # TLS does not support half-closed connections
                 self._transport.close()
                 return
             self._transport.write_eof()
-            if self._paused:
+            if self._is_read_paused:
                 self._transport.resume_reading()
 
 
 async def listen_for_clients(
-    make: Callable[[], ClientConnection], address: tuple[str, int], secured: Mapping[str, Any]
+    make_connection: Callable[[], ClientConnection], address: tuple[str, int], tls_options: Mapping[str, Any]
 ) -> list[asyncio.Server]:
-    """Opens the clients' port. Raises OSError if it cannot be had.
+    """Opens the client port. Raises OSError if it cannot be bound.
 
-    libuv accepts one connection of a listening socket in each turn (its pull request 3696), and a turn takes milliseconds
-    under load: of a few hundred new clients the last ones would wait for a second. So it is given the socket several times.
+    libuv accepts only one connection per listening socket in each loop iteration (libuv pull request 3696), and under
+    load an iteration takes milliseconds. If a few hundred clients connected at once, the last ones would wait for a
+    second. To accept more per iteration, this function listens on several duplicates of the socket.
     """
     loop = asyncio.get_running_loop()
-    first = await loop.create_server(make, *address, backlog=BACKLOG, reuse_address=True, **secured)
-    again = [socket.socket(fileno=os.dup(each.fileno())) for each in first.sockets for _ in range(ACCEPTED_AT_ONCE - 1)]
-    return [first, *[await loop.create_server(make, sock=each, backlog=BACKLOG, **secured) for each in again]]
+    first = await loop.create_server(make_connection, *address, backlog=BACKLOG, reuse_address=True, **tls_options)
+    servers = [first]
+    for listener in first.sockets:
+        for _ in range(ACCEPTS_PER_ITERATION - 1):
+            duplicate = socket.socket(fileno=os.dup(listener.fileno()))
+            servers.append(await loop.create_server(make_connection, sock=duplicate, backlog=BACKLOG, **tls_options))
+    return servers

@@ -1,6 +1,6 @@
-"""What a node reports about itself: its status, whether it can serve, its log, and its metrics.
+"""Builds a node's reports about itself: its status, health, readiness, members, log and metrics.
 
-Everything here is read only. What the server alone knows comes in a `View`.
+These functions only read the node's state. The server passes in the state outside the core as a `NodeStateView`.
 """
 
 from __future__ import annotations
@@ -15,33 +15,40 @@ from . import bodies
 from .bodies import BODY_TYPE_BY_COMMAND
 from .configuration import everyone
 from .elections import last_quorum_contact
-from .messages import Batch, Command, Configuration, Member, Operation, Txn
+from .messages import Batch, Command, Configuration, Entry, Member, Operation, Txn
 from .metrics import MetricSample, samples_by_label
 from .replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE, Core
 
 DiskState: TypeAlias = Literal["ok", "slow", "failed"]
+NS_PER_MS = 1_000_000
 MAX_CONFIRMED_READ_AGE_NS = 3_000_000_000
-"""A node that could not read for so long is not ready."""
+"""A node is not ready if its readiness probe has not succeeded for this long."""
 MAX_LOG_PAGE_BYTES = 1024 * 1024
-"""Of entries in a page of the log, as they are on disk; one entry always goes."""
+"""The limit on the encoded size of the entries in a page of the log. A page may exceed it if it has only one entry."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeStateView:
-    """A node at one moment."""
+    """The state of a node at one point in time."""
 
     core: Core
-    now: int  # ns, by the clock of the core
+    now_ns: int  # on the same clock as the core's timestamps
     build: str
     pid: int
     disk: DiskState
-    disk_error: str = ""
-    since_confirmed_read_ns: int = 0  # ns since the node last read something of its own as a client would
+    disk_error: str | None = None
+    since_confirmed_read_ns: int = 0  # the time since the readiness probe last succeeded
 
 
 def get_status(view: NodeStateView) -> bodies.Status:
-    core, now = view.core, view.now
-    leads = core.role == LEADER
+    core = view.core
+    leader_since_ms = None
+    last_quorum_ms = None
+    if core.role == LEADER:
+        quorum_contact_ns = last_quorum_contact(core, view.now_ns)[0]
+        leader_since_ms = (view.now_ns - core.leader_since) // NS_PER_MS
+        last_quorum_ms = (view.now_ns - quorum_contact_ns) // NS_PER_MS
+    snapshot_index, _ = _get_snapshot_index_and_size(core)
     return bodies.Status(
         id=core.id,
         role=core.role,
@@ -54,21 +61,31 @@ def get_status(view: NodeStateView) -> bodies.Status:
         members=everyone(core.configuration),
         build=view.build,
         pid=view.pid,
-        leader_since_ms=(now - core.leader_since) // 1_000_000 if leads else None,
-        last_quorum_ms=(now - last_quorum_contact(core, now)[0]) // 1_000_000 if leads else None,
-        snapshot=core.snapshot.last.index if core.snapshot is not None else 0,
+        leader_since_ms=leader_since_ms,
+        last_quorum_ms=last_quorum_ms,
+        snapshot=snapshot_index,
         first=core.log.base + 1,
         disk=view.disk,
-        disk_error=view.disk_error,
-        incarnation=_named(core.incarnation),
-        ignored=_ignored(core),
+        disk_error=view.disk_error or "",
+        incarnation=_format_incarnation(core.incarnation),
+        ignored=_find_ignored_members(core),
         problems=tuple(core.problems.values()),
     )
 
 
-def _ignored(core: Core) -> tuple[str, ...]:
-    """Members that have come back under their id without their disk, as far as this node has heard them."""
-    return tuple(sorted(peer for peer, told in core.ignored_peers.items() if core.known.get(peer, told) != told))
+def _get_snapshot_index_and_size(core: Core) -> tuple[int, int]:
+    if core.snapshot is None:
+        return 0, 0
+    return core.snapshot.last.index, core.snapshot.size
+
+
+def _find_ignored_members(core: Core) -> tuple[str, ...]:
+    """Returns the members that contacted this node with an unexpected incarnation, because they lost their disk."""
+    ignored = []
+    for peer, incarnation in core.ignored_peers.items():
+        if peer in core.known and core.known[peer] != incarnation:
+            ignored.append(peer)
+    return tuple(sorted(ignored))
 
 
 def get_health(view: NodeStateView) -> bodies.Health:
@@ -76,9 +93,11 @@ def get_health(view: NodeStateView) -> bodies.Health:
 
 
 def get_readiness(view: NodeStateView) -> bodies.Readiness:
-    """A node serves clients while it gets reads confirmed, has applied what it knows to be committed, and its disk keeps up."""
+    """Reports the node as ready if its reads are confirmed, it has applied the committed log, and its disk keeps up."""
     core = view.core
-    reasons = [core.problems[core.id]] if core.removed_at else []
+    reasons = []
+    if core.removed_at:
+        reasons.append(core.problems[core.id])
     if not core.leader:
         reasons.append("no leader is known")
     if core.role == LEADER and core.commit < core.first_of_term:
@@ -92,83 +111,115 @@ def get_readiness(view: NodeStateView) -> bodies.Readiness:
     return bodies.Readiness(not reasons, tuple(reasons))
 
 
-def get_members(core: Core, clients: Mapping[str, str]) -> bodies.Members:
-    """The configuration in force. `clients`: node id to the URL that a redirect names."""
-    now = core.configuration
-    known = {member.id: member for member in now.members}
-    found = []
-    for id_ in everyone(now):
-        member = known.get(id_, Member(id_))
-        named = _named(member.incarnation)
-        client = member.client or clients.get(id_, "")
-        found.append(bodies.MemberFound(id_, id_ in now.voters, id_ in now.old, member.peer, client, named))
-    return bodies.Members(tuple(found), bool(now.old), core.configured_at, core.configured_at <= core.commit)
+def get_members(core: Core, client_urls: Mapping[str, str]) -> bodies.Members:
+    """Describes the current configuration. `client_urls` supplies the URLs that the configuration lacks."""
+    configuration = core.configuration
+    details = {member.id: member for member in configuration.members}
+    members = []
+    for node_id in everyone(configuration):
+        member = details.get(node_id, Member(node_id))
+        members.append(
+            bodies.MemberFound(
+                id=node_id,
+                vote=node_id in configuration.voters,
+                old_vote=node_id in configuration.old,
+                peer=member.peer,
+                client=member.client or client_urls.get(node_id, ""),
+                incarnation=_format_incarnation(member.incarnation),
+            )
+        )
+    return bodies.Members(
+        members=tuple(members),
+        joint=bool(configuration.old),
+        index=core.configured_at,
+        committed=core.configured_at <= core.commit,
+    )
 
 
-def _named(incarnation: int) -> str:
-    return f"{incarnation:016x}" if incarnation else ""
+def _format_incarnation(incarnation: int) -> str:
+    if not incarnation:
+        return ""
+    return f"{incarnation:016x}"
 
 
-# --- the log ----------------------------------------------------------------------------------------------------------------
+# --- The log ----------------------------------------------------------------------------------------------------------
 
 
-def get_log_page(core: Core, first: int, most: int) -> bodies.LogPage:
-    """At most so many entries from index `first` on; 0: those at the end of the log."""
+def get_log_page(core: Core, first: int, limit: int) -> bodies.LogPage:
+    """Returns up to `limit` entries starting at index `first`. If `first` is 0, returns the end of the log."""
     log = core.log
-    first = max(first or log.last_index - most + 1, log.base + 1)
-    entries = log.entries_from(first, most, MAX_LOG_PAGE_BYTES) if first <= log.last_index else ()
-    following = first + len(entries)
+    if first == 0:
+        first = log.last_index - limit + 1
+    first = max(first, log.base + 1)
+    entries = []
+    if first <= log.last_index:
+        for index, entry in enumerate(log.entries_from(first, limit, MAX_LOG_PAGE_BYTES), first):
+            entries.append(_describe_entry(core, index, entry))
+    next_index = None
+    if first + len(entries) <= log.last_index:
+        next_index = first + len(entries)
     return bodies.LogPage(
         first=log.base + 1,
         last=log.last_index,
         commit=core.commit,
         applied=core.applied,
         durable=min(core.durable, log.last_index),
-        entries=tuple(
-            bodies.LogEntry(
-                index=index,
-                term=entry.term,
-                committed=index <= core.commit,
-                applied=index <= core.applied,
-                digest=log.digest_at(index),
-                command=_shown(entry.command),
-                session=entry.identity.session if entry.identity is not None else None,
-                sequence=entry.identity.sequence if entry.identity is not None else None,
-            )
-            for index, entry in enumerate(entries, first)
-        ),
-        next=following if following <= log.last_index else None,
+        entries=tuple(entries),
+        next=next_index,
     )
 
 
-def _shown(command: Command | Operation) -> Any:
-    """A command as the API writes it."""
+def _describe_entry(core: Core, index: int, entry: Entry) -> bodies.LogEntry:
+    session = None
+    sequence = None
+    if entry.identity is not None:
+        session = entry.identity.session
+        sequence = entry.identity.sequence
+    return bodies.LogEntry(
+        index=index,
+        term=entry.term,
+        committed=index <= core.commit,
+        applied=index <= core.applied,
+        digest=core.log.digest_at(index),
+        command=_to_api_command(entry.command),
+        session=session,
+        sequence=sequence,
+    )
+
+
+def _to_api_command(command: Command | Operation) -> Any:
+    """Converts a command from its type in the log to its type in the HTTP API."""
     match command:
         case Configuration(voters, old, learners):
             return bodies.MembersOp(voters, old, learners)
         case Batch(operations):
-            return bodies.BatchOp(tuple(_shown(each) for each in operations))
+            return bodies.BatchOp(tuple(_to_api_command(operation) for operation in operations))
         case Txn(compares, then, otherwise):
-            conditions = tuple(bodies.Condition(*msgspec.structs.astuple(one)) for one in compares)
-            branches = (tuple(_shown(each) for each in branch) for branch in (then, otherwise))
-            return bodies.TxnOp(conditions, *branches)
+            conditions = tuple(bodies.Condition(*msgspec.structs.astuple(compare)) for compare in compares)
+            return bodies.TxnOp(conditions, tuple(map(_to_api_command, then)), tuple(map(_to_api_command, otherwise)))
         case _:
             return BODY_TYPE_BY_COMMAND[type(command)](*msgspec.structs.astuple(command))
 
 
-# --- figures ----------------------------------------------------------------------------------------------------------------
+# --- Metrics ----------------------------------------------------------------------------------------------------------
 
 
 def collect_core_metrics(core: Core) -> list[MetricSample]:
-    """The metrics that are read off the core."""
-    now, log, state, following = core.configuration, core.log, core.state, core.progress
+    """Returns the metrics that describe the state of the Raft core."""
+    configuration = core.configuration
+    log = core.log
+    state = core.state
     roles = {role: int(core.role == role) for role in (FOLLOWER, PRE_CANDIDATE, CANDIDATE, LEADER)}
-    snapshot, size = (core.snapshot.last.index, core.snapshot.size) if core.snapshot is not None else (0, 0)
-    receiving = sum(progress.snapshot is not None for progress in following.values())
-    votes = {"voter": len(now.voters), "old-voter": len(now.old), "learner": len(now.learners)}
-    reads = len(core.read_waits) + len(core.ready_reads) + sum(map(len, core.tickets.values()))
-    matches = {peer: progress.match for peer, progress in following.items()}
-    in_flight = {peer: len(progress.in_flight) for peer, progress in following.items()}
+    snapshot_index, snapshot_bytes = _get_snapshot_index_and_size(core)
+    snapshot_receivers = sum(progress.snapshot is not None for progress in core.progress.values())
+    member_counts = {
+        "voter": len(configuration.voters),
+        "old-voter": len(configuration.old),
+        "learner": len(configuration.learners),
+    }
+    waiting_reads = len(core.read_waits) + len(core.ready_reads) + sum(map(len, core.tickets.values()))
+    match_indexes = {peer: progress.match for peer, progress in core.progress.items()}
+    in_flight = {peer: len(progress.in_flight) for peer, progress in core.progress.items()}
     return [
         MetricSample("term", "The node's current term.", core.term),
         *samples_by_label("role", "1 for the role the node has.", "role", roles),
@@ -181,14 +232,16 @@ def collect_core_metrics(core: Core) -> list[MetricSample]:
             "first_index", "The first index of the log; a snapshot replaces what was before it.", log.base + 1
         ),
         MetricSample("log_bytes", "Size of the log's entries.", log.bytes_after(log.base)),
-        MetricSample("snapshot_index", "The last index in the newest durable snapshot.", snapshot),
-        MetricSample("snapshot_bytes", "The size of that snapshot.", size),
+        MetricSample("snapshot_index", "The last index in the newest durable snapshot.", snapshot_index),
+        MetricSample("snapshot_bytes", "The size of that snapshot.", snapshot_bytes),
         MetricSample(
             "snapshot_under_way",
             "1 while a snapshot is being written.",
             int(bool(core.saving_index or core.storing_snapshot_id)),
         ),
-        MetricSample("snapshot_receivers", "Followers that are receiving a snapshot from this leader.", receiving),
+        MetricSample(
+            "snapshot_receivers", "Followers that are receiving a snapshot from this leader.", snapshot_receivers
+        ),
         MetricSample(
             "uncommitted_bytes", "Size of the entries not known to be committed.", log.bytes_after(core.commit)
         ),
@@ -200,13 +253,15 @@ def collect_core_metrics(core: Core) -> list[MetricSample]:
             state.cached_answer_bytes,
         ),
         MetricSample("problems", "Problems that need an operator; /status describes them.", len(core.problems)),
-        *samples_by_label("members", "Members of the current configuration.", "vote", votes),
+        *samples_by_label("members", "Members of the current configuration.", "vote", member_counts),
         MetricSample("configuration_index", "The index of its entry in the log.", core.configured_at),
         MetricSample(
-            "ignored_nodes", "Members that lost their disk and came back with the same id.", len(_ignored(core))
+            "ignored_nodes",
+            "Members that lost their disk and came back with the same id.",
+            len(_find_ignored_members(core)),
         ),
-        MetricSample("reads_waiting", "Reads that wait for heartbeats, entries, or the leader.", reads),
-        *samples_by_label("peer_match_index", "The last index on the follower's disk.", "peer", matches),
+        MetricSample("reads_waiting", "Reads that wait for heartbeats, entries, or the leader.", waiting_reads),
+        *samples_by_label("peer_match_index", "The last index on the follower's disk.", "peer", match_indexes),
         *samples_by_label(
             "peer_in_flight", "Messages with entries that the follower has not acknowledged.", "peer", in_flight
         ),

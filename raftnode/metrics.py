@@ -1,7 +1,7 @@
-"""The node's counters, and their text as a Prometheus page.
+"""The node's counters, and their rendering in the Prometheus text format.
 
-Plain dictionaries are counted up where things happen. The page is a dozen lines of text, and the usual client library would
-cost more per request than the request does.
+The counters are plain integers and dictionaries. The text format takes only a few lines of code, and the official
+client library would cost more per request than handling the request does.
 """
 
 from __future__ import annotations
@@ -11,16 +11,16 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-PREFIX = "raft_"
-OTHERS = "process_"  # names that all programs share have no prefix of ours
-BUCKET_BOUNDS_SECONDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)  # seconds
+NODE_PREFIX = "raft_"
+PROCESS_PREFIX = "process_"  # the standard process metrics do not get NODE_PREFIX
+BUCKET_BOUNDS_SECONDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
 
 
 @dataclass(frozen=True, slots=True)
 class MetricSample:
-    """A value of this moment with its labels; under a name that ends in `_total` one that only grows.
+    """One value of a metric. A name that ends in `_total` marks a counter.
 
-    `family`: of a histogram's samples, the name that help and type stand under.
+    `family` is set only for the samples of a histogram. It is the name used in their HELP and TYPE lines.
     """
 
     name: str
@@ -30,13 +30,13 @@ class MetricSample:
     family: str = ""
 
 
-def samples_by_label(name: str, help: str, label: str, values: Mapping[str, float]) -> list[MetricSample]:  # noqa: A002 - Prometheus' word
-    """A sample for each value of a label."""
-    return [MetricSample(name, help, value, ((label, which),)) for which, value in values.items()]
+def samples_by_label(name: str, description: str, label: str, values: Mapping[str, float]) -> list[MetricSample]:
+    """Returns one sample for each key of `values`, with that key as the value of `label`."""
+    return [MetricSample(name, description, value, ((label, key),)) for key, value in values.items()]
 
 
 class Histogram:
-    """Times in seconds, counted by how long they are."""
+    """Counts durations in the buckets of BUCKET_BOUNDS_SECONDS."""
 
     __slots__ = ("_counts", "_sum")
 
@@ -48,48 +48,48 @@ class Histogram:
         self._counts[bisect_left(BUCKET_BOUNDS_SECONDS, seconds)] += 1
         self._sum += seconds
 
-    def samples(self, name: str, help: str, *labels: tuple[str, str]) -> list[MetricSample]:  # noqa: A002 - Prometheus' word
-        """How many took at most so long, how long all took together, and how many there are."""
-        found = []
-        below = 0
+    def samples(self, name: str, description: str, *labels: tuple[str, str]) -> list[MetricSample]:
+        """Returns the cumulative count of each bucket, the sum of all durations, and their number."""
+        samples = []
+        cumulative_count = 0
         for bound, count in zip((*map(str, BUCKET_BOUNDS_SECONDS), "+Inf"), self._counts, strict=True):
-            below += count
-            found.append(MetricSample(f"{name}_bucket", help, below, (*labels, ("le", bound)), name))
-        found.append(MetricSample(f"{name}_sum", help, self._sum, labels, name))
-        found.append(MetricSample(f"{name}_count", help, below, labels, name))
-        return found
+            cumulative_count += count
+            samples.append(
+                MetricSample(f"{name}_bucket", description, cumulative_count, (*labels, ("le", bound)), name)
+            )
+        samples.append(MetricSample(f"{name}_sum", description, self._sum, labels, name))
+        samples.append(MetricSample(f"{name}_count", description, cumulative_count, labels, name))
+        return samples
 
 
 @dataclass(slots=True)
 class Metrics:
-    """What only ever grows."""
+    """The counters that the server increments while it runs."""
 
-    requests: Counter[tuple[str, int]] = field(default_factory=Counter)  # (route, status)
-    times: defaultdict[str, Histogram] = field(default_factory=lambda: defaultdict(Histogram))  # by route
-    events: Counter[str] = field(default_factory=Counter)  # of the protocol, by kind
-    # By reason: those of wire.py, and "not-connected", "buffer-full".
+    requests: Counter[tuple[str, int]] = field(default_factory=Counter)  # by (route, status)
+    request_seconds: defaultdict[str, Histogram] = field(default_factory=lambda: defaultdict(Histogram))  # by route
+    events: Counter[str] = field(default_factory=Counter)  # protocol events, by kind
+    # By reason: any `FrameError.reason`, "not-connected", "buffer-full" or "no-address".
     frames_dropped: Counter[str] = field(default_factory=Counter)
     frames_sent: int = 0
     frames_received: int = 0
-    steps: int = 0  # of the core
-    turns: int = 0  # of the loop
+    steps: int = 0  # steps of the Raft core
+    turns: int = 0  # turns of the server
     internal_errors: int = 0
 
 
-def render_metrics(metrics: Metrics, gauges: list[MetricSample]) -> bytes:
-    """The text exposition format, version 0.0.4: each name once, with its help and type before its samples."""
-    samples = [
-        *gauges,
-        *(
-            MetricSample("requests_total", "Answers to clients.", count, (("route", route), ("status", str(status))))
-            for (route, status), count in sorted(metrics.requests.items())
-        ),
-    ]
-    for route, times in sorted(metrics.times.items()):
-        samples += times.samples("request_seconds", "From a request's first byte to its answer.", ("route", route))
+def _collect_counter_samples(metrics: Metrics) -> list[MetricSample]:
+    samples = []
+    for (route, status), count in sorted(metrics.requests.items()):
+        labels = (("route", route), ("status", str(status)))
+        samples.append(MetricSample("requests_total", "Answers to clients.", count, labels))
+    for route, histogram in sorted(metrics.request_seconds.items()):
+        samples += histogram.samples("request_seconds", "From a request's first byte to its answer.", ("route", route))
+    events = dict(sorted(metrics.events.items()))
     dropped = dict(sorted(metrics.frames_dropped.items()))
-    samples += [
-        *samples_by_label("events_total", "Events of the protocol.", "kind", dict(sorted(metrics.events.items()))),
+    return [
+        *samples,
+        *samples_by_label("events_total", "Events of the protocol.", "kind", events),
         *samples_by_label("frames_dropped_total", "Frames between peers that were dropped.", "reason", dropped),
         MetricSample("frames_sent_total", "Frames sent to peers.", metrics.frames_sent),
         MetricSample("frames_received_total", "Messages received from peers.", metrics.frames_received),
@@ -97,19 +97,43 @@ def render_metrics(metrics: Metrics, gauges: list[MetricSample]) -> bytes:
         MetricSample("turns_total", "Turns of the event loop that had work to do.", metrics.turns),
         MetricSample("internal_errors_total", "Internal errors that closed a connection.", metrics.internal_errors),
     ]
+
+
+def render_metrics(metrics: Metrics, other_samples: list[MetricSample]) -> bytes:
+    """Renders the text exposition format, version 0.0.4. HELP and TYPE lines precede each metric's first sample."""
     lines: list[str] = []
-    described: set[str] = set()
-    for sample in samples:
-        prefix = "" if sample.name.startswith(OTHERS) else PREFIX
-        name, family = prefix + sample.name, prefix + (sample.family or sample.name)
-        if family not in described:
-            described.add(family)
-            kind = "histogram" if sample.family else "counter" if family.endswith("_total") else "gauge"
-            lines += [f"# HELP {family} {sample.help}", f"# TYPE {family} {kind}"]
-        labels = ",".join(f'{label}="{_escaped(text)}"' for label, text in sample.labels)
-        lines.append(f"{name}{{{labels}}} {sample.value}" if labels else f"{name} {sample.value}")
+    described_families: set[str] = set()
+    for sample in (*other_samples, *_collect_counter_samples(metrics)):
+        name = _add_prefix(sample.name)
+        family = _add_prefix(sample.family or sample.name)
+        if family not in described_families:
+            described_families.add(family)
+            lines.append(f"# HELP {family} {sample.help}")
+            lines.append(f"# TYPE {family} {_get_metric_type(sample)}")
+        lines.append(f"{name}{_format_labels(sample.labels)} {sample.value}")
     return ("\n".join(lines) + "\n").encode()
 
 
-def _escaped(text: str) -> str:
+def _add_prefix(name: str) -> str:
+    if name.startswith(PROCESS_PREFIX):
+        return name
+    return NODE_PREFIX + name
+
+
+def _get_metric_type(sample: MetricSample) -> str:
+    if sample.family:
+        return "histogram"
+    if sample.name.endswith("_total"):
+        return "counter"
+    return "gauge"
+
+
+def _format_labels(labels: tuple[tuple[str, str], ...]) -> str:
+    if not labels:
+        return ""
+    pairs = ",".join(f'{label}="{_escape_label_value(value)}"' for label, value in labels)
+    return "{" + pairs + "}"
+
+
+def _escape_label_value(text: str) -> str:
     return text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")

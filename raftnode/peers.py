@@ -1,7 +1,7 @@
-"""Connections between nodes: this node dials one to each peer, and accepts those that peers dial.
+"""TCP connections between nodes. A node dials one connection to each peer, and accepts one from each peer.
 
-Messages flow from the dialling side only. A message to a peer that is not connected is dropped, since Raft sends again. The peers
-to dial follow from the membership, which changes. Frames are defined in `wire.py`; the core decides what a message means.
+Messages flow only from the dialling side. A message to a disconnected peer is dropped, because Raft retransmits. The
+set of peers to dial follows the cluster's membership. `wire.py` defines the frames, and the core interprets messages.
 """
 
 from __future__ import annotations
@@ -33,329 +33,354 @@ from .wire import (
     parse_address,
 )
 
-CONNECT_SECONDS = 1.0  # for a connection and the Welcome on it
-BACKOFF_SECONDS = (0.02, 0.2)  # the first pause before dialling again, and the longest
-MAX_SEND_BUFFER_BYTES = 32 * 1024 * 1024  # bytes that wait for one peer; what comes on top is dropped
+CONNECT_TIMEOUT_SECONDS = 1.0  # for connecting and receiving the Welcome
+BACKOFF_SECONDS = (0.02, 0.2)  # the initial and the maximum delay before dialling again
+MAX_SEND_BUFFER_BYTES = 32 * 1024 * 1024  # per peer; further messages are dropped
 TCP_USER_TIMEOUT_MS = 1_000
-"""After so long without an acknowledgement by the peer's host the connection is given up.
+"""A connection is closed when sent data stays unacknowledged for this long; see tcp(7).
 
-TCP would go on for minutes and, once a cut is healed, wait out a pause that has grown with every repeat.
+By default TCP retransmits for minutes with exponential backoff, so it would resume only long after a partition heals.
 """
-GREETING_SECONDS = 5.0
-MAX_ANONYMOUS_CONNECTIONS = 256
-STRANGERS = 16
-"""So many nodes may speak to this one that its configuration does not know: it may be behind, but they may be none."""
+HELLO_TIMEOUT_SECONDS = 5.0
+MAX_ANONYMOUS_CONNECTIONS = 256  # inbound connections that have not sent a Hello yet
+MAX_UNKNOWN_PEERS = 16
+"""The limit on connected nodes that are not in this node's configuration.
+
+Such nodes must be accepted, because the configuration may be out of date. But they may also not be members at all.
+"""
 
 Address = tuple[str, int]
 
 
 @dataclass(frozen=True, slots=True)
 class PeerContext:
-    """Who this node is among its peers, and whom to tell what comes from them."""
+    """This node's identity, and the callbacks through which peer connections reach the node."""
 
     id: str
     cluster: str
-    port: int  # that peers connect to
+    port: int  # the port on which this node listens for peers
     metrics: Metrics
-    receive: Callable[[Message], None]
-    lost: Callable[[str], None]  # what was sent to this peer since its last reply may be lost
-    say: Callable[[str], None]  # a line for people
-    configuration: Callable[[], Configuration]  # in force here
-    security: ssl.SSLContext | None = None  # for what this node dials; None: no TLS
+    on_message: Callable[[Message], None]
+    on_disconnect: Callable[[str], None]  # messages sent to this peer since its last reply may be lost
+    log_line: Callable[[str], None]
+    get_configuration: Callable[[], Configuration]
+    tls: ssl.SSLContext | None = None  # for outbound connections; None disables TLS
 
 
-def _set_options(transport: asyncio.BaseTransport) -> None:
-    plain = transport.get_extra_info("socket")
-    if plain is not None:
-        plain.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        with contextlib.suppress(AttributeError, OSError):  # a convenience of Linux
-            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, TCP_USER_TIMEOUT_MS)
-            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 2)
-            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
-            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
+def _set_socket_options(transport: asyncio.BaseTransport) -> None:
+    sock = transport.get_extra_info("socket")
+    if sock is not None:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        with contextlib.suppress(AttributeError, OSError):  # these options are specific to Linux, and not essential
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, TCP_USER_TIMEOUT_MS)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 2)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 
 
-def _drop(company: PeerContext, error: FrameError) -> None:
-    company.metrics.frames_dropped[error.reason] += 1
-    if company.metrics.frames_dropped[error.reason] == 1:
-        company.say(f"dropped a peer's connection ({error.reason}): {error}; further ones are only counted")
+def _report_frame_error(context: PeerContext, error: FrameError) -> None:
+    """Counts the error, and logs it if it is the first one with its reason."""
+    context.metrics.frames_dropped[error.reason] += 1
+    if context.metrics.frames_dropped[error.reason] == 1:
+        context.log_line(f"dropped a peer's connection ({error.reason}): {error}; further ones are only counted")
 
 
-# --- the connection that this node dials ---------------------------------------------------------------------------------
+# --- Outbound connections ---------------------------------------------------------------------------------------------
 
 
-class _Dialled(asyncio.Protocol):
-    """One connection to a peer: Hello out, Welcome in, then messages out."""
+class _OutboundPeerConnection(asyncio.Protocol):
+    """A connection that this node dialled. It sends a Hello, receives a Welcome, and then only sends messages."""
 
-    def __init__(self, company: PeerContext, peer: str) -> None:
+    def __init__(self, context: PeerContext, peer_id: str) -> None:
         loop = asyncio.get_running_loop()
         self.transport: asyncio.Transport | None = None
-        self.greeted: asyncio.Future[bool] = loop.create_future()
+        self.handshake: asyncio.Future[bool] = loop.create_future()  # the result is True if the Welcome arrived
         self.closed: asyncio.Future[None] = loop.create_future()
-        self._company = company
-        self._peer = peer
+        self._context = context
+        self._peer_id = peer_id
         self._reader = FrameReader(GREETING_LIMIT)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
-        _set_options(transport)
-        company = self._company
-        self.transport.write(encode(Hello(VERSION, company.cluster, company.id, self._peer, company.port)))
+        _set_socket_options(transport)
+        context = self._context
+        self.transport.write(encode(Hello(VERSION, context.cluster, context.id, self._peer_id, context.port)))
 
     def data_received(self, data: bytes) -> None:
         try:
             for payload in self._reader.feed(data):
-                if self.greeted.done():
-                    raise FrameError("malformed", f"{self._peer} sent more than a Welcome")
-                decode_welcome(payload, self._company.cluster, self._peer)
-                self.greeted.set_result(True)
+                if self.handshake.done():
+                    raise FrameError("malformed", f"{self._peer_id} sent more than a Welcome")
+                decode_welcome(payload, self._context.cluster, self._peer_id)
+                self.handshake.set_result(True)
         except FrameError as error:
-            _drop(self._company, error)
+            _report_frame_error(self._context, error)
             if self.transport is not None:
                 self.transport.abort()
 
     def connection_lost(self, _error: Exception | None) -> None:
         self.transport = None
-        if not self.greeted.done():
-            self.greeted.set_result(False)
+        if not self.handshake.done():
+            self.handshake.set_result(False)
         if not self.closed.done():
             self.closed.set_result(None)
 
 
 class Peer:
-    """One peer as seen from here: the frames of this turn, and the connection that will carry them, if there is one."""
+    """Sends messages to one peer. It buffers the frames of the current turn, and reconnects when necessary."""
 
-    __slots__ = ("_company", "_connection", "_frames", "_gathered", "_task", "address", "id")
+    __slots__ = ("_connection", "_context", "_frame_bytes", "_frames", "_task", "address", "id")
 
-    def __init__(self, company: PeerContext, peer: str, address: Address) -> None:
-        self.id, self.address = peer, address
-        self._company = company
-        self._connection: _Dialled | None = None
+    def __init__(self, context: PeerContext, peer_id: str, address: Address) -> None:
+        self.id = peer_id
+        self.address = address
+        self._context = context
+        self._connection: _OutboundPeerConnection | None = None
         self._frames: list[bytes] = []
-        self._gathered = 0  # their bytes
-        self._task = asyncio.get_running_loop().create_task(self._keep_connected())
+        self._frame_bytes = 0  # the total size of `_frames`
+        self._task = asyncio.get_running_loop().create_task(self._maintain_connection())
 
     @property
-    def connected(self) -> bool:
+    def is_connected(self) -> bool:
         return self._connection is not None
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes that the peer has not taken yet."""
-        transport = self._connection.transport if self._connection is not None else None
-        return self._gathered + (transport.get_write_buffer_size() if transport is not None else 0)
+        """Returns the number of bytes that are waiting to be sent to the peer."""
+        if self._connection is None or self._connection.transport is None:
+            return self._frame_bytes
+        return self._frame_bytes + self._connection.transport.get_write_buffer_size()
 
     def send(self, message: Message) -> None:
-        """Puts a message behind the others of this turn; drops it if the peer is not connected or takes nothing."""
-        transport = self._connection.transport if self._connection is not None else None
-        if transport is None or transport.is_closing():
-            self._company.metrics.frames_dropped["not-connected"] += 1
-        elif self._gathered + transport.get_write_buffer_size() > MAX_SEND_BUFFER_BYTES:
-            self._company.metrics.frames_dropped["buffer-full"] += 1
+        """Buffers a message until `flush`. Drops the message if the peer is disconnected or its buffer is full."""
+        connection = self._connection
+        if connection is None or connection.transport is None or connection.transport.is_closing():
+            self._context.metrics.frames_dropped["not-connected"] += 1
+        elif self._frame_bytes + connection.transport.get_write_buffer_size() > MAX_SEND_BUFFER_BYTES:
+            self._context.metrics.frames_dropped["buffer-full"] += 1
         else:
             for frame in encode_frames(message):
                 self._frames.append(frame)
-                self._gathered += len(frame)
+                self._frame_bytes += len(frame)
 
     def flush(self) -> None:
-        """Hands this turn's frames to the connection in one write."""
-        gathered = self._frames
-        if not gathered:
+        """Passes the buffered frames to the connection in one write."""
+        frames = self._frames
+        if not frames:
             return
-        self._frames, self._gathered = [], 0
-        transport = self._connection.transport if self._connection is not None else None
-        if transport is None or transport.is_closing():
-            self._company.metrics.frames_dropped["not-connected"] += len(gathered)
+        self._frames = []
+        self._frame_bytes = 0
+        connection = self._connection
+        if connection is None or connection.transport is None or connection.transport.is_closing():
+            self._context.metrics.frames_dropped["not-connected"] += len(frames)
         else:
-            self._company.metrics.frames_sent += len(gathered)
-            transport.write(gathered[0] if len(gathered) == 1 else b"".join(gathered))
+            self._context.metrics.frames_sent += len(frames)
+            connection.transport.write(b"".join(frames))  # joining a single frame does not copy it
 
     def close(self) -> None:
-        """There is nothing more to say to this peer, at this address."""
+        """Closes the connection and stops reconnecting."""
         self._task.cancel()
         if self._connection is not None and self._connection.transport is not None:
             self._connection.transport.abort()
 
-    async def _keep_connected(self) -> None:
-        """Dials for ever, with a short pause after each failure; reports each loss of a connection that stood."""
-        pause, longest = BACKOFF_SECONDS
+    async def _maintain_connection(self) -> None:
+        """Reconnects forever with exponential backoff, and reports each loss of an established connection."""
+        initial_delay, max_delay = BACKOFF_SECONDS
+        delay = initial_delay
         while True:
             connection = await self._dial()
             if connection is not None:
-                pause = BACKOFF_SECONDS[0]
+                delay = initial_delay
                 self._connection = connection
                 await connection.closed
                 self._connection = None
-                self._frames, self._gathered = [], 0
-                self._company.lost(self.id)
-            await asyncio.sleep(pause)
-            pause = min(pause * 2, longest)
+                self._frames = []
+                self._frame_bytes = 0
+                self._context.on_disconnect(self.id)
+            await asyncio.sleep(delay)
+            delay = min(delay * 2, max_delay)
 
-    async def _dial(self) -> _Dialled | None:
-        connection = _Dialled(self._company, self.id)
-        greeted = False
+    async def _dial(self) -> _OutboundPeerConnection | None:
+        """Connects and completes the handshake. Returns None if either step fails."""
+        connection = _OutboundPeerConnection(self._context, self.id)
+        tls = self._context.tls
+        hostname = None
+        if tls is not None:
+            # Verify the certificate against the node id and not the address, which may belong to a proxy.
+            hostname = self.id
+        is_established = False
         try:
-            async with asyncio.timeout(CONNECT_SECONDS):
-                # Whatever the address is called (a proxy's, perhaps): whoever answers must have the peer's certificate.
-                security = self._company.security
-                name = self.id if security is not None else None
+            async with asyncio.timeout(CONNECT_TIMEOUT_SECONDS):
                 loop = asyncio.get_running_loop()
-                await loop.create_connection(lambda: connection, *self.address, ssl=security, server_hostname=name)
-                greeted = await connection.greeted
-        except (OSError, TimeoutError, ValueError):  # ValueError: a name that cannot be looked up, as "a..b"
+                await loop.create_connection(lambda: connection, *self.address, ssl=tls, server_hostname=hostname)
+                is_established = await connection.handshake
+        except (OSError, TimeoutError, ValueError):  # a malformed host name such as "a..b" raises ValueError
             pass
         finally:
-            if not greeted and connection.transport is not None:
+            if not is_established and connection.transport is not None:
                 connection.transport.abort()
-        return connection if greeted else None
+        if not is_established:
+            return None
+        return connection
 
 
-# --- the connections that peers dial ---------------------------------------------------------------------------------------
+# --- Inbound connections ----------------------------------------------------------------------------------------------
 
 
-class Accepted(asyncio.Protocol):
-    """One connection from a peer: Hello in, Welcome out, then messages in."""
+class InboundPeerConnection(asyncio.Protocol):
+    """A connection that a peer dialled. It receives a Hello, sends a Welcome, and then only receives messages."""
 
-    def __init__(self, company: PeerContext, peers: Peers) -> None:
-        self._company = company
+    def __init__(self, context: PeerContext, peers: Peers) -> None:
+        self._context = context
         self._peers = peers
         self._reader = FrameReader(GREETING_LIMIT)
         self._transport: asyncio.Transport | None = None
-        self._peer = ""  # "" until it has said Hello
-        self._timer: asyncio.TimerHandle | None = None
+        self._peer_id: str | None = None  # None until the Hello arrives
+        self._hello_timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        _set_options(transport)
+        _set_socket_options(transport)
         self._peers.anonymous[self] = None
-        self._timer = asyncio.get_running_loop().call_later(GREETING_SECONDS, self._too_slow)
+        self._hello_timer = asyncio.get_running_loop().call_later(HELLO_TIMEOUT_SECONDS, self._on_hello_timeout)
         if len(self._peers.anonymous) > MAX_ANONYMOUS_CONNECTIONS:
-            next(iter(self._peers.anonymous)).abort()
+            oldest = next(iter(self._peers.anonymous))
+            oldest.abort()
 
     def connection_lost(self, _error: Exception | None) -> None:
         self._transport = None
-        if self._timer is not None:
-            self._timer.cancel()
+        if self._hello_timer is not None:
+            self._hello_timer.cancel()
         self._peers.anonymous.pop(self, None)
-        if self._peers.accepted.get(self._peer) is self:
-            del self._peers.accepted[self._peer]
+        if self._peer_id is not None and self._peers.inbound.get(self._peer_id) is self:
+            del self._peers.inbound[self._peer_id]
         if self._reader.has_partial_frame:
-            _drop(
-                self._company,
-                FrameError("truncated", f"the connection of {self._peer or 'a stranger'} ended in a frame"),
-            )
+            message = f"the connection of {self._peer_id or 'a stranger'} ended in a frame"
+            _report_frame_error(self._context, FrameError("truncated", message))
 
     def data_received(self, data: bytes) -> None:
         if self._transport is None:
             return
         try:
             for payload in self._reader.feed(data):
-                if self._peer:
-                    message = decode_message(payload, self._peer)
-                    self._company.metrics.frames_received += 1
-                    self._company.receive(message)
+                if self._peer_id is None:
+                    self._handle_hello(payload)
                 else:
-                    self._greet(payload)
+                    message = decode_message(payload, self._peer_id)
+                    self._context.metrics.frames_received += 1
+                    self._context.on_message(message)
         except FrameError as error:
-            self._reader = FrameReader()  # what it holds is counted once, under the reason at hand
-            _drop(self._company, error)
+            # Discard any partial frame, so that `connection_lost` does not count this error again as "truncated".
+            self._reader = FrameReader()
+            _report_frame_error(self._context, error)
             self.abort()
 
     def abort(self) -> None:
         if self._transport is not None:
             self._transport.abort()
 
-    def _greet(self, payload: bytes) -> None:
-        company = self._company
-        hello = decode_hello(payload, company.cluster, company.id)
-        if company.security is not None and self._transport is not None:
-            speaks_for = get_dns_names(self._transport.get_extra_info("peercert"))
-            if hello.sender not in speaks_for:
+    def _handle_hello(self, payload: bytes) -> None:
+        context = self._context
+        hello = decode_hello(payload, context.cluster, context.id)
+        if context.tls is not None and self._transport is not None:
+            certified_ids = get_dns_names(self._transport.get_extra_info("peercert"))
+            if hello.sender not in certified_ids:
                 raise FrameError("wrong-certificate", f"the certificate of {hello.sender!r} does not name it")
-        self._peer = hello.sender
+        self._peer_id = hello.sender
         self._reader.limit = FRAME_LIMIT
-        if self._timer is not None:
-            self._timer.cancel()
+        if self._hello_timer is not None:
+            self._hello_timer.cancel()
         if self._transport is not None:
-            self._peers.greeted(self, hello, self._transport.get_extra_info("peername")[0])
-            self._transport.write(encode(Welcome(VERSION, company.cluster, company.id)))
+            self._peers.register_inbound(self, hello, self._transport.get_extra_info("peername")[0])
+            self._transport.write(encode(Welcome(VERSION, context.cluster, context.id)))
 
-    def _too_slow(self) -> None:
-        _drop(self._company, FrameError("no-hello", f"a stranger said nothing for {GREETING_SECONDS:.0f} s"))
+    def _on_hello_timeout(self) -> None:
+        message = f"a stranger said nothing for {HELLO_TIMEOUT_SECONDS:.0f} s"
+        _report_frame_error(self._context, FrameError("no-hello", message))
         self.abort()
 
 
-# --- all of them ------------------------------------------------------------------------------------------------------------
+# --- All connections of a node ----------------------------------------------------------------------------------------
 
 
 class Peers:
-    """The connections of a node with others, both those that it dials and those that it has accepted.
+    """A node's inbound and outbound peer connections.
 
-    It dials whom its core speaks with, at the address that the configuration names, else that of the command line. A node that is in
-    neither may still be a member, of which this node's log does not know yet: that one is answered where it came from.
+    A peer is dialled at its address in the cluster configuration, or else at the one on the command line. A node that
+    appears in neither may still be a member that this node's log does not include yet. Replies to such a node go to the
+    host that it connected from, at the port in its Hello.
     """
 
-    def __init__(self, company: PeerContext, given: Mapping[str, Address]) -> None:
-        self.anonymous: dict[Accepted, None] = {}  # accepted, and have not said yet who they are
-        self.accepted: dict[str, Accepted] = {}  # at most one from each peer
-        self.followed: tuple[str, ...] | None = None  # whom the core speaks with, as far as `follow` was told
-        self._company, self._given = company, given
-        self._told: dict[str, Address] = {}  # where those who have dialled can be reached
-        self._dialled: dict[str, Peer] = {}
+    def __init__(self, context: PeerContext, static_addresses: Mapping[str, Address]) -> None:
+        self.anonymous: dict[InboundPeerConnection, None] = {}  # inbound connections without a Hello, oldest first
+        self.inbound: dict[str, InboundPeerConnection] = {}  # by peer id
+        self.member_ids: tuple[str, ...] | None = None  # the last argument of `set_members`
+        self._context = context
+        self._static_addresses = static_addresses
+        self._announced_addresses: dict[str, Address] = {}  # learned from inbound connections
+        self._outbound: dict[str, Peer] = {}
 
     def __iter__(self) -> Iterator[Peer]:
-        return iter(self._dialled.values())
+        return iter(self._outbound.values())
 
-    def follow(self, peers: tuple[str, ...]) -> None:
-        """These are the others now."""
-        self.followed = peers
-        for peer in list(self._dialled.values()):
-            if peer.id not in peers or peer.address != self._address(peer.id):
-                self._dialled.pop(peer.id).close()
-        for id_ in peers:
-            self._find(id_)
+    def set_members(self, member_ids: tuple[str, ...]) -> None:
+        """Dials the given peers, and closes the connections to peers that have left or changed their address."""
+        self.member_ids = member_ids
+        for peer in list(self._outbound.values()):
+            if peer.id not in member_ids or peer.address != self._find_address(peer.id):
+                self._outbound.pop(peer.id).close()
+        for peer_id in member_ids:
+            self._get_or_dial(peer_id)
 
     def send(self, to: str, message: Message) -> None:
-        peer = self._dialled.get(to) or self._find(to)
+        peer = self._outbound.get(to) or self._get_or_dial(to)
         if peer is None:
-            self._company.metrics.frames_dropped["no-address"] += 1
+            self._context.metrics.frames_dropped["no-address"] += 1
         else:
             peer.send(message)
 
     def flush(self) -> None:
-        for peer in self._dialled.values():
+        for peer in self._outbound.values():
             peer.flush()
 
-    def _find(self, id_: str) -> Peer | None:
-        """The peer of that name, which is dialled from now on if its address is known."""
-        address = self._address(id_)
-        if id_ not in self._dialled and address is not None:
-            self._dialled[id_] = Peer(self._company, id_, address)
-        return self._dialled.get(id_)
+    def _get_or_dial(self, peer_id: str) -> Peer | None:
+        """Returns the peer, and starts dialling it if it is new. Returns None if its address is unknown."""
+        address = self._find_address(peer_id)
+        if peer_id not in self._outbound and address is not None:
+            self._outbound[peer_id] = Peer(self._context, peer_id, address)
+        return self._outbound.get(peer_id)
 
-    def _address(self, id_: str) -> Address | None:
-        configured = next((each.peer for each in self._company.configuration().members if each.id == id_), "")
-        return parse_address(configured) or self._given.get(id_) or self._told.get(id_)
+    def _find_address(self, peer_id: str) -> Address | None:
+        members = self._context.get_configuration().members
+        configured = next((member.peer for member in members if member.id == peer_id), "")
+        return (
+            parse_address(configured) or self._static_addresses.get(peer_id) or self._announced_addresses.get(peer_id)
+        )
 
-    def greeted(self, connection: Accepted, hello: Hello, host: str) -> None:
-        """An accepted connection has a name now. It takes the place of an older one from the same node."""
+    def register_inbound(self, connection: InboundPeerConnection, hello: Hello, host: str) -> None:
+        """Records an inbound connection after its Hello. It replaces any older connection from the same node."""
         self.anonymous.pop(connection, None)
-        older = self.accepted.pop(hello.sender, None)
-        self.accepted[hello.sender] = connection
+        older = self.inbound.pop(hello.sender, None)
+        self.inbound[hello.sender] = connection
         if older is not None:
             older.abort()
-        self._told[hello.sender] = (host, hello.port)
-        strangers = [id_ for id_ in self._told if id_ not in (self.followed or ()) and id_ not in self._given]
-        for id_ in strangers[:-STRANGERS]:
-            del self._told[id_]
-            if id_ in self.accepted:
-                self.accepted.pop(id_).abort()
-            if id_ in self._dialled:
-                self._dialled.pop(id_).close()
+        self._announced_addresses[hello.sender] = (host, hello.port)
+        self._evict_unknown_peers()
+
+    def _evict_unknown_peers(self) -> None:
+        """Disconnects the oldest nodes outside the configuration, until at most MAX_UNKNOWN_PEERS remain."""
+        known_ids = {*(self.member_ids or ()), *self._static_addresses}
+        unknown_ids = [peer_id for peer_id in self._announced_addresses if peer_id not in known_ids]
+        for peer_id in unknown_ids[:-MAX_UNKNOWN_PEERS]:
+            del self._announced_addresses[peer_id]
+            if peer_id in self.inbound:
+                self.inbound.pop(peer_id).abort()
+            if peer_id in self._outbound:
+                self._outbound.pop(peer_id).close()
 
     def close(self) -> None:
-        for peer in self._dialled.values():
+        for peer in self._outbound.values():
             peer.close()
-        for connection in [*self.anonymous, *self.accepted.values()]:
+        for connection in [*self.anonymous, *self.inbound.values()]:
             connection.abort()

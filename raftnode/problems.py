@@ -1,6 +1,6 @@
-"""What a node tells the people who run it: what is wrong, and what they can do about it.
+"""Reports problems that need an operator's attention, with advice on how to fix them.
 
-Each problem is an event, a line of the node's log, and a sentence in its status for as long as it lasts.
+Each problem is emitted as an event, printed to the node's log, and listed in its status for as long as it lasts.
 """
 
 from __future__ import annotations
@@ -11,27 +11,29 @@ from .replica import Core, emit_note
 
 
 def report_lost_entries(core: Core, peer: str, last: int, acknowledged: int) -> None:
-    """A node lacks entries that it had acknowledged as durable; its leader knows it, and tells it."""
-    who = "this node" if peer == core.id else peer
+    """Reports that `peer` lacks entries that it acknowledged as durable. Both that node and its leader call this."""
+    subject = peer
+    if peer == core.id:
+        subject = "this node"
     advice = (
-        f"{who} has lost log entries that it had confirmed as durable ({last + 1} to {acknowledged}). It gets them again, but its disk "
-        f"cannot be trusted: remove it (splitbrain kv leave {peer}), replace the disk, and add it with an empty directory "
-        f"(splitbrain kv join {peer})"
+        f"{subject} has lost log entries that it had confirmed as durable ({last + 1} to {acknowledged}). "
+        f"It gets them again, but its disk cannot be trusted: remove it (splitbrain kv leave {peer}), "
+        f"replace the disk, and add it with an empty directory (splitbrain kv join {peer})"
     )
-    _tell(core, peer, "entries-lost", advice, first=last + 1, last=acknowledged)
+    _report_problem(core, peer, "entries-lost", advice, first=last + 1, last=acknowledged)
 
 
 def report_removal(core: Core, index: int) -> None:
-    """The members, by the committed entry at `index`, are others, which this node may not have in its log."""
+    """Reports that the committed entry at `index` removed this node. The node's own log may not have that entry."""
     advice = (
-        f"this node was removed from the cluster by log entry {index}, and takes part in nothing any more: stop it, or "
-        f"add it again (splitbrain kv join {core.id})"
+        f"this node was removed from the cluster by log entry {index}, and takes part in nothing any more: "
+        f"stop it, or add it again (splitbrain kv join {core.id})"
     )
-    _tell(core, core.id, "removed", advice, index=index)
+    _report_problem(core, core.id, "removed", advice, index=index)
 
 
-def _tell(core: Core, peer: str, kind: str, advice: str, **fields: Any) -> None:
-    """Tells of a node's problem, once."""
+def _report_problem(core: Core, peer: str, kind: str, advice: str, **fields: Any) -> None:
+    """Records a problem with `peer` and emits an event, unless the same problem is already recorded."""
     if core.problems.get(peer) != advice:
         core.problems[peer] = advice
         emit_note(core, kind, term=core.term, peer=peer, advice=advice, **fields)

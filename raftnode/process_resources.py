@@ -1,4 +1,4 @@
-"""What a node asks of its system: how much its process uses, and room for open files."""
+"""Reports the process's resource usage as metrics, and raises its limit on open files."""
 
 from __future__ import annotations
 
@@ -9,32 +9,37 @@ from pathlib import Path
 
 from .metrics import MetricSample
 
-STARTED = time.time()
-CONNECTION_LIMIT = 4096
-SPARE_FILES = 400  # open files that are not clients' connections: log, peers, strangers at the peer port, a margin
+START_TIME_SECONDS = time.time()
+MAX_CONNECTIONS = 4096
+MIN_CONNECTIONS = 16
+RESERVED_FILES = 400  # for the log, peers, anonymous connections to the peer port, and a safety margin
 
 
-def process_samples() -> list[MetricSample]:
-    """What Prometheus' own clients tell of their process, as far as this system says it."""
-    used = resource.getrusage(resource.RUSAGE_SELF)
-    seconds = used.ru_utime + used.ru_stime
+def collect_process_metrics() -> list[MetricSample]:
+    """Returns the process metrics that Prometheus client libraries export, as far as this system provides them."""
+    usage = resource.getrusage(resource.RUSAGE_SELF)
+    cpu_seconds = usage.ru_utime + usage.ru_stime
     samples = [
-        MetricSample("process_cpu_seconds_total", "Processor time.", seconds),
-        MetricSample("process_start_time_seconds", "When the process began, since 1970.", STARTED),
+        MetricSample("process_cpu_seconds_total", "Processor time.", cpu_seconds),
+        MetricSample("process_start_time_seconds", "When the process began, since 1970.", START_TIME_SECONDS),
     ]
-    with contextlib.suppress(OSError):  # not on every system
+    with contextlib.suppress(OSError):  # /proc does not exist on every system
         pages = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1])
-        resident = pages * resource.getpagesize()
-        samples.append(MetricSample("process_resident_memory_bytes", "Memory in use.", resident))
+        resident_bytes = pages * resource.getpagesize()
+        samples.append(MetricSample("process_resident_memory_bytes", "Memory in use.", resident_bytes))
         samples.append(MetricSample("process_open_fds", "Open files.", sum(1 for _ in Path("/proc/self/fd").iterdir())))
     return samples
 
 
-def connection_limit() -> int:
-    """How many clients' connections this process may hold, after it has asked the system for as many as it can get."""
+def raise_connection_limit() -> int:
+    """Raises RLIMIT_NOFILE as far as needed and allowed. Returns the number of client connections that then fit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = CONNECTION_LIMIT + SPARE_FILES
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        soft = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    if soft == resource.RLIM_INFINITY:
+        return MAX_CONNECTIONS
+    needed = MAX_CONNECTIONS + RESERVED_FILES
+    if soft < needed:
+        soft = needed
+        if hard != resource.RLIM_INFINITY:
+            soft = min(needed, hard)
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    return CONNECTION_LIMIT if soft == resource.RLIM_INFINITY else max(16, min(CONNECTION_LIMIT, soft - SPARE_FILES))
+    return max(MIN_CONNECTIONS, min(MAX_CONNECTIONS, soft - RESERVED_FILES))

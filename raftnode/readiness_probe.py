@@ -1,4 +1,4 @@
-"""A client within the node: it reads again and again, since a node that knows a leader may still be unable to serve."""
+"""An internal client that reads periodically, because a node that knows a leader may still be unable to serve."""
 
 from __future__ import annotations
 
@@ -9,31 +9,32 @@ from collections.abc import Callable
 from .answers import Asked, HttpAnswer
 from .messages import Read
 
-PROBE_INTERVAL_SECONDS = 1.0  # between two reads
-RETRY_INTERVAL_SECONDS = 0.1  # the same until one is confirmed
-NOTHING = Asked("pulse", Read(""), None, "")  # no key is empty
+PROBE_INTERVAL_SECONDS = 1.0  # after a confirmed read
+RETRY_INTERVAL_SECONDS = 0.1  # after a failed read
+# Clients cannot write the empty key, so a confirmed read of it always returns 404.
+PROBE_REQUEST = Asked("pulse", Read(""), None, "")
 
 
 class ReadinessProbe:
-    """Stands where the connections of clients stand: it has a question open, and is answered."""
+    """Submits linearizable reads. The server treats the probe like a `ClientConnection`."""
 
-    def __init__(self, ask: Callable[[Asked, ReadinessProbe], int]) -> None:
-        self._ask = ask
-        self.confirmed_at_ns = 0  # nanoseconds, monotonic; 0: no read was confirmed yet
+    def __init__(self, submit_request: Callable[[Asked, ReadinessProbe], int]) -> None:
+        self._submit_request = submit_request
+        self.confirmed_at_ns = 0  # the monotonic time of the last confirmed read, or 0 before the first one
 
     def send_probe(self) -> None:
-        self._ask(NOTHING, self)
+        self._submit_request(PROBE_REQUEST, self)
 
     def get_pending_request(self) -> Asked:
-        return NOTHING
+        return PROBE_REQUEST
 
-    def send_response(self, answer: HttpAnswer) -> None:
-        confirmed = answer.status == 404
-        if confirmed:
+    def send_response(self, response: HttpAnswer) -> None:
+        """Receives the result of a probe from the server, and schedules the next probe."""
+        delay_seconds = RETRY_INTERVAL_SECONDS
+        if response.status == 404:
             self.confirmed_at_ns = time.monotonic_ns()
-        asyncio.get_running_loop().call_later(
-            PROBE_INTERVAL_SECONDS if confirmed else RETRY_INTERVAL_SECONDS, self.send_probe
-        )
+            delay_seconds = PROBE_INTERVAL_SECONDS
+        asyncio.get_running_loop().call_later(delay_seconds, self.send_probe)
 
     def abort(self) -> None:
-        """The node ends."""
+        """Does nothing. The server calls this while stopping, and the probe has no connection to close."""

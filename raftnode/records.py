@@ -1,12 +1,13 @@
-"""Records with chained checksums: the format of a node's files, and how a record is distinguished from garbage.
+"""Records with chained checksums, the format of the node's log and snapshot files.
 
-    u32 length of the payload | u32 checksum | u32 checksum of the record before | payload          (little-endian)
+    u32 payload length | u32 checksum | u32 checksum of the previous record | payload          (little-endian)
 
-The checksum is the crc32c of all that follows it, so a record can be recognized anywhere. It covers the checksum of the
-record before, as in etcd's log, so that no record can be lost, doubled or moved unnoticed.
+The checksum is the crc32c of the rest of the record, so a record can be recognized at any offset. As in etcd's log, it
+covers the checksum of the previous record, so no record can be lost, duplicated or moved unnoticed.
 
-Clients choose what is in payloads, and it could look like a whole record; behind a write that a crash cut short, that would pass for
-damage. So the checksums of a log start from a secret salt (0: none).
+Clients control the payloads, so a payload could contain bytes that look like a valid record. Inside a torn write,
+recovery would mistake those bytes for evidence of damage. To prevent this, a log's checksums start from a secret salt.
+A salt of 0 means no salt.
 """
 
 from __future__ import annotations
@@ -18,78 +19,93 @@ from dataclasses import dataclass
 
 from crc32c import crc32c
 
-NO_RECORD = 0  # what the first record names as the checksum of the one before
-_HEAD = struct.Struct("<II")
-_PREVIOUS = struct.Struct("<I")
-_HIGHEST = 3  # where the highest byte of the length stands in a record
-RECORD_HEAD_SIZE = _HEAD.size + _PREVIOUS.size
+NO_RECORD = 0  # the "previous checksum" of the first record
+_LENGTH_AND_CHECKSUM = struct.Struct("<II")
+_PREVIOUS_CHECKSUM = struct.Struct("<I")
+_LENGTH_HIGH_BYTE = 3  # the offset of the length's most significant byte within a record
+RECORD_HEAD_SIZE = _LENGTH_AND_CHECKSUM.size + _PREVIOUS_CHECKSUM.size
 
-Intact = Callable[[int, int], bool]
-"""Whether a record counts whose bytes have the first checksum, and which names the second one."""
+ChecksumTest = Callable[[int, int], bool]
+"""Decides whether a record is valid, given its computed checksum and its stored checksum."""
 
 
-def checksum_holds(computed: int, stored: int) -> bool:
-    """A record counts if every byte of it is as it was written."""
+def checksums_match(computed: int, stored: int) -> bool:
+    """Accepts a record only if it is exactly as it was written."""
     return computed == stored
 
 
 class StorageError(Exception):
-    """The node must not start on this data directory. The sentence says why."""
+    """The node must not start on this data directory. The message gives the reason."""
 
 
 class DamagedError(StorageError):
-    """What was durable once cannot be read any more: going on would break promises given."""
+    """Durable data can no longer be read. Continuing would break the node's earlier votes and acknowledgements."""
 
 
 class ForeignError(StorageError):
-    """The directory belongs to another node or cluster, to another format, or to a process that still runs."""
+    """The directory belongs to another node or cluster, has another format, or is in use by a running process."""
 
 
-def encode_record(previous: int, payload: bytes, salt: int = 0) -> tuple[bytes, int]:
-    """A record, and its checksum, which the next record names."""
-    named = _PREVIOUS.pack(previous)
-    checksum = crc32c(payload, crc32c(named, salt))
-    return _HEAD.pack(len(payload), checksum) + named + payload, checksum
+def encode_record(previous_checksum: int, payload: bytes, salt: int = 0) -> tuple[bytes, int]:
+    """Returns the encoded record and its checksum, which the next record must chain to."""
+    link = _PREVIOUS_CHECKSUM.pack(previous_checksum)
+    checksum = crc32c(payload, crc32c(link, salt))
+    return _LENGTH_AND_CHECKSUM.pack(len(payload), checksum) + link + payload, checksum
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """A whole record as it stands in a file."""
+    """A valid record that was read from a file."""
 
-    previous: int
+    previous_checksum: int
     checksum: int
     payload: memoryview
-    end: int  # the offset behind it
+    end: int  # the offset just past the record
 
 
-def record_at(intact: Intact, data: memoryview, offset: int, salt: int = 0) -> Record | None:
-    """The record at `offset`, if there is one and its checksum is right."""
+def read_record(is_intact: ChecksumTest, data: memoryview, offset: int, salt: int = 0) -> Record | None:
+    """Returns the record at `offset`, or None if there is no complete record with a valid checksum."""
     start = offset + RECORD_HEAD_SIZE
     if start > len(data):
         return None
-    length, checksum = _HEAD.unpack_from(data, offset)
+    length, checksum = _LENGTH_AND_CHECKSUM.unpack_from(data, offset)
     end = start + length
-    if length == 0 or end > len(data) or not intact(crc32c(data[offset + _HEAD.size : end], salt), checksum):
+    if (
+        length == 0
+        or end > len(data)
+        or not is_intact(crc32c(data[offset + _LENGTH_AND_CHECKSUM.size : end], salt), checksum)
+    ):
         return None
-    (previous,) = _PREVIOUS.unpack_from(data, offset + _HEAD.size)
-    return Record(previous, checksum, data[start:end], end)
+    (previous_checksum,) = _PREVIOUS_CHECKSUM.unpack_from(data, offset + _LENGTH_AND_CHECKSUM.size)
+    return Record(previous_checksum, checksum, data[start:end], end)
 
 
-def records_from(intact: Intact, data: memoryview, offset: int, previous: int, salt: int = 0) -> Iterator[Record]:
-    """The records from `offset` on, as long as each of them is whole and names the checksum of the one before."""
-    while (record := record_at(intact, data, offset, salt)) is not None and record.previous == previous:
+def iterate_records(
+    is_intact: ChecksumTest, data: memoryview, offset: int, previous_checksum: int, salt: int = 0
+) -> Iterator[Record]:
+    """Yields the records from `offset` on, for as long as each is valid and chains to the previous one."""
+    while (
+        record := read_record(is_intact, data, offset, salt)
+    ) is not None and record.previous_checksum == previous_checksum:
         yield record
-        offset, previous = record.end, record.checksum
+        offset, previous_checksum = record.end, record.checksum
 
 
-def valid_record_from(intact: Intact, data: memoryview, bad: int, begins: bytes, salt: int = 0) -> int | None:
-    """The offset of the first whole record at `bad` or behind it, if there is any. Payloads begin as the pattern `begins` says.
+def find_valid_record(
+    is_intact: ChecksumTest, data: memoryview, start: int, payload_pattern: bytes, salt: int = 0
+) -> int | None:
+    """Returns the offset of the first valid record at or after `start`, or None if there is none.
 
-    Any part of what is bad may be wrong, its length included, so every byte is tried as the start of a record, unless the
-    highest byte of the length there says more than is left, or no payload would begin so: a checksum for each byte of a large
-    write would take minutes.
+    The length field of a bad record cannot be trusted, so the next record could start at any byte. Computing a checksum
+    at every byte of a large write would take minutes. A regular expression therefore selects the offsets at which the
+    most significant byte of the length fits the remaining data, and the payload starts with `payload_pattern`.
     """
-    most = min((len(data) - bad) >> 24, 255)
-    highest = re.compile(b"[%b](?=.{8}(?:%b))" % (re.escape(bytes(range(most + 1))), begins), re.DOTALL)
-    places = (found.start() - _HIGHEST for found in highest.finditer(data, bad + _HIGHEST))
-    return next((offset for offset in places if record_at(intact, data, offset, salt) is not None), None)
+    max_high_byte = min((len(data) - start) >> 24, 255)
+    high_bytes = re.escape(bytes(range(max_high_byte + 1)))
+    # The two checksums take the 8 bytes between the length and the payload.
+    candidate = re.compile(b"[%b](?=.{8}(?:%b))" % (high_bytes, payload_pattern), re.DOTALL)
+    for match in candidate.finditer(data, start + _LENGTH_HIGH_BYTE):
+        offset = match.start() - _LENGTH_HIGH_BYTE
+        if read_record(is_intact, data, offset, salt) is not None:
+            return offset
+    return None

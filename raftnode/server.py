@@ -1,8 +1,10 @@
-"""The driver of a real node: feeds sockets, disk and timers into the core and performs its effects.
+"""Runs a real node: feeds events from sockets, disk and timers into the Raft core, and performs the core's effects.
 
-Everything that one turn of the loop brought goes into the core at once. What comes out leaves under one rule: a Send or a
-Reply leaves when everything up to its `after` is durable. An `if` about Raft in this file is a mistake. Connections of
-clients and peers live in `connections.py` and `peers.py`, the thread that syncs in `disk.py`.
+Input that arrives during one iteration of the event loop is queued, and then passed to the core together in one "turn".
+Output follows one rule: a Send or a Reply is dispatched only once all Persist effects up to its `after` are durable.
+
+This module must not make any Raft decisions. Connections are handled in `http_connections.py` and `peers.py`, and disk
+writes in `storage_threads.py`.
 """
 
 from __future__ import annotations
@@ -11,7 +13,6 @@ import asyncio
 import contextlib
 import gc
 import hashlib
-import importlib
 import importlib.util
 import os
 import secrets
@@ -22,7 +23,7 @@ import sys
 import time
 import traceback
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, assert_never
@@ -75,58 +76,63 @@ from .messages import (
 )
 from .metrics import Metrics, MetricSample, render_metrics, samples_by_label
 from .openapi import render_openapi_document
-from .peers import Accepted, PeerContext, Peers
-from .process_resources import connection_limit, process_samples
+from .peers import InboundPeerConnection, PeerContext, Peers
+from .process_resources import collect_process_metrics, raise_connection_limit
 from .readiness_probe import ReadinessProbe
 from .replica import LEADER, Core
-from .routes import METRICS_MEDIA
-from .storage import DamagedError, ForeignError, Recovered, WriteAheadLog, keep_as_it_is, open_log
+from .routes import METRICS_MEDIA_TYPE
+from .storage import DamagedError, ForeignError, Recovered, TornTail, WriteAheadLog, mark_overruled, open_log
 from .storage_threads import LogWriterThread, SnapshotWriterThread
 from .trace import RequestTrace, add_trace_to_body, record_step
 
-STANDARD_ERROR = 2
+STDERR_FILENO = 2
 EXIT_OK = 0
 EXIT_USAGE = 2
-EXIT_ADDRESS = 4  # a port that cannot be had
+EXIT_ADDRESS = 4  # a port could not be bound
 EXIT_DISK = 5
 EXIT_ASSERTION = 70
-SLOW_DISK_NANOSECONDS = 1_000_000_000
-SWEEP_SECONDS = 1.0
-LINGER_SECONDS = 0.2  # between a handover and an orderly stop: for clients whose entries the next leader commits
-STOP_SECONDS = 2.0  # for the disk to take what is queued
-TELL_SECONDS = 1.0  # for which a node whose disk has failed still says so, and does nothing else
+SLOW_DISK_NS = 1_000_000_000  # the disk counts as slow while a write has been running for this long
+HOUSEKEEPING_INTERVAL_SECONDS = 1.0
+DRAIN_TIMEOUT_SECONDS = 0.2  # lets the new leader commit the entries of waiting clients before the old leader stops
+DRAIN_POLL_SECONDS = 0.002
+DISK_STOP_TIMEOUT_SECONDS = 2.0  # lets the log thread write its queue when the node stops
+DISK_ERROR_REPORT_SECONDS = 1.0  # after a disk failure, the node stays up this long only to report its status
+TIMER_SLACK_SECONDS = 0.0005  # the loop's clock counts in milliseconds, and a timer must not fire early
+PEER_BACKLOG = 128
+
+SnapshotEvent = SnapshotReady | SnapshotSpoilt | SnapshotWanted
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """What the command line says about one node."""
+    """A node's settings from the command line."""
 
     id: str
-    data: str
-    client: tuple[str, int]  # where clients connect
-    peer: tuple[str, int]  # where peers connect
-    members: tuple[str, ...]  # that a new cluster begins with; none: this node is to join one
-    peers: Mapping[str, tuple[str, int]]  # the others' addresses, perhaps those of a proxy
-    clients: Mapping[str, str]  # node id to the URL that a redirect names
+    data: str  # the data directory
+    client: tuple[str, int]  # the listen address for clients
+    peer: tuple[str, int]  # the listen address for peers
+    members: tuple[str, ...]  # the initial members of a new cluster; empty if the node joins an existing one
+    peers: Mapping[str, tuple[str, int]]  # the addresses of the other nodes, or of proxies in front of them
+    clients: Mapping[str, str]  # the client URL of each node, for redirects
     cluster: str
     seed: int
-    certificates: TlsFiles | None = None  # None: no TLS
-    token: bytes = b""  # that clients must bring; b"": none
-    events: str = ""  # the file that gets the protocol's events; "": none
-    points: bool = False  # whether it may be set off at points of its work (`points.py`)
+    tls_files: TlsFiles | None = None  # None disables TLS
+    token: bytes = b""  # the token that clients must send; empty if there is none
+    events: str = ""  # the path to write protocol events to; empty if there is none
+    failpoints_enabled: bool = False
 
 
 def draw_timeout(settings: Settings, build: Build, starts: int, term: int, attempt: int) -> int:
-    """An election timeout in nanoseconds: random, but the same for the same seed, node, start, term and attempt."""
-    text = f"{settings.seed}/{settings.id}/{starts}/{term}/{attempt}"
-    number = int.from_bytes(hashlib.blake2b(text.encode(), digest_size=8).digest(), "big")
+    """Returns a pseudo-random election timeout in ns, determined by the seed, node, start count, term and attempt."""
+    key = f"{settings.seed}/{settings.id}/{starts}/{term}/{attempt}"
+    number = int.from_bytes(hashlib.blake2b(key.encode(), digest_size=8).digest(), "big")
     low, high = build.limits.election_min, build.limits.election_max
     return low + number % (high - low + 1)
 
 
 @dataclass(slots=True)
 class RunningNode:
-    """A running node. Fields change in the loop's thread only."""
+    """The state of a running node. Only the event loop's thread changes these fields."""
 
     settings: Settings
     build: Build
@@ -134,406 +140,457 @@ class RunningNode:
     loop: asyncio.AbstractEventLoop
     events: EventFile
     metrics: Metrics
-    disk: LogWriterThread
-    snapshots: SnapshotWriterThread
+    log_writer: LogWriterThread
+    snapshot_writer: SnapshotWriterThread
     log: WriteAheadLog
-    table: ConnectionTable
-    fuses: Failpoints
-    ended: asyncio.Future[None]  # done once the node is to stop
-    peers: Peers = field(init=False)  # from `listen` on
-    pulse: ReadinessProbe = field(init=False)  # the same
-    clients: Mapping[str, str] = field(default_factory=dict)  # node id to the URL that a redirect names
+    connections: ConnectionTable
+    failpoints: Failpoints
+    stopped: asyncio.Future[None]  # completes when the node should shut down
+    peers: Peers = field(init=False)  # set by `open_ports`
+    probe: ReadinessProbe = field(init=False)  # set by `open_ports`
+    client_urls: Mapping[str, str] = field(default_factory=dict)  # by node id, for redirects
     exit_code: int | None = None  # set once the node is stopping
-    disk_error: str = ""
+    disk_error: str | None = None
 
-    # What came since the last turn.
+    # Input since the last turn.
     messages: list[Message] = field(default_factory=list)
     requests: list[Request] = field(default_factory=list)
-    forgotten: list[int] = field(default_factory=list)
-    lost: list[str] = field(default_factory=list)
-    saved: list[SnapshotReady | SnapshotSpoilt | SnapshotWanted] = field(default_factory=list)  # what came of snapshots
-    durable: int = 0  # what the disk thread has reported
+    cancelled_tokens: list[int] = field(default_factory=list)
+    disconnected_peers: list[str] = field(default_factory=list)
+    snapshot_events: list[SnapshotEvent] = field(default_factory=list)
+    durable: int = 0  # the highest Persist number that the log thread has reported as durable
 
-    # What is under way.
-    persists: list[Persist] = field(default_factory=list)  # of this turn, for the disk thread
-    persisted: int = 0  # what the core knows to be durable; invariant: persisted <= durable
-    held: dict[int, list[Send | Reply]] = field(default_factory=dict)  # by `after`; invariant: every key > persisted
-    waiting: dict[int, ClientConnection | ReadinessProbe] = field(default_factory=dict)  # by token
-    lives: dict[int, RequestTrace] = field(default_factory=dict)  # by token, of those of them that want a trace
-    timeouts: deque[tuple[int, int]] = field(default_factory=deque)  # (nanoseconds, token), earliest first
+    # Work in progress. Each client request is identified by a token.
+    persists: list[Persist] = field(default_factory=list)  # this turn's effects for the log thread
+    persisted: int = 0  # the highest Persist number reported to the core. Invariant: persisted <= durable
+    # Effects that wait for the disk, by their `after`. Invariant: every key > persisted
+    deferred: dict[int, list[Send | Reply]] = field(default_factory=dict)
+    waiting_clients: dict[int, ClientConnection | ReadinessProbe] = field(default_factory=dict)  # by token
+    traces: dict[int, RequestTrace] = field(default_factory=dict)  # by token, for requests with `trace=true`
+    timeouts: deque[tuple[int, int]] = field(default_factory=deque)  # (deadline in ns, token), earliest first
     last_token: int = 0
-    farewell: int = 0  # the token of the handover that an orderly stop waits for; 0: none
-    turn_due: bool = False  # a turn is scheduled
+    shutdown_transfer_token: int | None = None  # the leadership transfer that a graceful shutdown waits for
+    is_turn_scheduled: bool = False
     timer: asyncio.TimerHandle | None = None
-    timer_at: int = 0  # nanoseconds
+    timer_deadline_ns: int = 0
 
 
-def say(text: str) -> None:
-    """A line for people. If it cannot be written now (a full disk, a pipe that nobody reads), the node goes on without it."""
+def log_line(text: str) -> None:
+    """Prints a line to standard error. Drops the line if printing would block or fail, as with a full pipe or disk."""
     with contextlib.suppress(OSError):
-        if select.select([], [STANDARD_ERROR], [], 0)[1]:
+        _, writable, _ = select.select([], [STDERR_FILENO], [], 0)
+        if writable:
             print(text, file=sys.stderr, flush=True)
 
 
-# --- what comes in ---------------------------------------------------------------------------------------------------------
+# --- Input ------------------------------------------------------------------------------------------------------------
 
 
-def wake(node: RunningNode) -> None:
-    """Something came: there will be a turn after everything else that this turn of the loop brings."""
-    if not node.turn_due:
-        node.turn_due = True
+def schedule_turn(node: RunningNode) -> None:
+    """Schedules a turn to run after the other callbacks of this loop iteration, so that their input is batched."""
+    if not node.is_turn_scheduled:
+        node.is_turn_scheduled = True
         node.loop.call_soon(run_turn, node)
 
 
-def ask(node: RunningNode, asked: Asked, connection: ClientConnection | ReadinessProbe) -> int:
-    """Takes a client's question in; the answer comes to the connection. Returns the token that names it."""
+def submit_request(node: RunningNode, asked: Asked, connection: ClientConnection | ReadinessProbe) -> int:
+    """Queues a client's request and returns its token. The response will be sent to `connection`."""
     if node.exit_code is not None:
         node.loop.call_soon(connection.abort)
-    node.last_token = token = node.last_token + 1
-    node.waiting[token] = connection
+    node.last_token += 1
+    token = node.last_token
+    node.waiting_clients[token] = connection
     node.timeouts.append((time.monotonic_ns() + node.build.limits.request_timeout, token))
     request = Request(token, asked.ask, asked.identity)
     node.requests.append(request)
     if asked.traced:
-        node.lives[token] = RequestTrace(node.settings.id, request, time.monotonic_ns())
-    wake(node)
+        node.traces[token] = RequestTrace(node.settings.id, request, time.monotonic_ns())
+    schedule_turn(node)
     return token
 
 
-def forget(node: RunningNode, token: int) -> None:
-    """The client behind a token is gone."""
-    if node.waiting.pop(token, None) is not None:
-        node.lives.pop(token, None)
-        node.forgotten.append(token)
-        wake(node)
+def cancel_request(node: RunningNode, token: int) -> None:
+    """Stops tracking a request whose client has disconnected."""
+    if node.waiting_clients.pop(token, None) is not None:
+        node.traces.pop(token, None)
+        node.cancelled_tokens.append(token)
+        schedule_turn(node)
 
 
-def receive(node: RunningNode, message: Message) -> None:
+def on_peer_message(node: RunningNode, message: Message) -> None:
     node.messages.append(message)
-    wake(node)
+    schedule_turn(node)
 
 
-def peer_lost(node: RunningNode, peer: str) -> None:
-    node.lost.append(peer)
-    wake(node)
+def on_peer_disconnect(node: RunningNode, peer: str) -> None:
+    node.disconnected_peers.append(peer)
+    schedule_turn(node)
 
 
-def became_durable(node: RunningNode, number: int) -> None:
+def on_durable(node: RunningNode, number: int) -> None:
     node.durable = number
-    wake(node)
+    schedule_turn(node)
 
 
-def snapshot_news(node: RunningNode, event: SnapshotReady | SnapshotSpoilt | SnapshotWanted) -> None:
-    node.saved.append(event)
-    wake(node)
+def on_snapshot_event(node: RunningNode, event: SnapshotEvent) -> None:
+    node.snapshot_events.append(event)
+    schedule_turn(node)
 
 
-def disk_failed(node: RunningNode, error: Exception) -> None:
-    """A failed write or sync is final: nothing that rests on it may leave, and a second try could lie."""
+def on_storage_error(node: RunningNode, error: Exception) -> None:
+    """Stops the node. A failed write or fsync is never retried, because the retry could falsely report success."""
     if isinstance(error, OSError):
-        node.disk_error = str(error)
-        stop(node, EXIT_DISK, f"the disk failed: {error}")
+        node.disk_error = str(error) or None
+        stop_node(node, EXIT_DISK, f"the disk failed: {error}")
     else:
-        crashed(node, error)
+        stop_after_internal_error(node, error)
 
 
-# --- one turn ----------------------------------------------------------------------------------------------------------------
+# --- One turn ---------------------------------------------------------------------------------------------------------
 
 
 def run_turn(node: RunningNode) -> None:
-    """Tells the core everything that has come and performs what it asks for."""
-    node.turn_due = False
+    """Passes all queued input to the core and performs the resulting effects."""
+    node.is_turn_scheduled = False
     if node.exit_code is not None:
         return
     try:
-        now = time.monotonic_ns()
+        now_ns = time.monotonic_ns()
         node.metrics.turns += 1
-        expire(node, now)
+        expire_requests(node, now_ns)
         for event in take_events(node):
-            tell(node, event, now)
-        if now >= node.core.deadline:
-            tell(node, Ticked(), now)
-        # First what is told of this turn, then what it does: after a kill the events lack nothing that a disk has or a peer heard.
+            step_core(node, event, now_ns)
+        if now_ns >= node.core.deadline:
+            step_core(node, Ticked(), now_ns)
+        # Write the event lines first. Then, even after a kill, they cover everything that reached the disk or a peer.
         node.events.write()
         for persist in node.persists:
-            node.disk.put(persist)
+            node.log_writer.put(persist)
         node.persists.clear()
-        if node.core.peers is not node.peers.followed:
-            follow_membership(node)
+        if node.core.peers is not node.peers.member_ids:
+            update_membership(node)
         node.peers.flush()
-        set_timer(node, now)
+        set_timer(node, now_ns)
     except OverruledError as error:
         with contextlib.suppress(OSError):
-            keep_as_it_is(node.log.files, node.log.directory, str(error))
-        stop(node, EXIT_ASSERTION, str(error))
-    except Exception as error:  # noqa: BLE001 - whatever it is, the core may be half changed: the node must stop
-        crashed(node, error)
+            mark_overruled(node.log.files, node.log.directory, str(error))
+        stop_node(node, EXIT_ASSERTION, str(error))
+    except Exception as error:  # noqa: BLE001 - any exception can leave the core inconsistent, so the node must stop
+        stop_after_internal_error(node, error)
 
 
-def follow_membership(node: RunningNode) -> None:
-    """Others belong to this node's company now, or have moved. What the log says of a node counts before the command line."""
-    node.peers.follow(node.core.peers)
-    told = {member.id: member.client for member in node.core.configuration.members if member.client}
-    node.clients = {**node.settings.clients, **told}
-    node.table.common = encode_common_headers(node.core.configured_at)
+def update_membership(node: RunningNode) -> None:
+    """Applies the core's configuration to peer connections and redirects. Its addresses override the command line."""
+    node.peers.set_members(node.core.peers)
+    configured_urls = {member.id: member.client for member in node.core.configuration.members if member.client}
+    node.client_urls = {**node.settings.clients, **configured_urls}
+    node.connections.common_headers = encode_common_headers(node.core.configured_at)
 
 
-def tell(node: RunningNode, event: Event, now: int) -> None:
-    """Tells the core of one event, and performs what it asks for."""
-    effects = step(node.core, event, now)
-    if node.lives:
-        record_step(node.lives.values(), node.core, event, effects, time.monotonic_ns())
-    perform(node, effects)
+def step_core(node: RunningNode, event: Event, now_ns: int) -> None:
+    """Passes one event to the core and performs the resulting effects."""
+    effects = step(node.core, event, now_ns)
+    if node.traces:
+        record_step(node.traces.values(), node.core, event, effects, time.monotonic_ns())
+    perform_effects(node, effects)
 
 
 def take_events(node: RunningNode) -> list[Event]:
-    """What has come since the last turn. First what is durable now, last who is gone: they may just have asked."""
+    """Converts the queued input into events.
+
+    Disk progress comes first. Cancellations come last, because they can refer to requests of this same turn.
+    """
     events: list[Event] = []
     if node.durable > node.persisted:
         node.persisted = node.durable
-        release(node)
+        dispatch_deferred_effects(node)
         events.append(Persisted(node.persisted))
-    events.extend(ConnectionLost(peer) for peer in node.lost)
-    events.extend(node.saved)
+    events.extend(ConnectionLost(peer) for peer in node.disconnected_peers)
+    events.extend(node.snapshot_events)
     if node.messages or node.requests:
         events.append(Arrived(tuple(node.messages), tuple(node.requests)))
-    if node.forgotten:
-        events.append(Forgotten(tuple(node.forgotten)))
-    node.messages, node.requests, node.forgotten, node.lost, node.saved = [], [], [], [], []
+    if node.cancelled_tokens:
+        events.append(Forgotten(tuple(node.cancelled_tokens)))
+    node.messages = []
+    node.requests = []
+    node.cancelled_tokens = []
+    node.disconnected_peers = []
+    node.snapshot_events = []
     node.metrics.steps += len(events)
     return events
 
 
-def expire(node: RunningNode, now: int) -> None:
-    """Answers the questions that have waited too long; the core is told that nobody waits any more."""
+def expire_requests(node: RunningNode, now_ns: int) -> None:
+    """Sends a timeout response for each request that is past its deadline, and cancels the request in the core."""
     timeouts = node.timeouts
-    while timeouts and timeouts[0][0] <= now:
+    while timeouts and timeouts[0][0] <= now_ns:
         _, token = timeouts.popleft()
-        connection = node.waiting.pop(token, None)
-        asked = connection.get_pending_request() if connection is not None else None
-        if connection is not None and asked is not None:
-            node.forgotten.append(token)
-            connection.send_response(traced(node, token, node.build.answers.timed_out(asked)))
+        connection = node.waiting_clients.pop(token, None)
+        if connection is None:
+            continue
+        asked = connection.get_pending_request()
+        if asked is not None:
+            node.cancelled_tokens.append(token)
+            connection.send_response(attach_trace(node, token, node.build.answers.timed_out(asked)))
 
 
-def perform(node: RunningNode, effects: list[Effect]) -> None:
-    """Carries out effects in order."""
+def perform_effects(node: RunningNode, effects: list[Effect]) -> None:
     for effect in effects:
         match effect:
             case Send() | Reply():
                 if effect.after <= node.persisted:
-                    leave(node, effect)
+                    dispatch_effect(node, effect)
                 else:
-                    node.held.setdefault(effect.after, []).append(effect)
+                    node.deferred.setdefault(effect.after, []).append(effect)
             case Persist():
                 node.persists.append(effect)
             case SaveSnapshot() | KeepSnapshot():
-                node.snapshots.put(effect)
+                node.snapshot_writer.put(effect)
             case Note():
                 node.metrics.events[effect.kind] += 1
                 if "advice" in effect.fields:
-                    say(f"{node.settings.id}: {effect.fields['advice']}")
+                    log_line(f"{node.settings.id}: {effect.fields['advice']}")
                 node.events.add(effect.kind, effect.fields)
             case _:
                 assert_never(effect)
 
 
-def release(node: RunningNode) -> None:
-    """Lets go what waited for the disk."""
-    for number in sorted(number for number in node.held if number <= node.persisted):
-        for effect in node.held.pop(number):
-            leave(node, effect)
+def dispatch_deferred_effects(node: RunningNode) -> None:
+    """Dispatches the messages and replies that were waiting for writes which are now durable."""
+    for number in sorted(number for number in node.deferred if number <= node.persisted):
+        for effect in node.deferred.pop(number):
+            dispatch_effect(node, effect)
 
 
-def leave(node: RunningNode, effect: Send | Reply) -> None:
+def dispatch_effect(node: RunningNode, effect: Send | Reply) -> None:
+    """Sends a message to a peer or a response to a client."""
     if isinstance(effect, Send):
         message = effect.message
         if isinstance(message, InstallSnapshot):
             try:
-                with_data = node.log.snapshots.filled(message)
+                message_with_data = node.log.snapshots.filled(message)
             except (DamagedError, OSError) as error:
-                stop(node, EXIT_DISK, str(error))
+                stop_node(node, EXIT_DISK, str(error))
                 return
-            if with_data is None:
-                return  # there is a newer one: the core will hear of it
-            message = with_data
+            if message_with_data is None:
+                return  # a newer snapshot has replaced this one, and the core will soon be notified
+            message = message_with_data
         node.peers.send(effect.to, message)
     else:
-        reply(node, effect.token, effect.outcome)
+        reply_to_client(node, effect.token, effect.outcome)
 
 
-def reply(node: RunningNode, token: int, outcome: Outcome) -> None:
-    if token == node.farewell and token:
-        linger(node, time.monotonic() + LINGER_SECONDS)
+def reply_to_client(node: RunningNode, token: int, outcome: Outcome) -> None:
+    if token == node.shutdown_transfer_token:
+        drain_and_stop(node, time.monotonic() + DRAIN_TIMEOUT_SECONDS)
         return
-    connection = node.waiting.pop(token, None)
-    asked = connection.get_pending_request() if connection is not None else None
-    if connection is not None and asked is not None:
-        answer = answer_for(node.build.answers, asked, outcome, node.clients)
-        connection.send_response(traced(node, token, answer) if node.lives else answer)
+    connection = node.waiting_clients.pop(token, None)
+    if connection is None:
+        return
+    asked = connection.get_pending_request()
+    if asked is None:
+        return
+    response = answer_for(node.build.answers, asked, outcome, node.client_urls)
+    if node.traces:
+        response = attach_trace(node, token, response)
+    connection.send_response(response)
 
 
-def traced(node: RunningNode, token: int, answer: HttpAnswer) -> HttpAnswer:
-    """The answer, with the life of the request behind it if its client asked for that."""
-    life = node.lives.pop(token, None)
-    if life is None:
-        return answer
-    steps = life.finish(answer.status, time.monotonic_ns())
-    return msgspec.structs.replace(answer, body=add_trace_to_body(answer.body, steps))
+def attach_trace(node: RunningNode, token: int, response: HttpAnswer) -> HttpAnswer:
+    """Returns the response with the request's trace added, if the client requested a trace."""
+    trace = node.traces.pop(token, None)
+    if trace is None:
+        return response
+    steps = trace.finish(response.status, time.monotonic_ns())
+    return msgspec.structs.replace(response, body=add_trace_to_body(response.body, steps))
 
 
-def set_timer(node: RunningNode, now: int) -> None:
-    """One timer for the core's deadline and the first timeout; a later one is left to fire and set anew."""
-    due = node.core.deadline
-    if node.timeouts and node.timeouts[0][0] < due:
-        due = node.timeouts[0][0]
+def set_timer(node: RunningNode, now_ns: int) -> None:
+    """Sets the node's only timer to the core's deadline or the first request timeout, whichever is earlier.
+
+    A timer that is set too early is left alone. It causes one extra turn, which sets the timer again.
+    """
+    deadline_ns = node.core.deadline
+    if node.timeouts and node.timeouts[0][0] < deadline_ns:
+        deadline_ns = node.timeouts[0][0]
     if node.timer is not None:
-        if node.timer_at <= due:
+        if node.timer_deadline_ns <= deadline_ns:
             return
         node.timer.cancel()
-    node.timer_at = due
-    # The loop's clock counts in milliseconds: never come too early by a fraction of one.
-    node.timer = node.loop.call_later(max(due - now, 0) / 1e9 + 0.0005, ring, node)
+    node.timer_deadline_ns = deadline_ns
+    node.timer = node.loop.call_later(max(deadline_ns - now_ns, 0) / 1e9 + TIMER_SLACK_SECONDS, on_timer, node)
 
 
-def ring(node: RunningNode) -> None:
+def on_timer(node: RunningNode) -> None:
     node.timer = None
-    if not node.turn_due:
+    if not node.is_turn_scheduled:
         run_turn(node)
 
 
-# --- pages -------------------------------------------------------------------------------------------------------------------
+# --- Status and metrics -----------------------------------------------------------------------------------------------
 
 
-def page(node: RunningNode, which: LocalRequest) -> HttpAnswer:
-    """What the node says about itself."""
-    now, confirmed_at = time.monotonic_ns(), node.pulse.confirmed_at_ns
+def serve_local_request(node: RunningNode, request: LocalRequest) -> HttpAnswer:
+    """Responds to a request that needs no consensus, such as /status or /metrics."""
+    now_ns = time.monotonic_ns()
     view = NodeStateView(
-        node.core, now, node.build.name, os.getpid(), disk_state(node), node.disk_error, now - confirmed_at
+        core=node.core,
+        now_ns=now_ns,
+        build=node.build.name,
+        pid=os.getpid(),
+        disk=get_disk_state(node),
+        disk_error=node.disk_error,
+        since_confirmed_read_ns=now_ns - node.probe.confirmed_at_ns,
     )
-    match which.name:
+    match request.name:
         case "status":
             return success_response(get_status(view))
         case "health":
             return success_response(get_health(view))
         case "members":
-            return success_response(get_members(node.core, node.clients))
+            return success_response(get_members(node.core, node.client_urls))
         case "ready":
             return readiness_response(get_readiness(view))
         case "log":
-            return success_response(get_log_page(node.core, which.first, which.limit))
+            return success_response(get_log_page(node.core, request.first, request.limit))
         case "metrics":
-            samples = [*collect_core_metrics(node.core), *gauges(node), *process_samples()]
-            return HttpAnswer(200, render_metrics(node.metrics, samples), (), METRICS_MEDIA)
+            samples = [*collect_core_metrics(node.core), *collect_server_metrics(node), *collect_process_metrics()]
+            return HttpAnswer(200, render_metrics(node.metrics, samples), (), METRICS_MEDIA_TYPE)
         case "snapshot":
-            snapshot_news(node, SnapshotWanted())
+            on_snapshot_event(node, SnapshotWanted())
             return HttpAnswer(202, msgspec.json.encode(SnapshotBegun(node.core.applied)))
         case "points" | "point":
-            return node.fuses.answer(which.order)
+            return node.failpoints.handle_request(request.failpoint)
         case _:
             return HttpAnswer(200, render_openapi_document())
 
 
-def disk_state(node: RunningNode) -> DiskState:
-    """ok, slow (a sync has been under way for long), or failed (the node is about to stop)."""
-    if node.disk_error:
+def get_disk_state(node: RunningNode) -> DiskState:
+    if node.disk_error is not None:
         return "failed"
-    since = node.disk.busy_since
-    return "slow" if since and time.monotonic_ns() - since > SLOW_DISK_NANOSECONDS else "ok"
+    busy_since_ns = node.log_writer.busy_since_ns
+    if busy_since_ns and time.monotonic_ns() - busy_since_ns > SLOW_DISK_NS:
+        return "slow"
+    return "ok"
 
 
-def gauges(node: RunningNode) -> list[MetricSample]:
-    """The metrics that are read off the shell."""
-    files = node.log.snapshots
-    connected = {peer.id: int(peer.connected) for peer in node.peers}
-    waiting = {peer.id: peer.buffered_bytes for peer in node.peers}
+def collect_server_metrics(node: RunningNode) -> list[MetricSample]:
+    """Returns the metrics of the node's connections and storage."""
+    snapshots = node.log.snapshots
+    connections = node.connections
+    connected = {peer.id: int(peer.is_connected) for peer in node.peers}
+    buffered_bytes = {peer.id: peer.buffered_bytes for peer in node.peers}
+    build_labels = (("id", node.settings.id), ("build", node.build.name))
     return [
-        MetricSample(
-            "build_info", "The node's id and build.", 1, (("id", node.settings.id), ("build", node.build.name))
-        ),
+        MetricSample("build_info", "The node's id and build.", 1, build_labels),
         *samples_by_label("peer_connected", "Whether the peer is connected.", "peer", connected),
-        *samples_by_label("peer_buffered_bytes", "Bytes that wait to be sent to the peer.", "peer", waiting),
-        MetricSample("requests_waiting", "Clients that wait for an answer.", len(node.waiting)),
-        MetricSample("connections", "Open connections of clients.", len(node.table)),
-        MetricSample("bodies_buffered_bytes", "Bodies of waiting and incomplete requests.", node.table.buffered_bytes),
-        MetricSample("connections_evicted_total", "Clients' connections closed to make room.", node.table.evicted),
+        *samples_by_label("peer_buffered_bytes", "Bytes that wait to be sent to the peer.", "peer", buffered_bytes),
+        MetricSample("requests_waiting", "Clients that wait for an answer.", len(node.waiting_clients)),
+        MetricSample("connections", "Open connections of clients.", len(connections)),
+        MetricSample("bodies_buffered_bytes", "Bodies of waiting and incomplete requests.", connections.buffered_bytes),
+        MetricSample("connections_evicted_total", "Clients' connections closed to make room.", connections.evicted),
         MetricSample("event_lines_lost_total", "Event lines that nobody read.", node.events.lost),
         MetricSample("fsyncs_total", "Syncs of the log.", node.log.syncs),
-        *node.disk.times.samples("fsync_seconds", "A write and sync of the log."),
-        MetricSample("log_written_bytes_total", "Bytes appended to the log.", node.log.written),
+        *node.log_writer.write_seconds.samples("fsync_seconds", "A write and sync of the log."),
+        MetricSample("log_written_bytes_total", "Bytes appended to the log.", node.log.bytes_written),
         MetricSample("log_segments", "Files of the log.", len(node.log.segments)),
-        MetricSample("snapshots_total", "Snapshots written.", files.count),
-        MetricSample("snapshot_written_bytes_total", "Size of the snapshots written.", files.written),
-        MetricSample("snapshot_seconds_total", "Time spent writing snapshots.", node.snapshots.seconds),
+        MetricSample("snapshots_total", "Snapshots written.", snapshots.count),
+        MetricSample("snapshot_written_bytes_total", "Size of the snapshots written.", snapshots.bytes_written),
+        MetricSample("snapshot_seconds_total", "Time spent writing snapshots.", node.snapshot_writer.total_seconds),
     ]
 
 
-# --- a whole life ------------------------------------------------------------------------------------------------------------
+def record_response(node: RunningNode, route: str, status: int, seconds: float) -> None:
+    node.metrics.requests[route, status] += 1
+    node.metrics.request_seconds[route].add(seconds)
 
 
-def stop(node: RunningNode, code: int, why: str) -> None:
-    """Ends the node; the first reason counts."""
+# --- Stopping ---------------------------------------------------------------------------------------------------------
+
+
+def stop_node(node: RunningNode, exit_code: int, reason: str) -> None:
+    """Starts the shutdown. Only the first call has an effect."""
     if node.exit_code is None:
-        node.exit_code = code
-        say(f"{node.settings.id}: stopping: {why}")
-        node.events.add("stopping", {"code": code, "why": why})
-        node.ended.set_result(None)
+        node.exit_code = exit_code
+        log_line(f"{node.settings.id}: stopping: {reason}")
+        node.events.add("stopping", {"code": exit_code, "why": reason})
+        node.stopped.set_result(None)
 
 
-def leave_in_order(node: RunningNode, why: str) -> None:
-    """Told to stop: a leader hands its office over first (thesis 3.10). Told again, it stops at once."""
-    if node.core.role != LEADER or not node.core.peers or node.farewell:
-        stop(node, EXIT_OK, why)
+def stop_gracefully(node: RunningNode, reason: str) -> None:
+    """Handles SIGTERM and SIGINT. A leader first transfers its leadership (thesis 3.10), unless signalled twice."""
+    if node.core.role != LEADER or not node.core.peers or node.shutdown_transfer_token is not None:
+        stop_node(node, EXIT_OK, reason)
         return
-    say(f"{node.settings.id}: {why}: handing the leadership over before stopping")
-    node.last_token = node.farewell = node.last_token + 1
-    node.requests.append(Request(node.farewell, Transfer()))
-    wake(node)
+    log_line(f"{node.settings.id}: {reason}: handing the leadership over before stopping")
+    node.last_token += 1
+    node.shutdown_transfer_token = node.last_token
+    node.requests.append(Request(node.shutdown_transfer_token, Transfer()))
+    schedule_turn(node)
 
 
-def linger(node: RunningNode, until: float) -> None:
-    """Stops once nobody waits here any more, or when the time (s, monotonic) has come."""
-    if node.waiting and time.monotonic() < until:
-        node.loop.call_later(0.002, linger, node, until)
+def drain_and_stop(node: RunningNode, deadline_seconds: float) -> None:
+    """Stops the node once no client is waiting, or when the monotonic clock reaches the deadline."""
+    if node.waiting_clients and time.monotonic() < deadline_seconds:
+        node.loop.call_later(DRAIN_POLL_SECONDS, drain_and_stop, node, deadline_seconds)
     else:
-        stop(node, EXIT_OK, "the leadership is handed over, or nobody takes it")
+        stop_node(node, EXIT_OK, "the leadership is handed over, or nobody takes it")
 
 
-def crashed(node: RunningNode, error: BaseException) -> None:
-    """A mistake of our own. The last line on standard error says so."""
-    if node.exit_code is None:
-        node.exit_code = EXIT_ASSERTION
-        node.ended.set_result(None)
-        say("".join(traceback.format_exception(error)))
-        sentence = str(error) if isinstance(error, AssertionError) else repr(error)
-        say(f"assertion failed: {sentence}".replace("\n", " "))
+def stop_after_internal_error(node: RunningNode, error: BaseException) -> None:
+    """Stops the node because of a bug in it. The last line on standard error starts with "assertion failed"."""
+    if node.exit_code is not None:
+        return
+    node.exit_code = EXIT_ASSERTION
+    node.stopped.set_result(None)
+    log_line("".join(traceback.format_exception(error)))
+    if isinstance(error, AssertionError):
+        message = str(error)
+    else:
+        message = repr(error)
+    log_line(f"assertion failed: {message}".replace("\n", " "))
 
 
 def on_loop_exception(node: RunningNode, context: dict[str, Any]) -> None:
-    """An exception that left a callback: our assertions end the node, anything else costs one connection."""
+    """Handles an exception from a callback. An assertion stops the node; other errors only close one connection."""
     error = context.get("exception")
     if isinstance(error, AssertionError):
-        crashed(node, error)
+        stop_after_internal_error(node, error)
     elif not isinstance(error, ConnectionError):
         node.metrics.internal_errors += 1
-        say(f"{node.settings.id}: {context.get('message')}: {error!r}")
+        log_line(f"{node.settings.id}: {context.get('message')}: {error!r}")
 
 
-def sweep(node: RunningNode) -> None:
-    node.table.sweep(node.loop.time())
-    node.table.common = encode_common_headers(node.core.configured_at)
-    node.loop.call_later(SWEEP_SECONDS, sweep, node)
+async def shut_down(node: RunningNode, client_servers: list[asyncio.Server], peer_server: asyncio.Server) -> None:
+    """Closes all connections, and lets the log thread finish its queue if the disk still works."""
+    peer_server.close()
+    node.peers.close()
+    node.connections.abort_all()
+    node.events.write()
+    if node.disk_error is not None:
+        await asyncio.sleep(DISK_ERROR_REPORT_SECONDS)
+    for server in client_servers:
+        server.close()
+    node.connections.abort_all()
+    if node.disk_error is None:
+        node.log_writer.stop(DISK_STOP_TIMEOUT_SECONDS)
+    node.events.write()
 
 
-def count(node: RunningNode, route: str, code: int, seconds: float) -> None:
-    node.metrics.requests[route, code] += 1
-    node.metrics.times[route].add(seconds)
+# --- Starting ---------------------------------------------------------------------------------------------------------
+
+
+def run_housekeeping(node: RunningNode) -> None:
+    """Periodically closes client connections that have timed out, and refreshes the Date header."""
+    node.connections.close_timed_out(node.loop.time())
+    node.connections.common_headers = encode_common_headers(node.core.configured_at)
+    node.loop.call_later(HOUSEKEEPING_INTERVAL_SECONDS, run_housekeeping, node)
 
 
 def make_node(
     settings: Settings, build: Build, events: EventFile, log: WriteAheadLog, recovered: Recovered
 ) -> RunningNode:
-    """A node that has read its disk and does not listen yet."""
+    """Builds a node from its recovered state. The node's ports are not open yet."""
     loop = asyncio.get_running_loop()
     core = recover(
         id=settings.id,
@@ -551,16 +608,18 @@ def make_node(
         promised=recovered.patience,
     )
 
-    def done(number: int) -> None:
-        loop.call_soon_threadsafe(became_durable, node, number)
+    # These callbacks run in the storage threads, and pass each result to the event loop's thread.
 
-    def saved(event: SnapshotReady | SnapshotSpoilt) -> None:
-        loop.call_soon_threadsafe(snapshot_news, node, event)
+    def report_durable(number: int) -> None:
+        loop.call_soon_threadsafe(on_durable, node, number)
 
-    def failed(error: Exception) -> None:
-        loop.call_soon_threadsafe(disk_failed, node, error)
+    def report_snapshot(event: SnapshotReady | SnapshotSpoilt) -> None:
+        loop.call_soon_threadsafe(on_snapshot_event, node, event)
 
-    fuses = Failpoints(allowed=settings.points)
+    def report_error(error: Exception) -> None:
+        loop.call_soon_threadsafe(on_storage_error, node, error)
+
+    failpoints = Failpoints(enabled=settings.failpoints_enabled)
     node = RunningNode(
         settings=settings,
         build=build,
@@ -568,129 +627,149 @@ def make_node(
         loop=loop,
         events=events,
         metrics=Metrics(),
-        disk=LogWriterThread(log, done, failed, fuses.passes),
-        snapshots=SnapshotWriterThread(log.snapshots, build.limits.snapshot_part, saved, failed, fuses.passes),
+        log_writer=LogWriterThread(log, report_durable, report_error, failpoints.hit),
+        snapshot_writer=SnapshotWriterThread(
+            log.snapshots, build.limits.snapshot_part, report_snapshot, report_error, failpoints.hit
+        ),
         log=log,
-        table=ConnectionTable(connection_limit()),
-        fuses=fuses,
-        ended=loop.create_future(),
+        connections=ConnectionTable(raise_connection_limit()),
+        failpoints=failpoints,
+        stopped=loop.create_future(),
     )
     return node
 
 
-def _secured(context: ssl.SSLContext | None) -> dict[str, Any]:
-    """What a server needs to be told of TLS."""
-    return {"ssl": context, "ssl_handshake_timeout": HANDSHAKE_TIMEOUT_SECONDS} if context is not None else {}
+def _make_tls_options(context: ssl.SSLContext) -> dict[str, Any]:
+    """Returns the keyword arguments that enable TLS in `loop.create_server`."""
+    return {"ssl": context, "ssl_handshake_timeout": HANDSHAKE_TIMEOUT_SECONDS}
 
 
-async def listen(node: RunningNode) -> tuple[list[asyncio.Server], asyncio.Server]:
-    """Opens both ports, the clients' and the peers'; the first event line names them. Raises OSError if one cannot be had."""
+async def open_ports(node: RunningNode) -> tuple[list[asyncio.Server], asyncio.Server]:
+    """Listens for clients and for peers, and returns the servers in that order. Raises OSError if binding fails."""
     settings = node.settings
-    secured = load_tls_contexts(settings.certificates) if settings.certificates is not None else None
-    door = NodeHandlers(
-        submit_request=partial(ask, node),
-        cancel_request=partial(forget, node),
-        serve_local_request=partial(page, node),
+    client_options: dict[str, Any] = {}
+    peer_options: dict[str, Any] = {}
+    outbound_tls = None
+    if settings.tls_files is not None:
+        tls = load_tls_contexts(settings.tls_files)
+        client_options = _make_tls_options(tls.clients)
+        peer_options = _make_tls_options(tls.inbound_peers)
+        outbound_tls = tls.outbound_peers
+    handlers = NodeHandlers(
+        submit_request=partial(submit_request, node),
+        cancel_request=partial(cancel_request, node),
+        serve_local_request=partial(serve_local_request, node),
         auth_token=settings.token,
-        record_response=partial(count, node),
+        record_response=partial(record_response, node),
     )
-    company = PeerContext(
+    peer_context = PeerContext(
         id=settings.id,
         cluster=settings.cluster,
         port=settings.peer[1],
         metrics=node.metrics,
-        receive=partial(receive, node),
-        lost=partial(peer_lost, node),
-        say=say,
-        configuration=lambda: node.core.configuration,
-        security=secured.dialling if secured is not None else None,
+        on_message=partial(on_peer_message, node),
+        on_disconnect=partial(on_peer_disconnect, node),
+        log_line=log_line,
+        get_configuration=lambda: node.core.configuration,
+        tls=outbound_tls,
     )
-    node.peers = Peers(company, settings.peers)
-    node.pulse = ReadinessProbe(partial(ask, node))
-    loop = node.loop
-    for_clients, for_peers = map(_secured, (secured.clients, secured.accepting) if secured else (None, None))
-    clients = await listen_for_clients(lambda: ClientConnection(door, node.table, loop), settings.client, for_clients)
-    peers = await loop.create_server(
-        lambda: Accepted(company, node.peers), *settings.peer, backlog=128, reuse_address=True, **for_peers
+    node.peers = Peers(peer_context, settings.peers)
+    node.probe = ReadinessProbe(partial(submit_request, node))
+    client_servers = await listen_for_clients(
+        lambda: ClientConnection(handlers, node.connections, node.loop), settings.client, client_options
     )
-    return clients, peers
+    peer_server = await node.loop.create_server(
+        lambda: InboundPeerConnection(peer_context, node.peers),
+        *settings.peer,
+        backlog=PEER_BACKLOG,
+        reuse_address=True,
+        **peer_options,
+    )
+    return client_servers, peer_server
 
 
-def announce(node: RunningNode, servers: Sequence[asyncio.Server], recovered: Recovered) -> None:
-    """Says where the node listens and what its disk held; the first event lines do so, too."""
-    client, peer = (f"{host}:{port}" for host, port, *_ in (server.sockets[0].getsockname() for server in servers))
-    say(f"{node.settings.id}: ready for clients at {client} and for peers at {peer}")
-    node.events.add("ready", {"pid": os.getpid(), "client": client, "peer": peer})
-    torn = recovered.torn
+def _format_listen_address(server: asyncio.Server) -> str:
+    host, port, *_ = server.sockets[0].getsockname()
+    return f"{host}:{port}"
+
+
+def announce_start(node: RunningNode, client_address: str, peer_address: str, torn: TornTail | None) -> None:
+    """Reports the listen addresses and any torn write, both on standard error and as the first event lines."""
+    log_line(f"{node.settings.id}: ready for clients at {client_address} and for peers at {peer_address}")
+    node.events.add("ready", {"pid": os.getpid(), "client": client_address, "peer": peer_address})
     if torn is not None:
         node.events.add("torn-tail", {"offset": torn.offset, "lost": torn.lost})
-        say(f"{node.settings.id}: cut {torn.lost} bytes of a record that was never finished, at byte {torn.offset}")
+        log_line(
+            f"{node.settings.id}: cut {torn.lost} bytes of a record that was never finished, at byte {torn.offset}"
+        )
     node.events.write()
 
 
-async def live(settings: Settings, build: Build, events: EventFile, log: WriteAheadLog, recovered: Recovered) -> int:
-    """From the opened log to the exit status."""
+async def run_node(
+    settings: Settings, build: Build, events: EventFile, log: WriteAheadLog, recovered: Recovered
+) -> int:
+    """Runs a node whose log is already open, and returns its exit status."""
     node = make_node(settings, build, events, log, recovered)
     node.loop.set_exception_handler(lambda _loop, context: on_loop_exception(node, context))
     try:
-        clients, peers = await listen(node)
+        client_servers, peer_server = await open_ports(node)
     except OSError as error:
-        say(f"{settings.id}: cannot listen: {error}")
+        log_line(f"{settings.id}: cannot listen: {error}")
         return EXIT_ADDRESS
-    for number in (signal.SIGTERM, signal.SIGINT):
-        node.loop.add_signal_handler(number, leave_in_order, node, signal.Signals(number).name)
-    announce(node, (clients[0], peers), recovered)
-    node.disk.start()
-    node.snapshots.start()
-    follow_membership(node)
-    # What is alive now stays alive: full collections need not look at it again and again.
+    for stop_signal in (signal.SIGTERM, signal.SIGINT):
+        node.loop.add_signal_handler(stop_signal, stop_gracefully, node, stop_signal.name)
+    announce_start(node, _format_listen_address(client_servers[0]), _format_listen_address(peer_server), recovered.torn)
+    node.log_writer.start()
+    node.snapshot_writer.start()
+    update_membership(node)
+    # The objects created during startup are long-lived, so full collections do not need to scan them again.
     gc.freeze()
     gc.set_threshold(50_000, 20, 50)
     gc.enable()
-    sweep(node)
-    node.pulse.send_probe()
+    run_housekeeping(node)
+    node.probe.send_probe()
     run_turn(node)
-    await node.ended
-    peers.close()
-    node.peers.close()
-    node.table.abort_all()
-    node.events.write()
-    if node.disk_error:
-        await asyncio.sleep(TELL_SECONDS)
-    for each in clients:
-        each.close()
-    node.table.abort_all()
-    if not node.disk_error:
-        node.disk.stop(STOP_SECONDS)
-    node.events.write()
+    await node.stopped
+    await shut_down(node, client_servers, peer_server)
     return node.exit_code or EXIT_OK
 
 
+def _find_loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
+    """Returns uvloop's factory if uvloop is installed. Without it the node is slower but otherwise the same."""
+    if importlib.util.find_spec("uvloop") is None:
+        return None
+    import uvloop
+
+    return uvloop.new_event_loop
+
+
 def serve(settings: Settings, build: Build) -> int:
-    """Runs a node until it is told to stop or must; returns its exit status."""
+    """Runs a node until it receives a signal or fails, and returns its exit status."""
     try:
         events = EventFile(settings.id, settings.events)
     except OSError as error:
-        say(f"{settings.id}: --events: {error}")
+        log_line(f"{settings.id}: --events: {error}")
         return EXIT_USAGE
-    # While the log is read nothing becomes garbage, and looking for it would take most of the time.
+    # Reading the log creates many objects and no garbage, so collections would take most of the startup time.
     gc.disable()
     limits = build.limits
     try:
         log, recovered = open_log(
-            *(LocalFiles(), settings.data, settings.id, settings.cluster, build.storage),
+            LocalFiles(),
+            settings.data,
+            settings.id,
+            settings.cluster,
+            build.storage,
             segment_bytes=limits.segment_bytes,
             incarnation=secrets.randbits(62) + 1,
             salt=secrets.randbits(32),
             patience=build.rules.patience(limits.election_min, limits.sticky, limits.lease_drift),
         )
     except ForeignError as error:
-        say(f"{settings.id}: {error}")
+        log_line(f"{settings.id}: {error}")
         return EXIT_USAGE
     except (DamagedError, OSError) as error:
-        say(f"{settings.id}: {error}")
+        log_line(f"{settings.id}: {error}")
         return EXIT_DISK
-    # A platform without wheels of uvloop has a slower node, and otherwise the same.
-    fast = importlib.import_module("uvloop").new_event_loop if importlib.util.find_spec("uvloop") else None
-    with asyncio.Runner(loop_factory=fast) as runner:
-        return runner.run(live(settings, build, events, log, recovered))
+    with asyncio.Runner(loop_factory=_find_loop_factory()) as runner:
+        return runner.run(run_node(settings, build, events, log, recovered))

@@ -1,8 +1,10 @@
-"""The content of a snapshot as bytes, in parts: none is larger than a record or a frame should be, whatever the store holds.
+"""Encodes a snapshot's content as parts that each fit into a record or a frame, however large the store is.
 
-A part is MessagePack of [kind, {key: value}]: keys and their values first, then sessions, each in the order of the state machine.
-A value can grow by appends beyond what any request or frame may have. A part longer than LONGEST is therefore cut into parts of its
-own: [MORE, bytes] and at the end [LAST, bytes]. Equal states give equal parts. No file and no decision lives here.
+A part is the MessagePack array [kind, {key: value}]. The DATA parts come first and then the SESSIONS parts, both in the
+state machine's order, so equal states produce equal parts.
+
+Appends can grow a single value beyond the size limit of any request or frame. A part longer than MAX_PART_BYTES is
+therefore split into fragments: [MORE, bytes] for all but the last, then [LAST, bytes]. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -20,106 +22,118 @@ from .sorted_store import SortedStore
 
 DATA, SESSIONS, MORE, LAST = range(4)
 MAX_PART_BYTES = 1024 * 1024
-"""So many bytes of content a part has at most: far less than a frame may have, and no more than a step should have to handle."""
-_HEAD_SIZE = 7  # of a part: an array of two, its kind, a map and how many pairs it has
+"""The largest content of a part. It is far below the frame limit, and small enough for one step of the core."""
+_PART_HEADER_BYTES = 7  # the MessagePack header of a two-element array, the kind, and a map32 header
 
 _encoder = msgspec.msgpack.Encoder(enc_hook=list)
 _data_decoder: msgspec.msgpack.Decoder[tuple[int, dict[str, Any]]] = msgspec.msgpack.Decoder(tuple[int, dict[str, Any]])
 _sessions_decoder: msgspec.msgpack.Decoder[tuple[int, dict[str, SavedSession]]] = msgspec.msgpack.Decoder(
     tuple[int, dict[str, SavedSession]]
 )
-_cut_decoder: msgspec.msgpack.Decoder[tuple[int, bytes]] = msgspec.msgpack.Decoder(tuple[int, bytes])
+_fragment_decoder: msgspec.msgpack.Decoder[tuple[int, bytes]] = msgspec.msgpack.Decoder(tuple[int, bytes])
 
 
 class ContentError(Exception):
-    """These bytes are no part of a snapshot."""
+    """The bytes are not a valid part of a snapshot."""
 
 
 def encode_parts(
-    data: Mapping[str, Value], sessions: Mapping[str, SavedSession], size: int, longest: int = MAX_PART_BYTES
+    data: Mapping[str, Value], sessions: Mapping[str, SavedSession], target_bytes: int, max_bytes: int = MAX_PART_BYTES
 ) -> Iterator[bytes]:
-    """Parts of about `size` bytes, as pairs are not divided until a part would have more than `longest`."""
+    """Yields parts of about `target_bytes`. A key-value pair is split only if its part would exceed `max_bytes`."""
     for kind, pairs in ((DATA, data), (SESSIONS, sessions)):
-        for part in _parts(kind, pairs, size):
-            if len(part) <= longest:
+        for part in _encode_pairs(kind, pairs, target_bytes):
+            if len(part) <= max_bytes:
                 yield bytes(part)
             else:
-                yield from _cut(part, longest)
+                yield from _split_part(part, max_bytes)
 
 
-def _cut(part: bytearray, longest: int) -> Iterator[bytes]:
-    for start in range(0, len(part), longest):
-        end = start + longest
-        yield _encoder.encode((MORE if end < len(part) else LAST, memoryview(part)[start:end]))
+def _split_part(part: bytearray, max_bytes: int) -> Iterator[bytes]:
+    for start in range(0, len(part), max_bytes):
+        end = start + max_bytes
+        kind = MORE
+        if end >= len(part):
+            kind = LAST
+        yield _encoder.encode((kind, memoryview(part)[start:end]))
 
 
-def _joined(found: Iterable[bytes | memoryview]) -> Iterator[bytes | bytearray | memoryview]:
-    """The parts as they were before any was cut."""
-    begun = bytearray()
-    for part in found:
-        kind = part[1] if len(part) > 1 else DATA
-        if kind in {MORE, LAST}:
-            begun += _cut_decoder.decode(part)[1]
-            if kind == LAST:
-                yield begun
-                begun = bytearray()
-        elif begun:
+def _join_fragments(parts: Iterable[bytes | memoryview]) -> Iterator[bytes | bytearray | memoryview]:
+    """Reassembles the parts that `_split_part` split, and yields all other parts unchanged."""
+    fragments = bytearray()
+    for part in parts:
+        if len(part) > 1 and part[1] in {MORE, LAST}:
+            fragments += _fragment_decoder.decode(part)[1]
+            if part[1] == LAST:
+                yield fragments
+                fragments = bytearray()
+        elif fragments:
             break
         else:
             yield part
-    if begun:
+    if fragments:
         raise ContentError("a part that was cut is not there to its end")
 
 
-def _parts(kind: int, pairs: Mapping[str, Any], size: int) -> Iterator[bytearray]:
-    encode_into, count, part = _encoder.encode_into, 0, bytearray(_HEAD_SIZE)
+def _encode_pairs(kind: int, pairs: Mapping[str, Any], target_bytes: int) -> Iterator[bytearray]:
+    encode_into = _encoder.encode_into
+    count = 0
+    part = bytearray(_PART_HEADER_BYTES)
     for key, value in pairs.items():
         encode_into(key, part, -1)
         if type(value) is Grown:
-            _add_list(value, part)
+            _append_list(value, part)
         else:
             encode_into(value, part, -1)
         count += 1
-        if len(part) >= size:
-            yield _finished(kind, count, part)
-            count, part = 0, bytearray(_HEAD_SIZE)
+        if len(part) >= target_bytes:
+            yield _fill_in_header(kind, count, part)
+            count = 0
+            part = bytearray(_PART_HEADER_BYTES)
     if count:
-        yield _finished(kind, count, part)
+        yield _fill_in_header(kind, count, part)
 
 
-def _add_list(value: Grown, part: bytearray) -> None:
-    """Encodes a long list piece by piece, as no thread can run while one call encodes."""
-    part += _head_of_list(len(value))
-    for piece in value.chunks:
-        part += memoryview(_encoder.encode(piece))[len(_head_of_list(len(piece))) :]
+def _append_list(value: Grown, part: bytearray) -> None:
+    """Encodes a long list one chunk at a time, because each call to the encoder holds the GIL until it returns."""
+    part += _encode_list_header(len(value))
+    for chunk in value.chunks:
+        part += memoryview(_encoder.encode(chunk))[len(_encode_list_header(len(chunk))) :]
 
 
-def _head_of_list(length: int) -> bytes:
-    """What MessagePack writes before the elements of a list."""
+def _encode_list_header(length: int) -> bytes:
+    """Returns the MessagePack header for an array of the given length."""
     if length < 16:
-        return bytes((0x90 | length,))
-    return b"\xdc" + length.to_bytes(2, "big") if length < 1 << 16 else b"\xdd" + length.to_bytes(4, "big")
+        return bytes((0x90 | length,))  # fixarray
+    if length < 1 << 16:
+        return b"\xdc" + length.to_bytes(2, "big")  # array16
+    return b"\xdd" + length.to_bytes(4, "big")  # array32
 
 
-def _finished(kind: int, count: int, part: bytearray) -> bytearray:
-    part[:_HEAD_SIZE] = bytes((0x92, kind, 0xDF)) + count.to_bytes(4, "big")
+def _fill_in_header(kind: int, count: int, part: bytearray) -> bytearray:
+    part[:_PART_HEADER_BYTES] = bytes((0x92, kind, 0xDF)) + count.to_bytes(4, "big")
     return part
 
 
-def decode_parts(found: Iterable[bytes | memoryview]) -> tuple[SortedStore, dict[str, SavedSession]]:
-    """What these parts hold. Raises ContentError."""
+def _chunk_lists(pairs: dict[str, Any]) -> None:
+    """Converts the plain lists among the values to the chunked form that appends produce."""
+    for key, value in pairs.items():
+        if type(value) is list:
+            pairs[key] = Grown.from_list(value)
+
+
+def decode_parts(parts: Iterable[bytes | memoryview]) -> tuple[SortedStore, dict[str, SavedSession]]:
+    """Returns the data and the sessions that the parts hold. Raises ContentError."""
     data = SortedStore()
     sessions: dict[str, SavedSession] = {}
     try:
-        for part in _joined(found):
+        for part in _join_fragments(parts):
             if part[1:2] == bytes((SESSIONS,)):
                 sessions.update(_sessions_decoder.decode(part)[1])
             else:
                 pairs = _data_decoder.decode(part)[1]
-                if len(part) > MAX_PART_BYTES:  # only appends make a value as long as that
-                    pairs = {
-                        key: Grown.from_list(value) if type(value) is list else value for key, value in pairs.items()
-                    }
+                if len(part) > MAX_PART_BYTES:  # only appends can make a value this large
+                    _chunk_lists(pairs)
                 data.add_all(pairs)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise ContentError(f"a part is none of a snapshot: {error}") from error
@@ -127,5 +141,5 @@ def decode_parts(found: Iterable[bytes | memoryview]) -> tuple[SortedStore, dict
 
 
 def start_snapshot_digest(last: Base, configured: IndexedConfiguration) -> hashlib.blake2b:
-    """The digest that names a snapshot, before its parts have been added to it."""
+    """Starts the digest that identifies a snapshot. The caller then adds each part to it."""
     return hashlib.blake2b(_encoder.encode((last, configured)), digest_size=DIGEST_BYTES)

@@ -1,17 +1,20 @@
-"""Snapshots on disk: one file each, renamed into place when complete, checked before use, read in parts for followers.
+"""Snapshot files: written in steps, renamed into place when complete, verified on load, and read in parts for
+followers.
 
-    RAFTSNAP | record: format, cluster, last entry included, configuration | a record for each part | record: the end
+    RAFTSNAP | header record: format, cluster, last included entry, configuration | one record per part | footer record
 
-The last record has the number of parts and their digest. A file gets its name only when all of it is durable, so
-a named file that is incomplete is damaged, and the node refuses to start. An older snapshot is removed when the newer one is durable.
+The footer holds the number of parts and their digest. A file gets its final name only after all of it is durable, so an
+incomplete file with that name is damaged and the node refuses to start. Older snapshots are deleted once the newer one
+is durable.
 
-Writing is split into steps, so that its driver can do other things in between, and a simulated process can crash there. No
-decision about Raft lives here, and no thread (`disk.py`).
+Writing is a generator that yields between steps. This lets the caller do other work in between, and lets the simulator
+crash a node at any step. This module makes no Raft decisions and starts no threads (see `storage_threads.py`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
+from dataclasses import dataclass
 
 import msgspec
 
@@ -30,44 +33,52 @@ from .messages import (
 from .records import (
     NO_RECORD,
     RECORD_HEAD_SIZE,
+    ChecksumTest,
     DamagedError,
     ForeignError,
-    Intact,
-    checksum_holds,
+    checksums_match,
     encode_record,
-    record_at,
-    records_from,
+    iterate_records,
+    read_record,
 )
 from .snapshot_content import ContentError, decode_parts, encode_parts, start_snapshot_digest
 
-FORMAT = 2  # that of the whole directory (`storage.py`)
+FORMAT = 2  # the format version of the entire data directory (`storage.py`)
 MAGIC = b"RAFTSNAP"
-PREFIX, SUFFIX = "snapshot-", ".snap"
-TEMPORARY = "snapshot.new"
+PREFIX = "snapshot-"
+SUFFIX = ".snap"
+TEMPORARY_NAME = "snapshot.new"
 SYNC_INTERVAL_BYTES = 4 * 1024 * 1024
-"""So much is written at most before it is synced: the log shares the disk, and its next sync would wait for all of a large snapshot."""
+"""A snapshot is synced at this interval. Otherwise the log's next fsync would wait for the entire snapshot."""
 
 
-class _Header(msgspec.Struct, frozen=True):
+class _SnapshotHeader(msgspec.Struct, frozen=True):
     format: int
     cluster: str
     last: Base
     configured: IndexedConfiguration
 
 
-class _End(msgspec.Struct, frozen=True):
+class _SnapshotFooter(msgspec.Struct, frozen=True):
     frames: int
     size: int
     id: str
 
 
+@dataclass(frozen=True, slots=True)
+class _StoredSnapshot:
+    snapshot: Snapshot
+    file_name: str
+    extents: list[tuple[int, int]]  # the offset and size of each part within the file
+
+
 _encoder = msgspec.msgpack.Encoder()
-_header_decoder = msgspec.msgpack.Decoder(_Header)
-_end_decoder = msgspec.msgpack.Decoder(_End)
+_header_decoder = msgspec.msgpack.Decoder(_SnapshotHeader)
+_footer_decoder = msgspec.msgpack.Decoder(_SnapshotFooter)
 
 
 def snapshot_name(index: int) -> str:
-    """The name of the file: as its last included index, so that the newest one is the last by name."""
+    """Returns the file name for a snapshot that ends at `index`. The names sort from oldest to newest."""
     return f"{PREFIX}{index:016d}{SUFFIX}"
 
 
@@ -76,58 +87,63 @@ def is_snapshot(name: str) -> bool:
 
 
 class SnapshotFiles:
-    """The snapshots of a data directory. One writer at a time; `part` may be asked for beside it."""
+    """The snapshots in a data directory. Only one thread may write, but another may call `read_part` meanwhile."""
 
     def __init__(self, files: Files, directory: str, cluster: str) -> None:
-        self._files, self._directory, self._cluster = files, directory, cluster
-        # The newest one: what it is, its file, and where each part stands in it.
-        self._newest: tuple[Snapshot, str, list[tuple[int, int]]] | None = None
-        self.written = 0  # bytes of snapshots that were completed in this life
-        self.count = 0  # of these
+        self._files = files
+        self._directory = directory
+        self._cluster = cluster
+        self._newest: _StoredSnapshot | None = None
+        self.bytes_written = 0  # the total size of the snapshots completed since this object was created
+        self.count = 0  # the number of those snapshots
 
-    # --- writing ---------------------------------------------------------------------------------------------------
+    # --- Writing ------------------------------------------------------------------------------------------------------
 
-    def save(self, order: SaveSnapshot, size: int) -> Iterator[SnapshotReady | None]:
-        """Writes the snapshot of this node's own state; the last step brings the event. Raises OSError, which is final."""
-        found = encode_parts(order.data, order.sessions, size)
-        snapshot = yield from self._write(order.last, order.configured, found)
+    def save(self, effect: SaveSnapshot, part_bytes: int) -> Iterator[SnapshotReady | None]:
+        """Writes a snapshot of this node's state. Yields None after each step, then the result. An OSError is fatal."""
+        parts = encode_parts(effect.data, effect.sessions, part_bytes)
+        snapshot = yield from self._write(effect.last, effect.configured, parts)
         yield SnapshotReady(snapshot)
 
-    def keep(self, order: KeepSnapshot) -> Iterator[SnapshotReady | SnapshotSpoilt | None]:
-        """Writes a snapshot that came from a leader, if its parts can be read."""
+    def keep(self, effect: KeepSnapshot) -> Iterator[SnapshotReady | SnapshotSpoilt | None]:
+        """Stores a snapshot received from the leader, like `save`. Yields SnapshotSpoilt if its parts are malformed."""
         try:
-            data, sessions = decode_parts(order.frames)
+            data, sessions = decode_parts(effect.frames)
         except ContentError:
-            yield SnapshotSpoilt(order.snapshot.id)
+            yield SnapshotSpoilt(effect.snapshot.id)
             return
         yield None
-        snapshot = yield from self._write(order.snapshot.last, order.snapshot.configured, order.frames)
+        snapshot = yield from self._write(effect.snapshot.last, effect.snapshot.configured, effect.frames)
         yield SnapshotReady(snapshot, data, sessions)
 
     def _write(
-        self, last: Base, configured: IndexedConfiguration, frames: Iterable[bytes]
+        self, last: Base, configured: IndexedConfiguration, parts: Iterable[bytes]
     ) -> Generator[None, None, Snapshot]:
-        """The file, from its first byte to the removal of those that it replaces. Returns what it is."""
-        files, temporary = self._files, f"{self._directory}/{TEMPORARY}"
-        record, checksum = encode_record(NO_RECORD, _encoder.encode(_Header(FORMAT, self._cluster, last, configured)))
-        offset, digest, places = len(MAGIC) + len(record), start_snapshot_digest(last, configured), []
-        synced = 0
+        """Writes a snapshot file, renames it into place, and deletes older snapshots. Returns the new snapshot."""
+        files = self._files
+        temporary = f"{self._directory}/{TEMPORARY_NAME}"
+        header = _SnapshotHeader(FORMAT, self._cluster, last, configured)
+        record, checksum = encode_record(NO_RECORD, _encoder.encode(header))
+        offset = len(MAGIC) + len(record)
+        digest = start_snapshot_digest(last, configured)
+        extents = []
+        synced_offset = 0
         handle = files.open(temporary)
         try:
             files.truncate(handle, 0)
             files.append(handle, MAGIC + record)
-            for frame in frames:
-                digest.update(frame)
-                record, checksum = encode_record(checksum, frame)
-                places.append((offset + RECORD_HEAD_SIZE, len(frame)))
+            for part in parts:
+                digest.update(part)
+                record, checksum = encode_record(checksum, part)
+                extents.append((offset + RECORD_HEAD_SIZE, len(part)))
                 offset += len(record)
                 files.append(handle, record)
-                if offset - synced >= SYNC_INTERVAL_BYTES:
+                if offset - synced_offset >= SYNC_INTERVAL_BYTES:
                     files.sync(handle)
-                    synced = offset
+                    synced_offset = offset
                 yield None
-            end = _End(len(places), sum(size for _, size in places), digest.hexdigest())
-            files.append(handle, encode_record(checksum, _encoder.encode(end))[0])
+            footer = _SnapshotFooter(len(extents), sum(size for _, size in extents), digest.hexdigest())
+            files.append(handle, encode_record(checksum, _encoder.encode(footer))[0])
             files.sync(handle)
             yield None
         finally:
@@ -137,87 +153,101 @@ class SnapshotFiles:
         yield None
         files.sync_directory(self._directory)
         yield None
-        snapshot = Snapshot(last, configured, end.frames, end.size, end.id)
-        self._newest = snapshot, name, places
+        snapshot = Snapshot(last, configured, footer.frames, footer.size, footer.id)
+        self._newest = _StoredSnapshot(snapshot, name, extents)
         self.count += 1
-        self.written += end.size
-        self.tidy_up()
+        self.bytes_written += footer.size
+        self.delete_old_snapshots()
         return snapshot
 
-    def tidy_up(self) -> None:
-        """Removes what the newest snapshot, which is durable, has replaced. Whether that is durable does not matter."""
-        newest = self._newest[1] if self._newest is not None else ""
+    def delete_old_snapshots(self) -> None:
+        """Deletes all snapshots older than the newest durable one. The deletions do not need to be durable."""
         for name in self._files.names(self._directory):
-            if is_snapshot(name) and name < newest:
+            if self._newest is not None and is_snapshot(name) and name < self._newest.file_name:
                 self._files.remove(f"{self._directory}/{name}")
 
-    # --- reading ---------------------------------------------------------------------------------------------------
+    # --- Reading ------------------------------------------------------------------------------------------------------
 
     def filled(self, message: InstallSnapshot) -> InstallSnapshot | None:
-        """The message with its part, if it asks for more than how far the follower is; None if that snapshot is gone.
+        """Returns the message with its part read from disk, or None if a newer snapshot has replaced that snapshot.
 
-        Raises DamagedError if the part is not as it was written, OSError.
+        A message whose offset is past the last part only polls the follower's progress, and is returned unchanged.
+        Raises DamagedError if the part is corrupt, or OSError.
         """
         if message.offset >= message.snapshot.frames:
             return message
         data = self.read_part(message.snapshot.id, message.offset)
-        return None if data is None else msgspec.structs.replace(message, data=data)
-
-    def read_part(self, wanted: str, number: int) -> bytes | None:
-        """A part of the snapshot of that id; None if there is a newer one by now. Raises DamagedError, OSError."""
-        newest = self._newest
-        if newest is None or newest[0].id != wanted:
+        if data is None:
             return None
-        (offset, size), path = newest[2][number], f"{self._directory}/{newest[1]}"
+        return msgspec.structs.replace(message, data=data)
+
+    def read_part(self, snapshot_id: str, number: int) -> bytes | None:
+        """Returns one part of a snapshot, or None if a newer one has replaced it. Raises DamagedError or OSError."""
+        newest = self._newest
+        if newest is None or newest.snapshot.id != snapshot_id:
+            return None
+        offset, size = newest.extents[number]
+        path = f"{self._directory}/{newest.file_name}"
         try:
-            found = self._files.read_part(path, offset - RECORD_HEAD_SIZE, RECORD_HEAD_SIZE + size)
+            data = self._files.read_part(path, offset - RECORD_HEAD_SIZE, RECORD_HEAD_SIZE + size)
         except FileNotFoundError:
             return None
-        record = record_at(checksum_holds, memoryview(found), 0)
+        record = read_record(checksums_match, memoryview(data), 0)
         if record is None:
-            # A follower would find it spoilt, and ask for it again for ever.
-            raise DamagedError(_damaged(path, offset, "a part that a follower needs is not as it was written"))
+            # If the part were sent, the follower would reject the snapshot and request it again forever.
+            raise DamagedError(_describe_damage(path, offset, "a part that a follower needs is not as it was written"))
         return bytes(record.payload)
 
-    def load(self, intact: Intact) -> Loaded | None:
-        """The newest snapshot. Raises DamagedError if any bit of it is not as it was written, ForeignError."""
+    def load(self, is_intact: ChecksumTest) -> Loaded | None:
+        """Returns the newest snapshot, if any. Raises DamagedError if it is corrupt, or ForeignError."""
         names = [name for name in self._files.names(self._directory) if is_snapshot(name)]
         if not names:
             return None
         path = f"{self._directory}/{names[-1]}"
-        loaded, places = read_snapshot(memoryview(self._files.read(path)), path, self._cluster, intact)
-        self._newest = loaded.snapshot, names[-1], places
+        loaded, extents = read_snapshot(memoryview(self._files.read(path)), path, self._cluster, is_intact)
+        self._newest = _StoredSnapshot(loaded.snapshot, names[-1], extents)
         return loaded
 
 
-def read_snapshot(data: memoryview, path: str, cluster: str, intact: Intact) -> tuple[Loaded, list[tuple[int, int]]]:
-    """A snapshot as its file has it, and where its parts stand. Raises DamagedError, ForeignError."""
-    found = [*records_from(intact, data, len(MAGIC), NO_RECORD)] if data[: len(MAGIC)] == MAGIC else []
-    offset = found[-1].end if found else len(MAGIC)
-    if offset != len(data) or len(found) < 2:
-        raise DamagedError(_damaged(path, offset, "it is not whole, and got its name only after it was"))
+def read_snapshot(
+    data: memoryview, path: str, cluster: str, is_intact: ChecksumTest
+) -> tuple[Loaded, list[tuple[int, int]]]:
+    """Decodes and verifies a snapshot file. Returns the snapshot, and the offset and size of each of its parts.
+
+    Raises DamagedError or ForeignError.
+    """
+    records = []
+    if data[: len(MAGIC)] == MAGIC:
+        records = list(iterate_records(is_intact, data, len(MAGIC), NO_RECORD))
+    offset = len(MAGIC)
+    if records:
+        offset = records[-1].end
+    if offset != len(data) or len(records) < 2:
+        raise DamagedError(_describe_damage(path, offset, "it is not whole, and got its name only after it was"))
+    header_record, *part_records, footer_record = records
     try:
-        header, end = _header_decoder.decode(found[0].payload), _end_decoder.decode(found[-1].payload)
-        pairs = decode_parts(record.payload for record in found[1:-1])
+        header = _header_decoder.decode(header_record.payload)
+        footer = _footer_decoder.decode(footer_record.payload)
+        store, sessions = decode_parts(record.payload for record in part_records)
     except (msgspec.DecodeError, ContentError) as error:
-        raise DamagedError(_damaged(path, offset, f"its checksums are right, but {error}")) from error
+        raise DamagedError(_describe_damage(path, offset, f"its checksums are right, but {error}")) from error
     if header.format != FORMAT:
         raise ForeignError(f"{path} is in format {header.format}; this program reads and writes format {FORMAT}")
     if header.cluster != cluster:
         raise ForeignError(f"{path} belongs to cluster {header.cluster!r}, but this node is of cluster {cluster!r}")
     digest = start_snapshot_digest(header.last, header.configured)
-    for record in found[1:-1]:
+    for record in part_records:
         digest.update(record.payload)
-    places = [(record.end - len(record.payload), len(record.payload)) for record in found[1:-1]]
-    size = sum(length for _, length in places)
-    snapshot = Snapshot(header.last, header.configured, len(places), size, digest.hexdigest())
-    if (snapshot.frames, snapshot.size, snapshot.id) != (end.frames, end.size, end.id):
-        raise DamagedError(_damaged(path, offset, "its end says something else of it than it is"))
-    return Loaded(snapshot, *pairs), places
+    extents = [(record.end - len(record.payload), len(record.payload)) for record in part_records]
+    size = sum(length for _, length in extents)
+    snapshot = Snapshot(header.last, header.configured, len(extents), size, digest.hexdigest())
+    if (snapshot.frames, snapshot.size, snapshot.id) != (footer.frames, footer.size, footer.id):
+        raise DamagedError(_describe_damage(path, offset, "its end says something else of it than it is"))
+    return Loaded(snapshot, store, sessions), extents
 
 
-def _damaged(path: str, offset: int, why: str) -> str:
+def _describe_damage(path: str, offset: int, reason: str) -> str:
     return (
-        f"{path} is damaged at byte {offset}: {why}. What this node has promised is lost; "
+        f"{path} is damaged at byte {offset}: {reason}. What this node has promised is lost; "
         "bring it back as a new node with an empty directory"
     )

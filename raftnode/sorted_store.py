@@ -1,9 +1,11 @@
-"""Keys with their values, and the keys in order. Nothing about Raft, sessions or commands lives here.
+"""The store's key-value data: a dict that can also iterate over its keys in sorted order.
 
-A dict holds the values; scans also need the keys in order. These are kept in sorted runs that are merged as they grow, as in a
-log-structured merge tree. With a million keys a page of a scan takes a millisecond, and a new key costs half a microsecond more than
-the dict alone; blocks as in `sortedcontainers` cost eight times the dict, and sorting at the first scan would stop the node for a
-second. Writing an existing key costs nothing extra.
+Scans need sorted keys. The keys are kept in sorted runs that are merged as they grow, as in a log-structured merge
+tree. With a million keys, one page of a scan takes a millisecond, and inserting a key costs half a microsecond more
+than in a plain dict. Overwriting a key costs nothing extra.
+
+The alternatives are worse: sorted blocks, as in `sortedcontainers`, cost eight times as much as the dict, and sorting
+at the first scan would block the node for a second. This module knows nothing about Raft, sessions or commands.
 """
 
 from __future__ import annotations
@@ -15,97 +17,105 @@ from heapq import merge
 from .messages import Value
 
 MAX_UNSORTED_KEYS = 4096
-"""New keys that are gathered before they are sorted: in a millisecond or two."""
+"""New keys are sorted into a run once there are this many. That takes a millisecond or two."""
 MAX_MERGED_RUN_KEYS = 16 * MAX_UNSORTED_KEYS
-"""Runs of this length are merged no further: no write is to wait for more than a few milliseconds."""
-KEYS_PER_PURGE, REMOVALS_PER_PURGE = 1024, 64
-"""So many keys are looked at together, to forget removed ones, after so many removals: a scan passes over those that are left."""
+"""Runs of this length are not merged further, so that no write takes more than a few milliseconds."""
+# A removed key stays in its run, and scans skip it. After every REMOVALS_PER_PURGE removals, the next KEYS_PER_PURGE
+# keys of the runs are examined, and the removed ones among them are dropped.
+KEYS_PER_PURGE = 1024
+REMOVALS_PER_PURGE = 64
 
 
 class SortedStore(dict[str, Value]):
-    """The data of the store. Keys are put and removed by `put` and `remove` alone, so that their order keeps up."""
+    """A dict with an index of sorted keys. Change it only through `put`, `remove` and `add_all`, which update both."""
 
-    __slots__ = ("_place", "_removals", "_runs", "_tombstones", "_unsorted_keys", "response_bytes")
+    __slots__ = ("_purge_cursor", "_removals", "_runs", "_tombstones", "_unsorted_keys", "response_bytes")
 
     def __init__(self, items: Mapping[str, Value] | None = None) -> None:
         super().__init__()
-        self.response_bytes = 0  # bytes of values in answers to commands, ever: what these cost
-        # Invariant: every key is in just one of the runs or in `_fresh`, and so are those of `_gone`, which are removed.
+        self.response_bytes = 0  # the total size of all values returned to commands, as a measure of their cost
+        # Invariant: every key of the dict and every tombstone is in exactly one run or in `_unsorted_keys`.
         self._runs: list[list[str]] = []
-        self._unsorted_keys: list[str] = []  # in no order
-        self._tombstones: dict[str, None] = {}
+        self._unsorted_keys: list[str] = []
+        self._tombstones: dict[str, None] = {}  # removed keys that are still in the index
         self._removals = 0
-        self._place = 0, 0  # the run whose turn it is to forget removed keys, and from where on
+        self._purge_cursor = (0, 0)  # the run, and the position within it, at which the next purge starts
         if items:
             self.add_all(items)
 
     def add_all(self, items: Mapping[str, Value]) -> None:
-        """Takes in many keys, none of which is there. A million at once would stop every thread while they are sorted."""
+        """Adds keys that are all new. Sorting holds the GIL, so a large store must be added in several calls."""
         self.update(items)
         self._add_run(sorted(items))
 
     def put(self, key: str, value: Value) -> None:
-        count = len(self)
+        size_before = len(self)
         self[key] = value
-        if len(self) == count:
+        if len(self) == size_before:
             return
         if key in self._tombstones:
             del self._tombstones[key]
             return
         self._unsorted_keys.append(key)
         if len(self._unsorted_keys) >= MAX_UNSORTED_KEYS:
-            fresh, self._unsorted_keys = self._unsorted_keys, []
-            fresh.sort()
-            self._add_run(fresh)
+            run = self._unsorted_keys
+            self._unsorted_keys = []
+            run.sort()
+            self._add_run(run)
 
     def remove(self, key: str) -> bool:
-        """Whether the key was there."""
+        """Removes a key, and returns whether it existed."""
         if key not in self:
             return False
         del self[key]
         self._tombstones[key] = None
         self._removals += 1
         if self._removals % REMOVALS_PER_PURGE == 0:
-            self._sweep()
+            self._purge_tombstones()
         return True
 
-    def keys_from(self, key: str, *, behind: bool) -> Iterator[str]:
-        """The keys from this one on, which need not be there, or behind it, in the order of their code points."""
+    def keys_from(self, start: str, *, behind: bool) -> Iterator[str]:
+        """Iterates over the keys >= `start` in code point order, or over the keys > `start` if `behind` is true."""
         self._unsorted_keys.sort()
-        place = bisect_right if behind else bisect_left
-        parts = [map(run.__getitem__, range(place(run, key), len(run))) for run in (*self._runs, self._unsorted_keys)]
-        return (each for each in merge(*parts) if each not in self._tombstones)
+        find_position = bisect_left
+        if behind:
+            find_position = bisect_right
+        tails = []
+        for run in (*self._runs, self._unsorted_keys):
+            # Index the run lazily, because slicing would copy the rest of it.
+            tails.append(map(run.__getitem__, range(find_position(run, start), len(run))))
+        return (key for key in merge(*tails) if key not in self._tombstones)
 
     def _add_run(self, run: list[str]) -> None:
-        """Runs grow together with one behind them that is about as long."""
+        """Appends a sorted run. Then merges the last two runs for as long as the last is about as long or longer."""
         runs = self._runs
         runs.append(run)
-        while (
-            len(runs) > 1
-            and len(runs[-2]).bit_length() <= len(runs[-1]).bit_length() < MAX_MERGED_RUN_KEYS.bit_length()
-        ):
+        max_bits = MAX_MERGED_RUN_KEYS.bit_length()
+        while len(runs) > 1 and len(runs[-2]).bit_length() <= len(runs[-1]).bit_length() < max_bits:
             last = runs.pop()
             runs[-1] += last
-            runs[-1].sort()  # it finds the two runs and merges them
+            runs[-1].sort()  # list.sort detects the two sorted halves and merges them in linear time
 
-    def _sweep(self) -> None:
-        """Forgets the removed keys among the next ones of the runs."""
-        (number, start), room = self._place, KEYS_PER_PURGE
+    def _purge_tombstones(self) -> None:
+        """Drops the removed keys among the next KEYS_PER_PURGE keys of the runs."""
+        run_number, start = self._purge_cursor
+        budget = KEYS_PER_PURGE
         for _ in range(len(self._runs)):
-            if number >= len(self._runs):
-                number = start = 0
-            run = self._runs[number]
-            looked_at = run[start : start + room]
-            kept = [key for key in looked_at if key not in self._tombstones]
-            run[start : start + room] = kept
-            for key in looked_at:
+            if run_number >= len(self._runs):
+                run_number = start = 0
+            run = self._runs[run_number]
+            examined = run[start : start + budget]
+            live_keys = [key for key in examined if key not in self._tombstones]
+            run[start : start + budget] = live_keys
+            for key in examined:
                 self._tombstones.pop(key, None)
-            start, room = start + len(kept), room - len(looked_at)
+            start += len(live_keys)
+            budget -= len(examined)
             if start < len(run):
                 break
             if run:
-                number += 1
+                run_number += 1
             else:
-                del self._runs[number]
+                del self._runs[run_number]
             start = 0
-        self._place = number, start
+        self._purge_cursor = (run_number, start)

@@ -1,22 +1,26 @@
-"""The data directory: the write-ahead log in segments, the snapshot that the log goes on from, and what a restart makes of them.
+"""The data directory: a segmented write-ahead log, the snapshot that it continues from, and recovery after a restart.
 
-The segments `log-<number of their first record>.wal` hold everything that figure 2 calls persistent, in records of one kind
-(`records.py`). The first record of a segment says the format, the node, the cluster, and the hard state so far; the payload of every
-other is MessagePack of the Persist effects that were made durable together. Consequences:
+The segments, named `log-<number of the first record>.wal`, hold all the persistent state of the Raft paper's figure 2
+as checksummed records (`records.py`). The first record of a segment is a header with the format, the node, the cluster
+and the current hard state. Every other record holds a MessagePack list of the Persist effects that were made durable
+together. This design has the following consequences:
 
-- Hard state and entries stand in one record, so there is no order between two files to get wrong, and a cut and the
-  entries that replace what was cut cannot be torn apart.
-- The checksums are chained over all segments, so that no record and no segment before the last can be lost, doubled or moved unnoticed.
-- One write makes one record, and the next write starts only after the sync of the one before. So a power cut can
-  damage the last record only, whatever the order in which a disk stores sectors. Damage with a valid record behind it, or
-  before the last segment, is something else (a disk that forgets what it promised, a bit that flipped): the node refuses to start.
-- A bit that flips in the very last record looks like a write that a crash cut short, and is cut off as such: the one copy of the last
-  write that a node promised may go unnoticed then. That is out of contract; only what follows a record shows that it was whole.
-  The same holds for the newest segment if somebody removes its file.
-- A segment gets its name once its first record is durable, and a successor once it is long enough. Old ones go once a durable
-  snapshot (`snapshot_file.py`) stands for all entries that only they have. So the disk and a restart need what has come since then.
+- The hard state and the entries share a record. There is no write order between two files to get wrong, and a crash
+  cannot separate a truncation from the entries that replace the truncated ones.
+- Checksums are chained across all segments, so recovery notices any record or older segment that was lost, duplicated
+  or moved.
+- Each write appends one record, and the next write starts only after the previous one is synced. A power failure can
+  therefore damage only the last record, in whatever order the disk stores its sectors. Damage that is followed by a
+  valid record or by another segment has a different cause, such as a flipped bit or a disk that lost synced data. In
+  that case the node refuses to start.
+- A flipped bit in the very last record looks like a torn write and is truncated like one, so the node can silently
+  lose its copy of the last write that it acknowledged. This is outside the fault model: only a later record can prove
+  that a record was once complete. For the same reason, deleting the newest segment goes unnoticed.
+- A segment is renamed into place once its header is durable, and a new segment starts when the current one is large
+  enough. An old segment is deleted once a durable snapshot (`snapshot_file.py`) covers all entries that no newer
+  segment has. Disk usage and recovery time therefore depend only on what was written since the last snapshot.
 
-No decision about Raft lives here, and no thread (`disk.py`).
+This module makes no Raft decisions and starts no threads (see `storage_threads.py`).
 """
 
 from __future__ import annotations
@@ -34,30 +38,33 @@ from .records import (
     DamagedError,
     ForeignError,
     StorageError,
-    checksum_holds,
+    checksums_match,
     encode_record,
-    record_at,
-    records_from,
-    valid_record_from,
+    find_valid_record,
+    iterate_records,
+    read_record,
 )
 from .snapshot_file import FORMAT, SnapshotFiles, is_snapshot
 
 __all__ = ["FORMAT", "DamagedError", "ForeignError", "StorageError", "is_snapshot"]
 
 MAGIC = b"RAFT-WAL"
-TEMPORARY = ".new"  # what a file is called that is not whole yet
-STARTS = "starts"  # the file that says how often the node was started
-PATIENCE = "patience"  # the one that says for how long it has promised to withhold its votes; not there without leases
-OVERRULED = "overruled"  # the one that says why no start may change what is here; not there usually
-NO_ENTRY = 1 << 62  # an index above all others
-LOST = "what this node has promised is lost; bring it back under another id, with an empty directory and --join"
-_BATCH = tuple[int, int, str, int, tuple[Entry, ...], Base, bool]  # what is kept of a Persist
-BATCH_BEGINS = rb"[\x91-\x9f]\x97|\xdc..\x97|\xdd....\x97"  # in MessagePack: an array, and in it one of seven
+TEMPORARY_SUFFIX = ".new"  # marks a file that is still being written
+STARTS_FILE = "starts"  # holds the number of times that the node was started
+PATIENCE_FILE = "patience"  # holds how long the node promised to withhold its vote; exists only with leases
+OVERRULED_FILE = "overruled"  # exists only if the node must not start on this directory, and holds the reason
+NO_ENTRY = 1 << 62  # an index above all real ones
+DATA_LOSS_ADVICE = (
+    "what this node has promised is lost; bring it back under another id, with an empty directory and --join"
+)
+_StoredPersist = tuple[int, int, str, int, tuple[Entry, ...], Base, bool]  # see `encode_batch`
+# Matches the start of an encoded batch: a MessagePack array whose first element is an array of seven fields.
+BATCH_START_PATTERN = rb"[\x91-\x9f]\x97|\xdc..\x97|\xdd....\x97"
 
 
-def segment_name(record: int) -> str:
-    """The name of the segment that begins with this record."""
-    return f"log-{record:016d}.wal"
+def segment_name(first_record: int) -> str:
+    """Returns the file name of the segment that starts with the given record number."""
+    return f"log-{first_record:016d}.wal"
 
 
 FIRST_SEGMENT_NAME = segment_name(1)
@@ -68,153 +75,172 @@ def is_segment(name: str) -> bool:
 
 
 class TornTail(msgspec.Struct, frozen=True):
-    """A last record that was never finished, and therefore promised to nobody. It has been cut off."""
+    """An incomplete last record that recovery truncated. It was never synced, so it was never acknowledged."""
 
-    offset: int  # the size of the file from now on, in bytes
-    lost: int  # how many bytes were cut
+    offset: int  # the size of the file after the truncation, in bytes
+    lost: int  # the number of bytes removed
 
 
 class Recovered(msgspec.Struct, frozen=True):
-    """What a restart found. `entries[0]` stands behind `base`, which is not behind the snapshot's last entry."""
+    """The state read from a data directory. `entries[0]` follows `base`, which is at or before the snapshot's end."""
 
     hard_state: HardState
     entries: tuple[Entry, ...]
     torn: TornTail | None
-    starts: int  # the number of this start on this directory, from 1: a key for the randomness of timeouts
+    starts: int  # counts the starts on this directory from 1; it also seeds the election timeouts
     base: Base = NO_LOG
     loaded: Loaded | None = None  # the snapshot, if there is one
-    incarnation: int = 0  # of this directory: what it was given when it was made; 0: nothing
-    patience: int = 0  # ns: the longest time for which the node has ever promised to withhold its votes
+    incarnation: int = 0  # the id that the directory was given when it was created, or 0 if it has none
+    patience: int = 0  # the longest time for which the node has ever promised to withhold its vote, in ns
 
 
-class _Header(msgspec.Struct, frozen=True):
-    """The first record of a segment. Defaults are for those of an older format, which had less to say."""
+class _SegmentHeader(msgspec.Struct, frozen=True):
+    """The first record of a segment. The defaults allow decoding headers of an older format with fewer fields."""
 
     format: int
     node: str
     cluster: str
-    record: int = 0  # its own number
-    term: int = 0  # the hard state so far
+    record: int = 0  # the record number of this header
+    term: int = 0  # `term` and `vote` are the hard state at the start of the segment
     vote: str = ""
-    incarnation: int = 0  # of the directory: whoever has lost it comes back as somebody else (figure 2)
-    salt: int = 0  # of the checksums of all records but such ones (`records.py`)
+    incarnation: int = 0  # identifies the directory: a node that lost its persistent state is a different node
+    salt: int = 0  # salts the checksums of all records except headers (`records.py`)
 
 
-# --- the record of functions -------------------------------------------------------------------------------------------
+# --- Decisions that a planted bug can replace -------------------------------------------------------------------------
 
 
 def keep_hard_state(last: HardState) -> HardState:
-    """Term and vote survive a restart (figure 2, "persistent state on all servers")."""
+    """Restores both the term and the vote after a restart (figure 2, "persistent state on all servers")."""
     return last
 
 
 def always_sync(_batch: Sequence[Persist]) -> bool:
-    """Everything is synced before it counts as durable: the term, a vote, an entry, a cut."""
+    """Requires an fsync for every batch, whether it holds a term, a vote, an entry or a truncation."""
     return True
 
 
-def one_record(batch: Sequence[Persist], _last: HardState) -> Sequence[Sequence[Persist]]:
-    """What is written as one record each: everything together, so that no part can be durable without the others."""
+def use_one_record(batch: Sequence[Persist], _last: HardState) -> Sequence[Sequence[Persist]]:
+    """Puts the entire batch into one record, so that no part of the batch can be durable without the rest."""
     return (batch,)
 
 
-def never_again(error: OSError, _sync: Callable[[], None]) -> None:
-    """A failed sync is final: its pages may be gone, and a second one would say nothing of them ("fsyncgate")."""
+def raise_sync_error(error: OSError, _retry: Callable[[], None]) -> None:
+    """Treats a failed fsync as fatal. The kernel may have dropped the pages, so a retry could succeed without them.
+
+    This problem is known as "fsyncgate".
+    """
     raise error
 
 
-def is_torn(valid: int | None) -> bool:
-    """Only the last record can be one that a crash cut short. A whole one behind it (at byte `valid`) shows damage."""
-    return valid is None
+def is_torn(next_valid_offset: int | None) -> bool:
+    """Checks whether a bad record is a torn write. A crash can tear only the last record, so none may follow."""
+    return next_valid_offset is None
 
 
-def cut_at_tear(good: int, _size: int) -> int:
-    """The size (bytes) of a file with a torn tail from now on: what is good, for nothing behind a bad record is ever read."""
-    return good
+def truncate_at_tear(valid_size: int, _file_size: int) -> int:
+    """Returns the new size of a torn file. The bad bytes must go, because recovery never reads past a bad record."""
+    return valid_size
 
 
-def replace_tail(entries: list[Entry], first: int, new: tuple[Entry, ...]) -> None:
-    """Entries written at an index take the place of all from there on: what was cut must not come back."""
-    entries[first - 1 :] = new
+def replace_tail(entries: list[Entry], first: int, new_entries: tuple[Entry, ...]) -> None:
+    """Replaces all entries from position `first` (counted from 1) on, so that truncated entries cannot reappear."""
+    entries[first - 1 :] = new_entries
 
 
-def sync_recovered(files: Files, handle: int) -> None:
-    """What was read counts as durable from now on; after a kill in the midst of a sync it may be in the page cache only."""
+def sync_after_recovery(files: Files, handle: int) -> None:
+    """Syncs the recovered log before the node treats it as durable.
+
+    If the previous process was killed during an fsync, the last record may exist only in the page cache.
+    """
     files.sync(handle)
 
 
 @dataclass(frozen=True, slots=True)
 class Storage:
-    """The decisions of the storage by name; see the functions above. A planted bug replaces one of them."""
+    """The storage decisions, each defaulting to the correct function above. A planted bug replaces one of them."""
 
     recover_hard_state: Callable[[HardState], HardState] = keep_hard_state
     must_sync: Callable[[Sequence[Persist]], bool] = always_sync
-    split_into_records: Callable[[Sequence[Persist], HardState], Sequence[Sequence[Persist]]] = one_record
-    after_failed_sync: Callable[[OSError, Callable[[], None]], None] = never_again
-    is_intact: Callable[[int, int], bool] = checksum_holds
+    split_into_records: Callable[[Sequence[Persist], HardState], Sequence[Sequence[Persist]]] = use_one_record
+    after_failed_sync: Callable[[OSError, Callable[[], None]], None] = raise_sync_error
+    is_intact: Callable[[int, int], bool] = checksums_match
     is_torn: Callable[[int | None], bool] = is_torn
-    size_after_tear: Callable[[int, int], int] = cut_at_tear
+    size_after_tear: Callable[[int, int], int] = truncate_at_tear
     replace_entries: Callable[[list[Entry], int, tuple[Entry, ...]], None] = replace_tail
-    after_recovery: Callable[[Files, int], None] = sync_recovered
+    after_recovery: Callable[[Files, int], None] = sync_after_recovery
 
 
 DURABLE = Storage()
 
 
-# --- records -------------------------------------------------------------------------------------------------------------
+# --- Encoding ---------------------------------------------------------------------------------------------------------
 
 
 _encoder = msgspec.msgpack.Encoder()
-_header_decoder = msgspec.msgpack.Decoder(_Header)
-_batch_decoder: msgspec.msgpack.Decoder[tuple[_BATCH, ...]] = msgspec.msgpack.Decoder(tuple[_BATCH, ...])
+_header_decoder = msgspec.msgpack.Decoder(_SegmentHeader)
+_batch_decoder: msgspec.msgpack.Decoder[tuple[_StoredPersist, ...]] = msgspec.msgpack.Decoder(
+    tuple[_StoredPersist, ...]
+)
 
 
 def encode_batch(batch: Sequence[Persist]) -> bytes:
-    """The payload for Persist effects that become durable together."""
+    """Encodes Persist effects that become durable together as the payload of one record."""
     return _encoder.encode(
         [
-            (one.number, one.hard_state.term, one.hard_state.vote, one.first, one.entries, one.before, one.anew)
-            for one in batch
+            (
+                persist.number,
+                persist.hard_state.term,
+                persist.hard_state.vote,
+                persist.first,
+                persist.entries,
+                persist.before,
+                persist.anew,
+            )
+            for persist in batch
         ],
     )
 
 
-def encode_header(previous: int, header: _Header) -> tuple[bytes, int]:
-    """The beginning of a segment, and the checksum that its next record names."""
-    record, checksum = encode_record(previous, _encoder.encode(header))
+def encode_header(previous_checksum: int, header: _SegmentHeader) -> tuple[bytes, int]:
+    """Returns the first bytes of a segment, and the checksum that the next record must chain to."""
+    record, checksum = encode_record(previous_checksum, _encoder.encode(header))
     return MAGIC + record, checksum
 
 
-# --- recovery ------------------------------------------------------------------------------------------------------------
+# --- Replaying the log ------------------------------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
 class Segment:
-    """A file of the log."""
+    """One file of the log."""
 
-    number: int  # of its first record
-    lowest: int = NO_ENTRY  # the lowest index from which on one of its records changes the log
+    first_record: int
+    lowest_index: int = NO_ENTRY  # the lowest log index that any record in the segment writes or truncates
 
 
 @dataclass(slots=True)
 class _Replay:
-    """What the records read so far amount to."""
+    """The state built from the records read so far."""
 
-    header: _Header  # of the last segment; before the first one what a new directory is given
+    header: _SegmentHeader  # the last header read; initially the header that a new directory would get
     hard_state: HardState = HardState(0, "")  # noqa: RUF009 - a frozen struct, not shared state
-    before: Base | None = None  # the entry before the first one; None: no record has said anything of entries
+    base: Base | None = None  # the entry before `entries[0]`; None until a record touches the log
     entries: list[Entry] = field(default_factory=list)
-    record: int = 0  # how many there were, those included that are gone with their segments
-    checksum: int = NO_RECORD  # of the last good record
-    good: int = 0  # the last file is good up to this byte
+    record_count: int = 0  # includes the records of deleted segments
+    checksum: int = NO_RECORD  # the checksum of the last valid record
+    valid_size: int = 0  # the current file is valid up to this offset
     segments: list[Segment] = field(default_factory=list)
-    origin: str = ""  # the record from which the first entry comes, for people
+    gap_message: str = ""  # locates the record of `entries[0]`, in case the entries before it turn out to be missing
 
 
-def _check_header(storage: Storage, replay: _Replay, data: memoryview, path: str) -> None:
-    record = record_at(storage.is_intact, data, len(MAGIC)) if data[: len(MAGIC)] == MAGIC else None
+def _replay_header(storage: Storage, replay: _Replay, data: memoryview, path: str) -> None:
+    """Reads a segment's header, and checks that the segment belongs to this node and continues the previous one."""
+    record = None
+    if data[: len(MAGIC)] == MAGIC:
+        record = read_record(storage.is_intact, data, len(MAGIC))
     if record is None:
-        # The file got its name only after its header was durable, so this is not a torn write.
+        # A segment is renamed into place only after its header is durable, so this cannot be a torn write.
         raise DamagedError(f"{path} is damaged at byte 0: it does not begin like a log of this program")
     try:
         header = _header_decoder.decode(record.payload)
@@ -222,126 +248,174 @@ def _check_header(storage: Storage, replay: _Replay, data: memoryview, path: str
         raise ForeignError(f"{path} begins with a header that this program cannot read: {error}") from error
     if header.format != FORMAT:
         raise ForeignError(f"{path} is in format {header.format}; this program reads and writes format {FORMAT}")
-    own = replay.header
-    if (header.node, header.cluster) != (own.node, own.cluster):
+    expected = replay.header
+    if (header.node, header.cluster) != (expected.node, expected.cluster):
         raise ForeignError(
             f"{path} belongs to node {header.node!r} of cluster {header.cluster!r}, "
-            f"but this is node {own.node!r} of cluster {own.cluster!r}: give it a data directory of its own",
+            f"but this is node {expected.node!r} of cluster {expected.cluster!r}: give it a data directory of its own",
         )
-    if replay.segments and (header.record, record.previous) != (replay.record + 1, replay.checksum):
+    if replay.segments and (header.record, record.previous_checksum) != (replay.record_count + 1, replay.checksum):
         raise DamagedError(
             f"{path} is damaged at byte 0: it begins with record {header.record}, and does not go on from record "
-            f"{replay.record}, where the segment before it ends",
+            f"{replay.record_count}, where the segment before it ends",
         )
     replay.segments.append(Segment(header.record))
-    replay.header, replay.hard_state = header, HardState(header.term, header.vote)
-    replay.record, replay.checksum, replay.good = header.record, record.checksum, record.end
+    replay.header = header
+    replay.hard_state = HardState(header.term, header.vote)
+    replay.record_count = header.record
+    replay.checksum = record.checksum
+    replay.valid_size = record.end
 
 
 def _replay_batch(storage: Storage, replay: _Replay, payload: memoryview, path: str) -> None:
     try:
         batch = _batch_decoder.decode(payload)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise DamagedError(f"{path} is damaged at byte {replay.good}: its checksum is right, but {error}") from error
-    for _number, term, vote, first, entries, before, anew in batch:
+        raise DamagedError(
+            f"{path} is damaged at byte {replay.valid_size}: its checksum is right, but {error}"
+        ) from error
+    for _number, term, vote, first, entries, previous_entry, replaces_log in batch:
         replay.hard_state = HardState(term, vote)
-        if first == 0:
+        if first == 0:  # only the hard state changed
             continue
-        replay.segments[-1].lowest = min(replay.segments[-1].lowest, first)
-        if anew or replay.before is None or first <= replay.before.index:
-            replay.before, replay.entries = Base(first - 1, before.term, before.digest), list(entries)
-            replay.origin = f"{path} is damaged at byte {replay.good}"
+        replay.segments[-1].lowest_index = min(replay.segments[-1].lowest_index, first)
+        if replaces_log or replay.base is None or first <= replay.base.index:
+            replay.base = Base(first - 1, previous_entry.term, previous_entry.digest)
+            replay.entries = list(entries)
+            replay.gap_message = f"{path} is damaged at byte {replay.valid_size}"
             continue
-        last = replay.before.index + len(replay.entries)
-        if first > last + 1:
+        last_index = replay.base.index + len(replay.entries)
+        if first > last_index + 1:
             raise DamagedError(
-                f"{path} is damaged at byte {replay.good}: the log ends at index {last}, "
+                f"{path} is damaged at byte {replay.valid_size}: the log ends at index {last_index}, "
                 f"and this record goes on at {first}",
             )
-        storage.replace_entries(replay.entries, first - replay.before.index, entries)
+        storage.replace_entries(replay.entries, first - replay.base.index, entries)
 
 
-def _replay_segment(storage: Storage, replay: _Replay, data: memoryview, path: str, *, newest: bool) -> TornTail | None:
-    """Reads until the first bad record. Raises StorageError unless it is the last one of all, torn by a crash."""
-    _check_header(storage, replay, data, path)
-    for record in records_from(storage.is_intact, data, replay.good, replay.checksum, replay.header.salt):
+def _replay_segment(
+    storage: Storage, replay: _Replay, data: memoryview, path: str, *, is_newest: bool
+) -> TornTail | None:
+    """Replays a segment up to its first bad record. Raises StorageError unless that record is a torn write."""
+    _replay_header(storage, replay, data, path)
+    for record in iterate_records(storage.is_intact, data, replay.valid_size, replay.checksum, replay.header.salt):
         _replay_batch(storage, replay, record.payload, path)
-        replay.record += 1
-        replay.checksum, replay.good = record.checksum, record.end
-    if replay.good == len(data):
+        replay.record_count += 1
+        replay.checksum = record.checksum
+        replay.valid_size = record.end
+    if replay.valid_size == len(data):
         return None
-    _must_be_torn(storage, replay, data, path, newest=newest)
-    return TornTail(replay.good, len(data) - replay.good)
+    _require_torn_tail(storage, replay, data, path, is_newest=is_newest)
+    return TornTail(replay.valid_size, len(data) - replay.valid_size)
 
 
-def _must_be_torn(storage: Storage, replay: _Replay, data: memoryview, path: str, *, newest: bool) -> None:
-    """What is bad must be the last write of all. Raises DamagedError."""
-    valid = valid_record_from(storage.is_intact, data, replay.good, BATCH_BEGINS, replay.header.salt)
-    behind = f"a whole one stands at byte {valid}"
-    if valid is None and not newest:
-        valid, behind = len(data), "another segment follows"
-    if not storage.is_torn(valid):
+def _require_torn_tail(storage: Storage, replay: _Replay, data: memoryview, path: str, *, is_newest: bool) -> None:
+    """Raises DamagedError unless the bad bytes can be the last write to the log."""
+    valid_offset = find_valid_record(
+        storage.is_intact, data, replay.valid_size, BATCH_START_PATTERN, replay.header.salt
+    )
+    evidence = f"a whole one stands at byte {valid_offset}"
+    if valid_offset is None and not is_newest:
+        valid_offset = len(data)
+        evidence = "another segment follows"
+    if not storage.is_torn(valid_offset):
         raise DamagedError(
-            f"{path} is damaged at byte {replay.good}: no record there goes on from the one before, but {behind}, "
-            f"so this is no write that a crash cut short: {LOST}",
+            f"{path} is damaged at byte {replay.valid_size}: no record there goes on from the one before, "
+            f"but {evidence}, so this is no write that a crash cut short: {DATA_LOSS_ADVICE}",
         )
 
 
-def _base_of(replay: _Replay, loaded: Loaded | None) -> Base:
-    """What the log begins behind. Raises DamagedError if something is missing between the snapshot and the log."""
-    last = loaded.snapshot.last if loaded is not None else NO_LOG
-    before = replay.before
-    if before is None:
+def _replay_segments(
+    files: Files, directory: str, storage: Storage, replay: _Replay, snapshot: Loaded | None
+) -> tuple[TornTail | None, int]:
+    """Replays all segments into `replay`. In a new directory, creates the first segment.
+
+    Returns the torn tail, if any, and the size in bytes of the last segment read.
+    """
+    names = [name for name in files.names(directory) if is_segment(name)]
+    if not names:
+        if snapshot is not None:
+            raise DamagedError(f"{directory} has a snapshot and no log: {DATA_LOSS_ADVICE}")
+        if files.exists(f"{directory}/{STARTS_FILE}"):  # this file is only written after the first segment
+            raise DamagedError(f"{directory} was in use before and has no log: {DATA_LOSS_ADVICE}")
+        names = [FIRST_SEGMENT_NAME]
+        _write_atomically(files, directory, FIRST_SEGMENT_NAME, encode_header(NO_RECORD, replay.header)[0])
+    for name in names:
+        path = f"{directory}/{name}"
+        data = memoryview(files.read(path))
+        is_newest = name == names[-1]
+        torn = _replay_segment(storage, replay, data, path, is_newest=is_newest)
+        if torn is not None or is_newest:
+            return torn, len(data)
+    raise AssertionError("there is a newest segment")
+
+
+def _find_log_base(replay: _Replay, snapshot: Loaded | None) -> Base:
+    """Returns the entry before the log's first one. Raises DamagedError if there is a gap after the snapshot."""
+    if snapshot is None:
+        last = NO_LOG
+        source = "log"
+    else:
+        last = snapshot.snapshot.last
+        source = "snapshot"
+    if replay.base is None:
         return last
-    if before.index > last.index:
-        what = f"the log ends at index {last.index}" if loaded is None else f"the snapshot ends at index {last.index}"
-        raise DamagedError(f"{replay.origin}: {what}, and this record goes on at {before.index + 1}")
-    return before
+    if replay.base.index > last.index:
+        raise DamagedError(
+            f"{replay.gap_message}: the {source} ends at index {last.index}, "
+            f"and this record goes on at {replay.base.index + 1}"
+        )
+    return replay.base
 
 
-# --- the log ---------------------------------------------------------------------------------------------------------------
+# --- Writing the log --------------------------------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
 class WriteAheadLog:
-    """The open log of a node. One caller at a time; after an OSError it must not be used again (the "fsyncgate" rule:
-    a failed sync may have dropped the pages, and the next one would succeed without them).
+    """A node's open log. It is not thread-safe.
+
+    The log must not be used again after an OSError. A failed fsync may have dropped the dirty pages, and the next fsync
+    would then succeed without writing them ("fsyncgate").
     """
 
     files: Files
     storage: Storage
     directory: str
-    header: _Header  # of the newest segment
+    header: _SegmentHeader  # the header of the newest segment
     snapshots: SnapshotFiles
     handle: int
-    checksum: int  # of the last record written
-    record: int  # its number
-    size: int  # of the newest segment, in bytes
-    last: int  # the last index of the log
-    segments: list[Segment]  # that are there, oldest first; never empty
-    hard_state: HardState  # as it was written last
-    segment_bytes: int = Limits().segment_bytes
+    last_checksum: int
+    last_record: int
+    newest_segment_bytes: int
+    last_index: int
+    segments: list[Segment]  # the segments on disk, oldest first; never empty
+    hard_state: HardState  # the last one written
+    segment_bytes: int = Limits().segment_bytes  # the size at which a new segment starts
     syncs: int = 0
-    written: int = 0  # bytes, in this life
+    bytes_written: int = 0  # since the log was opened
 
     def write(self, batch: Sequence[Persist]) -> None:
-        """Makes Persist effects durable: one record, one write, one sync. Raises OSError, which is final."""
-        compacted = max(one.compacted for one in batch)
-        # Where a snapshot has just taken the place of entries, a shorter segment ends as well: it goes with the next one.
-        if self.size >= (self.segment_bytes // 8 if compacted else self.segment_bytes):
-            self._begin_segment()
-        if compacted:
-            self._remove_behind(compacted)
+        """Makes Persist effects durable with one record, one write and one fsync. An OSError is fatal."""
+        compacted_index = max(persist.compacted for persist in batch)
+        size_limit = self.segment_bytes
+        if compacted_index:
+            # Only entire segments can be deleted. Ending this one early lets the next snapshot delete it.
+            size_limit //= 8
+        if self.newest_segment_bytes >= size_limit:
+            self._start_segment()
+        if compacted_index:
+            self._delete_segments_up_to(compacted_index)
         for part in self.storage.split_into_records(batch, self.hard_state):
-            record, self.checksum = encode_record(self.checksum, encode_batch(part), self.header.salt)
+            record, self.last_checksum = encode_record(self.last_checksum, encode_batch(part), self.header.salt)
             self.files.append(self.handle, record)
-            self.record += 1
-            self.size += len(record)
-            self.written += len(record)
-        for one in batch:
-            if one.first:
-                self.last = one.first - 1 + len(one.entries)
-                self.segments[-1].lowest = min(self.segments[-1].lowest, one.first)
+            self.last_record += 1
+            self.newest_segment_bytes += len(record)
+            self.bytes_written += len(record)
+        for persist in batch:
+            if persist.first:
+                self.last_index = persist.first - 1 + len(persist.entries)
+                self.segments[-1].lowest_index = min(self.segments[-1].lowest_index, persist.first)
         self.hard_state = batch[-1].hard_state
         if self.storage.must_sync(batch):
             self._sync()
@@ -353,26 +427,29 @@ class WriteAheadLog:
         except OSError as error:
             self.storage.after_failed_sync(error, self._sync)
 
-    def _begin_segment(self) -> None:
-        """A new file goes on. All that was written before is durable."""
-        number = self.record + 1
+    def _start_segment(self) -> None:
+        """Continues the log in a new file. All earlier writes are already durable."""
+        number = self.last_record + 1
         state = self.hard_state
         self.header = msgspec.structs.replace(self.header, record=number, term=state.term, vote=state.vote)
-        content, checksum = encode_header(self.checksum, self.header)
-        _replace_file(self.files, self.directory, segment_name(number), content)
+        content, checksum = encode_header(self.last_checksum, self.header)
+        _write_atomically(self.files, self.directory, segment_name(number), content)
         self.files.close(self.handle)
         self.handle = self.files.open(f"{self.directory}/{segment_name(number)}")
-        self.record, self.checksum, self.size = number, checksum, len(content)
+        self.last_record = number
+        self.last_checksum = checksum
+        self.newest_segment_bytes = len(content)
         self.segments.append(Segment(number))
 
-    def _remove_behind(self, index: int) -> None:
-        """Removes old segments, as long as what is left holds all entries behind `index`, oldest first."""
+    def _delete_segments_up_to(self, index: int) -> None:
+        """Deletes segments, oldest first, as long as the remaining ones hold all entries after `index`."""
         while len(self.segments) > 1:
-            first = min(*(segment.lowest for segment in self.segments[1:]), self.last + 1)
-            if first - 1 > index:
+            first_remaining = min(*(segment.lowest_index for segment in self.segments[1:]), self.last_index + 1)
+            if first_remaining - 1 > index:
                 return
-            self.files.remove(f"{self.directory}/{segment_name(self.segments[0].number)}")
-            # One after the other: of two removals a power cut may take back the first alone, which would look like damage.
+            self.files.remove(f"{self.directory}/{segment_name(self.segments[0].first_record)}")
+            # Sync each deletion separately. Otherwise a power failure could undo only the first of two deletions, and
+            # the resulting gap between the segments would look like damage.
             self.files.sync_directory(self.directory)
             del self.segments[0]
 
@@ -380,9 +457,12 @@ class WriteAheadLog:
         self.files.close(self.handle)
 
 
-def _replace_file(files: Files, directory: str, name: str, content: bytes) -> None:
-    """Puts a whole file in place: after a crash there is the old one or the new one, never a part."""
-    temporary = f"{directory}/{name}{TEMPORARY}"
+# --- The small files next to the log ----------------------------------------------------------------------------------
+
+
+def _write_atomically(files: Files, directory: str, name: str, content: bytes) -> None:
+    """Replaces a file durably. A crash leaves either the old file or the complete new one."""
+    temporary = f"{directory}/{name}{TEMPORARY_SUFFIX}"
     handle = files.open(temporary)
     try:
         files.truncate(handle, 0)
@@ -394,54 +474,84 @@ def _replace_file(files: Files, directory: str, name: str, content: bytes) -> No
     files.sync_directory(directory)
 
 
-def _count_start(files: Files, directory: str, *, first: bool) -> int:
-    """How often the node was started, this time included. `first`: its log is empty, so that it may be the first time."""
-    # A number used before would let an answer to an earlier life pass for one to this life.
-    starts = 1 + _number(
-        files, f"{directory}/{STARTS}", "how often this node was started", _counted(0) if first else b""
-    )
-    _replace_file(files, directory, STARTS, _counted(starts))
+def _increment_start_count(files: Files, directory: str, *, is_log_empty: bool) -> int:
+    """Records this start and returns its number.
+
+    A number must never be reused, or a reply meant for an earlier process could be accepted by this one. So the file
+    may be missing only while the log is empty.
+    """
+    path = f"{directory}/{STARTS_FILE}"
+    starts = 1 + _read_number(files, path, "how often this node was started", may_be_missing=is_log_empty)
+    _write_atomically(files, directory, STARTS_FILE, _encode_number(starts))
     return starts
 
 
-def _promise_patience(files: Files, directory: str, patience: int) -> int:
-    """The longest time for which the node has ever promised to withhold its votes, this life included (ns).
+def _record_patience(files: Files, directory: str, patience_ns: int) -> int:
+    """Stores and returns the longest time for which the node has ever promised to withhold its vote.
 
-    The last life may have ended a moment ago, and have had other options: whoever reads by a lease relies on what it said.
+    The previous process may have run with other options and exited only a moment ago. A leader that serves reads under
+    a lease still relies on the promise of that process.
     """
-    before = _number(files, f"{directory}/{PATIENCE}", "for how long this node withholds its votes", _counted(0))
-    if patience > before:
-        _replace_file(files, directory, PATIENCE, _counted(patience))
-    return max(patience, before)
+    path = f"{directory}/{PATIENCE_FILE}"
+    stored_ns = _read_number(files, path, "for how long this node withholds its votes", may_be_missing=True)
+    if patience_ns > stored_ns:
+        _write_atomically(files, directory, PATIENCE_FILE, _encode_number(patience_ns))
+    return max(patience_ns, stored_ns)
 
 
-def keep_as_it_is(files: Files, directory: str, why: str) -> None:
-    """Lets the node start no more on this directory. A start forgets what is committed, and would follow the next leader."""
-    _replace_file(files, directory, OVERRULED, why.encode())
+def mark_overruled(files: Files, directory: str, reason: str) -> None:
+    """Prevents further starts on this directory, after a leader has contradicted one of its committed entries.
+
+    The commit index is not persistent, so a restarted node would let the leader overwrite those entries.
+    """
+    _write_atomically(files, directory, OVERRULED_FILE, reason.encode())
 
 
-def _must_be_free(files: Files, directory: str) -> None:
-    """Raises DamagedError if what is here must stay as it is."""
-    path = f"{directory}/{OVERRULED}"
+def _require_not_overruled(files: Files, directory: str) -> None:
+    """Raises DamagedError if `mark_overruled` was called for this directory."""
+    path = f"{directory}/{OVERRULED_FILE}"
     if files.exists(path):
+        reason = files.read(path).decode(errors="replace")
         raise DamagedError(
-            f"{files.read(path).decode(errors='replace')}. This may be the last good copy: save {directory} elsewhere. To let this "
+            f"{reason}. This may be the last good copy: save {directory} elsewhere. To let this "
             f"node follow the others then, remove {path}"
         )
 
 
-def _number(files: Files, path: str, what: str, absent: bytes) -> int:
-    """The number in a file that says `what`. Raises DamagedError."""
-    text = files.read(path) if files.exists(path) else absent
+def _read_number(files: Files, path: str, description: str, *, may_be_missing: bool) -> int:
+    """Reads a file written by `_encode_number`, or returns 0 if it is missing and may be. Raises DamagedError."""
+    text = b""
+    if files.exists(path):
+        text = files.read(path)
+    elif may_be_missing:
+        return 0
     digits = text.partition(b" ")[0]
-    if not digits.isdigit() or text != _counted(int(digits)):
-        raise DamagedError(f"{path} is damaged: it says {what}, but holds {text[:20]!r}")
+    if not digits.isdigit() or text != _encode_number(int(digits)):
+        raise DamagedError(f"{path} is damaged: it says {description}, but holds {text[:20]!r}")
     return int(digits)
 
 
-def _counted(starts: int) -> bytes:
-    """The number and its checksum, both for people to read."""
-    return b"%d %08x" % (starts, crc32c(b"%d" % starts))
+def _encode_number(number: int) -> bytes:
+    """Encodes a number and its checksum as readable text."""
+    return b"%d %08x" % (number, crc32c(b"%d" % number))
+
+
+# --- Opening a data directory -----------------------------------------------------------------------------------------
+
+
+def _prepare_directory(files: Files, directory: str) -> None:
+    """Creates and locks the directory, and deletes the temporary files that a crash left in it."""
+    files.make_directory(directory)
+    try:
+        files.lock(f"{directory}/lock")
+    except BlockingIOError as error:
+        raise ForeignError(f"{directory} is in use by another process that still runs") from error
+    _require_not_overruled(files, directory)
+    # A killed process may have renamed a file without syncing the directory, and this process will rely on that name.
+    files.sync_directory(directory)
+    for name in files.names(directory):
+        if name.endswith(TEMPORARY_SUFFIX):
+            files.remove(f"{directory}/{name}")
 
 
 def open_log(
@@ -455,86 +565,67 @@ def open_log(
     salt: int = 0,
     patience: int = 0,
 ) -> tuple[WriteAheadLog, Recovered]:
-    """Opens a data directory, new or used, and says what is in it. A new one is given this incarnation and salt.
+    """Opens or creates a data directory, and returns its log and the recovered state.
 
-    `patience` is what the node is going to promise in this life: for how long (ns) it withholds its votes.
+    `incarnation` and `salt` apply only to a new directory. `patience` is the time in nanoseconds for which this process
+    will promise to withhold its vote after hearing from a leader.
 
-    Raises ForeignError if the directory is not this node's or is in use, DamagedError if promises are lost, OSError if
-    the disk fails.
+    Raises:
+        ForeignError: The directory belongs to another node or is in use.
+        DamagedError: Data that was durable is lost.
+        OSError: The disk failed.
     """
-    files.make_directory(directory)
-    try:
-        files.lock(f"{directory}/lock")
-    except BlockingIOError as error:
-        raise ForeignError(f"{directory} is in use by another process that still runs") from error
-    _must_be_free(files, directory)
-    # A name that a killed process has given may not be durable yet, and from now on things rest on it.
-    files.sync_directory(directory)
-    for name in files.names(directory):
-        if name.endswith(TEMPORARY):
-            files.remove(f"{directory}/{name}")
+    _prepare_directory(files, directory)
     snapshots = SnapshotFiles(files, directory, cluster)
     loaded = snapshots.load(storage.is_intact)
-    header = _Header(FORMAT, node, cluster, 1, incarnation=incarnation, salt=salt)
-    replay, torn, size = _replay_all(files, directory, storage, _Replay(header), loaded)
+    replay = _Replay(_SegmentHeader(FORMAT, node, cluster, record=1, incarnation=incarnation, salt=salt))
+    torn, size = _replay_segments(files, directory, storage, replay, loaded)
     if loaded is not None and loaded.snapshot.last.term > replay.hard_state.term:
-        # Snapshots have a thread of their own: a crash has kept this one, and not the term, which nobody was told of yet.
+        # Snapshots are written by a separate thread, so a crash can keep a snapshot and lose the term that came with
+        # it. No message that depends on that term was sent, so adopting the term without a vote is safe.
         replay.hard_state = HardState(loaded.snapshot.last.term, "")
-    base = _base_of(replay, loaded)
-    last = base.index + len(replay.entries)
-    handle = files.open(f"{directory}/{segment_name(replay.segments[-1].number)}")
+    base = _find_log_base(replay, loaded)
+    handle = files.open(f"{directory}/{segment_name(replay.segments[-1].first_record)}")
     if torn is not None:
-        # Before anything is appended: behind a bad record nothing would ever be read again.
+        # Truncate before appending anything, because recovery never reads past a bad record.
         size = storage.size_after_tear(torn.offset, size)
         files.truncate(handle, size)
     storage.after_recovery(files, handle)
-    snapshots.tidy_up()
+    snapshots.delete_old_snapshots()
     log = WriteAheadLog(
-        *(files, storage, directory, replay.header, snapshots, handle),
-        *(replay.checksum, replay.record, size, last),
+        files=files,
+        storage=storage,
+        directory=directory,
+        header=replay.header,
+        snapshots=snapshots,
+        handle=handle,
+        last_checksum=replay.checksum,
+        last_record=replay.record_count,
+        newest_segment_bytes=size,
+        last_index=base.index + len(replay.entries),
         segments=replay.segments,
         hard_state=replay.hard_state,
         segment_bytes=segment_bytes,
     )
-    starts = _count_start(files, directory, first=replay.record == 1)
-    promised = _promise_patience(files, directory, patience)
+    starts = _increment_start_count(files, directory, is_log_empty=replay.record_count == 1)
+    promised_ns = _record_patience(files, directory, patience)
     hard_state = storage.recover_hard_state(replay.hard_state)
     return log, Recovered(
-        hard_state, tuple(replay.entries), torn, starts, base, loaded, replay.header.incarnation, promised
+        hard_state, tuple(replay.entries), torn, starts, base, loaded, replay.header.incarnation, promised_ns
     )
 
 
 def read_as_it_is(files: Files, directory: str) -> Recovered:
-    """What a restart would find in a directory, whosever it is; nothing is changed. Raises what `open_log` raises."""
+    """Reads any node's data directory without changing it. Raises the same errors as `open_log`."""
     names = [name for name in files.names(directory) if is_segment(name)]
     if not names:
         raise ForeignError(f"{directory} has no log")
-    header = record_at(checksum_holds, memoryview(files.read(f"{directory}/{names[0]}")), len(MAGIC))
-    if header is None:
+    record = read_record(checksums_match, memoryview(files.read(f"{directory}/{names[0]}")), len(MAGIC))
+    if record is None:
         raise DamagedError(f"{directory}/{names[0]} is damaged at byte 0: it does not begin like a log of this program")
-    about = _header_decoder.decode(header.payload)
-    loaded = SnapshotFiles(files, directory, about.cluster).load(DURABLE.is_intact)
-    replay, torn, _ = _replay_all(files, directory, DURABLE, _Replay(about), loaded)
-    entries = tuple(replay.entries)
-    return Recovered(replay.hard_state, entries, torn, 0, _base_of(replay, loaded), loaded, about.incarnation)
-
-
-def _replay_all(
-    files: Files, directory: str, storage: Storage, replay: _Replay, loaded: Loaded | None
-) -> tuple[_Replay, TornTail | None, int]:
-    """Reads all segments; returns what they hold, what was torn, and the size of the newest one."""
-    names = [name for name in files.names(directory) if is_segment(name)]
-    if not names:
-        if loaded is not None:
-            raise DamagedError(f"{directory} has a snapshot and no log: {LOST}")
-        if files.exists(f"{directory}/{STARTS}"):  # which is written behind the first segment
-            raise DamagedError(f"{directory} was in use before and has no log: {LOST}")
-        names = [FIRST_SEGMENT_NAME]
-        _replace_file(files, directory, FIRST_SEGMENT_NAME, encode_header(NO_RECORD, replay.header)[0])
-    for name in names:
-        path = f"{directory}/{name}"
-        data = memoryview(files.read(path))
-        torn = _replay_segment(storage, replay, data, path, newest=name == names[-1])
-        if torn is not None or name == names[-1]:
-            return replay, torn, len(data)
-    raise AssertionError("there is a newest segment")
+    header = _header_decoder.decode(record.payload)
+    loaded = SnapshotFiles(files, directory, header.cluster).load(DURABLE.is_intact)
+    replay = _Replay(header)
+    torn, _ = _replay_segments(files, directory, DURABLE, replay, loaded)
+    base = _find_log_base(replay, loaded)
+    return Recovered(replay.hard_state, tuple(replay.entries), torn, 0, base, loaded, header.incarnation)

@@ -1,8 +1,10 @@
-"""The storage threads. The log's thread makes Persist effects durable: all that are waiting go into one write and one sync.
+"""The two threads that write to disk: one appends to the log, and the other writes snapshots.
 
-While one sync runs the next batch gathers (group commit, thesis 10.2.1). The write and the sync both release the
-interpreter lock, so the loop keeps working. Snapshots have a thread of their own: writing one may take seconds, and the
-log must not wait for it. The format of a record is in `storage.py`, that of a snapshot in `snapshot_file.py`.
+The log thread writes all queued Persist effects with one write and one fsync. The next batch accumulates while that
+fsync runs (group commit, thesis 10.2.1). Both calls release the GIL, so the event loop keeps running.
+
+Snapshots have a separate thread because writing one can take seconds, and the log must not wait for that. The file
+formats are in `storage.py` and `snapshot_file.py`.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ from __future__ import annotations
 import queue
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Generic, TypeVar
 
 from .messages import KeepSnapshot, Persist, SaveSnapshot, SnapshotReady, SnapshotSpoilt
@@ -18,58 +20,65 @@ from .metrics import Histogram
 from .snapshot_file import SnapshotFiles
 from .storage import WriteAheadLog
 
-Order = TypeVar("Order")
+Task = TypeVar("Task")
 
 
-class _Worker(Generic[Order]):
-    """A thread that does what the loop's thread orders. `failed` hears why it ended, in this thread: an OSError if the disk refused,
-    anything else is a mistake of ours. `passes` hears at which point of its work it is (`points.py`).
+class _StorageThread(Generic[Task]):
+    """A thread that processes the tasks which the event loop queues. Callbacks run in this thread.
+
+    `on_error` receives the exception that ended the thread. An OSError is a disk failure, and anything else is a bug.
+    `hit_failpoint` is called with the name of each failpoint that the thread reaches (see `failpoints.py`).
     """
 
-    def __init__(self, name: str, failed: Callable[[Exception], None], passes: Callable[[str], None]) -> None:
-        self._failed, self._passes = failed, passes
-        self._queue: queue.SimpleQueue[Order] = queue.SimpleQueue()
+    def __init__(self, name: str, on_error: Callable[[Exception], None], hit_failpoint: Callable[[str], None]) -> None:
+        self._on_error = on_error
+        self._hit_failpoint = hit_failpoint
+        self._queue: queue.SimpleQueue[Task] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:
         self._thread.start()
 
-    def put(self, order: Order) -> None:
-        self._queue.put(order)
+    def put(self, task: Task) -> None:
+        self._queue.put(task)
 
     def _run(self) -> None:
         try:
-            self._work()
-        except Exception as error:  # noqa: BLE001 - a thread that dies in silence would leave its node waiting for ever
-            self._failed(error)
+            self._process_queue()
+        except Exception as error:  # noqa: BLE001 - if the thread died silently, the node would wait forever
+            self._on_error(error)
 
-    def _work(self) -> None:
+    def _process_queue(self) -> None:
         raise NotImplementedError
 
 
-class LogWriterThread(_Worker[Persist | None]):
-    """Makes Persist effects durable. `done(number)`: all up to this number are. After an error nothing more is written: it is final."""
+class LogWriterThread(_StorageThread[Persist | None]):
+    """Makes Persist effects durable. After an error, the thread writes nothing more.
+
+    `on_durable(number)` reports that all effects up to that number are durable.
+    """
 
     def __init__(
         self,
         log: WriteAheadLog,
-        done: Callable[[int], None],
-        failed: Callable[[Exception], None],
-        passes: Callable[[str], None] = lambda _point: None,
+        on_durable: Callable[[int], None],
+        on_error: Callable[[Exception], None],
+        hit_failpoint: Callable[[str], None] = lambda _point: None,
     ) -> None:
-        super().__init__("disk", failed, passes)
-        self._log, self._done = log, done
-        self.times = Histogram()  # of a write and sync
-        self.busy_since = 0  # nanoseconds, monotonic; 0 = idle
+        super().__init__("disk", on_error, hit_failpoint)
+        self._log = log
+        self._on_durable = on_durable
+        self.write_seconds = Histogram()  # the duration of each write together with its fsync
+        self.busy_since_ns = 0  # the monotonic time at which the current write started, or 0 when idle
 
-    def stop(self, seconds: float) -> None:
-        """Writes what is queued, then ends; waits for that at most so long."""
+    def stop(self, timeout_seconds: float) -> None:
+        """Asks the thread to write the queued effects and exit, and waits up to `timeout_seconds` for that."""
         self._queue.put(None)
         if self._thread.is_alive():
-            self._thread.join(seconds)
+            self._thread.join(timeout_seconds)
 
-    def _take(self) -> tuple[list[Persist], bool]:
-        """All that is queued (waits for the first), and whether the end was among it."""
+    def _take_batch(self) -> tuple[list[Persist], bool]:
+        """Waits for an item and then drains the queue. Returns the batch, and whether `stop` was called."""
         batch: list[Persist] = []
         item = self._queue.get()
         while item is not None:
@@ -80,51 +89,60 @@ class LogWriterThread(_Worker[Persist | None]):
                 return batch, False
         return batch, True
 
-    def _work(self) -> None:
-        ending = False
-        while not ending:
-            batch, ending = self._take()
+    def _process_queue(self) -> None:
+        is_stopping = False
+        while not is_stopping:
+            batch, is_stopping = self._take_batch()
             if not batch:
                 break
-            self.busy_since = time.monotonic_ns()
-            if any(one.hard_state.vote and one.hard_state != self._log.hard_state for one in batch):
-                self._passes("before-vote")
-            self._passes("before-write")
+            self.busy_since_ns = time.monotonic_ns()
+            if any(persist.hard_state.vote and persist.hard_state != self._log.hard_state for persist in batch):
+                self._hit_failpoint("before-vote")
+            self._hit_failpoint("before-write")
             self._log.write(batch)
-            self._passes("after-sync")
-            self.times.add((time.monotonic_ns() - self.busy_since) / 1e9)
-            self.busy_since = 0
-            self._done(batch[-1].number)
+            self._hit_failpoint("after-sync")
+            self.write_seconds.add((time.monotonic_ns() - self.busy_since_ns) / 1e9)
+            self.busy_since_ns = 0
+            self._on_durable(batch[-1].number)
         self._log.close()
 
 
-class SnapshotWriterThread(_Worker[SaveSnapshot | KeepSnapshot]):
-    """Writes snapshots, one after the other; tells `done` what came of each.
+class SnapshotWriterThread(_StorageThread[SaveSnapshot | KeepSnapshot]):
+    """Writes snapshots one at a time, and passes each result to `on_done`.
 
-    It is not waited for when the node stops: a snapshot that is not in place yet is none.
+    A stopping node does not wait for this thread, because recovery ignores a snapshot that is not yet in place.
     """
 
     def __init__(
         self,
         snapshots: SnapshotFiles,
         part_bytes: int,
-        done: Callable[[SnapshotReady | SnapshotSpoilt], None],
-        failed: Callable[[Exception], None],
-        passes: Callable[[str], None],
+        on_done: Callable[[SnapshotReady | SnapshotSpoilt], None],
+        on_error: Callable[[Exception], None],
+        hit_failpoint: Callable[[str], None],
     ) -> None:
-        super().__init__("snapshots", failed, passes)
-        self._snapshots, self._part_bytes, self._done = snapshots, part_bytes, done
-        self.seconds = 0.0
+        super().__init__("snapshots", on_error, hit_failpoint)
+        self._snapshots = snapshots
+        self._part_bytes = part_bytes
+        self._on_done = on_done
+        self.total_seconds = 0.0
 
-    def _work(self) -> None:
-        files = self._snapshots
+    def _process_queue(self) -> None:
         while True:
-            order = self._queue.get()
-            began = time.monotonic_ns()
-            steps = files.save(order, self._part_bytes) if isinstance(order, SaveSnapshot) else files.keep(order)
-            for event in steps:
-                self._passes("in-snapshot" if event is None else "after-snapshot")
-                if event is not None:
-                    self.seconds += (time.monotonic_ns() - began) / 1e9
-                    self._done(event)
-            del order, steps  # they hold the whole state
+            # The effect holds the entire state. Keeping no variable for it frees that memory while the thread waits.
+            self._write_snapshot(self._queue.get())
+
+    def _write_snapshot(self, effect: SaveSnapshot | KeepSnapshot) -> None:
+        started_ns = time.monotonic_ns()
+        steps: Iterator[SnapshotReady | SnapshotSpoilt | None]
+        if isinstance(effect, SaveSnapshot):
+            steps = self._snapshots.save(effect, self._part_bytes)
+        else:
+            steps = self._snapshots.keep(effect)
+        for event in steps:
+            if event is None:
+                self._hit_failpoint("in-snapshot")
+            else:
+                self._hit_failpoint("after-snapshot")
+                self.total_seconds += (time.monotonic_ns() - started_ns) / 1e9
+                self._on_done(event)

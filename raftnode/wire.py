@@ -1,8 +1,8 @@
-"""The bytes between peers: frames, their limits, and the greeting that opens a connection.
+"""The wire protocol between peers: frames, their size limits, and the handshake that opens a connection.
 
-A frame is a length (4 bytes, big-endian) and a payload of MessagePack. The dialling side opens with one Hello, the
-accepting side answers with one Welcome, and from then on messages flow from the dialling side only. Anything invalid
-raises `FrameError`, whose `reason` is what the metrics count. No sockets live here.
+A frame is a 4-byte big-endian length followed by a MessagePack payload. The dialling side sends one Hello, and the
+accepting side replies with one Welcome. After that, messages flow only from the dialling side. Invalid input raises
+`FrameError`. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -17,31 +17,32 @@ from .messages import AppendEntries, Message, ReadIndexReply
 VERSION = 2
 LENGTH_BYTES = 4
 FRAME_LIMIT = 8 * 1024 * 1024
-"""The longest payload, in bytes. A length above it is taken for garbage: nothing that size is buffered."""
+"""The largest payload, in bytes. A greater length is treated as garbage and rejected before anything is buffered."""
 GREETING_LIMIT = 4096
-"""The same before the other side has said who it is: strangers together must not fill the memory."""
+"""The largest payload during the handshake. It is small so that anonymous connections cannot exhaust the memory."""
+MAX_PORT = 65535
 
 
 class FrameError(Exception):
-    """The other side sent what this side does not accept: the connection must go. `reason` is a short word to count."""
+    """A frame is invalid, and the connection must be closed. `reason` is a short label for the metrics."""
 
-    def __init__(self, reason: str, sentence: str) -> None:
-        super().__init__(sentence)
+    def __init__(self, reason: str, message: str) -> None:
+        super().__init__(message)
         self.reason = reason
 
 
 class Hello(msgspec.Struct, frozen=True, tag="hello"):
-    """The first frame of a connection: who dials whom. A map, not an array, so that other versions can still be read."""
+    """The first frame on a connection. It is encoded as a map and not an array, so that any version can decode it."""
 
     version: int
     cluster: str
     sender: str = msgspec.field(name="from")
     to: str
-    port: int = 0  # its peers reach the sender there, at the host that it dials from
+    port: int = 0  # the port on which the sender listens for peers, on the host that it dials from
 
 
 class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
-    """The one frame that the accepting side sends."""
+    """The reply to a Hello, and the only frame that the accepting side sends."""
 
     version: int
     cluster: str
@@ -53,20 +54,20 @@ _greeting_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(Hello 
 _message_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(Message)
 
 
-def encode(thing: Message | Hello | Welcome) -> bytes:
-    """One frame. Raises FrameError ("too-long") if the other side would have to refuse it."""
-    payload = _encoder.encode(thing)
+def encode(message: Message | Hello | Welcome) -> bytes:
+    """Encodes one frame. Raises FrameError ("too-long") if the receiver would reject its size."""
+    payload = _encoder.encode(message)
     if len(payload) > FRAME_LIMIT:
         raise FrameError("too-long", f"a frame of {len(payload)} bytes, at most {FRAME_LIMIT} are allowed")
     return len(payload).to_bytes(LENGTH_BYTES, "big") + payload
 
 
 def encode_frames(message: Message) -> Iterator[bytes]:
-    """The frames that carry a message: one, unless its entries do not fit into one.
+    """Encodes a message as one frame, or as several if its entries do not fit into one.
 
-    An AppendEntries that is too long leaves as two that say the same one after the other (figure 2 lets a leader send
-    any number of entries at a time). A single entry always fits: the HTTP side limits bodies to far less than a frame.
-    So does a part of a snapshot (`snapshot_content.py`), whatever has grown in the store meanwhile.
+    An oversized AppendEntries is split into two consecutive ones, which is equivalent because a leader may send any
+    number of entries at a time (figure 2). A single entry always fits, because HTTP bodies are limited to far less than
+    a frame. A part of a snapshot also always fits, however large the stored values are (`snapshot_content.py`).
     """
     try:
         yield encode(message)
@@ -76,22 +77,24 @@ def encode_frames(message: Message) -> Iterator[bytes]:
         half = len(message.entries) // 2
         head, tail = message.entries[:half], message.entries[half:]
         yield from encode_frames(msgspec.structs.replace(message, entries=head))
-        moved = message.prev_index + half
+        tail_prev_index = message.prev_index + half
         yield from encode_frames(
-            msgspec.structs.replace(message, prev_index=moved, prev_term=head[-1].term, entries=tail),
+            msgspec.structs.replace(message, prev_index=tail_prev_index, prev_term=head[-1].term, entries=tail),
         )
 
 
 def decode_message(payload: bytes | memoryview, peer: str) -> Message:
-    """A message that `peer` sent. Raises FrameError ("malformed", or "wrong-sender" if it names another node)."""
+    """Decodes a message from `peer`. Raises FrameError ("malformed", or "wrong-sender" if it names another node)."""
     try:
         message: Message = _message_decoder.decode(payload)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise FrameError("malformed", f"a frame of {peer} is not a message: {error}") from error
-    # Behind the term all others say who has sent them.
-    named = peer if type(message) is ReadIndexReply else getattr(message, message.__struct_fields__[1])
-    if named != peer:
-        raise FrameError("wrong-sender", f"a message of {named!r} came over the connection of {peer}")
+    if type(message) is ReadIndexReply:
+        return message
+    # In every other message, the second field is the sender's id.
+    sender = getattr(message, message.__struct_fields__[1])
+    if sender != peer:
+        raise FrameError("wrong-sender", f"a message of {sender!r} came over the connection of {peer}")
     return message
 
 
@@ -104,9 +107,9 @@ def _decode_greeting(payload: bytes | memoryview) -> Hello | Welcome:
 
 
 def decode_hello(payload: bytes | memoryview, cluster: str, to: str) -> Hello:
-    """The greeting of a dialling peer. Raises FrameError saying which of its fields does not fit this node.
+    """Decodes a Hello. Raises FrameError if its version, cluster, receiver or sender is wrong for this node.
 
-    Whether this node's own log has the sender as a member does not matter: that log may be the older one (thesis 4.1).
+    The sender does not have to be in this node's configuration, because that may be out of date (thesis 4.1).
     """
     hello = _decode_greeting(payload)
     if not isinstance(hello, Hello):
@@ -120,15 +123,15 @@ def decode_hello(payload: bytes | memoryview, cluster: str, to: str) -> Hello:
 
 
 def parse_address(text: str) -> tuple[str, int] | None:
-    """HOST:PORT as host and port; None if it is something else."""
+    """Parses HOST:PORT. Returns None if the text has another form."""
     host, _, port = text.rpartition(":")
-    if not host or not (port.isascii() and port.isdigit()) or int(port) > 65535:
+    if not host or not (port.isascii() and port.isdigit()) or int(port) > MAX_PORT:
         return None
     return host.strip("[]"), int(port)
 
 
 def decode_welcome(payload: bytes | memoryview, cluster: str, peer: str) -> Welcome:
-    """The answer to our Hello. Raises FrameError saying which of its fields is not that of the peer we dialled."""
+    """Decodes the reply to a Hello. Raises FrameError if it does not come from the peer that was dialled."""
     welcome = _decode_greeting(payload)
     if not isinstance(welcome, Welcome):
         raise FrameError("malformed", "the answer to a Hello is not a Welcome")
@@ -148,42 +151,42 @@ def _check_greeting(version: int, cluster: str, expected_cluster: str) -> None:
 
 
 class FrameReader:
-    """Cuts a stream of bytes into the payloads of frames, however the stream was chopped up."""
+    """Splits a byte stream into frame payloads, wherever the boundaries between reads fall."""
 
-    __slots__ = ("_rest", "_wanted", "limit")
+    __slots__ = ("_bytes_needed", "_partial_frame", "limit")
 
     def __init__(self, limit: int = FRAME_LIMIT) -> None:
-        self.limit = limit  # of a payload, in bytes
-        self._rest = bytearray()  # an incomplete frame, shorter than LENGTH_BYTES + limit, or nothing
-        self._wanted = LENGTH_BYTES  # with fewer bytes than this in hand there is nothing new to find
+        self.limit = limit  # the largest payload, in bytes
+        self._partial_frame = bytearray()  # always shorter than LENGTH_BYTES + limit
+        self._bytes_needed = LENGTH_BYTES  # parsing can only make progress once this many bytes are available
 
     def feed(self, data: bytes) -> list[bytes]:
-        """The payloads completed by `data`, in order. Raises FrameError ("too-long") at a length above the limit."""
+        """Returns the payloads that `data` completes. Raises FrameError ("too-long") if a length exceeds the limit."""
         stream: bytes | bytearray = data
-        if self._rest:
-            self._rest += data
-            stream = self._rest
+        if self._partial_frame:
+            self._partial_frame += data
+            stream = self._partial_frame
         end = len(stream)
         start = 0
         payloads: list[bytes] = []
-        while end - start >= self._wanted:
-            body = start + LENGTH_BYTES
-            length = int.from_bytes(stream[start:body], "big")
+        while end - start >= self._bytes_needed:
+            payload_start = start + LENGTH_BYTES
+            length = int.from_bytes(stream[start:payload_start], "big")
             if length > self.limit:
                 raise FrameError("too-long", f"a frame of {length} bytes, at most {self.limit} are allowed")
-            if body + length > end:
-                self._wanted = LENGTH_BYTES + length
+            if payload_start + length > end:
+                self._bytes_needed = LENGTH_BYTES + length
                 break
-            payloads.append(bytes(stream[body : body + length]))
-            start = body + length
-            self._wanted = LENGTH_BYTES
-        if self._rest:
-            del self._rest[:start]
+            payloads.append(bytes(stream[payload_start : payload_start + length]))
+            start = payload_start + length
+            self._bytes_needed = LENGTH_BYTES
+        if self._partial_frame:
+            del self._partial_frame[:start]
         else:
-            self._rest += stream[start:]
+            self._partial_frame += stream[start:]
         return payloads
 
     @property
     def has_partial_frame(self) -> bool:
-        """Whether the stream, if it ended now, would end within a frame."""
-        return bool(self._rest)
+        """Checks whether the data so far ends in the middle of a frame."""
+        return bool(self._partial_frame)
