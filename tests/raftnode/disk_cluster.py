@@ -1,4 +1,4 @@
-"""A cluster moved by hand whose nodes keep their logs with their own storage code, on disks that forget what was not synced."""
+"""A manually stepped cluster whose nodes run the real storage code on simulated disks that lose unsynced data."""
 
 from __future__ import annotations
 
@@ -21,30 +21,40 @@ from splitbrain.raftnode.messages import (
 from splitbrain.raftnode.rules import RAFT
 from splitbrain.raftnode.storage import FIRST_SEGMENT_NAME, Recovered, Storage, WriteAheadLog, open_log
 
-FOLDER = "data"
-PATH = f"{FOLDER}/{FIRST_SEGMENT_NAME}"
+DIRECTORY = "data"
+LOG_PATH = f"{DIRECTORY}/{FIRST_SEGMENT_NAME}"
 
 
 class ScenarioDisk:
-    """The files of one node, and its open log."""
+    """One node's simulated files and its open log."""
 
     def __init__(self, node: str, storage: Storage, limits: Limits, incarnation: int = 0) -> None:
-        self.node, self.storage, self.limits, self.incarnation = node, storage, limits, incarnation
+        self.node = node
+        self.storage = storage
+        self.limits = limits
+        self.incarnation = incarnation
         self.files = SimulatedFiles()
         self.is_corrupted = False
         self.log: WriteAheadLog
         self.open()
 
     def open(self) -> Recovered:
-        """Raises StorageError where the node must not start."""
-        asked = FOLDER, self.node, "scenario", self.storage, self.limits.segment_bytes, self.incarnation
-        patience = RAFT.patience(self.limits.election_min, self.limits.sticky, self.limits.lease_drift)
-        self.log, recovered = open_log(self.files, *asked, patience=patience)
+        """Opens the log. Raises StorageError if the node must not start."""
+        self.log, recovered = open_log(
+            self.files,
+            DIRECTORY,
+            self.node,
+            "scenario",
+            self.storage,
+            segment_bytes=self.limits.segment_bytes,
+            incarnation=self.incarnation,
+            patience=RAFT.patience(self.limits.election_min, self.limits.sticky, self.limits.lease_drift),
+        )
         return recovered
 
 
 class DiskCluster(MemoryCluster):
-    """A sync takes no time, as with `MemoryCluster`, unless a crash is asked for in its midst."""
+    """As in `MemoryCluster`, an fsync completes instantly, unless the scenario crashes the node during the fsync."""
 
     def __init__(self, ids: list[str], limits: Limits, build: Build, watcher: Watcher) -> None:
         super().__init__(ids, limits, rules=build.rules, machine=build.machine, watcher=watcher)
@@ -60,14 +70,14 @@ class DiskCluster(MemoryCluster):
         self.disks[node.id].log.write(records)
 
     def sync(self, name: str, count: int | None = None) -> None:
-        """A node whose disk fails stops, as the process does."""
+        """Syncs the node's pending writes. A disk error stops the node, as it stops a real process."""
         try:
             super().sync(name, count)
         except OSError:
             self.crash(name)
 
     def save(self, name: str) -> None:
-        """As with `sync`."""
+        """Writes the node's pending snapshot. A disk error stops the node."""
         try:
             super().save(name)
         except OSError:
@@ -78,7 +88,7 @@ class DiskCluster(MemoryCluster):
         self.disks[name].files.kill()
 
     def wipe(self, name: str) -> None:
-        """An empty directory takes the place of the node's own: for the others it is somebody else under an old name."""
+        """Restarts the node on an empty directory, which gives it a new incarnation under its old id."""
         if self.nodes[name].up:
             self.crash(name)
         self.wiped += 1
@@ -88,40 +98,44 @@ class DiskCluster(MemoryCluster):
         self.restart(name)
 
     def crash_in_sync(self, name: str) -> None:
-        """All that waits is in the page cache then, and not on the disk."""
+        """Kills the node after its pending writes have reached the page cache, but before they reach the disk."""
         self._begin_sync(name)
         self.crash(name)
 
     def cut_power(self, name: str, seed: int) -> Damage:
-        """The seed says what is left of writes that were not synced, all that waits among them."""
+        """Simulates a power failure during an fsync. The seed determines which parts of the unsynced writes survive."""
         if self.nodes[name].up:
             self._begin_sync(name)
             super().crash(name)
         return self.disks[name].files.crash(Random(seed))
 
     def _begin_sync(self, name: str) -> None:
-        disk, waiting = self.disks[name], self.nodes[name].writing
-        if waiting:
+        disk = self.disks[name]
+        pending_writes = self.nodes[name].writing
+        if pending_writes:
             disk.files.instant = False
-            disk.log.write(list(waiting))
+            disk.log.write(list(pending_writes))
 
     def flip_bit(self, name: str) -> int:
-        """Flips a bit of a record that others follow; returns the number of the byte."""
+        """Flips a bit in a record other than the last one, and returns the offset of that byte."""
         disk = self.disks[name]
         disk.is_corrupted = True
-        settled = disk.files.settled(PATH)
-        return disk.files.rot(Random(0), PATH, settled // 2, settled)[0]
+        settled_bytes = disk.files.settled(LOG_PATH)
+        return disk.files.rot(Random(0), LOG_PATH, settled_bytes // 2, settled_bytes)[0]
 
     def _read_disk(self, node: Node) -> Recovered:
-        """Raises StorageError where the node must not start."""
+        """Recovers the node's state from its disk. Raises StorageError if the node must not start."""
         self.disks[node.id].limits = self.node_limits.get(node.id, self.limits)
         recovered = self.disks[node.id].open()
         node.hard_state, node.entries, node.base = recovered.hard_state, list(recovered.entries), recovered.base
         return recovered
 
-    def _write_snapshot(self, node: Node, order: SaveSnapshot | KeepSnapshot) -> SnapshotReady | SnapshotSpoilt:
+    def _write_snapshot(self, node: Node, effect: SaveSnapshot | KeepSnapshot) -> SnapshotReady | SnapshotSpoilt:
         files = self.disks[node.id].log.snapshots
-        steps = files.save(order, self.limits.snapshot_part) if isinstance(order, SaveSnapshot) else files.keep(order)
+        if isinstance(effect, SaveSnapshot):
+            steps = files.save(effect, self.limits.snapshot_part)
+        else:
+            steps = files.keep(effect)
         return next(event for event in steps if event is not None)
 
     def _fill_snapshot_part(self, node: Node, message: InstallSnapshot) -> InstallSnapshot | None:

@@ -1,4 +1,4 @@
-"""Real nodes on loopback for the tests: start, ask, kill, and wait for what must come."""
+"""Starts, queries and kills real node processes on the loopback interface."""
 
 from __future__ import annotations
 
@@ -20,52 +20,65 @@ T = TypeVar("T")
 ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT_SECONDS = 20.0
 HTTP = httpx.Client(limits=httpx.Limits(max_keepalive_connections=0), timeout=5, trust_env=False)
-"""One client for all requests of the tests (to make one is slow); a connection each, as nodes come and go."""
+"""All tests share this client, because creating one is slow. It does not reuse connections, because nodes restart."""
 _PORTS = iter(range(12_000 + os.getpid() * 37 % 12_000, 32_000))
 
 
 def find_free_ports(count: int) -> list[int]:
-    """Ports that were free a moment ago, from below those that the kernel gives to connections.
+    """Returns ports that were free a moment ago.
 
-    One of the kernel's own could be taken by any connection while its node is down.
+    They lie below the ephemeral range. Any outgoing connection could take an ephemeral port while its node is down.
     """
-    found: list[int] = []
-    while len(found) < count:
+    ports: list[int] = []
+    while len(ports) < count:
         port = next(_PORTS)
         with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            found.append(port)
-    return found
+            ports.append(port)
+    return ports
 
 
-def wait_for(attempt: Callable[[], T | None], what: str) -> T:
-    """The first result that is not None; fails the test when patience is over."""
+def wait_for(attempt: Callable[[], T | None], description: str) -> T:
+    """Polls `attempt` until it returns something other than None, and returns that. Fails the test on timeout."""
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while (result := attempt()) is None:
-        assert time.monotonic() < deadline, f"never came: {what}"
+        assert time.monotonic() < deadline, f"never came: {description}"
         time.sleep(0.02)
     return result
 
 
-class LoopbackNode:
-    """One node: its command line, its process while it runs, and its files."""
+def wait_until(condition: Callable[[], bool], description: str) -> None:
+    """Polls until `condition` holds. Fails the test on timeout."""
+    wait_for(lambda: condition() or None, description)
 
-    def __init__(self, name: str, directory: Path, client: int, arguments: list[str]) -> None:
+
+class LoopbackNode:
+    """One node: its command line, its files, and its process while it runs."""
+
+    def __init__(self, name: str, directory: Path, client_port: int, arguments: list[str]) -> None:
         self.name = name
         self.directory = directory
-        self.url = f"http://127.0.0.1:{client}"
-        self.address = ("127.0.0.1", client)
+        self.url = f"http://127.0.0.1:{client_port}"
+        self.address = ("127.0.0.1", client_port)
         self.arguments = arguments
         self.process: subprocess.Popen[bytes] | None = None
         self.events_path = directory / "events.jsonl"
-        self.errors_path = directory / "stderr.log"
+        self.stderr_path = directory / "stderr.log"
 
-    def start(self, *more: str) -> LoopbackNode:
-        """Starts the process and waits for its ready line, or for its end."""
-        before = len(self.events())
-        command = [sys.executable, "-m", "raftnode", "--events", str(self.events_path), *self.arguments, *more]
-        with self.errors_path.open("ab") as errors:
-            self.process = subprocess.Popen(command, stdout=errors, stderr=errors, cwd=ROOT)
-        wait_for(lambda: True if self.has_exited() or len(self.events()) > before else None, f"{self.name} is ready")
+    def start(self, *extra_arguments: str) -> LoopbackNode:
+        """Starts the process, and waits until it is ready or has exited."""
+        events_before = len(self.events())
+        command = [
+            sys.executable,
+            "-m",
+            "raftnode",
+            "--events",
+            str(self.events_path),
+            *self.arguments,
+            *extra_arguments,
+        ]
+        with self.stderr_path.open("ab") as stderr:
+            self.process = subprocess.Popen(command, stdout=stderr, stderr=stderr, cwd=ROOT)
+        wait_until(lambda: self.has_exited() or len(self.events()) > events_before, f"{self.name} is ready")
         return self
 
     def has_exited(self) -> bool:
@@ -80,7 +93,7 @@ class LoopbackNode:
         return self.process.wait(TIMEOUT_SECONDS)
 
     def kill(self) -> None:
-        """Ends it by kill -9, and waits until it is gone."""
+        """Sends SIGKILL and waits for the process to exit."""
         if self.process is not None and self.process.poll() is None:
             os.kill(self.process.pid, signal.SIGKILL)
         if self.process is not None:
@@ -99,57 +112,60 @@ class LoopbackNode:
         return [event["kind"] for event in self.events()]
 
     def read_stderr(self) -> str:
-        return self.errors_path.read_text()
+        return self.stderr_path.read_text()
 
     def status(self) -> dict[str, Any] | None:
-        """The status, None if the node does not answer."""
+        """Returns the body of /status, or None if the node does not respond."""
         try:
             body: dict[str, Any] = HTTP.get(self.url + "/status").json()
         except httpx.TransportError:
             return None
         return body
 
-    def metric(self, line: str) -> float:
-        """The value of one sample, 0 where it is not there yet."""
-        text = HTTP.get(self.url + "/metrics").text
-        return next((float(row.rpartition(" ")[2]) for row in text.splitlines() if row.rpartition(" ")[0] == line), 0.0)
+    def metric(self, sample: str) -> float:
+        """Returns the value of a sample, given as `name{labels}`, or 0 if the sample does not exist yet."""
+        for line in HTTP.get(self.url + "/metrics").text.splitlines():
+            name, _, value = line.rpartition(" ")
+            if name == sample:
+                return float(value)
+        return 0.0
 
 
 class LoopbackCluster:
-    """A cluster of real nodes."""
+    """A cluster of real node processes."""
 
     def __init__(self, directory: Path, count: int, limits: str = "") -> None:
         names = [f"n{number}" for number in range(1, count + 1)]
         ports = find_free_ports(2 * count)
-        client, peer = dict(zip(names, ports[:count], strict=True)), dict(zip(names, ports[count:], strict=True))
-        self.directory, self.limits, self.peer_ports = directory, limits, peer
+        client_ports = dict(zip(names, ports[:count], strict=True))
+        self.peer_ports = dict(zip(names, ports[count:], strict=True))
+        self.directory = directory
+        self.limits = limits
         self.nodes: dict[str, LoopbackNode] = {}
+        clients = ",".join(f"{name}=http://127.0.0.1:{client_ports[name]}" for name in names)
         for name in names:
-            self._add(
-                *(name, client[name]),
-                *("--members", ",".join(names)),
-                *("--peers", ",".join(f"{other}=127.0.0.1:{peer[other]}" for other in names if other != name)),
-                *("--clients", ",".join(f"{other}=http://127.0.0.1:{client[other]}" for other in names)),
-            )
+            peers = ",".join(f"{other}=127.0.0.1:{self.peer_ports[other]}" for other in names if other != name)
+            self._add(name, client_ports[name], "--members", ",".join(names), "--peers", peers, "--clients", clients)
 
-    def _add(self, name: str, client: int, *arguments: str) -> LoopbackNode:
-        home = self.directory / name
-        home.mkdir(parents=True)
+    def _add(self, name: str, client_port: int, *arguments: str) -> LoopbackNode:
+        node_directory = self.directory / name
+        node_directory.mkdir(parents=True)
         common = [
-            *("--id", name, "--data", str(home / "data"), "--cluster", "test", "--seed", "7"),
-            *("--client", f"127.0.0.1:{client}", "--peer", f"127.0.0.1:{self.peer_ports[name]}"),
-            *(("--limits", self.limits) if self.limits else ()),
+            *("--id", name, "--data", str(node_directory / "data"), "--cluster", "test", "--seed", "7"),
+            *("--client", f"127.0.0.1:{client_port}", "--peer", f"127.0.0.1:{self.peer_ports[name]}"),
         ]
-        self.nodes[name] = LoopbackNode(name, home, client, [*common, *arguments])
+        if self.limits:
+            common += ["--limits", self.limits]
+        self.nodes[name] = LoopbackNode(name, node_directory, client_port, [*common, *arguments])
         return self.nodes[name]
 
     def join(self, name: str) -> LoopbackNode:
-        """A node that waits to be taken in. It knows nobody."""
-        client, self.peer_ports[name] = find_free_ports(2)
-        return self._add(name, client, "--join").start()
+        """Starts a node that has no peers and waits to be added to the cluster."""
+        client_port, self.peer_ports[name] = find_free_ports(2)
+        return self._add(name, client_port, "--join").start()
 
     def member_body(self, name: str) -> dict[str, str]:
-        """What a change of the membership says of a node that is new."""
+        """Returns the JSON object that describes a new node in POST /members."""
         return {"id": name, "peer": f"127.0.0.1:{self.peer_ports[name]}", "client": self[name].url}
 
     def __getitem__(self, name: str) -> LoopbackNode:
@@ -168,14 +184,16 @@ class LoopbackCluster:
             node.kill()
 
     def leader(self) -> LoopbackNode:
-        """The node that leads and is known to lead by a majority of all nodes, itself included."""
-        return wait_for(self._leader_now, "a leader")
+        """Waits for a leader that a majority of all nodes recognizes, counting the leader itself, and returns it."""
+        return wait_for(self._find_leader, "a leader")
 
-    def _leader_now(self) -> LoopbackNode | None:
+    def _find_leader(self) -> LoopbackNode | None:
         statuses = [status for node in self if not node.has_exited() and (status := node.status()) is not None]
         for status in statuses:
-            followed = sum(other["leader"] == status["id"] and other["term"] == status["term"] for other in statuses)
-            if status["role"] == "leader" and followed > len(self.nodes) // 2:
+            follower_count = sum(
+                other["leader"] == status["id"] and other["term"] == status["term"] for other in statuses
+            )
+            if status["role"] == "leader" and follower_count > len(self.nodes) // 2:
                 return self[status["id"]]
         return None
 
@@ -184,17 +202,21 @@ class LoopbackCluster:
         return [node for node in self if node is not leader]
 
     def request(self, method: str, path: str, body: Any = None, key: str = "") -> httpx.Response:
-        """Asks the leader, whoever it is, until the answer is neither a redirect nor "ask again later"."""
+        """Sends a request to the current leader, and retries after redirects, 503s, timeouts and connection errors."""
 
         def attempt() -> httpx.Response | None:
-            leader = self._leader_now()
+            leader = self._find_leader()
             if leader is None:
                 return None
-            headers = {"idempotency-key": key} if key else {}
+            headers = {}
+            if key:
+                headers["idempotency-key"] = key
             try:
-                answer = HTTP.request(method, leader.url + path, json=body, headers=headers)
+                response = HTTP.request(method, leader.url + path, json=body, headers=headers)
             except httpx.TransportError:
                 return None
-            return None if answer.status_code in {307, 503, 504} else answer
+            if response.status_code in {307, 503, 504}:
+                return None
+            return response
 
         return wait_for(attempt, f"an answer to {method} {path}")

@@ -1,6 +1,7 @@
-"""The banking problem on real nodes, by the client's transactions: what one account cannot bear twice is paid once.
+"""Tests the bank problem on real nodes: concurrent transactions must not overdraw an account.
 
-The post: "an account holds $100; A withdraws 70 and B 50 at about the same time [...]; both checks pass: money from nothing".
+The problem, as first described: "an account holds $100; A withdraws 70 and B 50 at about the same time [...]; both
+checks pass: money from nothing".
 """
 
 from __future__ import annotations
@@ -15,105 +16,111 @@ from random import Random
 import pytest
 
 from splitbrain.raftnode.client import AsyncClient, Client, Condition, GetOp, KvError, PutOp
-from tests.raftnode import nodes as real
+from tests.raftnode.nodes import LoopbackCluster
 
 ACCOUNTS = ("a", "b", "c")
 TOTAL = 300
 
 
-def bank(cluster: real.Nodes) -> dict[str, str]:
+def get_endpoints(cluster: LoopbackCluster) -> dict[str, str]:
     return {node.name: node.url for node in cluster}
 
 
 @pytest.fixture
-def patient(tmp_path: Path) -> Iterator[real.Nodes]:
-    """Three nodes, not started yet, whose leader does not mind that nobody answers it for a while."""
-    cluster = real.Nodes(tmp_path, 3, "check_quorum=0")
+def cluster_without_check_quorum(tmp_path: Path) -> Iterator[LoopbackCluster]:
+    """Yields three nodes that are not started yet. Their leader does not step down when its followers are silent."""
+    cluster = LoopbackCluster(tmp_path, 3, "check_quorum=0")
     with contextlib.closing(cluster):
         yield cluster
 
 
 @pytest.fixture
-def three(tmp_path: Path) -> Iterator[real.Nodes]:
-    cluster = real.Nodes(tmp_path, 3)
+def cluster(tmp_path: Path) -> Iterator[LoopbackCluster]:
+    cluster = LoopbackCluster(tmp_path, 3)
     with contextlib.closing(cluster):
         yield cluster.start()
 
 
-async def withdraw_at_once(cluster: real.Nodes, account: str, count: int) -> int:
-    """So many withdrawals of 70 from an account of 100, all of which have seen the 100; how many got the money.
+async def withdraw_concurrently(cluster: LoopbackCluster, account: str, count: int) -> int:
+    """Makes `count` conditional withdrawals of 70 from a balance of 100, and returns how many succeeded.
 
-    The followers sleep until the leader has all of them in its log, so that none is applied before the last one has come.
+    The followers are paused until the leader has logged all withdrawals, so none is applied before the last one
+    arrives.
     """
     leader, followers = cluster.leader(), cluster.followers()
-    async with AsyncClient(bank(cluster)) as kv:
-        await asyncio.gather(*(kv.put(f"warm/{number}", 1) for number in range(count)))  # their sessions are open
+    async with AsyncClient(get_endpoints(cluster)) as kv:
+        await asyncio.gather(*(kv.put(f"warm/{number}", 1) for number in range(count)))  # opens the sessions
         await kv.put(account, 100)
-        before = (await kv.status(leader.name)).last
+        last_index_before = (await kv.status(leader.name)).last
         for follower in followers:
             follower.signal(signal.SIGSTOP)
-        leave = (PutOp(account, 30),)
-        withdrawals = [asyncio.create_task(kv.txn([Condition(account, "=", 100)], leave)) for _ in range(count)]
-        while (await kv.status(leader.name)).last < before + count:
-            pass  # asking takes long enough
+        withdraw = (PutOp(account, 30),)
+        withdrawals = [asyncio.create_task(kv.txn([Condition(account, "=", 100)], withdraw)) for _ in range(count)]
+        while (await kv.status(leader.name)).last < last_index_before + count:
+            pass  # each status request takes long enough to serve as the delay
         for follower in followers:
             follower.signal(signal.SIGCONT)
-        return sum(done.succeeded for done in await asyncio.gather(*withdrawals))
+        return sum(result.succeeded for result in await asyncio.gather(*withdrawals))
 
 
-def test_of_withdrawals_at_once_one_gets_the_money(patient: real.Nodes) -> None:
-    patient.start()
-    assert [asyncio.run(withdraw_at_once(patient, f"account/{number}", 20)) for number in range(3)] == [1] * 3
+def test_only_one_of_several_concurrent_withdrawals_succeeds(cluster_without_check_quorum: LoopbackCluster) -> None:
+    cluster_without_check_quorum.start()
+    assert [
+        asyncio.run(withdraw_concurrently(cluster_without_check_quorum, f"account/{number}", 20)) for number in range(3)
+    ] == [1] * 3
 
 
-def test_a_node_that_looks_at_the_balance_before_the_log_pays_each(patient: real.Nodes) -> None:
-    """What the test above would look like if it could not fail."""
-    for node in patient:
+def test_node_that_checks_the_balance_before_logging_pays_every_withdrawal(
+    cluster_without_check_quorum: LoopbackCluster,
+) -> None:
+    """Uses a planted bug to show that the previous test can fail."""
+    for node in cluster_without_check_quorum:
         node.start("--build", "bug:bank-check-before-log")
-    assert asyncio.run(withdraw_at_once(patient, "account", 20)) == 20
+    assert asyncio.run(withdraw_concurrently(cluster_without_check_quorum, "account", 20)) == 20
 
 
-async def transfer(kv: AsyncClient, draw: Random) -> None:
-    """Moves some money if nothing has changed since it was looked at; what became of it is not asked."""
-    source, target = draw.sample(ACCOUNTS, 2)
-    found = (await kv.txn(then=[GetOp(source), GetOp(target)])).results
-    (here, there), amount = (result.value for result in found), draw.randint(1, 50)
-    if here >= amount:
-        unchanged = [Condition(source, "=", here), Condition(target, "=", there)]
-        await kv.txn(unchanged, [PutOp(source, here - amount), PutOp(target, there + amount)])
+async def transfer_money(kv: AsyncClient, rng: Random) -> None:
+    """Transfers a random amount, unless either balance has changed since it was read. Ignores the result."""
+    source, target = rng.sample(ACCOUNTS, 2)
+    results = (await kv.txn(then=[GetOp(source), GetOp(target)])).results
+    source_balance, target_balance = (result.value for result in results)
+    amount = rng.randint(1, 50)
+    if source_balance >= amount:
+        unchanged = [Condition(source, "=", source_balance), Condition(target, "=", target_balance)]
+        await kv.txn(unchanged, [PutOp(source, source_balance - amount), PutOp(target, target_balance + amount)])
 
 
-async def trade(endpoints: dict[str, str], clerk: int, ended: asyncio.Event) -> int:
-    """Transfers until the bank closes; how many came to an end."""
-    draw = Random(clerk)
-    done = 0
+async def run_transfers(endpoints: dict[str, str], seed: int, stop_event: asyncio.Event) -> int:
+    """Makes transfers until `stop_event` is set, and returns how many completed."""
+    rng = Random(seed)
+    completed = 0
     async with AsyncClient(endpoints, deadline_seconds=3) as kv:
-        while not ended.is_set():
+        while not stop_event.is_set():
             with contextlib.suppress(KvError):
-                await transfer(kv, draw)
-                done += 1
-    return done
+                await transfer_money(kv, rng)
+                completed += 1
+    return completed
 
 
 @pytest.mark.thorough("raftnode")
-def test_no_money_comes_or_goes_while_leaders_are_killed(three: real.Nodes) -> None:
-    endpoints = bank(three)
+def test_total_balance_is_preserved_while_leaders_are_killed(cluster: LoopbackCluster) -> None:
+    endpoints = get_endpoints(cluster)
     with Client(endpoints) as kv:
         kv.batch([PutOp(account, TOTAL // len(ACCOUNTS)) for account in ACCOUNTS])
 
-    async def open_bank() -> int:
-        ended = asyncio.Event()
-        clerks = [asyncio.create_task(trade(endpoints, clerk, ended)) for clerk in range(6)]
+    async def kill_leaders_under_load() -> int:
+        stop_event = asyncio.Event()
+        workers = [asyncio.create_task(run_transfers(endpoints, seed, stop_event)) for seed in range(6)]
         for _ in range(3):
             await asyncio.sleep(1.5)
-            leader = await asyncio.to_thread(three.leader)
+            leader = await asyncio.to_thread(cluster.leader)
             leader.kill()
             await asyncio.sleep(1.5)
             await asyncio.to_thread(leader.start)
-        ended.set()
-        return sum(await asyncio.gather(*clerks))
+        stop_event.set()
+        return sum(await asyncio.gather(*workers))
 
-    assert asyncio.run(open_bank()) > 50
+    assert asyncio.run(kill_leaders_under_load()) > 50
     with Client(endpoints) as kv:
         balances = [item.value for item in kv.items() if item.key in ACCOUNTS]
         assert (len(balances), sum(balances)) == (len(ACCOUNTS), TOTAL)

@@ -1,4 +1,4 @@
-"""Events go to whoever wants them, never hold the node up, and never have a gap that their reader cannot see."""
+"""Writing events never blocks the node, and the reader can detect every gap in them."""
 
 from __future__ import annotations
 
@@ -19,73 +19,77 @@ import pytest
 from splitbrain.raftnode import event_file
 from splitbrain.raftnode.__main__ import main
 from splitbrain.raftnode.event_file import EventFile
-from tests.raftnode import nodes as real
+from tests.raftnode.nodes import HTTP, ROOT, TIMEOUT_SECONDS, LoopbackCluster, LoopbackNode, wait_until
 
 
-class Pipe:
-    """A pipe, and events that go into it."""
+class EventPipe:
+    """A pipe with an `EventFile` that writes to it."""
 
     def __init__(self) -> None:
-        self.reading, self.writing = os.pipe()
-        self.events = EventFile("n1", f"/dev/fd/{self.writing}")
-        self.written = 0
-        self._torn = b""
+        self.read_fd, self.write_fd = os.pipe()
+        self.events = EventFile("n1", f"/dev/fd/{self.write_fd}")
+        self.event_count = 0
+        self._partial_line = b""
 
     def write(self, turns: int, events: int = 1) -> None:
         for _ in range(turns):
             for _ in range(events):
-                self.written += 1
-                self.events.add("committed", {"index": self.written})
+                self.event_count += 1
+                self.events.add("committed", {"index": self.event_count})
             self.events.write()
 
     def read(self) -> list[dict[str, Any]]:
-        """The lines that are complete with what is in the pipe now."""
-        os.set_blocking(self.reading, False)
-        found = self._torn
+        """Reads everything in the pipe, and returns the complete lines."""
+        os.set_blocking(self.read_fd, False)
+        data = self._partial_line
         try:
-            while part := os.read(self.reading, 1 << 20):
-                found += part
+            while part := os.read(self.read_fd, 1 << 20):
+                data += part
         except BlockingIOError:
             pass
-        *lines, self._torn = found.split(b"\n")
+        *lines, self._partial_line = data.split(b"\n")
         return [msgspec.json.decode(line) for line in lines]
 
     def close(self) -> None:
-        os.close(self.reading)
-        os.close(self.writing)
+        os.close(self.read_fd)
+        os.close(self.write_fd)
 
 
 @pytest.fixture
-def pipe() -> Iterator[Pipe]:
-    with contextlib.closing(Pipe()) as made:
-        yield made
+def pipe() -> Iterator[EventPipe]:
+    with contextlib.closing(EventPipe()) as event_pipe:
+        yield event_pipe
 
 
-def test_a_process_that_is_put_aside_between_two_clocks_dates_its_events_right(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A right node was accused: all its votes seemed to come a millisecond late."""
-    now, readings = 0, itertools.count()
+def test_clock_offset_is_accurate_despite_preemption(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A wrong offset once made a correct node fail a check, because all its votes seemed a millisecond late."""
+    now = 0
+    readings = itertools.count()
 
-    def look() -> int:
+    def read_clock() -> int:
         nonlocal now
-        now += 1_200_000 if next(readings) % 5 < 2 else 50
+        if next(readings) % 5 < 2:
+            now += 1_200_000  # the process was preempted
+        else:
+            now += 50
         return now
 
-    monkeypatch.setattr(event_file.time, "monotonic_ns", look)
-    monkeypatch.setattr(event_file.time, "clock_gettime_ns", lambda _clock: look() + 7_000_000_000)
+    monkeypatch.setattr(event_file.time, "monotonic_ns", read_clock)
+    monkeypatch.setattr(event_file.time, "clock_gettime_ns", lambda _clock: read_clock() + 7_000_000_000)
     assert abs(event_file._measure_clock_offset_ns() - 7_000_000_000) <= 100
 
 
-def indexes(lines: list[dict[str, Any]]) -> list[int]:
+def get_committed_indexes(lines: list[dict[str, Any]]) -> list[int]:
     return [line["index"] for line in lines if line["kind"] == "committed"]
 
 
-def test_a_reader_that_keeps_up_gets_the_events_alone(pipe: Pipe) -> None:
+def test_reader_that_keeps_up_gets_no_markers(pipe: EventPipe) -> None:
     for _ in range(20):
         pipe.write(100)
         assert {line["kind"] for line in pipe.read()} == {"committed"}
 
 
-def test_who_has_caught_up_is_told_so_without_further_events(pipe: Pipe) -> None:
+def test_events_whole_is_written_without_further_events(pipe: EventPipe) -> None:
     """Otherwise the end of a run would look like a gap."""
     pipe.write(300)
     assert pipe.read()[-1]["kind"] == "committed"
@@ -96,101 +100,103 @@ def test_who_has_caught_up_is_told_so_without_further_events(pipe: Pipe) -> None
 
 
 @pytest.mark.parametrize("events", [1, 50])
-def test_what_is_missing_after_a_kill_is_announced_while_there_is_room(pipe: Pipe, events: int) -> None:
-    """What waits in a node dies with it: all that a reader has then is what the pipe holds."""
+def test_events_late_is_written_before_the_pipe_is_full(pipe: EventPipe, events: int) -> None:
+    """Pending lines die with the node, so the marker must already be in the pipe."""
     pipe.write(4000 // events, events)
-    held = pipe.read()
-    assert len(indexes(held)) < pipe.written
-    assert "events-late" in [line["kind"] for line in held]
+    lines = pipe.read()
+    assert len(get_committed_indexes(lines)) < pipe.event_count
+    assert "events-late" in [line["kind"] for line in lines]
 
 
-def catch_up(pipe: Pipe) -> list[dict[str, Any]]:
-    """All lines of a reader that begins to read only now, while events go on."""
-    held = pipe.read()
-    while not held or held[-2]["kind"] != "events-whole":
+def read_until_caught_up(pipe: EventPipe) -> list[dict[str, Any]]:
+    """Starts reading late while more events are written. Returns all lines up to the one after `events-whole`."""
+    lines = pipe.read()
+    while not lines or lines[-2]["kind"] != "events-whole":
         pipe.write(1)
-        held += pipe.read()
-    return held
+        lines += pipe.read()
+    return lines
 
 
-def test_a_late_reader_gets_all_in_order_and_is_told_so(pipe: Pipe) -> None:
+def test_late_reader_gets_all_events_in_order_with_both_markers(pipe: EventPipe) -> None:
     pipe.write(3000)
-    held = catch_up(pipe)
-    assert indexes(held) == list(range(1, pipe.written + 1))
-    marks = [line for line in held if line["kind"] != "committed"]
-    assert [(line["kind"], line.get("lost")) for line in marks] == [("events-late", None), ("events-whole", 0)]
-    assert [line["t"] for line in held] == sorted(line["t"] for line in held)
+    lines = read_until_caught_up(pipe)
+    assert get_committed_indexes(lines) == list(range(1, pipe.event_count + 1))
+    markers = [line for line in lines if line["kind"] != "committed"]
+    assert [(line["kind"], line.get("lost")) for line in markers] == [("events-late", None), ("events-whole", 0)]
+    assert [line["t"] for line in lines] == sorted(line["t"] for line in lines)
 
 
-def test_what_is_too_much_to_keep_is_dropped_and_counted(pipe: Pipe, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lines_beyond_the_pending_limit_are_dropped_and_counted(
+    pipe: EventPipe, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(event_file, "MAX_PENDING_BYTES", 10_000)
     pipe.write(3000)
-    held = catch_up(pipe)
-    lost = pipe.written - len(indexes(held))
+    lines = read_until_caught_up(pipe)
+    lost = pipe.event_count - len(get_committed_indexes(lines))
     assert lost == pipe.events.lost > 1000
-    assert held[-2]["lost"] == lost
+    assert lines[-2]["lost"] == lost
 
 
-def test_nobody_who_shares_the_pipe_finds_it_non_blocking(pipe: Pipe) -> None:
-    assert os.get_blocking(pipe.writing)
+def test_shared_pipe_stays_blocking_for_other_writers(pipe: EventPipe) -> None:
+    assert os.get_blocking(pipe.write_fd)
 
 
-def fill(pipe: int) -> None:
-    """Leaves no room in a pipe for a single byte."""
-    ours = os.open(f"/dev/fd/{pipe}", os.O_WRONLY | os.O_NONBLOCK)
+def fill_pipe(pipe: int) -> None:
+    """Writes to the pipe until no further byte fits."""
+    nonblocking_fd = os.open(f"/dev/fd/{pipe}", os.O_WRONLY | os.O_NONBLOCK)
     with contextlib.suppress(BlockingIOError):
         while True:
-            os.write(ours, b".")
-    os.close(ours)
+            os.write(nonblocking_fd, b".")
+    os.close(nonblocking_fd)
 
 
-def put(node: real.Node, key: str) -> None:
+def put_key(node: LoopbackNode, key: str) -> None:
     url = f"{node.url}/kv/{key}"
-    real.eventually(lambda: real.HTTP.put(url, json={"value": 1}).is_success or None, f"{key} is written")
+    wait_until(lambda: HTTP.put(url, json={"value": 1}).is_success, f"{key} is written")
 
 
-def test_a_reader_that_goes_away_costs_events_and_nothing_else(pipe: Pipe, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closed_reader_only_causes_lost_events(pipe: EventPipe, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_file, "MAX_PENDING_BYTES", 10_000)
     pipe.write(1)
-    os.dup2(pipe.writing, pipe.reading)  # closes the reading end
+    os.dup2(pipe.write_fd, pipe.read_fd)  # closes the reading end
     pipe.write(1000)
     assert pipe.events.lost > 800
 
 
-def test_a_node_serves_and_stops_though_nobody_reads_what_it_writes(tmp_path: Path) -> None:
-    """Neither its events nor its lines for people, here in one pipe."""
-    node = real.Nodes(tmp_path, 1)["n1"]
-    reading, writing = os.pipe()
-    fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, 4096)
+def test_node_serves_and_stops_when_its_output_is_not_read(tmp_path: Path) -> None:
+    """Events and log lines go to the same pipe here."""
+    node = LoopbackCluster(tmp_path, 1)["n1"]
+    read_fd, write_fd = os.pipe()
+    fcntl.fcntl(write_fd, fcntl.F_SETPIPE_SZ, 4096)
     command = [sys.executable, "-m", "raftnode", *node.arguments, "--events", "/dev/stdout"]
-    with subprocess.Popen(command, stdout=writing, stderr=writing, cwd=real.ROOT) as node.process:
+    with subprocess.Popen(command, stdout=write_fd, stderr=write_fd, cwd=ROOT) as node.process:
         try:
-            assert b"n1: ready for clients" in os.read(reading, 4096)
+            assert b"n1: ready for clients" in os.read(read_fd, 4096)
             for number in range(20):
-                put(node, f"stalled-{number}")
-            fill(writing)
+                put_key(node, f"stalled-{number}")
+            fill_pipe(write_fd)
             node.signal(signal.SIGTERM)
             assert node.wait() == 0
         finally:
             node.kill()
-            os.close(reading)
-            os.close(writing)
+            os.close(read_fd)
+            os.close(write_fd)
 
 
-def test_a_node_says_where_it_listens_and_prints_no_events_unasked(tmp_path: Path) -> None:
-    node = real.Nodes(tmp_path, 1)["n1"]
+def test_node_logs_its_addresses_and_prints_no_events_by_default(tmp_path: Path) -> None:
+    node = LoopbackCluster(tmp_path, 1)["n1"]
     command = [sys.executable, "-m", "raftnode", *node.arguments]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, cwd=real.ROOT) as process:
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, cwd=ROOT) as process:
         assert process.stdout is not None
         assert process.stderr is not None
         assert f"n1: ready for clients at 127.0.0.1:{node.address[1]} ".encode() in process.stderr.readline()
         process.terminate()
         assert process.stdout.read() == b""
-        assert process.wait(real.PATIENCE_SECONDS) == 0
+        assert process.wait(TIMEOUT_SECONDS) == 0
 
 
-def test_a_file_that_cannot_be_opened_is_one_sentence_and_2(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """As a named pipe that nobody reads."""
+def test_unopenable_event_file_exits_with_status_2(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """A named pipe without a reader cannot be opened."""
     os.mkfifo(tmp_path / "pipe")
-    assert main([*real.Nodes(tmp_path, 1)["n1"].arguments, "--events", str(tmp_path / "pipe")]) == 2
+    assert main([*LoopbackCluster(tmp_path, 1)["n1"].arguments, "--events", str(tmp_path / "pipe")]) == 2
     assert capsys.readouterr().err.startswith("n1: --events: [Errno 6] No such device or address")

@@ -1,4 +1,4 @@
-"""Parsed requests to questions, and outcomes to answers, without a socket."""
+"""Tests the conversion of parsed requests to core requests, and of outcomes to responses, without sockets."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ CLIENTS = {"n3": "http://10.0.0.3:8000/"}
 
 
 @pytest.mark.parametrize(
-    "call,ask",
+    "call,payload",
     [
         (Call("GET", b"/kv/k"), Read("k")),
         (Call("GET", b"/kv/k?consistency=stale"), Read("k", stale=True)),
@@ -88,10 +88,10 @@ CLIENTS = {"n3": "http://10.0.0.3:8000/"}
         ),
     ],
 )
-def test_what_is_asked(call: Call, ask: Query | Command | Transfer) -> None:
+def test_valid_request_is_converted_to_its_payload(call: Call, payload: Query | Command | Transfer) -> None:
     asked = read_call(call)
     assert isinstance(asked, Asked)
-    assert asked.ask == ask
+    assert asked.ask == payload
     assert asked.identity is None
 
 
@@ -101,10 +101,9 @@ def test_the_idempotency_key_names_session_and_sequence() -> None:
     assert asked.identity == Identity("s17", 42)
 
 
-def test_a_trace_is_told_to_those_who_ask_for_it() -> None:
-    """With a flag, the answer tells the life of a request."""
-    wanted = {b"": False, b"?trace=true": True, b"?trace=false": False}
-    for query, traced in wanted.items():
+def test_trace_parameter_marks_the_request_as_traced() -> None:
+    traced_by_query = {b"": False, b"?trace=true": True, b"?trace=false": False}
+    for query, traced in traced_by_query.items():
         for call in (Call("GET", b"/kv/k" + query), Call("PUT", b"/kv/k" + query, b'{"value":1}')):
             asked = read_call(call)
             assert isinstance(asked, Asked)
@@ -113,7 +112,7 @@ def test_a_trace_is_told_to_those_who_ask_for_it() -> None:
 
 
 @pytest.mark.parametrize("name", ["status", "metrics"])
-def test_pages_of_the_shell(name: str) -> None:
+def test_status_and_metrics_are_local_requests(name: str) -> None:
     assert read_call(Call("GET", f"/{name}".encode())) == LocalRequest(name)
 
 
@@ -194,17 +193,16 @@ def test_pages_of_the_shell(name: str) -> None:
         (Call("POST", b"/status"), 405, "method-not-allowed"),
     ],
 )
-def test_a_request_that_makes_no_sense_is_refused_at_once_and_definitely(call: Call, status: int, code: str) -> None:
-    """Malformed JSON, a bad key or an unknown path: the answer is a JSON error."""
-    answer = read_call(call)
-    assert isinstance(answer, HttpAnswer)
-    body = msgspec.json.decode(answer.body)
-    assert (answer.status, body["code"], body["definite"]) == (status, code, True)
+def test_invalid_request_gets_a_definite_json_error(call: Call, status: int, code: str) -> None:
+    response = read_call(call)
+    assert isinstance(response, HttpAnswer)
+    body = msgspec.json.decode(response.body)
+    assert (response.status, body["code"], body["definite"]) == (status, code, True)
     assert body["message"]
 
 
 def test_the_entry_of_the_largest_body_fits_into_a_frame() -> None:
-    """Nothing of a body grows more than a short float: 4 bytes with its comma, 9 in an entry."""
+    """Short floats grow the most: each takes 4 bytes in JSON, including its comma, and 9 bytes in an entry."""
     body = b'{"value":[' + b"1e1," * (BODY_LIMIT // 4 - 4) + b"1]}"
     asked = read_call(Call("PUT", b"/kv/k", body))
     assert isinstance(asked, Asked)
@@ -218,12 +216,12 @@ def test_a_value_may_be_nested_up_to_the_limit() -> None:
     assert isinstance(read_call(Call("PUT", b"/kv/k", b'{"value":' + value + b"}")), Asked)
 
 
-def asked(ask: Query | Command | Transfer) -> Asked:
-    return Asked("-", ask, None, "/kv/k")
+def make_asked(payload: Query | Command | Transfer) -> Asked:
+    return Asked("-", payload, None, "/kv/k")
 
 
 @pytest.mark.parametrize(
-    "ask,outcome,status,expected",
+    "payload,outcome,status,expected",
     [
         (Read("k"), Answer("ok", [1], 7), 200, {"key": "k", "value": [1], "index": 7}),
         (Read("k"), Answer("key-not-found", None, 7), 404, {"code": "key-not-found", "definite": True, "index": 7}),
@@ -266,26 +264,26 @@ def asked(ask: Query | Command | Transfer) -> Asked:
         (Transfer("n2"), NotLeader("n3"), 307, {"code": "not-leader", "leader": "n3"}),
     ],
 )
-def test_what_a_client_is_told(
-    ask: Query | Command | Transfer, outcome: Outcome, status: int, expected: dict[str, Any]
+def test_outcome_is_converted_to_its_response(
+    payload: Query | Command | Transfer, outcome: Outcome, status: int, expected: dict[str, Any]
 ) -> None:
-    answer = answer_for(HONEST, asked(ask), outcome, CLIENTS)
-    body = msgspec.json.decode(answer.body)
-    assert answer.status == status
+    response = answer_for(HONEST, make_asked(payload), outcome, CLIENTS)
+    body = msgspec.json.decode(response.body)
+    assert response.status == status
     assert {name: body[name] for name in expected} == expected
-    assert ("retry-after" in dict(answer.headers)) == (status == 503)
+    assert ("retry-after" in dict(response.headers)) == (status == 503)
 
 
 def test_a_redirect_names_the_leader_by_id_and_address() -> None:
-    """A 307 names the leader's node id too, so that a client under test stays on its own link."""
-    headers = dict(answer_for(HONEST, asked(Put("k", 1)), NotLeader("n3"), CLIENTS).headers)
+    """With the id, a client under test can use its own address for the leader."""
+    headers = dict(answer_for(HONEST, make_asked(Put("k", 1)), NotLeader("n3"), CLIENTS).headers)
     assert headers == {"location": "http://10.0.0.3:8000/kv/k", "x-raft-leader": "n3"}
-    headers = dict(answer_for(HONEST, asked(Put("k", 1)), NotLeader("n9"), CLIENTS).headers)
+    headers = dict(answer_for(HONEST, make_asked(Put("k", 1)), NotLeader("n9"), CLIENTS).headers)
     assert headers == {"x-raft-leader": "n9"}
 
 
-@pytest.mark.parametrize("ask,definite", [(Put("k", 1), False), (Register(), False), (Read("k"), True)])
-def test_a_timeout_is_unknown_for_whatever_has_an_effect(ask: Query | Command | Transfer, definite: bool) -> None:  # noqa: FBT001
-    answer = HONEST.timed_out(asked(ask))
-    body = msgspec.json.decode(answer.body)
-    assert (answer.status, body["code"], body["definite"]) == (504, "timeout", definite)
+@pytest.mark.parametrize("payload,definite", [(Put("k", 1), False), (Register(), False), (Read("k"), True)])
+def test_timeout_is_definite_only_for_reads(payload: Query | Command | Transfer, *, definite: bool) -> None:
+    response = HONEST.timed_out(make_asked(payload))
+    body = msgspec.json.decode(response.body)
+    assert (response.status, body["code"], body["definite"]) == (504, "timeout", definite)

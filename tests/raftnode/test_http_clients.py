@@ -1,4 +1,4 @@
-"""Clients of others at a real node: what they send by default is understood, and what they get is what HTTP asks for."""
+"""Third-party HTTP clients work against a real node with their default settings."""
 
 from __future__ import annotations
 
@@ -13,38 +13,38 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.raftnode import nodes as real
+from tests.raftnode.nodes import TIMEOUT_SECONDS, LoopbackCluster, LoopbackNode
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[real.Node]:
-    cluster = real.Nodes(tmp_path_factory.mktemp("clients"), 1)
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackNode]:
+    cluster = LoopbackCluster(tmp_path_factory.mktemp("clients"), 1)
     with closing(cluster):
         cluster.start()
         yield cluster.leader()
 
 
-def test_pythons_client(node: real.Node) -> None:
-    """On one connection, which goes on after an answer without a body and after a body in chunks."""
-    with closing(http.client.HTTPConnection(*node.address, timeout=real.PATIENCE_SECONDS)) as connection:
+def test_python_http_client_reuses_one_connection(node: LoopbackNode) -> None:
+    """The connection stays usable after a chunked request and after a response without a body."""
+    with closing(http.client.HTTPConnection(*node.address, timeout=TIMEOUT_SECONDS)) as connection:
 
-        def ask(method: str, path: str, body: object = None) -> tuple[http.client.HTTPResponse, bytes]:
+        def send_request(method: str, path: str, body: object = None) -> tuple[http.client.HTTPResponse, bytes]:
             connection.request(method, path, body)  # type: ignore[arg-type] # also an iterable of bytes
-            answer = connection.getresponse()
-            return answer, answer.read()
+            response = connection.getresponse()
+            return response, response.read()
 
-        assert ask("PUT", "/kv/python", iter([b'{"value":', b"[1,2]}"]))[0].status == 200
-        first = connection.sock
-        answer, body = ask("GET", "/kv/python")
+        assert send_request("PUT", "/kv/python", iter([b'{"value":', b"[1,2]}"]))[0].status == 200
+        first_socket = connection.sock
+        response, body = send_request("GET", "/kv/python")
         assert msgspec.json.decode(body)["value"] == [1, 2]
-        assert answer.headers["cache-control"] == "no-store"
-        assert parsedate_to_datetime(answer.headers["date"]).utcoffset() is not None
-        without, nothing = ask("HEAD", "/kv/python")
-        assert (without.status, without.headers["content-length"], nothing) == (200, str(len(body)), b"")
-        assert ask("HEAD", "/kv/none")[0].status == 404
-        refused, _ = ask("OPTIONS", "/kv/python")
-        assert (refused.status, refused.headers["allow"]) == (405, "GET, PUT, DELETE, HEAD")
-        assert connection.sock is first
+        assert response.headers["cache-control"] == "no-store"
+        assert parsedate_to_datetime(response.headers["date"]).utcoffset() is not None
+        head_response, head_body = send_request("HEAD", "/kv/python")
+        assert (head_response.status, head_response.headers["content-length"], head_body) == (200, str(len(body)), b"")
+        assert send_request("HEAD", "/kv/none")[0].status == 404
+        options_response, _ = send_request("OPTIONS", "/kv/python")
+        assert (options_response.status, options_response.headers["allow"]) == (405, "GET, PUT, DELETE, HEAD")
+        assert connection.sock is first_socket
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
@@ -55,23 +55,25 @@ def test_pythons_client(node: real.Node) -> None:
         ("--http1.0",),
         ("--header", "Expect: 100-continue"),
         ("--header", "Transfer-Encoding: chunked"),
-        ("--proxy", "{url}"),  # asks for http://HOST/kv/curl, as of a proxy
+        ("--proxy", "{url}"),  # sends the absolute target http://HOST/kv/curl
     ],
 )
-def test_curl(node: real.Node, options: tuple[str, ...]) -> None:
-    wanted = [option.replace("{url}", node.url) for option in options]
+def test_curl_writes_and_reads_a_value(node: LoopbackNode, options: tuple[str, ...]) -> None:
+    arguments = [option.replace("{url}", node.url) for option in options]
     value = " ".join(options)
-    command = ["curl", "--silent", "--show-error", "--noproxy", "", "--max-time", "20", *wanted]
+    command = ["curl", "--silent", "--show-error", "--noproxy", "", "--max-time", "20", *arguments]
     url = f"{node.url}/kv/curl"
     put = [*command, "--request", "PUT", "--data", msgspec.json.encode({"value": value}).decode(), url]
     written = subprocess.run(put, capture_output=True, check=True)
     assert "index" in msgspec.json.decode(written.stdout)
-    reading = command if "--header" not in options else command[: -len(options)]
-    read = subprocess.run([*reading, url, url], capture_output=True, check=True)  # on one connection
+    read_command = command
+    if "--header" in options:  # these headers apply only to requests with a body
+        read_command = command[: -len(options)]
+    read = subprocess.run([*read_command, url, url], capture_output=True, check=True)  # on one connection
     assert read.stdout.count(msgspec.json.encode(value)) == 2
 
 
-JAVA = """
+JAVA_PROGRAM = """
 import java.net.URI;
 import java.net.http.*;
 import java.net.http.HttpRequest.BodyPublishers;
@@ -99,12 +101,14 @@ class Asks {
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("javac") is None, reason="no Java compiler is installed")
-def test_javas_client(node: real.Node, tmp_path: Path) -> None:
-    """It offers HTTP/2 with each request."""
-    (tmp_path / "Asks.java").write_text(JAVA)
+def test_java_http_client_is_served(node: LoopbackNode, tmp_path: Path) -> None:
+    """Java's client offers an upgrade to HTTP/2 with every request."""
+    (tmp_path / "Asks.java").write_text(JAVA_PROGRAM)
     command = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", str(tmp_path / "Asks.java"), node.url]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
-    assert done.returncode == 0, done.stderr
-    answers = [line.split(" ", 2) for line in done.stdout.splitlines()]
-    assert [answer[:2] for answer in answers] == [[method, "200"] for method in ("PUT", "PUT", "GET", "HEAD", "DELETE")]
-    assert msgspec.json.decode(answers[2][2])["value"] == "from Java"
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+    assert result.returncode == 0, result.stderr
+    responses = [line.split(" ", 2) for line in result.stdout.splitlines()]
+    assert [response[:2] for response in responses] == [
+        [method, "200"] for method in ("PUT", "PUT", "GET", "HEAD", "DELETE")
+    ]
+    assert msgspec.json.decode(responses[2][2])["value"] == "from Java"

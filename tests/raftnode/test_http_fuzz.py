@@ -1,4 +1,4 @@
-"""Requests that nobody means: whatever comes is answered or understood, and what is understood can be kept by every node."""
+"""Fuzzes the HTTP API: every request is either rejected, or can be replicated and applied by every node."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 from hypothesis import example, given, settings
-from hypothesis import strategies as some
+from hypothesis import strategies as st
 
 from splitbrain.raftnode import wire
 from splitbrain.raftnode.answers import HONEST, Asked, HttpAnswer, answer_for
@@ -17,63 +17,59 @@ from splitbrain.raftnode.machine import KEY_VALUE, State, apply, execute_query
 from splitbrain.raftnode.messages import AppendEntries, Change, Entry, Read, Scan, Transfer
 from splitbrain.raftnode.routes import ROUTES
 
-VALUES: Any = some.recursive(
-    some.none()
-    | some.booleans()
-    | some.integers(-(2**70), 2**70)
-    | some.floats(allow_nan=False)
-    | some.text(max_size=3),
-    lambda inner: some.lists(inner, max_size=3) | some.dictionaries(some.text(max_size=3), inner, max_size=3),
+VALUES: Any = st.recursive(
+    st.none() | st.booleans() | st.integers(-(2**70), 2**70) | st.floats(allow_nan=False) | st.text(max_size=3),
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=3), inner, max_size=3),
     max_leaves=6,
 )
-KEYS = some.text(max_size=3) | some.just("k" * (KEY_LIMIT + 1))
-OPERATIONS = some.fixed_dictionaries(
-    {"op": some.sampled_from(["get", "put", "delete", "append", "cas", "other"])},
+KEYS = st.text(max_size=3) | st.just("k" * (KEY_LIMIT + 1))
+OPERATIONS = st.fixed_dictionaries(
+    {"op": st.sampled_from(["get", "put", "delete", "append", "cas", "other"])},
     optional={"key": KEYS, "value": VALUES, "element": VALUES, "expect": VALUES},
 )
-CONDITIONS = some.fixed_dictionaries(
-    {"key": KEYS, "op": some.sampled_from(["=", "!=", "<", ">=", "exists", "absent", "=="])}, optional={"value": VALUES}
+CONDITIONS = st.fixed_dictionaries(
+    {"key": KEYS, "op": st.sampled_from(["=", "!=", "<", ">=", "exists", "absent", "=="])}, optional={"value": VALUES}
 )
-BODIES = some.one_of(
+BODIES = st.one_of(
     VALUES,
-    some.fixed_dictionaries({"value": VALUES}, optional={"expect": VALUES}),
-    some.fixed_dictionaries({"element": VALUES}),
-    some.fixed_dictionaries({"operations": some.lists(OPERATIONS, max_size=4)}),
-    some.fixed_dictionaries(
+    st.fixed_dictionaries({"value": VALUES}, optional={"expect": VALUES}),
+    st.fixed_dictionaries({"element": VALUES}),
+    st.fixed_dictionaries({"operations": st.lists(OPERATIONS, max_size=4)}),
+    st.fixed_dictionaries(
         {},
         optional={
-            "compare": some.lists(CONDITIONS, max_size=3),
-            "then": some.lists(OPERATIONS, max_size=3),
-            "else": some.lists(OPERATIONS, max_size=3),
+            "compare": st.lists(CONDITIONS, max_size=3),
+            "then": st.lists(OPERATIONS, max_size=3),
+            "else": st.lists(OPERATIONS, max_size=3),
         },
     ),
 )
-PATHS = some.sampled_from(
+PATHS = st.sampled_from(
     [route.path.replace("{key}", key) for route in ROUTES for key in ("k", "%41", "a%2Fb", "%", "")]
 )
-QUERIES = some.sampled_from(
+QUERIES = st.sampled_from(
     ["", "?", "?trace=true", "?prefix=a&limit=2", "?from=1", "?consistency=stale", "?=", "?a&b", "?%ff=1"]
 )
-METHODS = some.sampled_from(["GET", "PUT", "POST", "DELETE", "HEAD", "BREW"])
+METHODS = st.sampled_from(["GET", "PUT", "POST", "DELETE", "HEAD", "BREW"])
 
 
-def check(call: Call) -> None:
+def assert_rejected_or_served(call: Call) -> None:
     result = read_call(call)
     if isinstance(result, HttpAnswer):
-        refused = msgspec.json.decode(result.body, type=Refusal)
+        error = msgspec.json.decode(result.body, type=Refusal)
         assert 400 <= result.status < 500
-        assert refused.definite
-        assert refused.message
+        assert error.definite
+        assert error.message
     elif isinstance(result, Asked):
-        serve(result)
+        assert_servable(result)
     else:
         assert isinstance(result, LocalRequest)
 
 
-def serve(asked: Asked) -> None:
-    """It is applied, survives the wire and the disk as it is, and has an answer."""
+def assert_servable(asked: Asked) -> None:
+    """Checks that the request survives encoding, is applied deterministically, and gets a valid response."""
     if isinstance(asked.ask, Transfer | Change):
-        return  # what a leader does, and no entry of the log
+        return  # the leader handles these itself, so they do not reach the state machine
     state = State()
     if isinstance(asked.ask, Read | Scan):
         outcome = execute_query(state.data, asked.ask, 1)
@@ -84,9 +80,9 @@ def serve(asked: Asked) -> None:
         assert wire.decode_message(payload, "n1") == message
         outcome = apply(KEY_VALUE, state, entry, 1, 9)
         assert apply(KEY_VALUE, State(), entry, 1, 9) == outcome
-    answer = answer_for(HONEST, asked, outcome, {})
-    assert answer.status in {200, 404, 409}
-    msgspec.json.decode(answer.body)
+    response = answer_for(HONEST, asked, outcome, {})
+    assert response.status in {200, 404, 409}
+    msgspec.json.decode(response.body)
 
 
 @settings(max_examples=300, deadline=None)
@@ -94,21 +90,18 @@ def serve(asked: Asked) -> None:
 @example("PUT", "/kv/k", "", {"value": "\ud800"})
 @example("POST", "/batch", "", {"operations": [{"op": "put", "key": "\udfff", "value": 1}]})
 @example("GET", "/kv", "?prefix=%ED%A0%80", None)
-def test_whatever_is_asked_in_json_is_refused_or_can_be_served(method: str, path: str, query: str, body: Any) -> None:
-    """Hypothesis draws the requests."""
-    content = json_of(body)
-    check(Call(method, (path + query).encode(), content))
+def test_arbitrary_json_request_is_rejected_or_served(method: str, path: str, query: str, body: Any) -> None:
+    content = encode_json(body)
+    assert_rejected_or_served(Call(method, (path + query).encode(), content))
 
 
-def json_of(body: Any) -> bytes:
-    """JSON as others write it: with escapes, so that halves of surrogate pairs can be written, too."""
+def encode_json(body: Any) -> bytes:
+    """Encodes with the standard library, whose escapes can also represent lone surrogates."""
     return json.dumps(body).encode()
 
 
 @settings(max_examples=300, deadline=None)
-@given(METHODS, some.binary(max_size=40), some.binary(max_size=40), some.none() | some.binary(max_size=10))
-def test_whatever_bytes_come_are_refused_or_can_be_served(
-    method: str, path: bytes, body: bytes, key: bytes | None
-) -> None:
+@given(METHODS, st.binary(max_size=40), st.binary(max_size=40), st.none() | st.binary(max_size=10))
+def test_arbitrary_bytes_are_rejected_or_served(method: str, path: bytes, body: bytes, key: bytes | None) -> None:
     for target in (path, b"/kv/" + path, b"/kv?" + path, b"/log?from=" + path):
-        check(Call(method, target, body, key))
+        assert_rejected_or_served(Call(method, target, body, key))

@@ -1,4 +1,4 @@
-"""The description of the API against a running server: every path, method and status of it, every answer by its schema."""
+"""Checks the OpenAPI document against a running server: every path, method and status, and each response's schema."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from splitbrain.raftnode.failpoints import ENVIRONMENT_VARIABLE
 from splitbrain.raftnode.http_api import Call, LocalRequest, read_call
 from splitbrain.raftnode.openapi import render_openapi_document
 from splitbrain.raftnode.routes import ROUTES, Route
-from tests.raftnode import nodes as real
+from tests.raftnode.nodes import HTTP, LoopbackCluster, LoopbackNode
 
-# Elections do not come by themselves; where nobody answers, a node says so soon.
-PATIENT = "election_min=2000000000,election_max=4000000000,check_quorum=0,request_timeout=300000000"
+# Long election timeouts prevent spontaneous elections, and a short request timeout makes 504s quick.
+STABLE_LIMITS = "election_min=2000000000,election_max=4000000000,check_quorum=0,request_timeout=300000000"
 DOCUMENT: dict[str, Any] = msgspec.json.decode(render_openapi_document())
 OPERATIONS = {
     (method.upper(), path): operation
@@ -56,117 +56,130 @@ BODIES: dict[str, Any] = {
 }
 
 
-def closed(schema: Any) -> Any:
-    """The same schema, but an object may have no field that is not described."""
+def forbid_extra_properties(schema: Any) -> Any:
+    """Returns a copy of the schema in which objects must not have undocumented properties."""
     if isinstance(schema, list):
-        return [closed(each) for each in schema]
+        return [forbid_extra_properties(element) for element in schema]
     if not isinstance(schema, dict):
         return schema
-    made = {name: closed(value) for name, value in schema.items()}
-    if made.get("type") == "object" and "properties" in made:
-        made["additionalProperties"] = False
-    return made
+    result = {name: forbid_extra_properties(value) for name, value in schema.items()}
+    if result.get("type") == "object" and "properties" in result:
+        result["additionalProperties"] = False
+    return result
 
 
 @dataclass
-class Exchanges:
-    """Requests of the API, each answer of which must be what the description says; `seen`: path, method and status."""
+class ValidatingClient:
+    """Sends requests and validates each response against the document. `covered` collects (path, method, status)."""
 
-    seen: set[tuple[str, str, int]] = field(default_factory=set)
-    schemas: Any = field(default_factory=lambda: closed(copy.deepcopy(DOCUMENT["components"]["schemas"])))
+    covered: set[tuple[str, str, int]] = field(default_factory=set)
+    schemas: Any = field(
+        default_factory=lambda: forbid_extra_properties(copy.deepcopy(DOCUMENT["components"]["schemas"]))
+    )
 
-    def ask(self, url: str, route: Route, query: str = "", body: Any = None, key: str = "k", session: str = "") -> Any:
-        content = msgspec.json.encode(body) if body is not None else None
-        headers = {"idempotency-key": session} if session else {}
+    def request(
+        self, url: str, route: Route, query: str = "", body: Any = None, key: str = "k", session: str = ""
+    ) -> Any:
+        content = None
+        if body is not None:
+            content = msgspec.json.encode(body)
+        headers = {}
+        if session:
+            headers["idempotency-key"] = session
         path = route.path.replace("{key}", key)
-        answer = real.HTTP.request(route.method, url + path + query, content=content, headers=headers)
-        self.check(route, answer)
-        return answer
+        response = HTTP.request(route.method, url + path + query, content=content, headers=headers)
+        self.validate_response(route, response)
+        return response
 
-    def check(self, route: Route, answer: httpx.Response) -> None:
-        said = OPERATIONS[route.method, route.path]["responses"].get(str(answer.status_code))
-        assert said is not None, (
-            f"{route.method} {route.path} is not said to answer {answer.status_code}: {answer.text}"
+    def validate_response(self, route: Route, response: httpx.Response) -> None:
+        spec = OPERATIONS[route.method, route.path]["responses"].get(str(response.status_code))
+        assert spec is not None, (
+            f"{route.method} {route.path} is not said to answer {response.status_code}: {response.text}"
         )
-        ((media, content),) = said["content"].items()
-        assert answer.headers["content-type"] == media
+        ((media, content),) = spec["content"].items()
+        assert response.headers["content-type"] == media
         if media == "application/json":
             schema = {**content["schema"], "components": {"schemas": self.schemas}}
-            Draft202012Validator(schema).validate(answer.json())
-        for name, header in said.get("headers", {}).items():
-            value = answer.headers.get(name)
+            Draft202012Validator(schema).validate(response.json())
+        for name, header in spec.get("headers", {}).items():
+            value = response.headers.get(name)
             assert value is not None or not header.get("required")
             if value is not None:
                 Draft202012Validator(header["schema"]).validate(value)
-        self.seen.add((route.path, route.method, answer.status_code))
+        self.covered.add((route.path, route.method, response.status_code))
 
 
-def documented() -> set[tuple[str, str, int]]:
-    return {(path, method, int(status)) for (method, path), each in OPERATIONS.items() for status in each["responses"]}
+def get_documented_responses() -> set[tuple[str, str, int]]:
+    responses = set()
+    for (method, path), operation in OPERATIONS.items():
+        responses.update((path, method, int(status)) for status in operation["responses"])
+    return responses
 
 
 @pytest.fixture
-def steady(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[real.Nodes]:
-    cluster = real.Nodes(tmp_path / "steady", 3, PATIENT)
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LoopbackCluster]:
+    cluster = LoopbackCluster(tmp_path / "steady", 3, STABLE_LIMITS)
     with contextlib.closing(cluster):
-        with monkeypatch.context() as under_test:
-            under_test.setenv(ENVIRONMENT_VARIABLE, "1")
+        with monkeypatch.context() as patch:
+            patch.setenv(ENVIRONMENT_VARIABLE, "1")
             cluster.start()
         yield cluster
 
 
 @pytest.fixture
-def lonely(tmp_path: Path) -> Iterator[real.Node]:
-    """One of three, without the others."""
-    cluster = real.Nodes(tmp_path / "lonely", 3)
+def isolated_node(tmp_path: Path) -> Iterator[LoopbackNode]:
+    """Yields the only running node of a three-node cluster."""
+    cluster = LoopbackCluster(tmp_path / "lonely", 3)
     with contextlib.closing(cluster):
         yield cluster["n1"].start()
 
 
-def test_every_path_method_and_status_is_what_the_server_does(steady: real.Nodes, lonely: real.Node) -> None:
-    """The OpenAPI description is checked against the server."""
-    exchanges = Exchanges()
-    leader, (follower, *_) = steady.leader(), steady.followers()
-    steady.request("PUT", "/kv/text", {"value": "no list"})
-    steady.request("PUT", "/kv/of-get", {"value": 1})
+def test_server_produces_exactly_the_documented_responses(
+    cluster: LoopbackCluster, isolated_node: LoopbackNode
+) -> None:
+    client = ValidatingClient()
+    leader = cluster.leader()
+    follower = cluster.followers()[0]
+    cluster.request("PUT", "/kv/text", {"value": "no list"})
+    cluster.request("PUT", "/kv/of-get", {"value": 1})
     bodies = {**BODIES, "transfer": {"target": leader.name}}
     for route in ROUTES:
         body = bodies.get(route.name)
-        done = exchanges.ask(leader.url, route, body=body, key=f"of-{route.name}")
-        assert done.status_code in {200, 202}, done.text
-        exchanges.ask(leader.url, route, "?nonsense=1", body=body)
+        response = client.request(leader.url, route, body=body, key=f"of-{route.name}")
+        assert response.status_code in {200, 202}, response.text
+        client.request(leader.url, route, "?nonsense=1", body=body)
         if 307 in route.responses:
-            exchanges.ask(follower.url, route, "?trace=true", body=body)
+            client.request(follower.url, route, "?trace=true", body=body)
         if {503, 403} & set(route.responses):
-            exchanges.ask(lonely.url, route, body=body)
+            client.request(isolated_node.url, route, body=body)
         if 413 in route.responses:
-            exchanges.ask(leader.url, route, body="x" * BODY_LIMIT)
+            client.request(leader.url, route, body="x" * BODY_LIMIT)
         if 409 in route.responses:
-            exchanges.ask(leader.url, route, body=body, session="s999999:1")
+            client.request(leader.url, route, body=body, session="s999999:1")
         if 404 in route.responses:
-            exchanges.ask(leader.url, route, key="absent")
+            client.request(leader.url, route, key="absent")
         if not route.is_local:
-            exchanges.ask(leader.url, route, "?trace=true", body=body, key=f"of-{route.name}")
-    for each in exchanges_in_vain():
-        exchanges.ask(leader.url, *each)
-    for node in steady.followers():
+            client.request(leader.url, route, "?trace=true", body=body, key=f"of-{route.name}")
+    for arguments in make_edge_case_requests():
+        client.request(leader.url, *arguments)
+    for node in cluster.followers():
         node.signal(signal.SIGSTOP)
     bodies |= {"transfer": {"target": follower.name}, "change": {"learners": [{"id": "n5"}]}}
-    # The transfer last: while it is tried, there are no changes.
-    for route in sorted(ROUTES, key=lambda each: each.name == "transfer"):
+    # The transfer goes last, because membership changes are rejected while it is in progress.
+    for route in sorted(ROUTES, key=lambda route: route.name == "transfer"):
         if 504 in route.responses:
-            exchanges.ask(leader.url, route, body=bodies.get(route.name))
-    assert exchanges.seen == documented()
+            client.request(leader.url, route, body=bodies.get(route.name))
+    assert client.covered == get_documented_responses()
 
 
-def exchanges_in_vain() -> list[tuple[Any, ...]]:
-    """Refusals with fields of their own: a cas that met another value, an append to no list, alone and in a transaction."""
+def make_edge_case_requests() -> list[tuple[Any, ...]]:
+    """Returns requests whose errors have extra fields, such as a cas mismatch, and requests with unusual parameters."""
     by_name = {route.name: route for route in ROUTES}
-    vain = {"then": [{"op": "append", "key": "text", "element": 1}]}
+    failing_txn = {"then": [{"op": "append", "key": "text", "element": 1}]}
     return [
         (by_name["cas"], "", {"expect": [1], "value": 2}, "text"),
         (by_name["append"], "", {"element": 1}, "text"),
-        (by_name["txn"], "", vain),
+        (by_name["txn"], "", failing_txn),
         (by_name["transfer"], "", {"target": "n9"}),
         (by_name["change"], "", {"remove": ["n9"]}),
         (by_name["log"], "?from=1&limit=1000"),
@@ -175,49 +188,50 @@ def exchanges_in_vain() -> list[tuple[Any, ...]]:
     ]
 
 
-def test_the_description_is_one_of_openapi() -> None:
+def test_document_is_valid_openapi() -> None:
     validate(DOCUMENT)
 
 
-def test_the_description_is_served(lonely: real.Node) -> None:
-    assert real.HTTP.get(lonely.url + "/openapi.json").content == render_openapi_document()
+def test_document_is_served(isolated_node: LoopbackNode) -> None:
+    assert HTTP.get(isolated_node.url + "/openapi.json").content == render_openapi_document()
 
 
 @pytest.mark.parametrize("path", sorted(DOCUMENT["paths"]))
-def test_methods_that_are_not_described_are_refused_and_those_that_are_are_named(path: str) -> None:
+def test_undocumented_methods_get_405_with_the_documented_ones_in_allow(path: str) -> None:
     """RFC 9110, 15.5.6: Allow lists the methods that the resource supports."""
     described = {method.upper() for method in DOCUMENT["paths"][path]}
-    described |= {"HEAD"} if "GET" in described else set()
+    if "GET" in described:
+        described.add("HEAD")
     for method in {"GET", "PUT", "POST", "DELETE", "PATCH", "HEAD", "OPTIONS"} - described:
-        answer = read_call(Call(method, path.replace("{key}", "k").encode()))
-        assert isinstance(answer, HttpAnswer)
-        assert answer.status == 405
-        assert set(dict(answer.headers)["allow"].split(", ")) == described
+        response = read_call(Call(method, path.replace("{key}", "k").encode()))
+        assert isinstance(response, HttpAnswer)
+        assert response.status == 405
+        assert set(dict(response.headers)["allow"].split(", ")) == described
 
 
 @pytest.mark.parametrize("route", [route for route in ROUTES if route.body is not None], ids=lambda route: route.name)
-def test_the_schema_of_a_body_takes_what_the_server_takes(route: Route) -> None:
-    """And refuses what is not described; what no schema can say (bytes of a key, depth of a value) stands in the text."""
+def test_request_schema_and_server_accept_the_same_bodies(route: Route) -> None:
+    """Limits that a schema cannot express, such as key bytes and nesting depth, are stated in the description."""
     schema = {
         **OPERATIONS[route.method, route.path]["requestBody"]["content"]["application/json"]["schema"],
         "components": DOCUMENT["components"],
     }
-    good = BODIES[route.name]
-    wrong: list[Any] = [[], "x", {**good, "more": 1}, {}]
+    valid_body = BODIES[route.name]
+    invalid_bodies: list[Any] = [[], "x", {**valid_body, "more": 1}, {}]
     if route.name == "txn":
-        wrong[-1] = {"then": [{"op": "cas", "key": "a", "expect": 1, "value": 2}]}
+        invalid_bodies[-1] = {"then": [{"op": "cas", "key": "a", "expect": 1, "value": 2}]}
     if route.name == "transfer":
-        wrong[-1] = {"target": 1}
+        invalid_bodies[-1] = {"target": 1}
     if route.name == "change":
-        wrong[-1] = {"voters": [{"id": ""}]}
-    for body, expected in [(good, True), *((each, False) for each in wrong)]:
+        invalid_bodies[-1] = {"voters": [{"id": ""}]}
+    for body, expected in [(valid_body, True), *((invalid_body, False) for invalid_body in invalid_bodies)]:
         call = Call(route.method, route.path.replace("{key}", "k").encode(), msgspec.json.encode(body))
         assert isinstance(read_call(call), Asked | LocalRequest) is expected
         assert Draft202012Validator(schema).is_valid(body) is expected
 
 
-def test_the_text_names_the_limits() -> None:
+def test_document_states_the_limits() -> None:
     text = DOCUMENT["info"]["description"]
     assert all(str(limit) in text for limit in (KEY_LIMIT, BODY_LIMIT, DEPTH_LIMIT))
-    (limit,) = [each for each in OPERATIONS["GET", "/kv"]["parameters"] if each["name"] == "limit"]
+    (limit,) = [parameter for parameter in OPERATIONS["GET", "/kv"]["parameters"] if parameter["name"] == "limit"]
     assert limit["schema"]["maximum"] == MAX_PAGE_ITEMS

@@ -1,4 +1,4 @@
-"""What a node holds for its peers: a follower that takes nothing must not cost the leader its memory."""
+"""A follower that stops reading must not exhaust the leader's memory."""
 
 from __future__ import annotations
 
@@ -10,37 +10,36 @@ from splitbrain.raftnode import peers
 from splitbrain.raftnode.messages import AppendEntries, Configuration, Entry, Put
 from splitbrain.raftnode.metrics import Metrics
 from splitbrain.raftnode.wire import VERSION, Welcome, encode
-from tests.raftnode.nodes import free_ports
+from tests.raftnode.nodes import find_free_ports
 
-LIMIT = 2_000_000
+BUFFER_LIMIT_BYTES = 2_000_000
 
 
-def test_a_follower_that_reads_nothing_costs_a_bounded_buffer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A slow follower takes bounded memory."""
-    monkeypatch.setattr(peers, "MAX_SEND_BUFFER_BYTES", LIMIT)
+def test_send_buffer_is_bounded_when_the_follower_stops_reading(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peers, "MAX_SEND_BUFFER_BYTES", BUFFER_LIMIT_BYTES)
     message = AppendEntries(1, "n1", 0, 0, (Entry(1, Put("k", "x" * 100_000)),), 0, 1)
 
-    async def greet_and_fall_silent(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def welcome_and_stop_reading(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(encode(Welcome(VERSION, "c", "n2")))
         try:
             await asyncio.Event().wait()
         finally:
             writer.transport.abort()
 
-    async def send_until_it_is_too_much() -> int:
-        (port,) = free_ports(1)
+    async def send_until_buffer_is_full() -> int:
+        (port,) = find_free_ports(1)
         metrics = Metrics()
-        company = peers.PeerContext("n1", "c", 0, metrics, print, print, print, Configuration)
-        async with await asyncio.start_server(greet_and_fall_silent, "127.0.0.1", port, limit=1000):
-            peer = peers.Peer(company, "n2", ("127.0.0.1", port))
-            most = 0
+        context = peers.PeerContext("n1", "c", 0, metrics, print, print, print, Configuration)
+        async with await asyncio.start_server(welcome_and_stop_reading, "127.0.0.1", port, limit=1000):
+            peer = peers.Peer(context, "n2", ("127.0.0.1", port))
+            peak_bytes = 0
             while metrics.frames_dropped["buffer-full"] < 10:
                 peer.send(message)
                 peer.flush()
                 await asyncio.sleep(0.0001)
-                most = max(most, peer.buffered_bytes)
+                peak_bytes = max(peak_bytes, peer.buffered_bytes)
             peer.close()
             await asyncio.sleep(0.01)
-            return most
+            return peak_bytes
 
-    assert LIMIT // 2 < asyncio.run(send_until_it_is_too_much()) <= LIMIT + 110_000
+    assert BUFFER_LIMIT_BYTES // 2 < asyncio.run(send_until_buffer_is_full()) <= BUFFER_LIMIT_BYTES + 110_000

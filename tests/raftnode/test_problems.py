@@ -1,4 +1,4 @@
-"""What people have to see to is told: by the node that it concerns, and by those that notice it."""
+"""Problems that need an operator are reported by the affected node and by the nodes that notice them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from splitbrain.raftnode.server import EXIT_ASSERTION, RunningNode, Settings, ma
 from splitbrain.raftnode.storage import DURABLE, DamagedError, open_log
 
 
-def three() -> MemoryCluster:
+def make_cluster() -> MemoryCluster:
     cluster = MemoryCluster(("n1", "n2", "n3"), Limits())
     cluster.elect("n1")
     for number in range(5):
@@ -32,12 +32,12 @@ def three() -> MemoryCluster:
     return cluster
 
 
-def view(cluster: MemoryCluster, name: str) -> NodeStateView:
+def make_view(cluster: MemoryCluster, name: str) -> NodeStateView:
     return NodeStateView(cluster.nodes[name].core, cluster.now, "current", 1, "ok")
 
 
-def test_a_follower_that_lost_what_it_had_acknowledged_gets_it_again_and_both_sides_tell() -> None:
-    cluster = three()
+def test_lost_entries_are_replicated_again_and_reported_by_follower_and_leader() -> None:
+    cluster = make_cluster()
     core = cluster.nodes["n3"].core
     last = core.log.last_index
     cluster.crash("n3")
@@ -47,17 +47,17 @@ def test_a_follower_that_lost_what_it_had_acknowledged_gets_it_again_and_both_si
         cluster.tick("n1")
         cluster.deliver_all()
     assert cluster.nodes["n3"].core.log.last_index == last
-    told = {node: note.fields for node, note in cluster.notes if note.kind == "entries-lost"}
-    assert told.keys() == {"n1", "n3"}
-    for node, fields in told.items():
+    reports = {node: note.fields for node, note in cluster.notes if note.kind == "entries-lost"}
+    assert reports.keys() == {"n1", "n3"}
+    for node, fields in reports.items():
         assert (fields["peer"], fields["first"], fields["last"]) == ("n3", last - 1, last)
-        assert get_status(view(cluster, node)).problems == (fields["advice"],)
+        assert get_status(make_view(cluster, node)).problems == (fields["advice"],)
         assert "kv leave n3" in fields["advice"]
-    assert get_status(view(cluster, "n2")).problems == ()
+    assert get_status(make_view(cluster, "n2")).problems == ()
 
 
-def test_a_refusal_that_comes_late_is_no_loss() -> None:
-    """n3 refused an entry before it had it; that is heard once it has acknowledged it."""
+def test_delayed_rejection_is_not_reported_as_lost_entries() -> None:
+    """n3 rejects an entry that it does not have yet. The rejection arrives again after n3 has acknowledged it."""
     cluster = MemoryCluster(("n1", "n2", "n3"), Limits())
     cluster.elect("n1")
     cluster.isolate("n3")
@@ -66,10 +66,10 @@ def test_a_refusal_that_comes_late_is_no_loss() -> None:
     cluster.heal()
     cluster.tick("n1")
     cluster.deliver_all(only_to=["n3"])
-    late = [packet for packet in cluster.network if packet.source == "n3"]
+    delayed_packets = [packet for packet in cluster.network if packet.source == "n3"]
     cluster.deliver_all()
     for _ in range(3):
-        for packet in late:
+        for packet in delayed_packets:
             cluster.deliver(packet)
         cluster.tick("n1")
         cluster.deliver_all()
@@ -77,40 +77,40 @@ def test_a_refusal_that_comes_late_is_no_loss() -> None:
     assert cluster.nodes["n1"].core.progress["n3"].match == 2
 
 
-def test_a_node_that_knows_a_leader_and_gets_no_read_confirmed_is_not_ready() -> None:
-    """It hears the leader, which does not hear it."""
-    cluster = three()
-    assert get_readiness(view(cluster, "n3")).ready
-    silent = replace(view(cluster, "n3"), since_confirmed_read_ns=MAX_CONFIRMED_READ_AGE_NS + 1)
-    assert get_readiness(silent).reasons == ("no read was confirmed in the last seconds",)
+def test_node_with_a_leader_but_no_confirmed_reads_is_not_ready() -> None:
+    """This happens if the node hears the leader, but the leader does not hear the node."""
+    cluster = make_cluster()
+    assert get_readiness(make_view(cluster, "n3")).ready
+    unconfirmed_view = replace(make_view(cluster, "n3"), since_confirmed_read_ns=MAX_CONFIRMED_READ_AGE_NS + 1)
+    assert get_readiness(unconfirmed_view).reasons == ("no read was confirmed in the last seconds",)
 
 
-def test_a_node_reads_for_itself_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_readiness_probe_repeats_and_records_confirmed_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(readiness_probe, "PROBE_INTERVAL_SECONDS", 0.0)
     monkeypatch.setattr(readiness_probe, "RETRY_INTERVAL_SECONDS", 0.0)
-    answers = iter([(Answer("key-not-found"), True), (NotLeader(""), False), (Answer("key-not-found"), True)])
+    outcomes = iter([(Answer("key-not-found"), True), (NotLeader(""), False), (Answer("key-not-found"), True)])
 
     async def run() -> None:
-        over = asyncio.get_running_loop().create_future()
+        finished = asyncio.get_running_loop().create_future()
 
-        def ask(asked: Asked, client: ReadinessProbe) -> int:
-            outcome, confirmed = next(answers, (None, False))
+        def submit_request(asked: Asked, probe: ReadinessProbe) -> int:
+            outcome, confirmed = next(outcomes, (None, False))
             if outcome is None:
-                over.set_result(None)
+                finished.set_result(None)
                 return 0
-            client.confirmed_at_ns = 0
-            client.send_response(answer_for(HONEST, asked, outcome, {}))
-            assert (client.confirmed_at_ns > 0) == confirmed
+            probe.confirmed_at_ns = 0
+            probe.send_response(answer_for(HONEST, asked, outcome, {}))
+            assert (probe.confirmed_at_ns > 0) == confirmed
             return 1
 
-        ReadinessProbe(ask).send_probe()
-        await over
+        ReadinessProbe(submit_request).send_probe()
+        await finished
 
     asyncio.run(run())
 
 
-def test_a_node_that_is_taken_in_again_is_not_ready_until_its_log_says_so() -> None:
-    """It passes the entry by which it was removed on its way there."""
+def test_readded_node_is_not_ready_until_it_has_the_entry_that_adds_it() -> None:
+    """While catching up, the node passes the entry that removed it."""
     cluster = MemoryCluster(("n1", "n2", "n3"), Limits(entries_per_message=1, window=1))
     cluster.elect("n1")
     cluster.crash("n3")
@@ -125,32 +125,36 @@ def test_a_node_that_is_taken_in_again_is_not_ready_until_its_log_says_so() -> N
     assert removed_at > core.log.last_index
     cluster.submit("n1", Change(voters=(Member("n3"),)))
     while core.removed_at:
-        assert "was removed from the cluster" in get_readiness(view(cluster, "n3")).reasons[0]
+        assert "was removed from the cluster" in get_readiness(make_view(cluster, "n3")).reasons[0]
         if not cluster.network:
             cluster.tick("n1")
         cluster.deliver(cluster.network.pop(0))
     assert core.log.last_index > removed_at + 1
-    assert get_status(view(cluster, "n3")).problems == ()
+    assert get_status(make_view(cluster, "n3")).problems == ()
 
 
-def test_a_copy_that_a_leader_contradicts_stays_over_restarts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A start forgets what is committed, and would let the same leader overwrite it."""
+def test_overruled_node_refuses_to_restart_until_its_marker_is_removed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A restart forgets the commit index, and would let the same leader overwrite the committed entries."""
     data = tmp_path / "data"
-    nowhere = ("127.0.0.1", 0)
-    settings = Settings("n1", str(data), nowhere, nowhere, ("n1",), {}, {}, "c", 7)
+    any_address = ("127.0.0.1", 0)
+    settings = Settings("n1", str(data), any_address, any_address, ("n1",), {}, {}, "c", 7)
 
-    def overruled(_node: RunningNode) -> NoReturn:
+    def raise_overruled(_node: RunningNode) -> NoReturn:
         raise OverruledError("n2 has an entry of term 2 at index 3. This node's copy stays as it is")
 
-    monkeypatch.setattr(server, "take_events", overruled)
-    monkeypatch.setattr(LocalFiles, "lock", lambda *_: None)  # this process would hold it over the node's restarts
+    monkeypatch.setattr(server, "take_events", raise_overruled)
+    monkeypatch.setattr(
+        LocalFiles, "lock", lambda *_: None
+    )  # otherwise this process would keep the lock across restarts
 
     async def run() -> int | None:
-        log, found = open_log(LocalFiles(), str(data), "n1", "c", DURABLE)
-        node = make_node(settings, CURRENT, EventFile("n1", ""), log, found)
+        log, recovered = open_log(LocalFiles(), str(data), "n1", "c", DURABLE)
+        node = make_node(settings, CURRENT, EventFile("n1", ""), log, recovered)
         run_turn(node)
-        await node.ended
-        node.disk.stop(1.0)
+        await node.stopped
+        node.log_writer.stop(1.0)
         return node.exit_code
 
     assert asyncio.run(run()) == EXIT_ASSERTION

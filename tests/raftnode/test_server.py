@@ -1,4 +1,4 @@
-"""Real nodes on loopback: what clients are promised, what bad input gets, and how a node ends."""
+"""Tests real nodes on loopback: the guarantees to clients, the handling of bad input, and startup and shutdown."""
 
 from __future__ import annotations
 
@@ -26,123 +26,125 @@ from splitbrain.raftnode.http_api import HEADER_LIMIT
 from splitbrain.raftnode.messages import Entry, Identity, Limits, ReadIndex, Register
 from splitbrain.raftnode.peers import MAX_ANONYMOUS_CONNECTIONS
 from splitbrain.raftnode.storage import FIRST_SEGMENT_NAME
-from tests.raftnode import nodes as real
+from tests.raftnode.nodes import HTTP, ROOT, TIMEOUT_SECONDS, LoopbackCluster, LoopbackNode, wait_for, wait_until
 
 
 @pytest.fixture
-def three(tmp_path: Path) -> Iterator[real.Nodes]:
-    cluster = real.Nodes(tmp_path, 3)
+def cluster(tmp_path: Path) -> Iterator[LoopbackCluster]:
+    cluster = LoopbackCluster(tmp_path, 3)
     with contextlib.closing(cluster):
         yield cluster.start()
 
 
-# So patient that a busy machine is no reason for an election.
-PATIENT = "election_min=2000000000,election_max=4000000000,check_quorum=4000000000,request_timeout=4000000000"
+# These timeouts are long enough that a busy machine does not cause an election.
+STABLE_LIMITS = "election_min=2000000000,election_max=4000000000,check_quorum=4000000000,request_timeout=4000000000"
 
 
 @pytest.fixture(scope="module")
-def steady(tmp_path_factory: pytest.TempPathFactory) -> Iterator[real.Nodes]:
-    """Three nodes for tests that break nothing; each uses keys of its own."""
-    cluster = real.Nodes(tmp_path_factory.mktemp("steady"), 3, PATIENT)
+def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackCluster]:
+    """Yields three nodes that are shared by tests which inject no faults. Each test uses its own keys."""
+    cluster = LoopbackCluster(tmp_path_factory.mktemp("steady"), 3, STABLE_LIMITS)
     with contextlib.closing(cluster):
         yield cluster.start()
 
 
 @pytest.fixture(scope="module")
-def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[real.Node]:
-    """A cluster of one, for all that only concerns the door: each test must leave it serving."""
-    cluster = real.Nodes(tmp_path_factory.mktemp("one"), 1)
+def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackNode]:
+    """Yields a single node that is shared by the tests of HTTP handling. Each test must leave it working."""
+    cluster = LoopbackCluster(tmp_path_factory.mktemp("one"), 1)
     with contextlib.closing(cluster):
         cluster.start()
         yield cluster.leader()
-        assert real.HTTP.put(cluster["n1"].url + "/kv/after", json={"value": 1}).status_code == 200
+        assert HTTP.put(cluster["n1"].url + "/kv/after", json={"value": 1}).status_code == 200
         assert cluster["n1"].metric("raft_internal_errors_total") == 0
         assert "Traceback" not in cluster["n1"].read_stderr()
 
 
 @pytest.fixture
-def alone(tmp_path: Path) -> Iterator[real.Node]:
-    """A node that a test may break."""
-    cluster = real.Nodes(tmp_path, 1)
+def node(tmp_path: Path) -> Iterator[LoopbackNode]:
+    """Yields a single node that is not started yet, and that the test may break."""
+    cluster = LoopbackCluster(tmp_path, 1)
     with contextlib.closing(cluster):
         yield cluster["n1"]
 
 
-def code_of(answer: httpx.Response) -> tuple[int, str, bool]:
-    body = answer.json()
-    return answer.status_code, body["code"], body["definite"]
+def summarize_error(response: httpx.Response) -> tuple[int, str, bool]:
+    """Returns the status, the error code and the `definite` flag of a response."""
+    body = response.json()
+    return response.status_code, body["code"], body["definite"]
 
 
-# --- what clients are promised -----------------------------------------------------------------------------------------
+# --- Guarantees to clients --------------------------------------------------------------------------------------------
 
 
-def test_every_operation_of_the_api(steady: real.Nodes) -> None:
-    assert steady.request("PUT", "/kv/a", {"value": {"x": [1, None]}}).json()["index"] > 0
-    assert steady.request("GET", "/kv/a").json()["value"] == {"x": [1, None]}
-    assert steady.request("POST", "/kv/a/cas", {"expect": {"x": [1, None]}, "value": 2}).status_code == 200
-    mismatch = steady.request("POST", "/kv/a/cas", {"expect": 1, "value": 3})
-    assert code_of(mismatch) == (409, "cas-mismatch", True)
+def test_single_key_operations(shared_cluster: LoopbackCluster) -> None:
+    assert shared_cluster.request("PUT", "/kv/a", {"value": {"x": [1, None]}}).json()["index"] > 0
+    assert shared_cluster.request("GET", "/kv/a").json()["value"] == {"x": [1, None]}
+    assert shared_cluster.request("POST", "/kv/a/cas", {"expect": {"x": [1, None]}, "value": 2}).status_code == 200
+    mismatch = shared_cluster.request("POST", "/kv/a/cas", {"expect": 1, "value": 3})
+    assert summarize_error(mismatch) == (409, "cas-mismatch", True)
     assert mismatch.json()["actual"] == 2
-    assert steady.request("POST", "/kv/l/append", {"element": "e"}).json()["length"] == 1
-    assert steady.request("POST", "/kv/l/append", {"element": "f"}).json()["length"] == 2
-    assert code_of(steady.request("POST", "/kv/a/append", {"element": 1})) == (409, "wrong-type", True)
-    assert steady.request("DELETE", "/kv/a").json()["existed"] is True
-    assert steady.request("DELETE", "/kv/a").json()["existed"] is False
-    assert code_of(steady.request("GET", "/kv/a")) == (404, "key-not-found", True)
-    assert steady.request("GET", "/kv/l").json()["value"] == ["e", "f"]
+    assert shared_cluster.request("POST", "/kv/l/append", {"element": "e"}).json()["length"] == 1
+    assert shared_cluster.request("POST", "/kv/l/append", {"element": "f"}).json()["length"] == 2
+    assert summarize_error(shared_cluster.request("POST", "/kv/a/append", {"element": 1})) == (409, "wrong-type", True)
+    assert shared_cluster.request("DELETE", "/kv/a").json()["existed"] is True
+    assert shared_cluster.request("DELETE", "/kv/a").json()["existed"] is False
+    assert summarize_error(shared_cluster.request("GET", "/kv/a")) == (404, "key-not-found", True)
+    assert shared_cluster.request("GET", "/kv/l").json()["value"] == ["e", "f"]
 
 
-def test_operations_on_several_keys(steady: real.Nodes) -> None:
-    """`POST /txn`, `POST /batch`, and a scan by prefix with a limit."""
-    session = steady.request("POST", "/sessions").json()["session"]
+def test_multi_key_operations(shared_cluster: LoopbackCluster) -> None:
+    """Covers POST /txn, POST /batch, and a scan by prefix with a limit."""
+    session = shared_cluster.request("POST", "/sessions").json()["session"]
     put = {"operations": [{"op": "put", "key": f"many/{name}", "value": 100} for name in "cab"]}
-    assert steady.request("POST", "/batch", put).json()["results"] == [{"code": "ok"}] * 3
+    assert shared_cluster.request("POST", "/batch", put).json()["results"] == [{"code": "ok"}] * 3
     move = {
         "compare": [{"key": "many/a", "op": ">=", "value": 70}],
         "then": [{"op": "put", "key": "many/a", "value": 30}, {"op": "put", "key": "many/b", "value": 170}],
         "else": [{"op": "get", "key": "many/a"}],
     }
-    first = steady.request("POST", "/txn", move, f"{session}:1").json()
+    first = shared_cluster.request("POST", "/txn", move, f"{session}:1").json()
     assert (first["succeeded"], first["results"]) == (True, [{"code": "ok"}] * 2)
-    assert steady.request("POST", "/txn", move, f"{session}:1").json() == first
-    second = steady.request("POST", "/txn", move, f"{session}:2").json()
+    assert shared_cluster.request("POST", "/txn", move, f"{session}:1").json() == first
+    second = shared_cluster.request("POST", "/txn", move, f"{session}:2").json()
     assert (second["succeeded"], second["results"]) == (False, [{"code": "ok", "value": 30}])
-    for node in steady:
-        page = real.HTTP.get(node.url + "/kv?prefix=many/&limit=2").json()
+    for node in shared_cluster:
+        page = HTTP.get(node.url + "/kv?prefix=many/&limit=2").json()
         assert page["items"] == [{"key": "many/a", "value": 30}, {"key": "many/b", "value": 170}]
-        rest = real.HTTP.get(node.url + "/kv", params={"prefix": "many/", "after": page["next"]}).json()
+        rest = HTTP.get(node.url + "/kv", params={"prefix": "many/", "after": page["next"]}).json()
         assert (rest["items"], rest["next"]) == ([{"key": "many/c", "value": 100}], None)
-    vain = {"then": [{"op": "delete", "key": "many/a"}, {"op": "append", "key": "many/b", "element": 1}]}
-    answer = steady.request("POST", "/txn", vain)
-    assert (*code_of(answer), answer.json()["position"]) == (409, "wrong-type", True, 1)
-    assert steady.request("GET", "/kv/many%2Fa").json()["value"] == 30
+    failing_txn = {"then": [{"op": "delete", "key": "many/a"}, {"op": "append", "key": "many/b", "element": 1}]}
+    response = shared_cluster.request("POST", "/txn", failing_txn)
+    assert (*summarize_error(response), response.json()["position"]) == (409, "wrong-type", True, 1)
+    assert shared_cluster.request("GET", "/kv/many%2Fa").json()["value"] == 30
 
 
-def test_the_leadership_is_handed_over_on_request(three: real.Nodes) -> None:
-    """`POST /leader/transfer` (thesis 3.10). A follower sends the operator on to the leader."""
-    leader, heir = three.leader(), three.followers()[0]
-    endpoints = {node.name: node.url for node in three}
+def test_leadership_is_transferred_on_request(cluster: LoopbackCluster) -> None:
+    """Covers POST /leader/transfer (thesis 3.10). A follower redirects the request to the leader."""
+    leader = cluster.leader()
+    transferee = cluster.followers()[0]
+    endpoints = {node.name: node.url for node in cluster}
     with Client(endpoints) as client:
-        assert client.transfer(heir.name) == heir.name
-        assert three.leader() is heir
-        assert client.transfer(heir.name) == heir.name
+        assert client.transfer(transferee.name) == transferee.name
+        assert cluster.leader() is transferee
+        assert client.transfer(transferee.name) == transferee.name
         assert client.put("x", 1) > 0
         with pytest.raises(KvError, match=r"not-transferred: .* there is no n9 to take over \(it did not happen\)"):
             client.transfer("n9")
-        assert client.transfer() != heir.name
+        assert client.transfer() != transferee.name
     events = [event for event in leader.events() if event["kind"] == "transfer-begun"]
-    assert [event["target"] for event in events][:1] == [heir.name]
+    assert [event["target"] for event in events][:1] == [transferee.name]
 
 
-def test_an_orderly_stop_hands_the_leadership_over_first_and_refuses_nobody(tmp_path: Path) -> None:
-    """SIGTERM hands the leadership over first. No write waits for an election timeout; those that came late are sent on."""
-    with contextlib.closing(real.Nodes(tmp_path, 3, PATIENT)) as patient:
-        stop_the_leader_under_writes(patient.start())
+def test_sigterm_transfers_leadership_without_failing_writes(tmp_path: Path) -> None:
+    """No write waits for an election timeout, and writes that arrive late are redirected."""
+    with contextlib.closing(LoopbackCluster(tmp_path, 3, STABLE_LIMITS)) as cluster:
+        stop_leader_during_writes(cluster.start())
 
 
-def stop_the_leader_under_writes(three: real.Nodes) -> None:
-    leader = three.leader()
-    endpoints = {node.name: node.url for node in three}
+def stop_leader_during_writes(cluster: LoopbackCluster) -> None:
+    leader = cluster.leader()
+    endpoints = {node.name: node.url for node in cluster}
     attempts: list[Attempt] = []
     with Client(endpoints, on_attempt=attempts.append) as client:
         client.put("x", 0)
@@ -151,148 +153,156 @@ def stop_the_leader_under_writes(three: real.Nodes) -> None:
                 leader.signal(signal.SIGTERM)
             client.put("x", number)
         assert leader.wait() == 0
-        found = client.get("x")
-    assert found is not None
-    assert found.value == 59
+        result = client.get("x")
+    assert result is not None
+    assert result.value == 59
     assert {attempt.code for attempt in attempts} <= {"", "not-leader", "unreachable", "broken"}
     (term,) = {event["term"] for event in leader.events() if event["kind"] == "transfer-begun"}
-    assert three.leader().status()["term"] == term + 1  # type: ignore[index]
+    assert cluster.leader().status()["term"] == term + 1  # type: ignore[index]
 
 
-def test_a_leader_that_is_told_twice_to_stop_stops_at_once(three: real.Nodes) -> None:
-    leader = three.leader()
-    for follower in three.followers():
+def test_second_sigterm_stops_the_leader_at_once(cluster: LoopbackCluster) -> None:
+    leader = cluster.leader()
+    for follower in cluster.followers():
         follower.kill()
     leader.signal(signal.SIGTERM)
-    real.eventually(lambda: True if "handing the leadership over" in leader.read_stderr() else None, "the first signal")
+    wait_until(lambda: "handing the leadership over" in leader.read_stderr(), "the first signal")
     assert not leader.has_exited()
     leader.signal(signal.SIGTERM)
     assert leader.wait() == 0
 
 
-def test_a_follower_reads_linearizably_and_redirects_writes_by_the_leaders_id(steady: real.Nodes) -> None:
-    """A follower serves reads by ReadIndex and answers writes with 307 and the leader's address."""
-    steady.request("PUT", "/kv/a%2Fb", {"value": 1})
-    leader = steady.leader()
-    for follower in steady.followers():
-        assert real.HTTP.get(follower.url + "/kv/a%2Fb").json()["value"] == 1
-        answer = real.HTTP.put(follower.url + "/kv/a%2Fb", json={"value": 2})
-        assert code_of(answer) == (307, "not-leader", True)
-        assert answer.json()["leader"] == answer.headers["x-raft-leader"] == leader.name
-        assert answer.headers["location"] == leader.url + "/kv/a%2Fb"
+def test_follower_serves_reads_and_redirects_writes(shared_cluster: LoopbackCluster) -> None:
+    """A follower serves reads with ReadIndex, and responds to writes with 307 and the leader's address."""
+    shared_cluster.request("PUT", "/kv/a%2Fb", {"value": 1})
+    leader = shared_cluster.leader()
+    for follower in shared_cluster.followers():
+        assert HTTP.get(follower.url + "/kv/a%2Fb").json()["value"] == 1
+        response = HTTP.put(follower.url + "/kv/a%2Fb", json={"value": 2})
+        assert summarize_error(response) == (307, "not-leader", True)
+        assert response.json()["leader"] == response.headers["x-raft-leader"] == leader.name
+        assert response.headers["location"] == leader.url + "/kv/a%2Fb"
 
 
-def test_writes_go_on_after_kill_9_of_the_leader_and_a_restart_recovers(three: real.Nodes) -> None:
+def test_writes_continue_after_the_leader_is_killed_and_it_catches_up_on_restart(cluster: LoopbackCluster) -> None:
     for number in range(20):
-        three.request("POST", "/kv/l/append", {"element": number})
-    old = three.leader()
-    old.kill()
-    three.request("POST", "/kv/l/append", {"element": 20})
-    assert three.leader() is not old
-    old.start()
-    caught_up = real.eventually(lambda: real.HTTP.get(old.url + "/kv/l").json().get("value"), "a read at it")
+        cluster.request("POST", "/kv/l/append", {"element": number})
+    old_leader = cluster.leader()
+    old_leader.kill()
+    cluster.request("POST", "/kv/l/append", {"element": 20})
+    assert cluster.leader() is not old_leader
+    old_leader.start()
+    caught_up = wait_for(lambda: HTTP.get(old_leader.url + "/kv/l").json().get("value"), "a read at it")
     assert caught_up == list(range(21))
 
 
-def test_what_was_acknowledged_survives_kill_9_of_all(three: real.Nodes) -> None:
+def test_acknowledged_writes_survive_killing_all_nodes(cluster: LoopbackCluster) -> None:
     for number in range(10):
-        three.request("POST", "/kv/l/append", {"element": number})
-    for node in three:
+        cluster.request("POST", "/kv/l/append", {"element": number})
+    for node in cluster:
         node.kill()
-    for node in three:
+    for node in cluster:
         node.start()
-    assert three.request("GET", "/kv/l").json()["value"] == list(range(10))
+    assert cluster.request("GET", "/kv/l").json()["value"] == list(range(10))
 
 
-def test_a_repeat_gets_the_first_answer_also_from_the_next_leader(three: real.Nodes) -> None:
-    """Thesis 6.3: "the system saves the response [...] and returns it for a repeat without executing the request again"."""
-    session = three.request("POST", "/sessions").json()["session"]
-    first = three.request("POST", "/kv/l/append", {"element": 1}, f"{session}:1")
-    assert three.request("POST", "/kv/l/append", {"element": 1}, f"{session}:1").json() == first.json()
-    three.leader().kill()
-    assert three.request("POST", "/kv/l/append", {"element": 1}, f"{session}:1").json() == first.json()
-    assert three.request("GET", "/kv/l").json()["value"] == [1]
-    three.request("POST", "/kv/l/append", {"element": 2}, f"{session}:2")
-    assert code_of(three.request("POST", "/kv/l/append", {"element": 1}, f"{session}:1")) == (
+def test_retry_gets_the_original_response_even_from_a_new_leader(cluster: LoopbackCluster) -> None:
+    """Thesis 6.3: the cluster stores the response, and returns it for a retry without executing the request again."""
+    session = cluster.request("POST", "/sessions").json()["session"]
+    first = cluster.request("POST", "/kv/l/append", {"element": 1}, f"{session}:1")
+    assert cluster.request("POST", "/kv/l/append", {"element": 1}, f"{session}:1").json() == first.json()
+    cluster.leader().kill()
+    assert cluster.request("POST", "/kv/l/append", {"element": 1}, f"{session}:1").json() == first.json()
+    assert cluster.request("GET", "/kv/l").json()["value"] == [1]
+    cluster.request("POST", "/kv/l/append", {"element": 2}, f"{session}:2")
+    assert summarize_error(cluster.request("POST", "/kv/l/append", {"element": 1}, f"{session}:1")) == (
         409,
         "sequence-passed",
         False,
     )
 
 
-def test_an_idempotency_key_is_for_one_request(steady: real.Nodes) -> None:
-    session = steady.request("POST", "/sessions").json()["session"]
-    assert steady.request("PUT", "/kv/once", {"value": 1}, f"{session}:1").status_code == 200
+def test_reusing_an_idempotency_key_for_another_request_is_rejected(shared_cluster: LoopbackCluster) -> None:
+    session = shared_cluster.request("POST", "/sessions").json()["session"]
+    assert shared_cluster.request("PUT", "/kv/once", {"value": 1}, f"{session}:1").status_code == 200
     batch = {"operations": [{"op": "get", "key": "once"}]}
     for path, body in (("/kv/once/append", {"element": 1}), ("/batch", batch)):
-        assert code_of(steady.request("POST", path, body, f"{session}:1")) == (409, "sequence-reused", True)
-    assert steady.request("GET", "/kv/once").json()["value"] == 1
+        assert summarize_error(shared_cluster.request("POST", path, body, f"{session}:1")) == (
+            409,
+            "sequence-reused",
+            True,
+        )
+    assert shared_cluster.request("GET", "/kv/once").json()["value"] == 1
 
 
-def test_a_write_of_an_unknown_session_is_refused(steady: real.Nodes) -> None:
-    assert code_of(steady.request("PUT", "/kv/never", {"value": 1}, "s999999:1")) == (409, "unknown-session", False)
-    assert code_of(steady.request("GET", "/kv/never")) == (404, "key-not-found", True)
+def test_a_write_of_an_unknown_session_is_refused(shared_cluster: LoopbackCluster) -> None:
+    assert summarize_error(shared_cluster.request("PUT", "/kv/never", {"value": 1}, "s999999:1")) == (
+        409,
+        "unknown-session",
+        False,
+    )
+    assert summarize_error(shared_cluster.request("GET", "/kv/never")) == (404, "key-not-found", True)
 
 
-def test_a_write_without_a_majority_ends_unknown(tmp_path: Path) -> None:
-    """A timeout says nothing about what happens later; only a read is harmless (Jepsen's info rule)."""
-    cluster = real.Nodes(tmp_path, 3, "check_quorum=0,request_timeout=300000000")
+def test_write_without_a_majority_times_out_as_indefinite(tmp_path: Path) -> None:
+    """A write that timed out may still take effect, like an `info` operation in Jepsen. A read has no effect."""
+    cluster = LoopbackCluster(tmp_path, 3, "check_quorum=0,request_timeout=300000000")
     with contextlib.closing(cluster):
         cluster.start()
         leader = cluster.leader()
         for follower in cluster.followers():
             follower.signal(signal.SIGSTOP)
-        answer = real.HTTP.put(leader.url + "/kv/a", json={"value": 1})
-        assert code_of(answer) == (504, "timeout", False)
-        assert code_of(real.HTTP.get(leader.url + "/kv/a")) == (504, "timeout", True)
+        response = HTTP.put(leader.url + "/kv/a", json={"value": 1})
+        assert summarize_error(response) == (504, "timeout", False)
+        assert summarize_error(HTTP.get(leader.url + "/kv/a")) == (504, "timeout", True)
         for node in cluster:
             node.signal(signal.SIGCONT)
-        # It was neither lost nor refused: the followers had only been slow.
+        # The write that timed out still takes effect, because the followers were only slow.
         assert cluster.request("GET", "/kv/a").json()["value"] == 1
 
 
 def test_without_a_leader_the_refusal_is_definite(tmp_path: Path) -> None:
-    cluster = real.Nodes(tmp_path, 3)
+    cluster = LoopbackCluster(tmp_path, 3)
     with contextlib.closing(cluster):
         node = cluster["n1"].start()
-        answer = real.HTTP.put(node.url + "/kv/a", json={"value": 1})
-        assert code_of(answer) == (503, "no-leader", True)
-        assert int(answer.headers["retry-after"]) > 0
+        response = HTTP.put(node.url + "/kv/a", json={"value": 1})
+        assert summarize_error(response) == (503, "no-leader", True)
+        assert int(response.headers["retry-after"]) > 0
 
 
-def test_the_client_works_through_a_change_of_leader(three: real.Nodes) -> None:
-    with Client({node.name: node.url for node in three}) as kv:
+def test_the_client_works_through_a_change_of_leader(cluster: LoopbackCluster) -> None:
+    with Client({node.name: node.url for node in cluster}) as kv:
         kv.put("k", 1)
-        three.leader().kill()
+        cluster.leader().kill()
         kv.cas("k", 1, 2)
         assert kv.append("l", "e") == 1
-        found = kv.get("k")
-        assert found is not None
-        assert found.value == 2
+        result = kv.get("k")
+        assert result is not None
+        assert result.value == 2
 
 
-def test_many_new_clients_do_not_wait_for_a_turn_each(one: real.Node) -> None:
-    """Under load a turn takes milliseconds, and the last of a few hundred clients waited for a second."""
-    before = one.metric("raft_turns_total")
+def test_several_connections_are_accepted_per_turn(shared_node: LoopbackNode) -> None:
+    """Under load a turn takes milliseconds, so with one accept per turn, hundreds of clients would wait a second."""
+    before = shared_node.metric("raft_turns_total")
     with contextlib.ExitStack() as stack:
-        one.signal(signal.SIGSTOP)
-        stack.callback(one.signal, signal.SIGCONT)
+        shared_node.signal(signal.SIGSTOP)
+        stack.callback(shared_node.signal, signal.SIGCONT)
         clients = [
-            stack.enter_context(socket.create_connection(one.address, real.PATIENCE_SECONDS)) for _ in range(160)
+            stack.enter_context(socket.create_connection(shared_node.address, TIMEOUT_SECONDS)) for _ in range(160)
         ]
         for client in clients:
             client.sendall(b"GET /kv/new HTTP/1.1\r\nhost: x\r\n\r\n")
-        one.signal(signal.SIGCONT)
+        shared_node.signal(signal.SIGCONT)
         assert all(client.recv(65536).startswith(b"HTTP/1.1 404") for client in clients)
-    assert one.metric("raft_turns_total") - before < len(clients) / 2
+    assert shared_node.metric("raft_turns_total") - before < len(clients) / 2
 
 
-# --- bad input ----------------------------------------------------------------------------------------------------------
+# --- Bad input --------------------------------------------------------------------------------------------------------
 
 
-def exchange(node: real.Node, data: bytes) -> bytes:
-    """All that the node sends for these bytes until it closes the connection."""
-    with socket.create_connection(node.address, timeout=real.PATIENCE_SECONDS) as connection:
+def send_raw(node: LoopbackNode, data: bytes) -> bytes:
+    """Sends the bytes to the client port, and returns everything received until the node closes the connection."""
+    with socket.create_connection(node.address, timeout=TIMEOUT_SECONDS) as connection:
         connection.sendall(data)
         received = b""
         while part := connection.recv(65536):
@@ -300,7 +310,7 @@ def exchange(node: real.Node, data: bytes) -> bytes:
         return received
 
 
-def error_in(response: bytes) -> tuple[int, str]:
+def parse_raw_error(response: bytes) -> tuple[int, str]:
     head, _, body = response.partition(b"\r\n\r\n")
     return int(head.split(b" ", 2)[1]), msgspec.json.decode(body)["code"]
 
@@ -317,29 +327,29 @@ def error_in(response: bytes) -> tuple[int, str]:
         ("PATCH", "/kv/a", b"", 405, "method-not-allowed"),
     ],
 )
-def test_nonsense_gets_a_json_error(
-    one: real.Node, method: str, path: str, content: bytes, status: int, code: str
+def test_invalid_request_gets_a_json_error(
+    shared_node: LoopbackNode, method: str, path: str, content: bytes, status: int, code: str
 ) -> None:
-    answer = real.HTTP.request(method, one.url + path, content=content)
-    assert code_of(answer) == (status, code, True)
+    response = HTTP.request(method, shared_node.url + path, content=content)
+    assert summarize_error(response) == (status, code, True)
 
 
 @pytest.mark.parametrize("chunked", [False, True])
-def test_a_huge_body_is_refused_and_the_answer_arrives(one: real.Node, chunked: bool) -> None:  # noqa: FBT001
+def test_oversized_body_gets_a_413_before_the_connection_closes(shared_node: LoopbackNode, *, chunked: bool) -> None:
     body = b'{"value":"' + b"x" * (3 * BODY_LIMIT) + b'"}'
     if chunked:
         head = b"PUT /kv/a HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n"
         data = head + b"%x\r\n" % len(body) + body + b"\r\n0\r\n\r\n"
     else:
         data = b"PUT /kv/a HTTP/1.1\r\nhost: x\r\ncontent-length: %d\r\n\r\n" % len(body) + body
-    assert error_in(exchange(one, data)) == (413, "too-large")
+    assert parse_raw_error(send_raw(shared_node, data)) == (413, "too-large")
 
 
-def test_a_body_at_the_limit_is_taken(one: real.Node) -> None:
+def test_body_at_the_limit_is_accepted(shared_node: LoopbackNode) -> None:
     body = b'{"value":"' + b"x" * (BODY_LIMIT - 12) + b'"}'
     assert len(body) == BODY_LIMIT
-    assert real.HTTP.put(one.url + "/kv/big", content=body).status_code == 200
-    assert len(real.HTTP.get(one.url + "/kv/big").json()["value"]) == BODY_LIMIT - 12
+    assert HTTP.put(shared_node.url + "/kv/big", content=body).status_code == 200
+    assert len(HTTP.get(shared_node.url + "/kv/big").json()["value"]) == BODY_LIMIT - 12
 
 
 @pytest.mark.parametrize(
@@ -351,24 +361,24 @@ def test_a_body_at_the_limit_is_taken(one: real.Node) -> None:
         b"GET /kv/a HTTP/1.1\r\nendless: " + b"v" * (1024 * 1024),
     ],
 )
-def test_a_head_that_is_too_big_is_refused(one: real.Node, head: bytes) -> None:
-    assert error_in(exchange(one, head)) == (431, "headers-too-large")
+def test_oversized_headers_are_rejected(shared_node: LoopbackNode, head: bytes) -> None:
+    assert parse_raw_error(send_raw(shared_node, head)) == (431, "headers-too-large")
 
 
 @pytest.mark.parametrize(
     "data", [b"\x16\x03\x01\x02\x00", b"nonsense\r\n\r\n", b"GET /kv/a HTTP/9.9\r\n\r\n", b"\0" * 100]
 )
-def test_what_is_no_http_is_refused(one: real.Node, data: bytes) -> None:
-    assert error_in(exchange(one, data)) == (400, "bad-http")
+def test_non_http_input_is_rejected(shared_node: LoopbackNode, data: bytes) -> None:
+    assert parse_raw_error(send_raw(shared_node, data)) == (400, "bad-http")
 
 
-def test_pipelined_requests_are_answered_in_their_order(one: real.Node) -> None:
+def test_pipelined_requests_are_answered_in_their_order(shared_node: LoopbackNode) -> None:
     request = b'PUT /kv/p HTTP/1.1\r\nhost: x\r\ncontent-length: %d\r\n\r\n{"value":%d}'
     data = b"".join(
         request % (len(b'{"value":%d}' % number), number) + b"GET /kv/p HTTP/1.1\r\nhost: x\r\n\r\n"
         for number in range(100)
     )
-    received = exchange(one, data + b"GET /status HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
+    received = send_raw(shared_node, data + b"GET /status HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
     values = [
         msgspec.json.decode(part[: part.index(b"}") + 1])["value"]
         for part in received.split(b"\r\n\r\n")
@@ -377,8 +387,8 @@ def test_pipelined_requests_are_answered_in_their_order(one: real.Node) -> None:
     assert values == list(range(100))
 
 
-def test_a_client_that_asks_for_consent_before_its_body_gets_it(one: real.Node) -> None:
-    with socket.create_connection(one.address, timeout=real.PATIENCE_SECONDS) as connection:
+def test_expect_100_continue_is_honored(shared_node: LoopbackNode) -> None:
+    with socket.create_connection(shared_node.address, timeout=TIMEOUT_SECONDS) as connection:
         connection.sendall(
             b"PUT /kv/a HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\nconnection: close\r\ncontent-length: 11\r\n\r\n"
         )
@@ -387,52 +397,52 @@ def test_a_client_that_asks_for_consent_before_its_body_gets_it(one: real.Node) 
         assert connection.recv(1000).startswith(b"HTTP/1.1 200 ")
 
 
-def test_half_a_request_and_a_client_that_leaves_do_no_harm(one: real.Node) -> None:
+def test_partial_requests_and_connection_resets_do_no_harm(shared_node: LoopbackNode) -> None:
     request = b'PUT /kv/half HTTP/1.1\r\nhost: x\r\ncontent-length: 11\r\n\r\n{"value":1}'
     for size in range(len(request)):
-        with socket.create_connection(one.address, timeout=real.PATIENCE_SECONDS) as connection:
+        with socket.create_connection(shared_node.address, timeout=TIMEOUT_SECONDS) as connection:
             connection.sendall(request[:size])
-    assert code_of(real.HTTP.get(one.url + "/kv/half")) == (404, "key-not-found", True)
+    assert summarize_error(HTTP.get(shared_node.url + "/kv/half")) == (404, "key-not-found", True)
     for _ in range(20):
-        with socket.create_connection(one.address, timeout=real.PATIENCE_SECONDS) as connection:
+        with socket.create_connection(shared_node.address, timeout=TIMEOUT_SECONDS) as connection:
             connection.sendall(request)
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # a reset, no goodbye
-    assert real.HTTP.put(one.url + "/kv/half", json={"value": 2}).status_code == 200
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close with RST
+    assert HTTP.put(shared_node.url + "/kv/half", json={"value": 2}).status_code == 200
 
 
 @pytest.mark.slow
-def test_slow_bodies_are_closed_and_more_connections_than_allowed_do_not_shut_others_out(one: real.Node) -> None:
-    """Slow bodies on many connections: a JSON error or a closed connection, and the node keeps serving."""
+def test_slow_clients_are_closed_and_do_not_lock_out_others(shared_node: LoopbackNode) -> None:
+    """The node keeps serving when slow clients open more connections than it allows."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = 4096 + 200
-    if hard != resource.RLIM_INFINITY and hard < wanted + 200:
-        pytest.skip(f"this process may open {hard} files, {wanted + 200} are needed")
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, wanted + 200), hard))
-    before = one.metric("raft_connections_evicted_total")
+    connection_count = 4096 + 200
+    if hard != resource.RLIM_INFINITY and hard < connection_count + 200:
+        pytest.skip(f"this process may open {hard} files, {connection_count + 200} are needed")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, connection_count + 200), hard))
+    before = shared_node.metric("raft_connections_evicted_total")
     with contextlib.ExitStack() as stack:
         slow = []
-        for _ in range(wanted):
-            connection = stack.enter_context(socket.create_connection(one.address, timeout=real.PATIENCE_SECONDS))
+        for _ in range(connection_count):
+            connection = stack.enter_context(socket.create_connection(shared_node.address, timeout=TIMEOUT_SECONDS))
             connection.sendall(b"PUT /kv/slow HTTP/1.1\r\nhost: x\r\ncontent-length: 100\r\n\r\n{")
             slow.append(connection)
-        assert real.HTTP.put(one.url + "/kv/quick", json={"value": 1}).status_code == 200
-        assert one.metric("raft_connections_evicted_total") - before >= wanted - 4096
-        slow[-1].settimeout(real.PATIENCE_SECONDS)
+        assert HTTP.put(shared_node.url + "/kv/quick", json={"value": 1}).status_code == 200
+        assert shared_node.metric("raft_connections_evicted_total") - before >= connection_count - 4096
+        slow[-1].settimeout(TIMEOUT_SECONDS)
         assert slow[-1].recv(1) == b""  # closed after ten seconds
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-# --- peers that are none ------------------------------------------------------------------------------------------------
+# --- Bad input on the peer port ---------------------------------------------------------------------------------------
 
 
-def hello(**changes: Any) -> bytes:
+def encode_hello(**changes: Any) -> bytes:
     fields = {"type": "hello", "version": wire.VERSION, "cluster": "test", "from": "n2", "to": "n1", **changes}
     payload = msgspec.msgpack.encode(fields)
     return len(payload).to_bytes(4, "big") + payload
 
 
-def negative_index() -> bytes:
-    """An AppendEntries behind an entry that cannot be: taken for an index from the log's end it would end the node."""
+def encode_negative_prev_index() -> bytes:
+    """Encodes an AppendEntries with a negative prev_index, which would crash the node if used as a list index."""
     payload = msgspec.msgpack.encode(["append", 1, "n2", -5, 1, [], 0, 0])
     return len(payload).to_bytes(4, "big") + payload
 
@@ -441,154 +451,152 @@ def negative_index() -> bytes:
     "data,reason",
     [
         (b"GET / HTTP/1.1\r\n\r\n", "too-long"),
-        (hello(version=99), "wrong-version"),
-        (hello(cluster="other"), "wrong-cluster"),
-        (hello(to="n3"), "wrong-receiver"),
-        (hello(**{"from": "n1"}), "wrong-sender"),
+        (encode_hello(version=99), "wrong-version"),
+        (encode_hello(cluster="other"), "wrong-cluster"),
+        (encode_hello(to="n3"), "wrong-receiver"),
+        (encode_hello(**{"from": "n1"}), "wrong-sender"),
         (b"\0\0\0\3abc", "malformed"),
-        (hello() + b"\0\0\0\3abc", "malformed"),
-        (hello() + wire.encode(ReadIndex(1, "n3", 1)), "wrong-sender"),
-        (hello() + b"\xff\xff\xff\xff", "too-long"),
+        (encode_hello() + b"\0\0\0\3abc", "malformed"),
+        (encode_hello() + wire.encode(ReadIndex(1, "n3", 1)), "wrong-sender"),
+        (encode_hello() + b"\xff\xff\xff\xff", "too-long"),
         ((wire.GREETING_LIMIT + 1).to_bytes(4, "big"), "too-long"),
-        (hello() + negative_index(), "malformed"),
-        (hello()[:-3], "truncated"),
+        (encode_hello() + encode_negative_prev_index(), "malformed"),
+        (encode_hello()[:-3], "truncated"),
     ],
 )
-def test_a_strangers_frames_are_dropped_and_counted(steady: real.Nodes, data: bytes, reason: str) -> None:
-    """A peer frame that is truncated, too long or of another version: dropped, counted, never a crash."""
-    node = steady["n1"]
+def test_invalid_peer_frames_are_dropped_and_counted(shared_cluster: LoopbackCluster, data: bytes, reason: str) -> None:
+    """A truncated, oversized or incompatible frame never crashes the node."""
+    node = shared_cluster["n1"]
     sample = f'raft_frames_dropped_total{{reason="{reason}"}}'
     before = node.metric(sample)
-    with socket.create_connection(("127.0.0.1", steady.peer_ports["n1"]), timeout=real.PATIENCE_SECONDS) as connection:
+    with socket.create_connection(
+        ("127.0.0.1", shared_cluster.peer_ports["n1"]), timeout=TIMEOUT_SECONDS
+    ) as connection:
         connection.sendall(data)
         connection.shutdown(socket.SHUT_WR)
         with contextlib.suppress(ConnectionResetError):
             while connection.recv(1000):
                 pass
-    real.eventually(lambda: True if node.metric(sample) == before + 1 else None, f"{reason} is counted once")
-    assert steady.request("PUT", "/kv/frames", {"value": 1}).status_code == 200
-    assert not any(one.has_exited() for one in steady)
+    wait_until(lambda: node.metric(sample) == before + 1, f"{reason} is counted once")
+    assert shared_cluster.request("PUT", "/kv/frames", {"value": 1}).status_code == 200
+    assert not any(member.has_exited() for member in shared_cluster)
 
 
-def test_strangers_who_say_nothing_do_not_keep_peers_out(steady: real.Nodes) -> None:
-    node = steady.followers()[0]
-    address = ("127.0.0.1", steady.peer_ports[node.name])
+def test_silent_connections_do_not_lock_out_peers(shared_cluster: LoopbackCluster) -> None:
+    node = shared_cluster.followers()[0]
+    address = ("127.0.0.1", shared_cluster.peer_ports[node.name])
     with contextlib.ExitStack() as stack:
         silent = [
-            stack.enter_context(socket.create_connection(address, timeout=real.PATIENCE_SECONDS))
+            stack.enter_context(socket.create_connection(address, timeout=TIMEOUT_SECONDS))
             for _ in range(MAX_ANONYMOUS_CONNECTIONS + 10)
         ]
         assert silent[0].recv(1) == b""  # closed to make room for the later ones
-        assert steady.request("PUT", "/kv/silence", {"value": 1}).status_code == 200
-        assert real.HTTP.get(node.url + "/kv/silence").json()["value"] == 1
+        assert shared_cluster.request("PUT", "/kv/silence", {"value": 1}).status_code == 200
+        assert HTTP.get(node.url + "/kv/silence").json()["value"] == 1
 
 
-# --- how a node starts and ends -------------------------------------------------------------------------------------------
+# --- Startup and shutdown ---------------------------------------------------------------------------------------------
 
 
-def test_the_first_event_is_ready_and_sigterm_ends_with_0(alone: real.Node) -> None:
-    alone.start()
-    assert alone.process is not None
-    first = alone.events()[0]
-    assert (first["kind"], first["v"], first["node"], first["pid"]) == ("ready", 1, "n1", alone.process.pid)
-    assert first["client"] == f"127.0.0.1:{alone.address[1]}"
-    alone.signal(signal.SIGTERM)
-    assert alone.wait() == 0
-    assert alone.events()[-1]["kind"] == "stopping"
-    times = [event["t"] for event in alone.events()]
+def test_first_event_is_ready_and_sigterm_exits_with_status_0(node: LoopbackNode) -> None:
+    node.start()
+    assert node.process is not None
+    first = node.events()[0]
+    assert (first["kind"], first["v"], first["node"], first["pid"]) == ("ready", 1, "n1", node.process.pid)
+    assert first["client"] == f"127.0.0.1:{node.address[1]}"
+    node.signal(signal.SIGTERM)
+    assert node.wait() == 0
+    assert node.events()[-1]["kind"] == "stopping"
+    times = [event["t"] for event in node.events()]
     assert times == sorted(times)
 
 
-def test_a_torn_tail_is_cut_and_told(alone: real.Node) -> None:
-    alone.start().kill()
-    path = alone.directory / "data" / FIRST_SEGMENT_NAME
+def test_torn_tail_is_truncated_and_reported(node: LoopbackNode) -> None:
+    node.start().kill()
+    path = node.directory / "data" / FIRST_SEGMENT_NAME
     size = path.stat().st_size
     with path.open("ab") as file:
         file.write(b"half a rec")
-    alone.start()
-    assert alone.event_kinds()[alone.event_kinds().index("torn-tail") - 1] == "ready"
-    (torn,) = (event for event in alone.events() if event["kind"] == "torn-tail")
+    node.start()
+    assert node.event_kinds()[node.event_kinds().index("torn-tail") - 1] == "ready"
+    (torn,) = (event for event in node.events() if event["kind"] == "torn-tail")
     assert (torn["offset"], torn["lost"]) == (size, 10)
-    assert f"cut 10 bytes of a record that was never finished, at byte {size}" in alone.read_stderr()
+    assert f"cut 10 bytes of a record that was never finished, at byte {size}" in node.read_stderr()
 
 
-def test_damage_stops_the_node_with_5_and_names_the_byte(alone: real.Node) -> None:
-    alone.start()
+def test_damaged_log_exits_with_status_5_and_reports_the_offset(node: LoopbackNode) -> None:
+    node.start()
     for _ in range(5):
-        real.eventually(
-            lambda: real.HTTP.put(alone.url + "/kv/a", json={"value": 1}).status_code == 200 or None, "a write"
-        )
-    alone.kill()
-    path = alone.directory / "data" / FIRST_SEGMENT_NAME
+        wait_until(lambda: HTTP.put(node.url + "/kv/a", json={"value": 1}).status_code == 200, "a write")
+    node.kill()
+    path = node.directory / "data" / FIRST_SEGMENT_NAME
     data = bytearray(path.read_bytes())
     data[len(data) // 2] ^= 1
     path.write_bytes(data)
-    alone.start()
-    assert alone.wait() == 5
-    assert "is damaged at byte" in alone.read_stderr().splitlines()[-1]
-    assert "Traceback" not in alone.read_stderr()
+    node.start()
+    assert node.wait() == 5
+    assert "is damaged at byte" in node.read_stderr().splitlines()[-1]
+    assert "Traceback" not in node.read_stderr()
 
 
-def test_a_disk_that_fails_stops_the_node_with_5_and_nothing_is_acknowledged(alone: real.Node) -> None:
-    """A full disk or a failed fsync ends all promises: nothing is acknowledged afterwards, and fsync is not tried again."""
-    alone.start()
-    real.eventually(lambda: real.HTTP.put(alone.url + "/kv/a", json={"value": 1}).status_code == 200 or None, "a write")
-    # So big that the log's file reaches the limit before those of events and messages do.
-    real.HTTP.put(alone.url + "/kv/big", json={"value": "x" * 500_000})
-    assert alone.process is not None
-    size = (alone.directory / "data" / FIRST_SEGMENT_NAME).stat().st_size
-    resource.prlimit(alone.process.pid, resource.RLIMIT_FSIZE, (size, size))
+def test_disk_failure_exits_with_status_5_without_acknowledging(node: LoopbackNode) -> None:
+    """After a full disk or a failed fsync, the node acknowledges nothing more and does not retry the fsync."""
+    node.start()
+    wait_until(lambda: HTTP.put(node.url + "/kv/a", json={"value": 1}).status_code == 200, "a write")
+    # Make the log the largest file, so that the size limit does not affect the event file or stderr.
+    HTTP.put(node.url + "/kv/big", json={"value": "x" * 500_000})
+    assert node.process is not None
+    size = (node.directory / "data" / FIRST_SEGMENT_NAME).stat().st_size
+    resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (size, size))
     with pytest.raises(httpx.TransportError):
-        real.HTTP.put(alone.url + "/kv/a", json={"value": 2})
-    status = alone.status()
+        HTTP.put(node.url + "/kv/a", json={"value": 2})
+    status = node.status()
     assert status is not None, "it stays for a moment to say what has happened"
     assert (status["disk"], status["disk_error"]) == ("failed", "[Errno 27] File too large")
     with pytest.raises(httpx.TransportError):
-        real.HTTP.put(alone.url + "/kv/a", json={"value": 3})
-    assert alone.wait() == 5
-    assert "the disk failed: [Errno 27] File too large" in alone.read_stderr()
-    alone.start()
-    read = real.eventually(lambda: real.HTTP.get(alone.url + "/kv/a").json().get("value"), "a read")
+        HTTP.put(node.url + "/kv/a", json={"value": 3})
+    assert node.wait() == 5
+    assert "the disk failed: [Errno 27] File too large" in node.read_stderr()
+    node.start()
+    read = wait_for(lambda: HTTP.get(node.url + "/kv/a").json().get("value"), "a read")
     assert read == 1
 
 
-def test_a_directory_of_another_node_is_refused_with_2(alone: real.Node) -> None:
-    alone.start().kill()
-    alone.start("--cluster", "other")
-    assert alone.wait() == 2
-    assert "belongs to node 'n1' of cluster 'test'" in alone.read_stderr().splitlines()[-1]
+def test_directory_of_another_cluster_exits_with_status_2(node: LoopbackNode) -> None:
+    node.start().kill()
+    node.start("--cluster", "other")
+    assert node.wait() == 2
+    assert "belongs to node 'n1' of cluster 'test'" in node.read_stderr().splitlines()[-1]
 
 
-def test_a_port_in_use_is_one_sentence_and_4(alone: real.Node) -> None:
-    with socket.create_server(alone.address):
-        alone.start()
-        assert alone.wait() == 4
-    assert "cannot listen" in alone.read_stderr().splitlines()[-1]
-    assert "Traceback" not in alone.read_stderr()
+def test_port_in_use_exits_with_status_4(node: LoopbackNode) -> None:
+    with socket.create_server(node.address):
+        node.start()
+        assert node.wait() == 4
+    assert "cannot listen" in node.read_stderr().splitlines()[-1]
+    assert "Traceback" not in node.read_stderr()
 
 
 def run_node(*arguments: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "raftnode", *arguments]
-    return subprocess.run(
-        command, cwd=real.ROOT, capture_output=True, text=True, timeout=real.PATIENCE_SECONDS, check=False
-    )
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False)
 
 
 def test_formats_are_printed() -> None:
-    done = run_node("--formats")
-    assert done.returncode == 0
-    assert msgspec.json.decode(done.stdout) == {"cli": 2, "http": 1, "events": 1, "wire": 2, "storage": 2}
+    result = run_node("--formats")
+    assert result.returncode == 0
+    assert msgspec.json.decode(result.stdout) == {"cli": 2, "http": 1, "events": 1, "wire": 2, "storage": 2}
 
 
-def test_more_sessions_than_a_log_can_say_are_as_many_as_it_can() -> None:
-    """The number is written into the log; with one that cannot be read again the node would never start again."""
-    most = parse_limits("sessions=99999999999999999999", Limits()).sessions
-    entry = Entry(1, Register(), Identity("", most))
+def test_session_limit_is_capped_to_fit_in_a_log_entry() -> None:
+    """The limit is written to the log. If it could not be decoded again, the node could never restart."""
+    max_sessions = parse_limits("sessions=99999999999999999999", Limits()).sessions
+    entry = Entry(1, Register(), Identity("", max_sessions))
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(entry), type=Entry) == entry
 
 
 @pytest.mark.parametrize(
-    "changed,sentence",
+    "changed,message",
     [
         ({"--client": "8000"}, "expected HOST:PORT, not '8000'"),
         ({"--peer": "127.0.0.1:99999"}, "expected HOST:PORT, not '127.0.0.1:99999'"),
@@ -603,7 +611,9 @@ def test_more_sessions_than_a_log_can_say_are_as_many_as_it_can() -> None:
         ({"--limits": "election_min=900000000"}, "election_min must be above 0 and not above election_max"),
     ],
 )
-def test_a_wrong_argument_is_one_sentence_and_2(tmp_path: Path, changed: dict[str, str], sentence: str) -> None:
+def test_invalid_argument_prints_one_line_and_exits_with_status_2(
+    tmp_path: Path, changed: dict[str, str], message: str
+) -> None:
     arguments = {
         "--id": "n1",
         "--data": str(tmp_path / "data"),
@@ -614,9 +624,9 @@ def test_a_wrong_argument_is_one_sentence_and_2(tmp_path: Path, changed: dict[st
         "--cluster": "test",
         **changed,
     }
-    done = run_node(*(part for pair in arguments.items() for part in pair))
-    assert done.returncode == 2
-    assert done.stdout == ""
-    assert sentence in done.stderr
-    assert len(done.stderr.splitlines()) == 1
+    result = run_node(*(part for pair in arguments.items() for part in pair))
+    assert result.returncode == 2
+    assert result.stdout == ""
+    assert message in result.stderr
+    assert len(result.stderr.splitlines()) == 1
     assert not os.path.lexists(tmp_path / "data")

@@ -1,7 +1,7 @@
-"""Snapshots and segments on disk: power cuts and failed syncs anywhere, flipped bits everywhere, and any bytes at all.
+"""Tests snapshots and log segments under power failures, failed fsyncs, flipped bits and arbitrary bytes.
 
-After every torn write, every failed sync and a flipped bit in each record but the last, recovery gives what was promised or is
-refused.
+After any torn write, any failed fsync, or a flipped bit in any record but the last, recovery must either return all
+acknowledged data or refuse to start.
 """
 
 from __future__ import annotations
@@ -36,166 +36,177 @@ from splitbrain.raftnode.snapshot_file import read_snapshot
 from splitbrain.raftnode.storage import DURABLE, Recovered, WriteAheadLog, open_log
 from splitbrain.raftnode.wire import encode
 
-ENTRIES, EVERY = 19, 5
+ENTRY_COUNT = 19
+SNAPSHOT_INTERVAL = 5
 CONFIGURED = (0, Configuration(("n1",)))
-CUT_HEAD = 4  # what a short piece of a part has before its bytes: an array of two, a kind, and the length of the bytes
+FRAGMENT_HEADER_BYTES = 4  # the MessagePack header of a short fragment: an array, its kind, and the data length
 
 
-class Files(SimulatedFiles):
-    """Fails the sync of that number."""
+class FailingSyncFiles(SimulatedFiles):
+    """A disk whose fsync number `failing_sync` fails."""
 
-    failing = -1
+    failing_sync = -1
     syncs = 0
 
-    def _sync(self, what: Any) -> None:
+    def _sync(self, target: Any) -> None:
         self.syncs += 1
-        self.next_sync_fails = self.syncs == self.failing
-        super()._sync(what)
+        self.next_sync_fails = self.syncs == self.failing_sync
+        super()._sync(target)
 
 
-def opened(files: SimulatedFiles) -> tuple[WriteAheadLog, Recovered]:
+def open_test_log(files: SimulatedFiles) -> tuple[WriteAheadLog, Recovered]:
     return open_log(files, "data", "n1", "c", DURABLE, segment_bytes=150)
 
 
-def base(index: int) -> Base:
+def make_base(index: int) -> Base:
     return Base(index, min(index, 1), bytes([index] * 8))
 
 
-def state_at(index: int) -> dict[str, int]:
-    """What the first so many entries make."""
-    return {f"k{each % 3}": each for each in range(1, index + 1)}
+def get_expected_state(index: int) -> dict[str, int]:
+    """Returns the state after applying the entries up to `index`."""
+    return {f"k{number % 3}": number for number in range(1, index + 1)}
 
 
-def live(files: SimulatedFiles, entries: int = ENTRIES) -> Iterator[int]:
-    """A life with snapshots, and a log in segments that follows them; tells each index that is promised."""
-    log, _ = opened(files)
+def write_entries(files: SimulatedFiles, entries: int = ENTRY_COUNT) -> Iterator[int]:
+    """Writes entries with periodic snapshots and compaction. Yields each index once it is durable."""
+    log, _ = open_test_log(files)
     compacted = 0
     for index in range(1, entries + 1):
         entry = Entry(1, Put(f"k{index % 3}", index))
-        log.write([Persist(index, HardState(1, ""), index, (entry,), base(index - 1), compacted=compacted)])
+        log.write([Persist(index, HardState(1, ""), index, (entry,), make_base(index - 1), compacted=compacted)])
         yield index
-        if index % EVERY == 0:
-            order = SaveSnapshot(base(index), CONFIGURED, state_at(index), {"s1": (index, "ok", None, index, 7)})
-            assert any(isinstance(event, SnapshotReady) for event in log.snapshots.save(order, 10))
+        if index % SNAPSHOT_INTERVAL == 0:
+            effect = SaveSnapshot(
+                make_base(index), CONFIGURED, get_expected_state(index), {"s1": (index, "ok", None, index, 7)}
+            )
+            assert any(isinstance(event, SnapshotReady) for event in log.snapshots.save(effect, 10))
             compacted = index
 
 
-def lived(files: SimulatedFiles) -> tuple[int, bool]:
-    """The last index that was promised, and whether the life went to its end."""
-    promised = 0
+def write_until_failure(files: SimulatedFiles) -> tuple[int, bool]:
+    """Runs `write_entries`. Returns the last acknowledged index, and whether all entries were written."""
+    acknowledged = 0
     try:
-        for index in live(files):
-            promised = index
+        for index in write_entries(files):
+            acknowledged = index
     except (PowerCut, OSError):
-        return promised, False
-    return promised, True
+        return acknowledged, False
+    return acknowledged, True
 
 
-def found(recovered: Recovered) -> tuple[int, dict[str, Any]]:
-    """The last index, and the state, that a restart has."""
+def replay_recovered(recovered: Recovered) -> tuple[int, dict[str, Any]]:
+    """Applies the recovered entries to the recovered snapshot. Returns the last index and the state."""
     loaded = recovered.loaded
-    last, data = (loaded.snapshot.last.index, dict(loaded.data)) if loaded is not None else (0, {})
+    last = 0
+    data = {}
+    if loaded is not None:
+        last = loaded.snapshot.last.index
+        data = dict(loaded.data)
     for index, entry in enumerate(recovered.entries, recovered.base.index + 1):
         if index > last:
             assert isinstance(entry.command, Put)
-            data[entry.command.key], last = entry.command.value, index
+            data[entry.command.key] = entry.command.value
+            last = index
     return last, data
 
 
-def must_have_kept(files: SimulatedFiles, promised: int) -> None:
-    """What was promised is there, and at most the one entry more that was on its way to the disk."""
-    last, data = found(opened(files)[1])
-    assert last in {promised, promised + 1}
-    assert data == state_at(last)
+def assert_acknowledged_entries_survive(files: SimulatedFiles, acknowledged: int) -> None:
+    """Checks that recovery finds all acknowledged entries, and at most the one extra entry that was being written."""
+    last, data = replay_recovered(open_test_log(files)[1])
+    assert last in {acknowledged, acknowledged + 1}
+    assert data == get_expected_state(last)
 
 
-class Counted(SimulatedFiles):
-    """Knows the most bytes that ever waited for a sync."""
+class UnsyncedBytesCounter(SimulatedFiles):
+    """A disk that tracks the peak number of unsynced bytes."""
 
-    waiting = most = 0
+    unsynced_bytes = peak_unsynced_bytes = 0
 
     def append(self, handle: int, data: bytes) -> None:
         super().append(handle, data)
-        self.waiting += len(data)
-        self.most = max(self.most, self.waiting)
+        self.unsynced_bytes += len(data)
+        self.peak_unsynced_bytes = max(self.peak_unsynced_bytes, self.unsynced_bytes)
 
     def sync(self, handle: int) -> None:
         super().sync(handle)
-        self.waiting = 0
+        self.unsynced_bytes = 0
 
 
 def test_a_snapshot_is_synced_while_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its own and that of a leader: else the log would have to wait for all of it together."""
+    """This holds for local and received snapshots. Otherwise the log's fsync would wait for the entire snapshot."""
     monkeypatch.setattr(snapshot_file, "SYNC_INTERVAL_BYTES", 1000)
     data = {f"k{number:03}": "x" * 90 for number in range(300)}
-    files = Counted()
-    log, _ = opened(files)
-    (taken,) = (event for event in log.snapshots.save(SaveSnapshot(base(1), CONFIGURED, data, {}), 100) if event)
+    files = UnsyncedBytesCounter()
+    log, _ = open_test_log(files)
+    (taken,) = (event for event in log.snapshots.save(SaveSnapshot(make_base(1), CONFIGURED, data, {}), 100) if event)
     assert isinstance(taken, SnapshotReady)
     frames = tuple(encode_parts(data, {}, 100))
     assert any(log.snapshots.keep(KeepSnapshot(taken.snapshot, frames)))
-    assert files.most < 1500
+    assert files.peak_unsynced_bytes < 1500
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_power_cut_at_any_operation_costs_nothing_that_was_promised(seed: int) -> None:
-    """Torn records, new segments without a name, snapshots half written, segments half removed."""
+def test_power_failure_at_any_operation_loses_no_acknowledged_entry(seed: int) -> None:
+    """Covers torn records, segments not yet renamed, partial snapshots, and partly deleted segments."""
     for operation in itertools.count():
         files = SimulatedFiles()
         files.cut_after = operation
-        promised, whole = lived(files)
+        acknowledged, completed = write_until_failure(files)
         files.crash(Random(f"{seed}/{operation}"))
-        must_have_kept(files, promised)
-        if whole:
+        assert_acknowledged_entries_survive(files, acknowledged)
+        if completed:
             break
     assert operation > 100
 
 
-def test_a_failed_sync_anywhere_costs_nothing_that_was_promised() -> None:
-    """Of the log, of a segment, of a snapshot, of the directory: the node stops there, and comes back with what it had."""
-    files = Files()
-    assert list(live(files)) == list(range(1, ENTRIES + 1))
-    for failing in range(1, files.syncs + 1):
-        broken = Files()
-        broken.failing = failing
-        promised, whole = lived(broken)
-        assert not whole
-        broken.kill()
-        broken.failing = -1
-        must_have_kept(broken, promised)
+def test_any_failed_fsync_loses_no_acknowledged_entry() -> None:
+    """Covers fsyncs of the log, a new segment, a snapshot and the directory. The node stops and then recovers."""
+    files = FailingSyncFiles()
+    assert list(write_entries(files)) == list(range(1, ENTRY_COUNT + 1))
+    for failing_sync in range(1, files.syncs + 1):
+        failing_files = FailingSyncFiles()
+        failing_files.failing_sync = failing_sync
+        acknowledged, completed = write_until_failure(failing_files)
+        assert not completed
+        failing_files.kill()
+        failing_files.failing_sync = -1
+        assert_acknowledged_entries_survive(failing_files, acknowledged)
 
 
-def test_the_disk_holds_what_has_come_since_the_last_snapshot() -> None:
-    """The time of a recovery and the use of the disk are bounded."""
-    files, most = SimulatedFiles(), 0
-    for index in live(files, 250):
-        size = sum(len(files.read(f"data/{name}")) for name in files.names("data") if name != "lock")
-        if index == 3 * EVERY:
-            most = size
-        assert not most or size < 2 * most
-    files.kill()
-    assert len(opened(files)[1].entries) <= 2 * EVERY
-
-
-def test_every_flipped_bit_but_of_the_last_record_stops_the_node() -> None:
-    """Of old segments, of the snapshot, and of the count of starts: never is something else read than what was written."""
+def test_disk_usage_and_recovered_log_stay_bounded() -> None:
     files = SimulatedFiles()
-    assert list(live(files))[-1] == ENTRIES
+    baseline_bytes = 0
+    for index in write_entries(files, 250):
+        size = sum(len(files.read(f"data/{name}")) for name in files.names("data") if name != "lock")
+        if index == 3 * SNAPSHOT_INTERVAL:
+            baseline_bytes = size
+        assert not baseline_bytes or size < 2 * baseline_bytes
+    files.kill()
+    assert len(open_test_log(files)[1].entries) <= 2 * SNAPSHOT_INTERVAL
+
+
+def test_flipped_bit_outside_the_last_record_stops_the_node() -> None:
+    """Covers old segments, the snapshot and the start count. Recovery never returns data that was not written."""
+    files = SimulatedFiles()
+    assert list(write_entries(files))[-1] == ENTRY_COUNT
     files.kill()
     names = [f"data/{name}" for name in files.names("data") if name != "lock"]
     assert len(names) >= 4, "a snapshot, the count of starts, and more than one segment"
     newest = max(name for name in names if name.endswith(".wal"))
     for name in names:
-        size = files.settled(newest) if name == newest else len(files.read(name))
+        if name == newest:
+            size = files.settled(newest)  # excludes the last record
+        else:
+            size = len(files.read(name))
         for byte in range(size):
             _, bit = files.rot(Random(byte), name, byte, byte + 1)
             with pytest.raises(StorageError):
-                opened(files)
+                open_test_log(files)
             files.kill()
-            medium = files._named(name)  # the same bit flips back
+            medium = files._named(name)  # flip the bit back
             medium.durable[byte] ^= 1 << bit
             medium.cached[byte] ^= 1 << bit
-    assert found(opened(files)[1]) == (ENTRIES, state_at(ENTRIES))
+    assert replay_recovered(open_test_log(files)[1]) == (ENTRY_COUNT, get_expected_state(ENTRY_COUNT))
 
 
 VALUES = (
@@ -214,84 +225,84 @@ SESSIONS = st.dictionaries(
 
 
 @given(DATA, SESSIONS, st.integers(1, 60), st.integers(1, 60))
-def test_any_state_comes_back_from_its_parts(
-    data: dict[str, Any], sessions: dict[str, Any], size: int, longest: int
+def test_any_state_round_trips_through_its_parts(
+    data: dict[str, Any], sessions: dict[str, Any], size: int, max_bytes: int
 ) -> None:
-    made = list(encode_parts(data, sessions, size, longest))
-    assert all(len(part) <= longest + CUT_HEAD for part in made)
-    assert (dict(decode_parts(made)[0]), decode_parts(made)[1]) == (data, sessions)
-    assert list(decode_parts(made)[1]) == list(sessions), "who goes first when the table is full is part of the state"
+    parts = list(encode_parts(data, sessions, size, max_bytes))
+    assert all(len(part) <= max_bytes + FRAGMENT_HEADER_BYTES for part in parts)
+    assert (dict(decode_parts(parts)[0]), decode_parts(parts)[1]) == (data, sessions)
+    assert list(decode_parts(parts)[1]) == list(sessions), "the eviction order of sessions is part of the state"
 
 
-def test_no_part_is_too_long_for_a_frame_and_none_of_a_large_value_may_be_missing() -> None:
-    """A list grows by appends, and an answer by a batch of reads, to far more than any request may have."""
+def test_large_values_are_split_to_fit_frames_and_missing_fragments_are_detected() -> None:
+    """Appends can grow a list, and a batch of reads can produce a cached response, far beyond the request limit."""
     value = ["x" * 1_000_000] * 10
-    made = list(encode_parts({"a": 1, "large": value, "z": 2}, {"s1": (1, "ok", value, 9, 7)}, 10_000))
-    for part in made:
-        encode(InstallSnapshot(1, "n1", Snapshot(base(9), CONFIGURED, len(made), 0, ""), 0, part))
-    assert dict(decode_parts(made)[0]) == {"a": 1, "large": value, "z": 2}
-    cut = [place for place, part in enumerate(made) if part[1] in {MORE, LAST}]
-    assert len(cut) == 20
-    for missing in cut:
+    parts = list(encode_parts({"a": 1, "large": value, "z": 2}, {"s1": (1, "ok", value, 9, 7)}, 10_000))
+    for part in parts:
+        encode(InstallSnapshot(1, "n1", Snapshot(make_base(9), CONFIGURED, len(parts), 0, ""), 0, part))
+    assert dict(decode_parts(parts)[0]) == {"a": 1, "large": value, "z": 2}
+    fragment_positions = [position for position, part in enumerate(parts) if part[1] in {MORE, LAST}]
+    assert len(fragment_positions) == 20
+    for missing in fragment_positions:
         with pytest.raises(ContentError):
-            decode_parts(made[:missing] + made[missing + 1 :])
+            decode_parts(parts[:missing] + parts[missing + 1 :])
 
 
 @given(st.binary(max_size=80))
-def test_any_bytes_are_a_part_or_refused(data: bytes) -> None:
+def test_arbitrary_bytes_decode_or_raise_content_error(data: bytes) -> None:
     try:
         decode_parts([data])
     except ContentError:
         return
 
 
-def test_a_part_that_has_rotted_is_not_sent() -> None:
-    """The follower would find the snapshot spoilt and ask for it again, for ever; so its node ends, and refuses to start."""
+def test_corrupt_part_is_not_sent() -> None:
+    """The follower would reject the snapshot and request it again forever, so the leader stops instead."""
     files = SimulatedFiles()
-    log, _ = opened(files)
-    (saved,) = filter(None, log.snapshots.save(SaveSnapshot(base(3), CONFIGURED, {"a": 1, "b": 2}, {}), 1))
+    log, _ = open_test_log(files)
+    (saved,) = filter(None, log.snapshots.save(SaveSnapshot(make_base(3), CONFIGURED, {"a": 1, "b": 2}, {}), 1))
     assert isinstance(saved, SnapshotReady)
     parts_sent = [log.snapshots.read_part(saved.snapshot.id, number) for number in range(saved.snapshot.frames)]
     assert dict(decode_parts(part for part in parts_sent if part)[0]) == {"a": 1, "b": 2}
     (name,) = (name for name in files.names("data") if name.endswith(".snap"))
-    place = files.read(f"data/{name}").index(parts_sent[1] or b"")
-    files.rot(Random(1), f"data/{name}", place, place + 1)
+    offset = files.read(f"data/{name}").index(parts_sent[1] or b"")
+    files.rot(Random(1), f"data/{name}", offset, offset + 1)
     assert log.snapshots.read_part(saved.snapshot.id, 0) == parts_sent[0]
-    with pytest.raises(DamagedError, match=f"damaged at byte {place}"):
+    with pytest.raises(DamagedError, match=f"damaged at byte {offset}"):
         log.snapshots.read_part(saved.snapshot.id, 1)
 
 
-def test_a_snapshot_that_is_durable_before_the_log_brings_its_term() -> None:
-    """Each has a thread of its own. Nothing that rests on the new term has left; an older leader must not be obeyed any more."""
+def test_snapshot_that_is_durable_before_the_log_raises_the_term() -> None:
+    """The two are written by separate threads. After recovery, the node must not follow a leader of the older term."""
     files = SimulatedFiles()
-    log, _ = opened(files)
+    log, _ = open_test_log(files)
     log.write([Persist(1, HardState(1, "n1"))])
     (saved,) = filter(None, log.snapshots.save(SaveSnapshot(Base(3, 2, bytes(8)), CONFIGURED, {"a": 1}, {}), 9))
     assert isinstance(saved, SnapshotReady)
     files.kill()
     for _ in range(2):
-        assert opened(files)[1].hard_state == HardState(2, "")
+        assert open_test_log(files)[1].hard_state == HardState(2, "")
         files.kill()
 
 
 @given(DATA, SESSIONS, st.data())
-def test_a_snapshot_that_was_changed_anywhere_is_refused(
+def test_any_change_to_a_snapshot_file_is_detected(
     data: dict[str, Any], sessions: dict[str, Any], draw: st.DataObject
 ) -> None:
-    """Cut, overwritten, or with something put into it; as it was written it is read, and a follower that is sent its parts keeps the same."""
+    """The intact file loads and can be sent to a follower. Truncating, overwriting or inserting bytes is an error."""
     files = SimulatedFiles()
-    log, _ = opened(files)
-    (saved,) = filter(None, log.snapshots.save(SaveSnapshot(base(3), CONFIGURED, data, sessions), 20))
+    log, _ = open_test_log(files)
+    (saved,) = filter(None, log.snapshots.save(SaveSnapshot(make_base(3), CONFIGURED, data, sessions), 20))
     assert isinstance(saved, SnapshotReady)
     (name,) = (name for name in files.names("data") if name.endswith(".snap"))
     written = files.read(f"data/{name}")
-    loaded, places = read_snapshot(memoryview(written), name, "c", DURABLE.is_intact)
+    loaded, extents = read_snapshot(memoryview(written), name, "c", DURABLE.is_intact)
     assert (loaded.snapshot, dict(loaded.data), loaded.sessions) == (saved.snapshot, data, sessions)
-    sent = tuple(written[start : start + size] for start, size in places)
-    follower, _ = opened(SimulatedFiles())
-    (kept,) = filter(None, follower.snapshots.keep(KeepSnapshot(saved.snapshot, sent)))
-    assert isinstance(kept, SnapshotReady)
-    assert (kept.snapshot, kept.sessions) == (saved.snapshot, sessions)
+    sent = tuple(written[start : start + size] for start, size in extents)
+    follower, _ = open_test_log(SimulatedFiles())
+    (stored,) = filter(None, follower.snapshots.keep(KeepSnapshot(saved.snapshot, sent)))
+    assert isinstance(stored, SnapshotReady)
+    assert (stored.snapshot, stored.sessions) == (saved.snapshot, sessions)
 
     start = draw.draw(st.integers(0, len(written) - 1))
     end = draw.draw(st.integers(start, len(written)))

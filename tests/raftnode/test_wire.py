@@ -1,4 +1,4 @@
-"""Frames between peers: every shape of message, and everything that is not one."""
+"""Tests the frames between peers: every type of message, the handshake, and invalid input."""
 
 from __future__ import annotations
 
@@ -63,19 +63,18 @@ MESSAGES = st.one_of(
 
 
 @given(st.lists(MESSAGES, min_size=1, max_size=4), st.lists(st.integers(1, 40), max_size=30))
-def test_messages_survive_any_chopping_of_the_stream(messages: list[Message], cuts: list[int]) -> None:
+def test_messages_survive_any_split_of_the_stream(messages: list[Message], read_sizes: list[int]) -> None:
     stream = b"".join(wire.encode(message) for message in messages)
     reader = FrameReader()
     payloads: list[bytes] = []
-    for size in [*cuts, len(stream)]:
+    for size in [*read_sizes, len(stream)]:
         payloads += reader.feed(stream[:size])
         stream = stream[size:]
     assert [wire.decode_message(payload, "n2") for payload in payloads] == messages
     assert not reader.has_partial_frame
 
 
-def test_every_cut_of_a_frame_is_noticed_as_truncated() -> None:
-    """A peer frame that is truncated, too long or of another version: dropped, counted, never a crash."""
+def test_truncated_frame_is_reported_as_partial() -> None:
     frame = wire.encode(ReadIndex(3, "n2", 9))
     for size in range(1, len(frame)):
         reader = FrameReader()
@@ -89,7 +88,7 @@ def test_a_length_above_the_limit_is_refused_before_anything_is_buffered() -> No
     assert caught.value.reason == "too-long"
 
 
-def test_who_has_not_said_hello_may_not_send_much() -> None:
+def test_handshake_frames_have_a_lower_size_limit() -> None:
     greeting = wire.encode(Hello(wire.VERSION, "c" * 100, "n2", "n1"))
     assert len(FrameReader(wire.GREETING_LIMIT).feed(greeting)) == 1
     with pytest.raises(FrameError, match=f"at most {wire.GREETING_LIMIT}"):
@@ -97,7 +96,7 @@ def test_who_has_not_said_hello_may_not_send_much() -> None:
 
 
 @given(st.binary(max_size=60))
-def test_garbage_is_malformed_and_nothing_else(payload: bytes) -> None:
+def test_garbage_raises_only_frame_error(payload: bytes) -> None:
     with pytest.raises(FrameError) as caught:
         wire.decode_message(payload, "n2")
     assert caught.value.reason in {"malformed", "wrong-sender"}
@@ -121,13 +120,13 @@ def test_garbage_is_malformed_and_nothing_else(payload: bytes) -> None:
         msgspec.msgpack.encode(ReadIndex(1, "n2", 1))[:-1],
     ],
 )
-def test_malformed_messages(payload: bytes) -> None:
+def test_malformed_message_is_rejected(payload: bytes) -> None:
     with pytest.raises(FrameError) as caught:
         wire.decode_message(payload, "n2")
     assert caught.value.reason == "malformed"
 
 
-def test_a_message_must_come_over_its_senders_connection() -> None:
+def test_message_from_another_sender_is_rejected() -> None:
     message = RequestVote(1, "n3", 0, 0, pre=False, round=1)
     payload = msgspec.msgpack.encode(message)
     assert wire.decode_message(payload, "n3") == message
@@ -147,20 +146,20 @@ def test_a_message_must_come_over_its_senders_connection() -> None:
         (Welcome(wire.VERSION, "c", "n2"), "malformed"),
     ],
 )
-def test_a_hello_that_does_not_fit_says_why(hello: Hello | Welcome, reason: str) -> None:
+def test_mismatched_hello_is_rejected_with_its_reason(hello: Hello | Welcome, reason: str) -> None:
     with pytest.raises(FrameError) as caught:
         wire.decode_hello(msgspec.msgpack.encode(hello), "c", "n1")
     assert caught.value.reason == reason
 
 
-def test_a_greeting_of_a_later_version_can_still_be_read() -> None:
+def test_hello_of_a_later_version_is_decoded_to_report_the_version() -> None:
     version = wire.VERSION + 1
     later = {"type": "hello", "version": version, "cluster": "c", "from": "n2", "to": "n1", "zone": "b"}
     with pytest.raises(FrameError, match=f"version {version}"):
         wire.decode_hello(msgspec.msgpack.encode(later), "c", "n1")
 
 
-def test_hello_and_welcome_fit_each_other() -> None:
+def test_hello_and_welcome_round_trip() -> None:
     (hello,) = FrameReader().feed(wire.encode(Hello(wire.VERSION, "c", "n2", "n1")))
     assert wire.decode_hello(hello, "c", "n1").sender == "n2"
     assert msgspec.msgpack.decode(hello)["from"] == "n2"
@@ -171,8 +170,8 @@ def test_hello_and_welcome_fit_each_other() -> None:
     assert caught.value.reason == "wrong-receiver"
 
 
-def test_entries_that_do_not_fit_into_one_frame_leave_in_several_that_say_the_same() -> None:
-    """Figure 2 lets a leader send any number of entries at a time; each part must pass the check of what precedes it."""
+def test_oversized_append_entries_is_split_into_equivalent_frames() -> None:
+    """A leader may send any number of entries at a time (figure 2). Each part must pass the log consistency check."""
     entries = tuple(Entry(3 + number // 8, Put("k", "v" * 1_000_000)) for number in range(20))
     message = AppendEntries(5, "n2", 7, 2, entries, 4, 11)
     reader = FrameReader()
