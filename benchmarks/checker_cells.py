@@ -103,7 +103,7 @@ def folder(path: Path) -> Result:
     budget = Budget(seconds=60)
     list(published.check_folder(path, budget))  # loads what has to be loaded
     found = [each for each in published.check_folder(path, budget) if each.model in {"register", "cas-register", "kv"}]
-    took = sorted(each.checking for each in found)
+    took = sorted(each.check_seconds for each in found)
     wrong = sum(not each.agrees for each in found)
     undecided = sum(each.verdict not in {"valid", "invalid"} for each in found)
     half, most = statistics.median(took), took[-1]

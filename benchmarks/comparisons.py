@@ -22,13 +22,13 @@ from statistics import median
 import msgspec
 
 from benchmarks.figures import ROOT, Figure, heading, scratch, table
-from splitbrain.harness.campaigns.compare import SEE, SEEDS, Question, compare, planned
-from splitbrain.harness.campaigns.comparison import MAIN, Pairs, is_decided, ratios_of
-from splitbrain.harness.campaigns.ratios import POWER, WRONG, Ratio, ratio
-from splitbrain.harness.campaigns.samples import Sample, sample_of
-from splitbrain.harness.plan import SIDES, Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.results import result_of
+from splitbrain.harness.campaigns.compare.intervals import POWER, WRONG, Ratio, ratio
+from splitbrain.harness.campaigns.compare.metrics import Sample, sample_of
+from splitbrain.harness.campaigns.compare.result import MAIN, Pairs, is_decided, ratios_of
+from splitbrain.harness.campaigns.compare.run import SEE, SEEDS, Question, compare, planned
+from splitbrain.harness.config.plan import SIDES, Plan
+from splitbrain.harness.runner.results import result_of
+from splitbrain.harness.util.progress import Quiet
 
 RECORDED = Path(__file__).with_suffix(".json")
 DRAWS = 200
@@ -38,16 +38,16 @@ OWN_SHARE = 1.5  # an operation spends a third of its time outside of the node, 
 # Behind the server's module: the node works on for a share of the time that it took, before each answer leaves.
 SLOWNESS = """
 
-_ask, _reply, _came = ask, reply, {}
+_ask, _reply, _came = submit_request, reply_to_client, {}
 
 
-def ask(node, asked, connection):
+def submit_request(node, asked, connection):
     token = _ask(node, asked, connection)
     _came[token] = time.monotonic()
     return token
 
 
-def reply(node, token, outcome):
+def reply_to_client(node, token, outcome):
     now = time.monotonic()
     until = now + SHARE * min(now - _came.pop(token, now), 0.01)
     while time.monotonic() < until:

@@ -177,7 +177,7 @@ def run_algorithms(algorithms: Algorithms, meter: BudgetMeter) -> AlgorithmResul
             result = AlgorithmResult(run(), name, result.out_of_memory)
         except OutOfBudgetError as error:
             reason = _describe_exhaustion(error, name, meter.progress, meter.steps - steps_before)
-            out_of_memory = error.of_memory or result.out_of_memory
+            out_of_memory = error.out_of_memory or result.out_of_memory
             result = AlgorithmResult(GaveUp(reason), name or result.algorithm, out_of_memory)
             if meter.is_exhausted():
                 return result

@@ -97,11 +97,11 @@ def require_budget(budget: object) -> None:
 
 
 class OutOfBudgetError(Exception):
-    """Raised when a limit of the budget is reached. If `of_memory` is true, time and steps may still be left."""
+    """Raised when a limit of the budget is reached. If `out_of_memory` is true, time and steps may still be left."""
 
-    def __init__(self, message: str, *, of_memory: bool = False) -> None:
+    def __init__(self, message: str, *, out_of_memory: bool = False) -> None:
         super().__init__(message)
-        self.of_memory = of_memory
+        self.out_of_memory = out_of_memory
 
 
 def resident_bytes() -> int:
@@ -164,7 +164,7 @@ class BudgetMeter:
             raise OutOfBudgetError(f"{self._name} of {budget.steps:,} steps was used up")
         if budget.bytes is not None and held_bytes > budget.bytes:
             raise OutOfBudgetError(
-                f"the search would hold more than the {budget.bytes:,} bytes of its budget", of_memory=True
+                f"the search would hold more than the {budget.bytes:,} bytes of its budget", out_of_memory=True
             )
         if self.steps >= self._next_check_step:
             self._stride = self._check_and_adapt_stride(self._stride)
@@ -200,7 +200,7 @@ class BudgetMeter:
         used_bytes = resident_bytes() - self._baseline_bytes
         if used_bytes > _MEMORY_TOLERANCE * budget.bytes:
             raise OutOfBudgetError(
-                f"the check took {used_bytes:,} bytes, more than the {budget.bytes:,} of its budget", of_memory=True
+                f"the check took {used_bytes:,} bytes, more than the {budget.bytes:,} of its budget", out_of_memory=True
             )
 
     def check_deadline(self) -> float:

@@ -137,7 +137,7 @@ def read_history(
     try:
         return files.load(path, format_name, allow_torn_tail=allow_torn_tail, meter=BudgetMeter(budget))
     except OutOfBudgetError as error:
-        option = "--memory" if error.of_memory else "--budget"
+        option = "--memory" if error.out_of_memory else "--budget"
         reason = f"the history was not read to its end: {error}; a larger {option} may help"
         return Verdict(verdict=UNKNOWN, reason=reason)
 

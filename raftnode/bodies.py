@@ -31,14 +31,32 @@ NODE_NAME = "[!-+.-<>-~-]{1,64}"
 
 
 class Step(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One step of a request's life.
+    """One step in the trace of a request. `step` has one of the following values.
 
-    `step` is one of: received; redirected (`to` the leader, none where none is known); appended (`index`, `term`); sent
-    (`to`); persisted (by `node`: its own disk, or a follower as it acknowledged); committed (`by` those of `members` that
-    hold it durably, as far as this node knows); applied; told (`to` a follower, that it is committed); answered (`status`).
-    Of a read: asked (`to` the leader, at which index it may be answered); read-index (`index`); acknowledged (by `node`:
-    nobody else leads); confirmed (`by` those that said so). Of what went otherwise: remembered (a repeat: the session table
-    had the answer of the entry at `index`); resigned and cut (this node does not lead any more, the entry is gone).
+    For a write:
+
+    - received: the request arrived.
+    - redirected: the client was sent `to` the leader, which is absent if no leader is known.
+    - appended: the entry was added to the log at `index` in `term`.
+    - sent: the entry was sent `to` a follower.
+    - persisted: the entry is durable on `node`, which is this node or a follower that acknowledged it.
+    - committed: as far as this node knows, the entry is durable on the nodes in `by`, out of `members` nodes.
+    - applied: the state machine applied the entry.
+    - told: the commit was announced `to` a follower.
+    - answered: the response was sent with `status`.
+
+    For a read:
+
+    - asked: a ReadIndex request was sent `to` the leader.
+    - read-index: the read can be served once `index` is applied.
+    - acknowledged: `node` confirmed that there is no newer leader.
+    - confirmed: the nodes in `by` confirmed that and form a quorum.
+
+    In other cases:
+
+    - remembered: the request is a retry, and the session table had the response of the entry at `index`.
+    - resigned: this node is no longer the leader.
+    - cut: the entry was truncated from the log.
     """
 
     step: str
@@ -53,7 +71,7 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Traced(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What every answer may have: the life of its request, where the query asked for it by `trace=true`."""
+    """The base of all responses that include a trace if the request has `trace=true`."""
 
     trace: tuple[Step, ...] = ()
 
@@ -62,52 +80,52 @@ class Traced(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class PutBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What to write."""
+    """The value to write."""
 
     value: Value
 
 
 class CasBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Write `value` if the present value is `expect`; an absent key holds null."""
+    """Writes `value` if the current value is `expect`. An absent key has the value null."""
 
     expect: Value
     value: Value
 
 
 class AppendBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What to append to the list at the key; an absent key is the empty list."""
+    """The element to append to the list at the key. An absent key counts as an empty list."""
 
     element: Value
 
 
 class GetOp(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="op", tag="get"):
-    """Read a key."""
+    """Reads a key."""
 
     key: str
 
 
 class PutOp(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="op", tag="put"):
-    """Write a value."""
+    """Writes a value."""
 
     key: str
     value: Value
 
 
 class DeleteOp(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="op", tag="delete"):
-    """Remove a key."""
+    """Removes a key."""
 
     key: str
 
 
 class AppendOp(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="op", tag="append"):
-    """Append to the list at a key."""
+    """Appends an element to the list at a key."""
 
     key: str
     element: Value
 
 
 class CasOp(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="op", tag="cas"):
-    """Write `value` if the present value is `expect`."""
+    """Writes `value` if the current value is `expect`."""
 
     key: str
     expect: Value
@@ -119,7 +137,10 @@ BatchOperation = TxnOperation | CasOp
 
 
 class Condition(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What must hold of a key. An absent key has the value null; texts and numbers are in order, each among themselves."""
+    """A condition on a key.
+
+    An absent key has the value null. Ordering is defined between two strings and between two numbers.
+    """
 
     key: str
     op: Literal["=", "!=", "<", "<=", ">", ">=", "exists", "absent"]
@@ -127,7 +148,7 @@ class Condition(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TxnBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename={"otherwise": "else"}):
-    """The operations of `then` if all conditions hold, else those of `else`; all of the one, or nothing at all."""
+    """Runs `then` if all conditions hold, and `else` otherwise. The chosen operations take effect atomically."""
 
     compare: tuple[Condition, ...] = ()
     then: tuple[TxnOperation, ...] = ()
@@ -135,22 +156,25 @@ class TxnBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename={"
 
 
 class BatchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Operations one after the other, each with a result of its own; nothing comes between them."""
+    """Operations that run in order with no other request in between. Each has its own result."""
 
     operations: tuple[BatchOperation, ...]
 
 
 class TransferBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Who is to lead; "": whoever has most of the log."""
+    """The id of the new leader. If `target` is empty, the follower with the most complete log is chosen."""
 
     target: str = ""
 
 
 class PointBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a node under test does when its work comes to a point for the `nth` time from now on.
+    """Arms a failpoint: the node performs `act` when it reaches `point` for the `nth` time from now.
 
-    before-write: what is to be durable has not been written; before-vote: the same, with a new vote among it; after-sync: it is durable,
-    and nobody has been told; in-snapshot: a part of a snapshot is written; after-snapshot: it is whole, and the log not yet shorter.
+    - before-write: data is about to be written to the log.
+    - before-vote: like before-write, but only if the data includes a new vote.
+    - after-sync: the data is durable, but has not been acknowledged yet.
+    - in-snapshot: a snapshot is partly written.
+    - after-snapshot: a snapshot is complete, but the log has not been compacted yet.
     """
 
     point: Literal["before-write", "before-vote", "after-sync", "in-snapshot", "after-snapshot"]
@@ -159,7 +183,10 @@ class PointBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class NodeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A node to add, or to give another vote or address. `peer`: HOST:PORT for its peers; `client`: the URL for clients."""
+    """A node to add, or a member whose role or address changes.
+
+    `peer` is the HOST:PORT for its peers, and `client` is the URL for clients.
+    """
 
     id: Annotated[str, msgspec.Meta(pattern=f"^{NODE_NAME}{END_OF_TEXT}")]
     peer: Annotated[str, msgspec.Meta(max_length=256, pattern=f"^({VISIBLE_ASCII}:[0-9]{{1,5}})?{END_OF_TEXT}")] = ""
@@ -167,7 +194,7 @@ class NodeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ChangeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Who is to vote, who is to learn only, and who is to go; all others stay as they are."""
+    """The nodes to make voters, to make learners, and to remove. All other members are unchanged."""
 
     voters: Annotated[tuple[NodeBody, ...], msgspec.Meta(max_length=64)] = ()
     learners: Annotated[tuple[NodeBody, ...], msgspec.Meta(max_length=64)] = ()
@@ -178,7 +205,7 @@ class ChangeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Found(Traced, frozen=True):
-    """A value, and the index of the log up to which the node had applied when it was read."""
+    """A value, and the node's applied log index at the time of the read."""
 
     key: str
     value: Value
@@ -186,39 +213,39 @@ class Found(Traced, frozen=True):
 
 
 class Written(Traced, frozen=True):
-    """It is done, by the entry at `index`."""
+    """The write was applied as the log entry at `index`."""
 
     index: int
 
 
 class Deleted(Traced, frozen=True):
-    """It is done; `existed`: the key was there."""
+    """The deletion was applied. `existed` is true if the key was present."""
 
     existed: bool
     index: int
 
 
 class Appended(Traced, frozen=True):
-    """It is done; `length` of the list with the new element."""
+    """The element was appended. `length` is the new length of the list."""
 
     length: int
     index: int
 
 
 class Opened(Traced, frozen=True):
-    """A session: writes name it in Idempotency-Key as `<session>:<sequence>`."""
+    """A new session. Writes refer to it in the Idempotency-Key header as `<session>:<sequence>`."""
 
     session: str
 
 
 class Leads(Traced, frozen=True):
-    """`leader` leads now."""
+    """The transfer succeeded, and `leader` is the current leader."""
 
     leader: str
 
 
 class Refusal(Traced, frozen=True):
-    """An error. `definite`: the operation certainly did not and will not happen."""
+    """An error. `definite` is true if the operation certainly did not happen and never will."""
 
     code: str
     message: str
@@ -230,7 +257,7 @@ class Refusal(Traced, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True):
-    """What came of one operation: "ok", or why it changed nothing, by the codes of errors."""
+    """The result of one operation. `code` is "ok", or the error code if the operation changed nothing."""
 
     code: Literal["ok", "key-not-found", "cas-mismatch", "wrong-type"]
     value: Any = msgspec.UNSET  # for a get
@@ -240,7 +267,7 @@ class Result(msgspec.Struct, frozen=True):
 
 
 class TxnDone(Traced, frozen=True):
-    """Whether the conditions held, and what came of the operations that were chosen."""
+    """Reports whether the conditions held, and the results of the operations in the chosen branch."""
 
     succeeded: bool
     results: tuple[Result, ...]
@@ -248,7 +275,7 @@ class TxnDone(Traced, frozen=True):
 
 
 class BatchDone(Traced, frozen=True):
-    """What came of each operation."""
+    """The result of each operation in a batch."""
 
     results: tuple[Result, ...]
     index: int
@@ -262,7 +289,7 @@ class Item(msgspec.Struct, frozen=True):
 
 
 class Page(Traced, frozen=True):
-    """Keys in the order of their code points; where there are more, `next` is what to give as `after`."""
+    """Items in the code point order of their keys. If there are more, pass `next` as `after` to get the next page."""
 
     items: tuple[Item, ...]
     next: str | None
@@ -270,10 +297,13 @@ class Page(Traced, frozen=True):
 
 
 class MemberFound(msgspec.Struct, frozen=True):
-    """A member. `vote`: it votes; while a change goes on `old_vote`, too; a learner does neither.
+    """A member of the cluster.
 
-    `incarnation` is that of the only data directory that counts under this id, "" while it is not known: a node that has lost its
-    disk has another one (in its status), and has to come back under another id.
+    `vote` is true for a voter. During a membership change, `old_vote` is true for a voter of the old configuration. A
+    learner has neither.
+
+    `incarnation` identifies the only data directory that is valid for this id, and is empty while that is unknown. A
+    node that has lost its disk reports a different incarnation in its status, and must rejoin under a new id.
     """
 
     id: str
@@ -285,7 +315,7 @@ class MemberFound(msgspec.Struct, frozen=True):
 
 
 class Members(msgspec.Struct, frozen=True):
-    """The configuration that a node goes by: the last one in its log, committed (as far as it knows) or not."""
+    """The node's current configuration, which is the last one in its log, whether committed or not."""
 
     members: tuple[MemberFound, ...]
     joint: bool  # a change is in progress, and decisions need majorities of both the old and the new voters
@@ -294,7 +324,7 @@ class Members(msgspec.Struct, frozen=True):
 
 
 class Status(msgspec.Struct, frozen=True):
-    """What a node says about itself. Times since are in milliseconds, null where they make no sense."""
+    """The state of a node. Durations are in milliseconds, and are null if the node is not the leader."""
 
     id: str
     role: str  # follower, pre-candidate, candidate or leader
@@ -319,42 +349,46 @@ class Status(msgspec.Struct, frozen=True):
 
 
 class SnapshotBegun(msgspec.Struct, frozen=True):
-    """A snapshot of what is `applied` begins, unless one is being written or there is one already; `snapshot` in the status follows."""
+    """A snapshot up to index `applied` was requested.
+
+    No new snapshot starts if one is being written or already covers that index. The `snapshot` field of the status
+    shows when it is complete.
+    """
 
     applied: int
 
 
 class Points(msgspec.Struct, frozen=True):
-    """The points that wait for their pass, and those that have sprung in this life, in their order."""
+    """The failpoints that are armed, and those that have fired since the node started, in order."""
 
     armed: tuple[str, ...]
     sprung: tuple[str, ...]
 
 
 class Health(msgspec.Struct, frozen=True):
-    """The node is there and answers. `disk` as in its status."""
+    """The node is running and responsive. `disk` is the same as in its status."""
 
     id: str
     disk: Literal["ok", "slow", "failed"]
 
 
 class Readiness(msgspec.Struct, frozen=True):
-    """Whether the node can serve what a client may ask, and if not, why."""
+    """Reports whether the node can serve client requests, with the reasons if it cannot."""
 
     ready: bool
     reasons: tuple[str, ...]
 
 
 class NoopOp(msgspec.Struct, frozen=True, tag_field="op", tag="noop"):
-    """What a new leader appends first."""
+    """The empty entry that a new leader appends first."""
 
 
 class RegisterOp(msgspec.Struct, frozen=True, tag_field="op", tag="register"):
-    """A session is opened."""
+    """Opens a session."""
 
 
 class MembersOp(msgspec.Struct, frozen=True, tag_field="op", tag="members"):
-    """A configuration; with old voters it is joint."""
+    """A cluster configuration. It is a joint configuration if `old` is not empty."""
 
     voters: tuple[str, ...]
     old: tuple[str, ...]
@@ -362,11 +396,11 @@ class MembersOp(msgspec.Struct, frozen=True, tag_field="op", tag="members"):
 
 
 class TxnOp(TxnBody, frozen=True, tag_field="op", tag="txn"):
-    """A transaction, as it is asked for."""
+    """A transaction, in the same form as its request."""
 
 
 class BatchOp(BatchBody, frozen=True, tag_field="op", tag="batch"):
-    """A batch, as it is asked for."""
+    """A batch, in the same form as its request."""
 
 
 BODY_TYPE_BY_COMMAND = {
@@ -382,7 +416,7 @@ BODY_TYPE_BY_COMMAND = {
 
 
 class LogEntry(msgspec.Struct, frozen=True):
-    """An entry of the log. Equal digests at an index mean equal logs up to there."""
+    """A log entry. If two logs have the same digest at an index, they are equal up to that index."""
 
     index: int
     term: int
@@ -395,7 +429,7 @@ class LogEntry(msgspec.Struct, frozen=True):
 
 
 class LogPage(msgspec.Struct, frozen=True):
-    """A part of this node's own log, committed or not; `next` is the index to go on `from`, null at the end."""
+    """A part of this node's log, committed or not. Pass `next` as `from` to continue; it is null at the end."""
 
     first: int  # the first index of the entire log, not of this page
     last: int

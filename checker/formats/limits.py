@@ -47,7 +47,7 @@ def require_memory(size_bytes: int) -> None:
     if meter is not None and meter.budget.bytes is not None and size_bytes > meter.budget.bytes:
         raise OutOfBudgetError(
             f"it needs at least {size_bytes:,} bytes, more than the {meter.budget.bytes:,} of the budget",
-            of_memory=True,
+            out_of_memory=True,
         )
 
 

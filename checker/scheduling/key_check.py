@@ -104,7 +104,7 @@ def check_key(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, har
     try:
         result = _run_key_algorithms(model, operations, meter, hard=hard)
     except OutOfBudgetError as error:
-        result = AlgorithmResult(GaveUp(f"{error} before any algorithm could start"), "", error.of_memory)
+        result = AlgorithmResult(GaveUp(f"{error} before any algorithm could start"), "", error.out_of_memory)
     except MemoryError:
         result = AlgorithmResult(GaveUp("the machine has no more memory"), "", out_of_memory=True)
     except ModelError as error:

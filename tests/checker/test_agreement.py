@@ -109,7 +109,7 @@ def find_disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
         (Register(), REGISTER_SHAPES, 1),
         (Register(), REGISTER_SHAPES, 2),
         (AppendList(), LIST_SHAPES, 2),
-        pytest.param(AppendList(), LIST_SHAPES, 3, marks=pytest.mark.thorough("checker")),
+        pytest.param(AppendList(), LIST_SHAPES, 3, marks=pytest.mark.thorough),
         (KeyValueStrings(), STRING_SHAPES, 2),
         (Mutex(), LOCK_SHAPES, 3),
         (Mutex("held"), LOCK_SHAPES, 3),
@@ -123,7 +123,7 @@ def test_all_small_histories_agree_with_brute_force(model: Model, shapes: list[s
             assert find_disagreements(model, operations) == [], operations
 
 
-@pytest.mark.thorough("checker")
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "model,shapes,count,one_in",
     [

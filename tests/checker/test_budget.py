@@ -73,7 +73,7 @@ print(json.dumps({"verdict": verdict.verdict, "seconds": time.process_time() - s
 """Checks blocks of 20 concurrent operations, in which every order leads to a different state."""
 
 
-@pytest.mark.thorough("checker")
+@pytest.mark.thorough
 @pytest.mark.skipif(sys.platform != "linux", reason="memory is measured in /proc")
 @pytest.mark.parametrize("keys", [1, 2])
 def test_memory_is_kept_under_a_hard_limit(keys: int) -> None:
@@ -98,7 +98,7 @@ def test_measured_memory_may_exceed_the_budget_by_only_a_quarter(monkeypatch: py
     resident = 1501
     with pytest.raises(OutOfBudgetError, match="the check took 501 bytes, more than the 400 of its budget") as caught:
         meter.spend(2000)
-    assert caught.value.of_memory
+    assert caught.value.out_of_memory
 
 
 def test_share_never_exceeds_the_remaining_budget() -> None:

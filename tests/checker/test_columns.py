@@ -51,7 +51,7 @@ OPERATIONS = st.builds(
 SETTINGS = settings(deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 
 
-@pytest.mark.thorough("checker")
+@pytest.mark.thorough
 @SETTINGS
 @given(st.lists(OPERATIONS, max_size=6))
 def test_operations_round_trip_through_columns(operations: list[Op]) -> None:

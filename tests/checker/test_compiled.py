@@ -109,7 +109,7 @@ def find_disagreements(model: Model, operations: Sequence[Op]) -> list[str]:
     return problems
 
 
-@pytest.mark.thorough("checker")
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "model,shapes,count,one_in",
     [
@@ -342,7 +342,7 @@ print(len(caught), "NUMBA_CACHE_DIR" in str(caught[0].message), kernels._CACHE_O
     assert _stdout_of(program) == "1 True False 3"
 
 
-@pytest.mark.thorough("checker")
+@pytest.mark.thorough
 def test_compiling_on_first_use_prints_one_notice(tmp_path: Path) -> None:
     """The notice goes to standard error, and it is not printed again once the cache is filled."""
     program = "import numpy; from splitbrain.checker.search import kernels; print(kernels.lowest_set_bit(8))"
@@ -350,7 +350,7 @@ def test_compiling_on_first_use_prints_one_notice(tmp_path: Path) -> None:
     assert _stderr_of(program, NUMBA_CACHE_DIR=str(tmp_path)) == ""
 
 
-@pytest.mark.thorough("checker")
+@pytest.mark.thorough
 def test_precompile_covers_every_kernel_signature() -> None:
     """If a check called a kernel with other types than `precompile` does, the check would have to compile it."""
     program = """

@@ -101,7 +101,7 @@ def _is_first_violation(model: Model, operations: Sequence[Op], impossible: Op) 
     return not is_linearizable_at(end) and is_linearizable_at(end - 1)
 
 
-@pytest.mark.thorough("checker")
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "model,shapes,count,one_in",
     [
@@ -121,7 +121,7 @@ def test_small_histories_agree_with_brute_force(
         assert find_disagreements(model, operations) == [], operations
 
 
-@pytest.mark.thorough("checker")
+@pytest.mark.thorough
 @pytest.mark.parametrize("switch,seed_count", [(None, 700), *((switch, 250) for switch in Reductions._fields)])
 def test_disabling_a_reduction_changes_no_verdict(switch: str | None, seed_count: int) -> None:
     reductions = _without(switch)

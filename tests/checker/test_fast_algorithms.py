@@ -83,7 +83,7 @@ def test_all_histories_of_one_or_two_operations_agree_with_brute_force(name: str
             assert find_disagreements(model, operations) == [], operations
 
 
-@pytest.mark.thorough("checker")
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", sorted(SHAPES))
 @pytest.mark.parametrize("count,most", [(3, 1_500), (4, 1_200)])
 def test_histories_of_three_or_four_operations_agree_with_brute_force(name: str, count: int, most: int) -> None:
@@ -189,7 +189,7 @@ def test_subsets_with_sum_finds_every_subset(span: int, monkeypatch: pytest.Monk
         pools = [counters._AddPool(amount, list(range(rng.randint(1, 3))), 3, -1) for amount in amounts]
         missing = rng.randint(smallest, 20)
         subsets = counters._subsets_with_sum(missing, pools, (), make_meter(), grows=smallest > 0)
-        all_counts = itertools.product(*(range(len(pool.numbers) + 1) for pool in pools))
+        all_counts = itertools.product(*(range(len(pool.indices) + 1) for pool in pools))
         sums = [sum(n * amount for n, amount in zip(counts, amounts, strict=True)) for counts in all_counts]
         assert len(list(subsets)) == sums.count(missing) or (smallest > 0 and missing <= 0)
 

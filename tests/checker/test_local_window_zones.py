@@ -89,7 +89,7 @@ def checker(monkeypatch: pytest.MonkeyPatch) -> SwitchableChecker:
     return SwitchableChecker(monkeypatch)
 
 
-@pytest.mark.thorough("checker")
+@pytest.mark.thorough
 def test_array_code_and_general_code_give_the_same_explanation(checker: SwitchableChecker) -> None:
     core_sizes: set[int] = set()
     for history in generate_histories(range(150)):

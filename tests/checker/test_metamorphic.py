@@ -26,7 +26,7 @@ from splitbrain.checker.check import find_witness
 from splitbrain.checker.history import FAIL, INFO, OK
 from splitbrain.checker.models.base import State
 
-pytestmark = pytest.mark.thorough("checker")
+pytestmark = pytest.mark.thorough
 
 BUDGET = Budget(seconds=None, steps=5_000)
 """Lists with repeated elements are expensive to check. An unknown verdict never fails these tests."""

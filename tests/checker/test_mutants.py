@@ -41,12 +41,12 @@ def failures() -> dict[str, str]:
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-@pytest.mark.thorough("checker", "tests/checker/mutants.py", "tests/checker/battery.py")
+@pytest.mark.thorough
 def test_mutant_is_killed(mutant: mutants.Mutant, failures: dict[str, str]) -> None:
     assert failures[mutant.name], mutant.why
 
 
-@pytest.mark.thorough("checker", "tests/checker/mutants.py", "tests/checker/battery.py")
+@pytest.mark.thorough
 def test_unmutated_checker_passes_the_battery(failures: dict[str, str]) -> None:
     assert failures[""] == ""
 

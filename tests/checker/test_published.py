@@ -15,7 +15,7 @@ PORCUPINE_LOGS = Path(__file__).parent / "porcupine"
 EXTERNAL_HISTORIES = os.environ.get("SPLITBRAIN_HISTORIES", "")
 
 
-@pytest.mark.thorough("checker")
+@pytest.mark.thorough
 def test_porcupine_logs_get_their_labelled_verdicts() -> None:
     results = list(published.check_folder(PORCUPINE_LOGS, Budget(seconds=60)))
     assert len(results) == 53

@@ -301,11 +301,11 @@ def test_the_algorithms_agree_with_brute_force_on_swapped_results(name: str) -> 
         interpretation = interpretations(history, history, make_model(name))[0]
         if interpretation.relaxed is not None:
             operations = list(interpretation.history)
-            expected = bool(has_order(interpretation.model, operations, interpretation.model.init, most=10**6))
+            expected = bool(has_order(interpretation.model, operations, interpretation.model.init, max_nodes=10**6))
             assert forced.find_contradictions(interpretation.model, operations, expected=expected) == [], seed
             relaxed = list(interpretation.relaxed.history)
             assert not expected or has_order(
-                interpretation.relaxed.model, relaxed, interpretation.model.init, most=10**6
+                interpretation.relaxed.model, relaxed, interpretation.model.init, max_nodes=10**6
             ), seed
             verdicts.add(expected)
     assert verdicts == {True, False}
@@ -415,7 +415,7 @@ def test_the_fast_algorithm_for_increments_agrees_with_brute_force() -> None:
         history = History.from_events(record_history(rng, partial(rng.choice, requests), execute, 8, timeouts=0.2))
         model = interpretations(history, history, make_model("counter", meaning="add=new"))[0].model
         outcome = counters.decide(Problem(model, list(history)), BudgetMeter(Budget()))
-        assert isinstance(outcome, Valid) == has_order(model, list(history), 0, most=10**6), seed
+        assert isinstance(outcome, Valid) == has_order(model, list(history), 0, max_nodes=10**6), seed
         verdicts.add(type(outcome))
     assert verdicts == {Valid, Invalid}
 

@@ -194,7 +194,7 @@ def register_rounds(rounds: int) -> Iterator[Event]:
         yield {"process": 0, "type": "ok", "f": "read", "value": 3 * number + number % 3}
 
 
-@pytest.mark.thorough("checker")
+@pytest.mark.thorough
 def test_memory_is_bounded_by_what_is_open(monkeypatch: pytest.MonkeyPatch) -> None:
     """Memory depends on the open operations and the unresolved window, not on the length of the history."""
     # The resident size would include tracemalloc's own tables.
