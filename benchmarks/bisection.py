@@ -16,14 +16,14 @@ from pathlib import Path
 from random import Random
 
 from benchmarks.figures import ROOT, Figure, heading, scratch, table
+from splitbrain.harness.adapters.builtin.builds import commits_of_node
 from splitbrain.harness.campaigns.bisect import Bisection, bisect, replays_of
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import Scenario, as_text, resolved, scenario_of
 from splitbrain.harness.failures.replay import Original, original_of
-from splitbrain.harness.failures.shrink import failed_in
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.simulation.scenario import Scenario, as_text, resolved, scenario_of
-from splitbrain.harness.simulation.simulate import simulate
-from splitbrain.harness.systems.splitbrain_builds import commits_of_node
+from splitbrain.harness.failures.shrink_sim import failed_in
+from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.util.progress import Quiet
 
 TRIALS, COMMITS, DEAD = 40, 30, 3
 SHARE, WORLDS = (0.25, 0.35), 60

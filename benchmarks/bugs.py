@@ -1,7 +1,7 @@
 """The detection table: random schedules of the simulator search for every planted bug several times, until they find it.
 
 Each search has seeds of its own and one core, and ends with the first failure or after so many seconds of processor time.
-The table is kept in `harness/failures/measured.json`; docs/planted-bugs.md sums it up. `--strategies` writes nothing, and prints what each
+The table is kept in `harness/campaigns/measured.json`; docs/planted-bugs.md sums it up. `--strategies` writes nothing, and prints what each
 strategy needs for the bugs that are named. No directed scenario and no recorded seed takes part.
 """
 
@@ -20,13 +20,13 @@ from multiprocessing import get_context
 import msgspec
 
 from benchmarks.figures import revision
+from splitbrain.harness.analysis.findings import Failure
+from splitbrain.harness.campaigns.detection_table import MEASURED, Detection, read_detections
 from splitbrain.harness.cluster import NANOSECONDS
-from splitbrain.harness.failures.detections import MEASURED, Detection, read_detections
-from splitbrain.harness.faults.chaos import STRATEGIES
-from splitbrain.harness.judging.findings import Failure
-from splitbrain.harness.plan import CHAOS, Plan
-from splitbrain.harness.simulation.scenario import scenario_of
-from splitbrain.harness.simulation.simulate import simulate
+from splitbrain.harness.config.chaos_strategies import STRATEGIES
+from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.driver.scenario import scenario_of
+from splitbrain.harness.sim.run import simulate
 from splitbrain.raftnode.bugs import BUGS
 
 SECONDS, TRIES = 600.0, 5

@@ -7,9 +7,9 @@ from pathlib import Path
 from statistics import median
 
 from splitbrain.harness.campaigns.journal import read_facts, read_journal
-from splitbrain.harness.plan import again
+from splitbrain.harness.config.plan import again
 from splitbrain.harness.reports.counterexample import last_operation
-from splitbrain.harness.reports.reading import read_run
+from splitbrain.harness.reports.loader import read_run
 
 
 def main() -> None:

@@ -24,8 +24,8 @@ from benchmarks import failover
 from benchmarks.figures import Figure, heading, scratch, table
 from benchmarks.load import drive
 from benchmarks.stores import Cluster, etcd, raft_nodes, running
-from splitbrain.harness.clusters.meter import worked
-from splitbrain.harness.parallel import in_parallel
+from splitbrain.harness.clusters.resource_monitor import worked
+from splitbrain.harness.util.threads import in_parallel
 
 ROUNDS = 3
 SECONDS = 1.0  # of each load in each round

@@ -43,10 +43,16 @@ class Kind(StrEnum):
 
 # The first of these that appears in a command line decides.
 KIND_BY_COMMAND = {
-    b"first_process.py": Kind.LAUNCHERS,
-    b"client_server": Kind.CLIENTS,
+    b"process/init.py": Kind.LAUNCHERS,
+    b"adapters.client_daemon": Kind.CLIENTS,
+    b"disk.daemon": Kind.DISK_KEEPERS,
+    b"netns.daemon": Kind.NETWORK,
+    b"proxy.daemon": Kind.NETWORK,
     b"splitbrain.checker": Kind.CHECKERS,
     b"streaming_check": Kind.CHECKERS,
+    # The same programs in release 0.2.0.
+    b"first_process.py": Kind.LAUNCHERS,
+    b"client_server": Kind.CLIENTS,
     b"disk_keeper": Kind.DISK_KEEPERS,
     b"clusters.keeper": Kind.NETWORK,
     b"clusters.redirector": Kind.NETWORK,

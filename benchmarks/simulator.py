@@ -22,11 +22,11 @@ import msgspec
 from benchmarks.bugs import plan_of
 from benchmarks.figures import Figure, heading, table
 from splitbrain.harness.cluster import NANOSECONDS
-from splitbrain.harness.simulation.invariants import InvariantWatch
-from splitbrain.harness.simulation.scenario import Scenario, scenario_of
-from splitbrain.harness.simulation.simulate import SimulatedRun, simulate
-from splitbrain.harness.simulation.trace import Trace
-from splitbrain.harness.world.host import Watching
+from splitbrain.harness.driver.scenario import Scenario, scenario_of
+from splitbrain.harness.sim.env.host import Watching
+from splitbrain.harness.sim.invariants.step import InvariantWatch
+from splitbrain.harness.sim.run import SimulatedRun, simulate
+from splitbrain.harness.sim.trace import Trace
 
 ROUNDS = 5
 WORLD = {"nodes": 5, "rate": 200.0, "concurrency": 40, "seconds": 10.0}

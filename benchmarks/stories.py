@@ -16,16 +16,16 @@ import msgspec
 
 from benchmarks.bugs import plan_of, write_detections
 from benchmarks.figures import ROOT, revision, scratch
-from splitbrain.harness.failures.detections import REAL, Elsewhere, Story, read_detections
+from splitbrain.harness.analysis.findings import failures_of
+from splitbrain.harness.campaigns.detection_table import REAL, Elsewhere, Story, read_detections
+from splitbrain.harness.driver.scenario import Scenario, as_text, from_text, resolved, scenario_of
 from splitbrain.harness.failures.export import Exported, as_there, export
 from splitbrain.harness.failures.replay import original_of, replay_real
-from splitbrain.harness.failures.shrink import Shrunk, shrink
-from splitbrain.harness.failures.translation import translated
-from splitbrain.harness.judging.findings import failures_of
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.results import RunResult
-from splitbrain.harness.simulation.scenario import Scenario, as_text, from_text, resolved, scenario_of
-from splitbrain.harness.simulation.simulate import simulate
+from splitbrain.harness.failures.shrink_sim import Shrunk, shrink
+from splitbrain.harness.failures.sim_to_real import translated
+from splitbrain.harness.runner.results import RunResult
+from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.util.progress import Quiet
 from splitbrain.raftnode.bugs import BUGS
 
 BUDGET = 120.0  # seconds of wall clock for each bug

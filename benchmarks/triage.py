@@ -18,13 +18,13 @@ from pathlib import Path
 from random import Random
 
 from benchmarks.figures import ROOT, Figure, heading, table
+from splitbrain.harness.analysis.signature import signatures_of
+from splitbrain.harness.campaigns.aggregate import causes_of
+from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.jobs import ways_of
-from splitbrain.harness.campaigns.settings import read_campaign
-from splitbrain.harness.campaigns.tallies import causes_of
-from splitbrain.harness.judging.signature import signatures_of
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.simulation.scenario import scenario_of
-from splitbrain.harness.simulation.simulate import simulate
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import scenario_of
+from splitbrain.harness.sim.run import simulate
 from splitbrain.raftnode.bugs import BUGS
 
 Ways = dict[str, int]  # signatures, and how often a failure showed so

@@ -1,6 +1,6 @@
 # The image of a Splitbrain node; docker/README.md says how it is built and used.
 #
-# The build context is this repository, or a small one that harness/engine/node_image.py makes: raftnode/, the lock of the
+# The build context is this repository, or a small one that harness/containers/node_image.py makes: raftnode/, the lock of the
 # libraries, and libraries/ with those already installed, for a base without pip.
 
 ARG BASE=python:3.11-slim-bookworm

@@ -20,14 +20,14 @@ from typer.exceptions import TyperException
 
 from splitbrain.checker import HistoryError
 from splitbrain.checker.printable import escape_unencodable_output, print_to_stderr
-from splitbrain.harness import interrupts
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.files import as_text
-from splitbrain.harness.phrases import escape_for_terminal
-from splitbrain.harness.program import NAME, PROGRAM, VERSION
-from splitbrain.harness.progress import EscapingFormatter
-from splitbrain.harness.store import FULL, StoreError
-from splitbrain.harness.usage import UsageError, known
+from splitbrain.harness.run_dir import FULL, StoreError
+from splitbrain.harness.util import signals
+from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.files import as_text
+from splitbrain.harness.util.program import NAME, PROGRAM, VERSION
+from splitbrain.harness.util.progress import EscapingFormatter
+from splitbrain.harness.util.text import escape_for_terminal
 
 COMMANDS = {
     "run": "Test a store under load and faults.",
@@ -83,14 +83,14 @@ def main() -> NoReturn:
     handler.setFormatter(EscapingFormatter("%(levelname)s %(name)s: %(message)s"))
     logging.basicConfig(level=logging.WARNING, handlers=[handler])
     try:
-        interrupts.listen()
+        signals.listen()
         status = run_command_line(sys.argv[1:])
     except KeyboardInterrupt:  # before the command began, or once more while it was told of the first
         status = _say("interrupted", INTERRUPTED)
     try:
         sys.stdout.flush()
     except BrokenPipeError:  # whoever read it has seen enough; that is no failure of the command
-        interrupts.write_to_nobody(1)
+        signals.write_to_nobody(1)
     sys.exit(status)
 
 
@@ -109,7 +109,7 @@ def run_command_line(arguments: list[str]) -> int:
     except KeyboardInterrupt:
         return _say("interrupted", INTERRUPTED)
     except (BrokenPipeError, SystemExit):  # rich's consoles, such as that of --help, end with status 1 then
-        interrupts.write_to_nobody(1)
+        signals.write_to_nobody(1)
         return 0
     except Exception as error:
         if isinstance(error, OSError) and error.errno in FULL:
@@ -187,7 +187,7 @@ def _options(
 ) -> None:
     """What the program does without a command."""
     if version:
-        tree = importlib.import_module("splitbrain.harness.systems.splitbrain_builds").this_tree()
+        tree = importlib.import_module("splitbrain.harness.adapters.builtin.builds").this_tree()
         changes = " with changes" if tree["dirty"] else ""
         code = f", revision {tree['revision'][:12]}{changes}" if tree["revision"] else ""
         typer.echo(f"{NAME} {VERSION}{code}")

@@ -1,7 +1,7 @@
 """The interface of a cluster, and the values that cross it: requests, completions, faults and their progress.
 
-One run loop (`harness/loop.py`) drives every cluster through `Cluster`. It neither sleeps nor awaits, so it drives real processes,
-containers and simulated time alike. No cluster decides what an error means (that table is in `harness/worker.py`) nor which fault comes
+One run loop (`harness/driver/loop.py`) drives every cluster through `Cluster`. It neither sleeps nor awaits, so it drives real processes,
+containers and simulated time alike. No cluster decides what an error means (that table is in `harness/driver/worker.py`) nor which fault comes
 next (`harness/faults/`). The loop also ends each fault (`heal`), because it knows about Ctrl-C and the end of the run.
 
 Every client stands beside a node, its home, and on that node's side of every cut. So a partition cuts clients off as well, and both

@@ -19,20 +19,20 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import History, Model, check, make_model
+from splitbrain.harness.adapters.api import NotDone
+from splitbrain.harness.adapters.catalog import make_ready
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Completion, FaultProgress
-from splitbrain.harness.clusters.live import LiveCluster
 from splitbrain.harness.clusters.node_control import NodeControl, ObservedNode
+from splitbrain.harness.clusters.real import LiveCluster
+from splitbrain.harness.config.plan import CARDS, Plan, validate_node_count, with_workloads
+from splitbrain.harness.driver.loop import HEALED_KEY, SETTLE_SECONDS
+from splitbrain.harness.driver.worker import Worker, completion_of, request_for
 from splitbrain.harness.faults.catalog import FAMILIES, full_name
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.ground.node_output import quote_output
-from splitbrain.harness.loop import HEALED_KEY, SETTLE_SECONDS
-from splitbrain.harness.opening import OPENERS
-from splitbrain.harness.phrases import escape_for_terminal, joined
-from splitbrain.harness.plan import CARDS, Plan, validate_node_count, with_workloads
-from splitbrain.harness.systems.catalog import make_ready
-from splitbrain.harness.systems.system import NotDone
-from splitbrain.harness.usage import UsageError, known
-from splitbrain.harness.worker import Worker, completion_of, request_for
+from splitbrain.harness.nodes.node_output import quote_output
+from splitbrain.harness.runner.setup import OPENERS
+from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.text import escape_for_terminal, joined
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op, is_read
 

@@ -20,7 +20,6 @@ class Import:
     module: str  # the imported module in full; ours without the `splitbrain.` under which they are installed
     names: tuple[str, ...]  # what is taken from it; empty for `import module`
     line: int
-    late: bool = False  # by `import_module("...")`, when it is needed
 
 
 @dataclass(frozen=True)
@@ -64,7 +63,7 @@ def _imports(nodes: Iterable[ast.AST], inside: str) -> Iterator[Import]:
                 names = tuple(alias.name for alias in node.names)
                 yield Import(in_full("." * node.level + (node.module or "")), names, node.lineno)
             case ast.Call(func=ast.Attribute(attr="import_module"), args=[ast.Constant(value=str(name)), *_]):
-                yield Import(in_full(name), (), node.lineno, late=True)
+                yield Import(in_full(name), (), node.lineno)
 
 
 @functools.cache

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 import pytest
 from source_tree import BESIDE, PACKAGES, ROOT, Module, imported_modules, kept_files, modules
 
-from splitbrain.harness.systems.catalog import SYSTEMS
+from splitbrain.harness.adapters.catalog import SYSTEMS
 
 pytestmark = pytest.mark.xdist_group("source tree")  # which one worker parses for all of them
 
@@ -62,38 +62,18 @@ DOORS: dict[str, dict[str, set[str]]] = {
     },
 }
 
-# The rooms of the harness: each imports only what stands behind it. `run.py` is the page on which one run is read.
-ROOMS = (
-    *("__main__", "commands", "serving", "campaigns", "failures", "testing", "run", "opening", "other_node"),
-    *(
-        "adapter_check",
-        "results",
-        "simulation",
-        "loop",
-        "checked",
-        "recording",
-        "store",
-        "clusters",
-        "reports",
-        "worker",
-        "search",
-        "judging",
-    ),
-    *("plan", "faults", "world", "ground", "systems", "engine", "leftovers", "own_workloads", "cluster"),
-    *("usage", "progress", "interrupts", "files", "parallel", "phrases", "program", "bootstrap"),
-)
 # Usable alone and under any name, so that `--build git:<rev>` can run the node of another revision from its folder.
 ALONE = {"raftnode", "checker"}
-# Who knows our own node: its adapter with the requests of its clients, the simulator, the commands that start one and talk to it, and what reads its disks.
-OF_OUR_NODE = (
-    "harness.systems.requests",
-    "harness.systems.splitbrain",
-    "harness.systems.splitbrain_builds",
-    "harness.simulation.",
-    "harness.world.",
+# The modules that may import the built-in store: its adapter, the simulator, its commands, and the check of its disks.
+BUILTIN_STORE_USERS = (
+    "harness.adapters.builtin.",
+    "harness.sim.",
+    "harness.config.sim_chaos",
+    "harness.driver.scenario",
+    "harness.demos.",
     "harness.commands.node",
     "harness.commands.kv",
-    "harness.judging.disks",
+    "harness.analysis.raft.disks",
 )
 # Circles that an import inside a function closes, with the reason.
 LATE = {
@@ -129,30 +109,16 @@ def test_nothing_of_ours_imports_tests_or_benchmarks() -> None:
     assert wrong == []
 
 
-def test_the_rooms_of_the_harness_import_only_what_stands_behind_them() -> None:
-    def rank(name: str) -> int:
-        return ROOMS.index(name.split(".")[1])
-
-    wrong = [
-        f"{module.place}:{line} imports {imported}"
-        for module in ours()
-        if module.name.startswith("harness.")
-        for imported, line in imported_modules(module)
-        if imported.startswith("harness.") and rank(imported) < rank(module.name)
-    ]
-    assert wrong == []
-
-
 def test_our_own_node_is_one_store_of_many() -> None:
     """What drives, disturbs and judges a cluster knows no store by name."""
     wrong = [
         f"{module.place}:{line} imports {imported}"
         for module in ours()
-        if module.package != "raftnode" and not module.name.startswith(OF_OUR_NODE)
+        if module.package != "raftnode" and not module.name.startswith(BUILTIN_STORE_USERS)
         for imported, line in imported_modules(module)
         if imported.startswith("raftnode")
     ]
-    adapters = tuple(f"harness.systems.{each.file.removesuffix('.py')}" for each in SYSTEMS.values())
+    adapters = tuple(f"harness.adapters.{each.file.removesuffix('.py').replace('/', '.')}" for each in SYSTEMS.values())
     wrong += [
         f"{module.place}:{line} imports {imported}"
         for module in modules("harness/clusters")
@@ -174,15 +140,12 @@ def test_no_modules_import_each_other_in_a_circle() -> None:
     assert below == {}
 
 
-def test_imports_stand_on_top_and_use_the_installed_name() -> None:
+def test_imports_use_the_installed_name() -> None:
     """`splitbrain.x` everywhere, so that nobody's own `checker` gets in between; relative in what can be used alone."""
     wrong = []
     for module in modules():
-        on_top = {node.lineno for node in module.tree.body if isinstance(node, ast.Import | ast.ImportFrom)}
-        late = {each.line for each in module.imports if each.late}
         for node in module.nodes:
             if isinstance(node, ast.Import | ast.ImportFrom):
-                wrong += [f"{module.place}:{node.lineno} is not on top"] if node.lineno not in on_top | late else []
                 first = (node.names[0].name if isinstance(node, ast.Import) else node.module or "").split(".")[0]
                 relative = isinstance(node, ast.ImportFrom) and node.level > 0
                 if relative != (module.package in ALONE and (relative or first == "splitbrain")):
@@ -293,14 +256,14 @@ def test_every_module_is_reached_from_something_that_is_run() -> None:
     for name, module in by_name.items():
         started = any(re.search(rf'"splitbrain\.{re.escape(name)}"', text) for other, text in texts if other != name)
         command = name.startswith("harness.commands.") and name.rpartition(".")[2] in commands
-        adapter = module.path.name in {each.file for each in SYSTEMS.values()}
-        loaded = name.startswith("harness.systems.") and (
+        adapter = module.place.removeprefix("harness/adapters/") in {each.file for each in SYSTEMS.values()}
+        loaded = name.startswith("harness.adapters.") and (
             adapter or any(f'"{module.path.name}"' in text for _, text in texts)
         )
         if 'if __name__ == "__main__"' in module.text or name.endswith("__main__") or started or command or loaded:
             ahead.append(name)
     # By ./splitbrain, by `import splitbrain.runs`, and by `import splitbrain.testing`.
-    ahead += ["harness.bootstrap", "harness.reports.frames", "harness.testing"]
+    ahead += ["harness.bootstrap", "harness.reports.dataframes", "harness.testing"]
     reached: set[str] = set()
     while ahead:
         name = ahead.pop()

@@ -91,7 +91,7 @@ def one_sentence(stderr: str) -> str:
     return lines[-1]
 
 
-SLOW = pytest.mark.thorough("splitbrain", "harness/bootstrap.py")
+SLOW = pytest.mark.thorough
 """Each makes an environment. The gate itself is started in one that was made before its first test."""
 
 
@@ -181,7 +181,7 @@ class TestChoiceOfPython:
         assert "Python 3.29 is newer than the newest supported version" in done.stderr
 
 
-@pytest.mark.thorough("requirements", "splitbrain")
+@pytest.mark.thorough
 @pytest.mark.parametrize("minor", range(LAUNCHER["NEEDED"][1], LAUNCHER["NEWEST_SUPPORTED"][1] + 1))
 def test_every_locked_package_has_a_wheel_for_every_supported_python(minor: int) -> None:
     installer = next((tool for tool in bootstrap.installers(ROOT) if tool.is_uv), None)

@@ -17,11 +17,11 @@ from pathlib import Path
 import msgspec
 import pytest
 from documents import BLOCK, PAGES, Change, Command, File, Shown, anchors, steps
-from source_tree import PACKAGES, ROOT, kept_files
+from source_tree import ROOT, kept_files
 from typer.main import get_command
 
 from splitbrain.harness.__main__ import application, run_command_line
-from splitbrain.harness.systems.catalog import SYSTEMS, missing
+from splitbrain.harness.adapters.catalog import SYSTEMS, missing
 
 PATIENCE = 280  # seconds for one command
 BUDGET = 60
@@ -229,10 +229,10 @@ def test_only_a_run_that_did_not_earn_its_pass_is_asked_again(
 
 
 def pages() -> Iterator[pytest.param]:
-    """The first page runs in the gate when anything of the product has changed, the others in the thorough suite."""
+    """Yields the pages that have commands. They run in the thorough suite."""
     for page, text in PAGES.items():
         found = list(steps(text))
-        marks = [pytest.mark.thorough(*(PACKAGES if page == "README.md" else ()))]
+        marks = [pytest.mark.thorough]
         if any(isinstance(step, Command) and "docker" in step.text for step in found):
             marks.append(pytest.mark.docker)
         if any(isinstance(step, Command) for step in found):

@@ -71,7 +71,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_every_file_that_the_packages_need_is_installed(installed: Path) -> None:
     (package,) = installed.parents[1].glob("lib/python3*/site-packages/splitbrain")
     sources = installed.parents[2] / "sources"
-    # clock.c only documents the machine code in clocks.py.
+    # clock.c only documents the machine code in faketime.py.
     needed = [name for name in kept_files() if name.split("/")[0] in PACKAGES and not name.endswith("/clock.c")]
     assert [name for name in needed if (sources / name).exists() and not (package / name).exists()] == []
 
@@ -133,7 +133,7 @@ def with_libraries(installed: Path, place: Path, *words: str) -> subprocess.Comp
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "cluster",
-    ["sim", pytest.param("local", marks=pytest.mark.thorough("packaging", "pyproject.toml", "harness/clusters"))],
+    ["sim", pytest.param("local", marks=pytest.mark.thorough)],
 )
 def test_runs_go_to_the_folder_where_the_user_is_and_use_nothing_that_lies_there(
     installed: Path, place: Path, cluster: str

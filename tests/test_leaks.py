@@ -29,9 +29,8 @@ def test_nothing_that_a_simulation_runs_depends_on_more_than_the_seed() -> None:
 def test_the_node_the_workloads_and_the_simulator_are_among_what_a_simulation_runs() -> None:
     places = {module.place for module in simulated()}
     assert {f"raftnode/{name}.py" for name in ("core", "rules", "storage", "answers", "http_api")} <= places
-    rooms = [ROOT / "harness" / room for room in ("simulation", "world")]
-    of_simulations = {path.relative_to(ROOT).as_posix() for room in rooms for path in room.glob("*.py")}
-    assert of_simulations - {"harness/simulation/simulated.py"} <= places
+    simulator = {path.relative_to(ROOT).as_posix() for path in (ROOT / "harness" / "sim").rglob("*.py")}
+    assert simulator - {"harness/sim/setup.py"} <= places
     assert {path.relative_to(ROOT).as_posix() for path in (ROOT / "workloads").glob("*.py")} <= places
 
 
@@ -40,7 +39,7 @@ SHELLS = {"raftnode/files.py"}  # its interface is what the simulated disk has; 
 
 def test_all_of_the_node_that_a_simulation_loads_is_looked_at() -> None:
     """A new room of the core is not forgotten in the list of pyproject.toml."""
-    code = "import sys, splitbrain.harness.simulation.simulate; print(*sorted(name for name in sys.modules if name.startswith('splitbrain.raftnode.')))"
+    code = "import sys, splitbrain.harness.sim.run; print(*sorted(name for name in sys.modules if name.startswith('splitbrain.raftnode.')))"
     loaded = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True).stdout
     places = {f"{name.removeprefix('splitbrain.').replace('.', '/')}.py" for name in loaded.split()}
     assert places - {module.place for module in simulated()} == SHELLS & places
@@ -185,7 +184,7 @@ def test_clocks_threads_and_entropy_are_banned_in_what_a_simulation_runs(text: s
     assert banned("raftnode/bugs.py", text)
     assert banned("raftnode/events.py", text)
     assert banned("workloads/new.py", text)
-    assert banned("harness/simulation/new.py", text)
+    assert banned("harness/sim/new.py", text)
 
 
 def test_the_shells_keep_their_clocks() -> None:

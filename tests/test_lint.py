@@ -1,4 +1,4 @@
-"""The linter and the strict type checker are part of the tests; each ignored rule has its reason in pyproject.toml."""
+"""Runs the linter, the import linter and the strict type checker. pyproject.toml has their settings."""
 
 from __future__ import annotations
 
@@ -29,9 +29,12 @@ def test_the_linter_finds_nothing() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.thorough(
-    "raftnode", "checker", "workloads", "harness", "benchmarks", "pyproject.toml", "requirements/test.lock"
-)
+def test_imports_follow_the_layers() -> None:
+    done = _run(_tool("lint-imports"), "--no-cache")
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.slow
 def test_the_strict_type_checker_finds_nothing() -> None:
     done = _run(_tool("mypy"))
     assert done.returncode == 0, done.stdout + done.stderr

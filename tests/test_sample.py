@@ -9,7 +9,7 @@ from pathlib import Path
 from source_tree import ROOT
 
 from splitbrain.harness.reports.counterexample import rows
-from splitbrain.harness.reports.reading import read_run
+from splitbrain.harness.reports.loader import read_run
 from splitbrain.harness.reports.report import write_counterexample, write_report
 
 SAMPLE = ROOT / "results" / "sample"

@@ -18,20 +18,20 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.harness.adapter_check.bench import CLIENTS, Bench, NodeEnded, Unclear
 from splitbrain.harness.adapter_check.findings import AdapterFinding, AdapterFindings
+from splitbrain.harness.adapter_check.fixture import CLIENTS, Bench, NodeEnded, Unclear
+from splitbrain.harness.adapter_check.healthy import addresses, at_once, fresh, lists, registers, swaps
 from splitbrain.harness.adapter_check.maintenance import check_local_state, check_maintenance
 from splitbrain.harness.adapter_check.operations import answers, opening, scripts
 from splitbrain.harness.adapter_check.outages import kill_all, late_effects, leaders
-from splitbrain.harness.adapter_check.plain import addresses, at_once, fresh, lists, registers, swaps
-from splitbrain.harness.adapter_check.silence import cut_off, late_answers, lost_answers
+from splitbrain.harness.adapter_check.timeouts import cut_off, late_answers, lost_answers
+from splitbrain.harness.adapters.catalog import Adapter
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.live import LiveCluster, NotServing
-from splitbrain.harness.ground.ground import GroundError
-from splitbrain.harness.interrupts import held_back
-from splitbrain.harness.leftovers import cache_folder, scratch
-from splitbrain.harness.phrases import counted
-from splitbrain.harness.systems.catalog import Adapter
+from splitbrain.harness.clusters.real import LiveCluster, NotServing
+from splitbrain.harness.process.orphans import cache_folder, scratch
+from splitbrain.harness.util.errors import HostError
+from splitbrain.harness.util.signals import held_back
+from splitbrain.harness.util.text import counted
 from splitbrain.workloads.catalog import WORKLOADS
 
 DEFAULT_NODE_COUNT = 3  # of `splitbrain try`; a run uses its own number
@@ -299,7 +299,7 @@ def _take_steps(bench: Bench, made: Round, say: Callable[[str], None], steps: Se
             findings.found.append(AdapterFinding("", "", str(error).removeprefix("the adapter is wrong: "), ""))
             made.again += steps[place:]
             break
-        except GroundError as error:
+        except HostError as error:
             findings.notes.append(f"{step.says} could not be tried: {error}")
         if len(findings.found) > known:
             made.again.append(step)

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from splitbrain.harness.systems.loading import Offer
+from splitbrain.harness.adapters.loader import Offer
 
 
 class AdapterFinding(msgspec.Struct, frozen=True):

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.adapter_check.bench import FRESH_SECONDS, LOOK_SECONDS, Bench, Unclear, holding
 from splitbrain.harness.adapter_check.findings import AdapterFindings
-from splitbrain.harness.systems.administration import MAINTENANCE_SECONDS
-from splitbrain.harness.systems.loading import AdapterError, AdapterProgrammingError
-from splitbrain.harness.systems.results import shown
+from splitbrain.harness.adapter_check.fixture import FRESH_SECONDS, LOOK_SECONDS, Bench, Unclear, holding
+from splitbrain.harness.adapters.admin import MAINTENANCE_SECONDS
+from splitbrain.harness.adapters.loader import AdapterError, AdapterProgrammingError
+from splitbrain.harness.adapters.return_values import shown
 
 RECOVERY_SECONDS = 10.0  # after an action, which may force an election
 

@@ -11,10 +11,10 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapter_check.bench import FRESH_SECONDS, LOOK_SECONDS, PATIENCE, UNKNOWN, Bench, Unclear
 from splitbrain.harness.adapter_check.findings import AdapterFindings
-from splitbrain.harness.systems.clients import READS, RECEIVE
-from splitbrain.harness.systems.results import ACCOUNTS, OPENING, shown
+from splitbrain.harness.adapter_check.fixture import FRESH_SECONDS, LOOK_SECONDS, PATIENCE, UNKNOWN, Bench, Unclear
+from splitbrain.harness.adapters.client_group import READS, RECEIVE
+from splitbrain.harness.adapters.return_values import ACCOUNTS, OPENING, shown
 
 REFUSED = "NotDone or False"  # as it stands in a sentence
 LONGEST = 10  # elements of a queue: one that never ends is wrong

@@ -5,11 +5,11 @@ from __future__ import annotations
 from itertools import permutations
 from typing import Any
 
-from splitbrain.harness.adapter_check.bench import FRESH_SECONDS, NOT_DONE, Bench, Unclear
 from splitbrain.harness.adapter_check.findings import AdapterFindings
+from splitbrain.harness.adapter_check.fixture import FRESH_SECONDS, NOT_DONE, Bench, Unclear
 from splitbrain.harness.adapter_check.operations import Case, cases, open_connections, times
-from splitbrain.harness.clusters.live import NotServing
-from splitbrain.harness.systems.loading import AdapterError
+from splitbrain.harness.adapters.loader import AdapterError
+from splitbrain.harness.clusters.real import NotServing
 
 LEADER_SECONDS = 10.0  # for one node to lead, and no other; a run waits no longer for its first leader
 READ_SECONDS = 15.0  # for a cluster to answer after all of its nodes were killed, with all that it had

@@ -1,7 +1,7 @@
 """Finds the commit that brought a failure, also one that shows in some runs only.
 
 The run is replayed on the nodes of revisions between a good and a bad one: in the simulator in other worlds each time, on real clusters once more. Which
-revision is next, and when it is certain, `suspects.py` decides.
+revision is next, and when it is certain, `bayesian_bisect.py` decides.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.campaigns.suspects import Suspects
+from splitbrain.harness.campaigns.bayesian_bisect import Suspects
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.failures.replay import Original, Recurrence, replay_real, replay_worlds
-from splitbrain.harness.phrases import counted
-from splitbrain.harness.progress import Quiet, Watcher
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import Quiet, Watcher
+from splitbrain.harness.util.text import counted
 
 LEAST = 2  # runs by which a revision is given up
 AT_ONCE = {"sim": 10}  # runs of a revision; a process of the simulator takes as long to start as ten runs

@@ -1,7 +1,7 @@
 """A campaign from its beginning to its end: many runs, as many at once as the machine has room for.
 
-`settings.py` reads its file, `cells.py` makes cells with seeds of it, `scheduler.py` says which one is next, `pool.py` has it done, `journal.py` keeps what
-came of it and `tallies.py` counts it. A campaign lies in `<out>/<name>-<utc>`, and `<out>/<name>` points to it. After a kill the same file goes on where
+`config.py` reads its file, `matrix.py` makes cells with seeds of it, `scheduler.py` says which one is next, `harness/campaigns/executors/local.py` has it done, `journal.py` keeps what
+came of it and `aggregate.py` counts it. A campaign lies in `<out>/<name>-<utc>`, and `<out>/<name>` points to it. After a kill the same file goes on where
 it stopped, if it still says the same and neither the harness nor a build has changed. Outcomes are final: only what says nothing about the store is made
 again.
 """
@@ -18,9 +18,17 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.campaigns.cells import Cell, cells_of, label
-from splitbrain.harness.campaigns.compare import Question, compare, limits_of, planned, takes_turns
-from splitbrain.harness.campaigns.found import COMPARED, FACTS
+from splitbrain.harness.adapters.builtin.builds import ROOT, this_tree
+from splitbrain.harness.adapters.builtin.builds import digest_of as digest_of_code
+from splitbrain.harness.adapters.catalog import digest_of
+from splitbrain.harness.analysis.legacy import findings_in
+from splitbrain.harness.analysis.signature import signatures_of
+from splitbrain.harness.campaigns.aggregate import CampaignResults
+from splitbrain.harness.campaigns.auto_shrink import find_smallest
+from splitbrain.harness.campaigns.compare.run import Question, compare, limits_of, planned, takes_turns
+from splitbrain.harness.campaigns.config import Campaign, seconds_of
+from splitbrain.harness.campaigns.executors.local import LOOK_SECONDS, Processes, WorkerPool
+from splitbrain.harness.campaigns.failure_groups import COMPARED, FACTS
 from splitbrain.harness.campaigns.jobs import Job, JobResult, is_interrupted
 from splitbrain.harness.campaigns.journal import (
     VERSION,
@@ -31,29 +39,21 @@ from splitbrain.harness.campaigns.journal import (
     read_journal,
     write_facts,
 )
-from splitbrain.harness.campaigns.pool import LOOK_SECONDS, Processes, WorkerPool
+from splitbrain.harness.campaigns.known_failures import misspelt, read_known, status_of
+from splitbrain.harness.campaigns.matrix import Cell, cells_of, label
+from splitbrain.harness.campaigns.output.files import write_results
 from splitbrain.harness.campaigns.report import CampaignReport
-from splitbrain.harness.campaigns.results import write_results
 from splitbrain.harness.campaigns.retention import thin_out
 from splitbrain.harness.campaigns.scheduler import Scheduler, witness_of
-from splitbrain.harness.campaigns.settings import Campaign, seconds_of
-from splitbrain.harness.campaigns.smallest import find_smallest
-from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.file_need import require_files
-from splitbrain.harness.failures.known import misspelt, read_known, status_of
-from splitbrain.harness.files import as_text, locked
-from splitbrain.harness.interrupts import held_back
-from splitbrain.harness.judging.earlier import findings_in
-from splitbrain.harness.judging.signature import signatures_of
-from splitbrain.harness.phrases import counted
-from splitbrain.harness.progress import Watcher
-from splitbrain.harness.results import RunResult
-from splitbrain.harness.store import StoreError, must_be_writable, new_folder
-from splitbrain.harness.systems.catalog import digest_of
-from splitbrain.harness.systems.splitbrain_builds import ROOT, this_tree
-from splitbrain.harness.systems.splitbrain_builds import digest_of as digest_of_code
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.config.fd_budget import require_files
+from splitbrain.harness.run_dir import StoreError, must_be_writable, new_folder
+from splitbrain.harness.runner.results import RunResult
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.files import as_text, locked
+from splitbrain.harness.util.progress import Watcher
+from splitbrain.harness.util.signals import held_back
+from splitbrain.harness.util.text import counted
 
 BETWEEN_RESULTS = 60.0  # seconds between two times that pages and tables are written, or
 RESULTS_SHARE = 20.0  # so many times as long as that takes

@@ -7,13 +7,13 @@ from collections.abc import Sequence
 
 import msgspec
 
-from splitbrain.harness.campaigns.tallies import CampaignResults
-from splitbrain.harness.ground.crash_coverage import Phase, PointSummary
-from splitbrain.harness.phrases import counted
+from splitbrain.harness.campaigns.aggregate import CampaignResults
+from splitbrain.harness.disk.crash_coverage import Phase, PointSummary
 from splitbrain.harness.reports.coverage_map import CoverageMap, map_coverage
-from splitbrain.harness.results import RunResult
+from splitbrain.harness.runner.results import RunResult
 from splitbrain.harness.search.coverage import KindSummary, SearchCoverage
 from splitbrain.harness.search.memory import Totals
+from splitbrain.harness.util.text import counted
 
 
 def coverage_by_store(results: CampaignResults) -> dict[str, CoverageMap]:

@@ -15,26 +15,26 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.analysis import legacy
+from splitbrain.harness.analysis.findings import Finding, format_tally
+from splitbrain.harness.analysis.legacy import findings_in
+from splitbrain.harness.analysis.signature import signature, signatures_of
+from splitbrain.harness.campaigns.seed_search import is_idle, outcome_of, try_seeds
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.failures.hunt import is_idle, outcome_of, try_seeds
+from splitbrain.harness.config.plan import Plan, again
+from splitbrain.harness.driver.scenario import Scenario, scenario_of
 from splitbrain.harness.failures.replay import original_of
-from splitbrain.harness.judging import earlier
-from splitbrain.harness.judging.earlier import findings_in
-from splitbrain.harness.judging.findings import Finding, format_tally
-from splitbrain.harness.judging.signature import signature, signatures_of
-from splitbrain.harness.phrases import counted
-from splitbrain.harness.plan import Plan, again
-from splitbrain.harness.program import PROGRAM
-from splitbrain.harness.progress import Quiet, Watcher
-from splitbrain.harness.reports.sentences import reason
-from splitbrain.harness.results import RunResult, result_of
-from splitbrain.harness.run import run, run_scenario
+from splitbrain.harness.reports.format_findings import reason
+from splitbrain.harness.run_dir import StoreError
+from splitbrain.harness.runner.results import RunResult, result_of
+from splitbrain.harness.runner.run import run, run_scenario
 from splitbrain.harness.search.memory import SearchMemory
-from splitbrain.harness.simulation.coverage import Coverage
-from splitbrain.harness.simulation.scenario import Scenario, scenario_of
-from splitbrain.harness.simulation.simulate import simulate
-from splitbrain.harness.store import StoreError
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.sim.coverage.counters import Coverage
+from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.progress import Quiet, Watcher
+from splitbrain.harness.util.text import counted
 
 log = logging.getLogger("splitbrain")
 
@@ -144,7 +144,7 @@ def _ways(plan: Plan, rows: Sequence[SeedResult]) -> dict[str, dict[str, int]]:
 def ways_of(scenario: Scenario, signature: str) -> dict[str, int]:
     """The signatures of a failing run, here and with other delays, disks and clocks, and how often each came.
 
-    A wrong rule can show in several ways, and what breaks first is chance. `causes_of` in `tallies.py` puts together what turns into one another.
+    A wrong rule can show in several ways, and what breaks first is chance. `causes_of` in `aggregate.py` puts together what turns into one another.
     """
     return dict(Counter([signature, *(each for salt in WORLDS for each in _signatures_in(scenario, salt)[:1])]))
 
@@ -224,4 +224,4 @@ def _in_memory(errand: Job) -> JobResult:
 
 def is_interrupted(record: RunResult) -> bool:
     """Whether a run says nothing because somebody stopped it."""
-    return earlier.is_interrupted(record) and record.outcome != "violation"
+    return legacy.is_interrupted(record) and record.outcome != "violation"

@@ -12,21 +12,21 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.campaigns.cells import Cell
-from splitbrain.harness.campaigns.found import FACTS, JOURNAL
+from splitbrain.harness.analysis.analyze import judge
+from splitbrain.harness.analysis.findings import OUTCOMES, Finding
+from splitbrain.harness.analysis.run_log import new_log
+from splitbrain.harness.campaigns.failure_groups import FACTS, JOURNAL
 from splitbrain.harness.campaigns.jobs import Job, JobResult, Key, is_interrupted, row_of
+from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.scheduler import errand_of, witness_of
 from splitbrain.harness.cluster import Fault, FaultProgress
-from splitbrain.harness.files import write_whole
-from splitbrain.harness.judging.findings import OUTCOMES, Finding
-from splitbrain.harness.judging.judge import judge
-from splitbrain.harness.judging.run_log import new_log
-from splitbrain.harness.plan import Plan, again
-from splitbrain.harness.progress import Watcher
-from splitbrain.harness.recording import recorded_events
-from splitbrain.harness.reports.reading import elections, read_run
-from splitbrain.harness.reports.sentences import reasons
-from splitbrain.harness.results import RunResult, result_of
+from splitbrain.harness.config.plan import Plan, again
+from splitbrain.harness.driver.recorder import recorded_events
+from splitbrain.harness.reports.format_findings import reasons
+from splitbrain.harness.reports.loader import elections, read_run
+from splitbrain.harness.runner.results import RunResult, result_of
+from splitbrain.harness.util.files import write_whole
+from splitbrain.harness.util.progress import Watcher
 
 VERSION = 2
 

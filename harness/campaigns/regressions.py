@@ -10,16 +10,16 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker.printable import escape_single_line
+from splitbrain.harness.analysis.legacy import findings_in
+from splitbrain.harness.analysis.signature import signatures_of
+from splitbrain.harness.campaigns.config import Campaign, Matrix, Repeated, read_campaign
 from splitbrain.harness.campaigns.journal import KeptRun, read_facts
-from splitbrain.harness.campaigns.settings import Campaign, Matrix, Repeated, read_campaign
 from splitbrain.harness.failures.replay import SCENARIO, as_file, original_of, renamed
-from splitbrain.harness.failures.statistics import UNMEASURED, runs_to_show
-from splitbrain.harness.files import write_whole
-from splitbrain.harness.judging.earlier import findings_in
-from splitbrain.harness.judging.signature import signatures_of
-from splitbrain.harness.phrases import toml
 from splitbrain.harness.search.kinds import is_search
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.files import write_whole
+from splitbrain.harness.util.stats import UNMEASURED, runs_to_show
+from splitbrain.harness.util.text import toml
 
 FILE = "regressions.toml"
 HEAD = """# Failures that `splitbrain keep` has added, to be tried again first of all. A campaign with `regressions = "regressions.toml"` runs them before

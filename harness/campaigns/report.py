@@ -7,17 +7,17 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.campaigns.cells import Cell, label
-from splitbrain.harness.campaigns.comparison import Comparison
-from splitbrain.harness.campaigns.found import KNOWN, Earlier, Found, earlier, note_on, status_in, when
+from splitbrain.harness.analysis.findings import worst
+from splitbrain.harness.analysis.signature import covers
+from splitbrain.harness.campaigns.aggregate import CampaignResults, Group
+from splitbrain.harness.campaigns.compare.result import Comparison
+from splitbrain.harness.campaigns.failure_groups import KNOWN, Earlier, Found, earlier, note_on, status_in, when
 from splitbrain.harness.campaigns.journal import Facts
-from splitbrain.harness.campaigns.tallies import CampaignResults, Group
-from splitbrain.harness.failures.known import KnownFailure, status_of
+from splitbrain.harness.campaigns.known_failures import KnownFailure, status_of
+from splitbrain.harness.campaigns.matrix import Cell, label
 from splitbrain.harness.faults.catalog import WITHOUT_LEADER
-from splitbrain.harness.judging.findings import worst
-from splitbrain.harness.judging.signature import covers
 from splitbrain.harness.reports.counterexample import under_way
-from splitbrain.harness.reports.reading import read_run
+from splitbrain.harness.reports.loader import read_run
 
 
 class Compared(msgspec.Struct, frozen=True):

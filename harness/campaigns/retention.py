@@ -13,16 +13,16 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.campaigns.found import COMPARED, folders_of
+from splitbrain.harness.analysis.legacy import findings_in
+from splitbrain.harness.analysis.signature import signatures_of
+from splitbrain.harness.campaigns.config import Retention
+from splitbrain.harness.campaigns.failure_groups import COMPARED, folders_of
 from splitbrain.harness.campaigns.journal import read_kept
 from splitbrain.harness.campaigns.report import CampaignReport
-from splitbrain.harness.campaigns.settings import Retention
-from splitbrain.harness.files import locked
-from splitbrain.harness.judging.earlier import findings_in
-from splitbrain.harness.judging.signature import signatures_of
-from splitbrain.harness.phrases import counted
-from splitbrain.harness.progress import Watcher
 from splitbrain.harness.reports.index import NAME_OF_TIME
+from splitbrain.harness.util.files import locked
+from splitbrain.harness.util.progress import Watcher
+from splitbrain.harness.util.text import counted
 
 GIGABYTE = 10**9
 

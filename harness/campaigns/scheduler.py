@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 
-from splitbrain.harness.campaigns.cells import Cell
 from splitbrain.harness.campaigns.jobs import Job, JobResult
+from splitbrain.harness.campaigns.matrix import Cell
 
 
 class Scheduler:

@@ -1,1 +1,1 @@
-"""The clusters that a run can drive, behind one interface."""
+"""Real clusters (local processes, Docker, external) and the nemesis that injects their faults."""

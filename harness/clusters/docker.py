@@ -2,7 +2,7 @@
 
 Every node has a fixed address there, every group of clients (those with the same home node) one of its own on the host's
 side of the bridge, and so does the harness: whatever is cut is cut between addresses. Not here: what a container is
-(`containers.py`), where images come from (`harness/engine/`).
+(`container_node.py`), where images come from (`harness/containers/`).
 """
 
 from __future__ import annotations
@@ -16,19 +16,17 @@ from pathlib import Path
 import msgspec
 from requests.exceptions import RequestException
 
+from splitbrain.harness.adapters.catalog import Adapter
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters import first_process, other_user
 from splitbrain.harness.clusters.cleanup import Step
-from splitbrain.harness.clusters.containers import Container, ContainerSpec
-from splitbrain.harness.clusters.disks import KeptDisks, reporting_inside
+from splitbrain.harness.clusters.container_node import Container, ContainerSpec
+from splitbrain.harness.clusters.docker_sidecar import HelpedNetwork
+from splitbrain.harness.clusters.event_queue import Reports
 from splitbrain.harness.clusters.first_start import FirstStart
-from splitbrain.harness.clusters.helped_network import HelpedNetwork
-from splitbrain.harness.clusters.host_network import HostNetwork
-from splitbrain.harness.clusters.live import Backend, LiveCluster
-from splitbrain.harness.clusters.processes import Children
-from splitbrain.harness.clusters.reports import Reports
-from splitbrain.harness.clusters.sweeping import sweep_all, sweep_engine
-from splitbrain.harness.engine.engine import (
+from splitbrain.harness.clusters.process_node import Children
+from splitbrain.harness.clusters.real import Backend, LiveCluster
+from splitbrain.harness.clusters.reap_orphans import sweep_all, sweep_engine
+from splitbrain.harness.containers.client import (
     PREFIX,
     Engine,
     connect,
@@ -39,20 +37,23 @@ from splitbrain.harness.engine.engine import (
     remove_network,
     words_of,
 )
-from splitbrain.harness.engine.images import Image, said_by_image
-from splitbrain.harness.engine.node_image import ROOT, ensure_image
+from splitbrain.harness.containers.images import Image, said_by_image
+from splitbrain.harness.containers.node_image import ROOT, ensure_image
+from splitbrain.harness.disk.client import KeptDisks, reporting_inside
 from splitbrain.harness.faults.catalog import act_on_disks
-from splitbrain.harness.ground.ground import FIRST_HOME, GroundError, Process
-from splitbrain.harness.ground.nodes import Machine, Program
-from splitbrain.harness.interrupts import held_back
-from splitbrain.harness.leftovers import Ledger
-from splitbrain.harness.parallel import in_parallel
-from splitbrain.harness.systems.catalog import Adapter
+from splitbrain.harness.net.interface import FIRST_HOME, Process
+from splitbrain.harness.net.netns.network import HostNetwork
+from splitbrain.harness.nodes.node import Machine, Program
+from splitbrain.harness.process import init, setuid
+from splitbrain.harness.process.orphans import Ledger
+from splitbrain.harness.util.errors import HostError
+from splitbrain.harness.util.signals import held_back
+from splitbrain.harness.util.threads import in_parallel
 
 ASK_SECONDS = 20.0
-FIRST_PROCESS = Path(first_process.__file__).read_text(encoding="utf-8")
-OTHER_USER = Path(other_user.__file__).read_text(encoding="utf-8")
-FROM_ADDRESS = "splitbrain.harness.clusters.from_address"
+FIRST_PROCESS = Path(init.__file__).read_text(encoding="utf-8")
+OTHER_USER = Path(setuid.__file__).read_text(encoding="utf-8")
+FROM_ADDRESS = "splitbrain.harness.net.proxy.bind_source"
 
 
 class DockerBackend(Backend):
@@ -94,12 +95,12 @@ class DockerBackend(Backend):
         """By the first way that works."""
         try:
             self.network = HostNetwork(f"{PREFIX}{self.run}", self.bridge.interface, addresses)
-        except GroundError as here:
+        except HostError as here:
             try:
                 self.network = HelpedNetwork(
                     self.engine, self._tools(), self.run, self.bridge.interface, addresses, self._reports.broken
                 )
-            except GroundError as by_helper:
+            except HostError as by_helper:
                 self.refusal = f"by this process: {here}; by a helper container: {by_helper}"
 
     def _tools(self) -> str:
@@ -137,7 +138,7 @@ class DockerBackend(Backend):
             if pid:
                 self.network.place(address, pid)
                 return
-        except GroundError:
+        except HostError:
             pass
         self.network.remove(address)
 

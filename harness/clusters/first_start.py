@@ -19,20 +19,20 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.analysis.run_log import NodeExit, RunLog
 from splitbrain.harness.cluster import Fault, FaultProgress
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.disk.crash_coverage import Choice, CoverageRecord, CrashCoverage, Phase, Visit
+from splitbrain.harness.disk.interface import Disks, TrapMode
+from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.crash_parameters import validate_parameters
 from splitbrain.harness.faults.crash_series import CALL_SECONDS, METHODS, trap_for
-from splitbrain.harness.faults.crash_words import FIRST_START_ADVICE, Crash, as_parameters, describe_crashes
+from splitbrain.harness.faults.describe_crash import FIRST_START_ADVICE, Crash, as_parameters, describe_crashes
 from splitbrain.harness.faults.family import shuffled
 from splitbrain.harness.faults.targets import targets_of
-from splitbrain.harness.ground.crash_coverage import Choice, CoverageRecord, CrashCoverage, Phase, Visit
-from splitbrain.harness.ground.disks import Disks, TrapMode
-from splitbrain.harness.ground.fault_context import FaultContext
-from splitbrain.harness.ground.ground import GroundError
-from splitbrain.harness.ground.nodes import ClusterNode, Program
-from splitbrain.harness.judging.run_log import NodeExit, RunLog
-from splitbrain.harness.plan import Plan
+from splitbrain.harness.nodes.node import ClusterNode, Program
+from splitbrain.harness.util.errors import HostError
 
 FAULT_ID = f"{CRASH.name}-0"
 KIND = "kill"  # what a node writes during its first start, perhaps through the adapter's scripts, need not be synced
@@ -99,7 +99,7 @@ class FirstStartCrash(FirstStart):
         node, disks = context.nodes[self._node], context.disks
         try:
             self._await_start(node, disks)
-        except GroundError:
+        except HostError:
             return  # the kernel does not report calls, which the check of the fault family is going to say
         point, seen = disks.close_trap(self._node), disks.trap_state(self._node).seen
         method = self._choice.method_at(point) if point else None

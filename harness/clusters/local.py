@@ -12,21 +12,21 @@ from typing import IO
 
 import msgspec
 
+from splitbrain.harness.adapters.catalog import Adapter
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters import other_user
-from splitbrain.harness.clusters.disks import KeptDisks
+from splitbrain.harness.clusters.event_queue import Reports
 from splitbrain.harness.clusters.first_start import FirstStart
-from splitbrain.harness.clusters.live import Backend, LiveCluster
-from splitbrain.harness.clusters.local_networks import LocalNetwork, NamespaceNetwork, RedirectedNetwork
-from splitbrain.harness.clusters.processes import LocalMachine
-from splitbrain.harness.clusters.reports import Reports
-from splitbrain.harness.clusters.sweeping import sweep_all
+from splitbrain.harness.clusters.process_node import LocalMachine
+from splitbrain.harness.clusters.real import Backend, LiveCluster
+from splitbrain.harness.clusters.reap_orphans import sweep_all
+from splitbrain.harness.disk.client import KeptDisks
 from splitbrain.harness.faults.catalog import act_on_disks
-from splitbrain.harness.files import open_to_all
-from splitbrain.harness.ground.ground import GroundError
-from splitbrain.harness.ground.nodes import Machine, Program
-from splitbrain.harness.leftovers import Ledger, cache_folder, scratch
-from splitbrain.harness.systems.catalog import Adapter
+from splitbrain.harness.net.local import LocalNetwork, NamespaceNetwork, RedirectedNetwork
+from splitbrain.harness.nodes.node import Machine, Program
+from splitbrain.harness.process import setuid
+from splitbrain.harness.process.orphans import Ledger, cache_folder, scratch
+from splitbrain.harness.util.errors import HostError
+from splitbrain.harness.util.files import open_to_all
 
 
 class LocalBackend(Backend):
@@ -53,7 +53,7 @@ class LocalBackend(Backend):
                 if self._with_disks and not self.no_disks:
                     self.disks = KeptDisks(errors, self._broken)
                     self.parts.append(("releasing the disks", self.disks.close))
-        except (GroundError, OSError) as error:
+        except (HostError, OSError) as error:
             raise ClusterError(f"no network for local nodes can be set up: {error}") from error
         self.starter, self.network = self._local, self._local.network
 
@@ -61,15 +61,15 @@ class LocalBackend(Backend):
         """Uses network namespaces, or relays where namespaces are forbidden, as on Ubuntu 24.04 and in containers."""
         try:
             return NamespaceNetwork(errors, self._broken)
-        except GroundError as namespace_error:
+        except HostError as namespace_error:
             self._say(f"connections between nodes go through relays, since {namespace_error}")
             # A process can have only one seccomp listener. The relays need it for connect(), so none is left for syncs.
             self.no_disks = f"disk faults need namespaces, and {namespace_error}"
             try:
                 return RedirectedNetwork(errors, self._broken)
-            except GroundError as relay_error:
+            except HostError as relay_error:
                 message = f"{namespace_error}; nor can connections be redirected: {relay_error}"
-                raise GroundError(message) from relay_error
+                raise HostError(message) from relay_error
 
     def data_of(self, node: str) -> Path:
         """Where other users may not pass, the data lies elsewhere until the end of the run: a store may refuse to run as root."""
@@ -104,7 +104,7 @@ class LocalBackend(Backend):
             environment["PYTHONPYCACHEPREFIX"] = str(cache_folder() / "bytecode")
         command = program.command
         if self.run_as and not os.geteuid() and shutil.which(command[0], path=environment.get("PATH")):
-            command = (sys.executable, "-I", "-S", other_user.__file__, self.run_as, *command)
+            command = (sys.executable, "-I", "-S", setuid.__file__, self.run_as, *command)
         return msgspec.structs.replace(program, environment=environment, command=command)
 
     def machine(self, program: Program) -> Machine:

@@ -9,13 +9,13 @@ from contextlib import contextmanager
 from functools import partial
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.file_calls import SIGNATURES, pattern_of
-from splitbrain.harness.clusters.live import READY_SECONDS, LiveCluster
-from splitbrain.harness.ground.crash_coverage import WRITE
-from splitbrain.harness.ground.disks import Disks, Trap, TrapMode
-from splitbrain.harness.ground.node_output import quote_output
-from splitbrain.harness.phrases import escape_for_terminal
-from splitbrain.harness.usage import UsageError, known
+from splitbrain.harness.clusters.real import READY_SECONDS, LiveCluster
+from splitbrain.harness.disk.crash_coverage import WRITE
+from splitbrain.harness.disk.file_syscalls import SIGNATURES, pattern_of
+from splitbrain.harness.disk.interface import Disks, Trap, TrapMode
+from splitbrain.harness.nodes.node_output import quote_output
+from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.text import escape_for_terminal
 
 POLL_SECONDS = 0.01
 POINT_SECONDS = 20.0  # the default wait for a crash point

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.ground.nodes import ClusterNode
+from splitbrain.harness.nodes.node import ClusterNode
 
 FIRST_PAUSE, LONGEST_PAUSE = 0.3, 5.0  # seconds
 LOOK_SECONDS = 0.05

@@ -8,15 +8,15 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
+from splitbrain.harness.adapters.catalog import commits_between
 from splitbrain.harness.campaigns.bisect import bisect, replays_of
-from splitbrain.harness.commands.answer import Json, Results, as_json, console
+from splitbrain.harness.commands.output import Json, Results, as_json, console
+from splitbrain.harness.config.plan import CLUSTERS
 from splitbrain.harness.failures.replay import original_of
-from splitbrain.harness.failures.validate import require_ours
-from splitbrain.harness.phrases import counted
-from splitbrain.harness.plan import CLUSTERS
-from splitbrain.harness.progress import watcher
-from splitbrain.harness.systems.catalog import commits_between
-from splitbrain.harness.usage import UsageError, known
+from splitbrain.harness.failures.validate_scenario import require_ours
+from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.progress import watcher
+from splitbrain.harness.util.text import counted
 
 HELP = """Find the commit that introduced a failure, even an intermittent one.
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 
-from splitbrain.harness.campaigns.settings import seconds_of
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.campaigns.config import seconds_of
+from splitbrain.harness.util.errors import UsageError
 
 
 def budget_seconds(text: str | None) -> float | None:

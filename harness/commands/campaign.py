@@ -11,21 +11,21 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
+from splitbrain.harness.analysis.findings import EXIT_STATUS, worst
 from splitbrain.harness.campaigns.campaign import run_campaign
+from splitbrain.harness.campaigns.config import read_campaign, seconds_of
 from splitbrain.harness.campaigns.coverage import coverage_by_store
-from splitbrain.harness.campaigns.elsewhere import check_writable, copy
-from splitbrain.harness.campaigns.found import KNOWN, Found
-from splitbrain.harness.campaigns.remote import Workers
+from splitbrain.harness.campaigns.executors.dask import Workers
+from splitbrain.harness.campaigns.failure_groups import KNOWN, Found
+from splitbrain.harness.campaigns.output.markdown import github_lines
 from splitbrain.harness.campaigns.report import CampaignReport, found_in
-from splitbrain.harness.campaigns.settings import read_campaign, seconds_of
-from splitbrain.harness.campaigns.summary import github_lines
-from splitbrain.harness.commands.answer import COLOURS, Json, Results, as_json, console, print_coverage
-from splitbrain.harness.judging.findings import EXIT_STATUS, worst
-from splitbrain.harness.phrases import counted
-from splitbrain.harness.program import PROGRAM
-from splitbrain.harness.progress import watcher
+from splitbrain.harness.campaigns.upload import check_writable, copy
+from splitbrain.harness.commands.output import COLOURS, Json, Results, as_json, console, print_coverage
 from splitbrain.harness.reports.coverage import coverage_headline
-from splitbrain.harness.store import StoreError, from_here
+from splitbrain.harness.run_dir import StoreError, from_here
+from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.progress import watcher
+from splitbrain.harness.util.text import counted
 
 HELP = """Run many combinations of builds, clusters, workloads, faults and seeds, as a TOML file lists them.
 

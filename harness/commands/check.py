@@ -36,18 +36,18 @@ from splitbrain.checker.formats.folders import ignored_files
 from splitbrain.checker.printable import escape_single_line
 from splitbrain.checker.tail import FollowOptions, FollowProgress, follow_file
 from splitbrain.checker.user_models import is_file_reference
-from splitbrain.harness.commands.answer import COLOURS, Json, as_json, console, say
-from splitbrain.harness.files import as_text
-from splitbrain.harness.judging.consistency import LINEARIZABLE, judge_history, promised
-from splitbrain.harness.judging.earlier import findings_in
-from splitbrain.harness.judging.findings import Finding
-from splitbrain.harness.own_workloads import OwnWorkloadError, adopt
-from splitbrain.harness.phrases import counted
-from splitbrain.harness.program import PROGRAM
-from splitbrain.harness.progress import Bar, Screen
-from splitbrain.harness.reports.sentences import reason
-from splitbrain.harness.store import FULL, StoreError
-from splitbrain.harness.usage import UsageError, known
+from splitbrain.harness.analysis.consistency import LINEARIZABLE, judge_history, promised
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.legacy import findings_in
+from splitbrain.harness.commands.output import COLOURS, Json, as_json, console, say
+from splitbrain.harness.config.user_workloads import OwnWorkloadError, adopt
+from splitbrain.harness.reports.format_findings import reason
+from splitbrain.harness.run_dir import FULL, StoreError
+from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.files import as_text
+from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.progress import Bar, Screen
+from splitbrain.harness.util.text import counted
 from splitbrain.workloads.catalog import WORKLOADS
 
 HELP = """Decide whether a recorded history is linearizable, or its transactions are consistent.
@@ -348,7 +348,7 @@ def _parts(file: Path, options: Options) -> list[tuple[Path, str | None]]:
     if not history.is_file():
         return [(file, options.workload)]
     run = _run_of(history) or _RecordedRun()
-    exact = history.with_suffix(".edn")  # of a history that JSON cannot hold (`harness/checked.py`)
+    exact = history.with_suffix(".edn")  # of a history that JSON cannot hold (`harness/runner/imported_history.py`)
     if run.history_of and exact.is_file():
         return [(exact, options.workload)]
     if options.workload is not None or not (file / "run.json").is_file():
@@ -399,7 +399,7 @@ def _answer(asked: list[tuple[Path, str | None]], options: Options, *, json: boo
 def _drawn(file: Path, options: Options, out: Path) -> tuple[Verdict, bool, str]:
     """As `_verdict_on`, and the page of it."""
     # By name and only here: what draws pages takes a second to import, and most checks do without it.
-    checked = importlib.import_module("splitbrain.harness.checked")
+    checked = importlib.import_module("splitbrain.harness.runner.imported_history")
     with _refusing(file, options):
         # The verdict comes from a converted copy, which lacks what the reader skipped. A pipe can be read only once.
         original: History | Verdict = History(())
@@ -554,7 +554,7 @@ def _as_in_the_run(file: Path, options: Options, shown: Shown) -> Verdict | None
     if promises is None or options.workload is None:
         return None
     # By name and only here, as above: it knows how runs are made.
-    recording = importlib.import_module("splitbrain.harness.recording")
+    recording = importlib.import_module("splitbrain.harness.driver.recorder")
     # The checker's reader goes first, because it names the line of an error and keeps to the budget.
     read = read_history(file, "jsonl", options.budget, allow_torn_tail=options.allow_torn_tail)
     if isinstance(read, Verdict):

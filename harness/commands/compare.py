@@ -10,10 +10,11 @@ from msgspec.structs import replace
 from rich.markup import escape
 from rich.table import Column, Table
 
-from splitbrain.harness.campaigns.compare import PERCENT, SEE, SEEDS, Question, compare, limits_of, takes_turns
-from splitbrain.harness.campaigns.comparison import KEYS, Comparison, table_of
+from splitbrain.harness.analysis.findings import EXIT_STATUS
+from splitbrain.harness.campaigns.compare.result import KEYS, Comparison, table_of
+from splitbrain.harness.campaigns.compare.run import PERCENT, SEE, SEEDS, Question, compare, limits_of, takes_turns
 from splitbrain.harness.commands import run
-from splitbrain.harness.commands.answer import COLOURS, Json, Results, as_json, console, say, split
+from splitbrain.harness.commands.output import COLOURS, Json, Results, as_json, console, say, split
 from splitbrain.harness.commands.run import (
     Clients,
     Faults,
@@ -24,11 +25,10 @@ from splitbrain.harness.commands.run import (
     Workloads,
     named_fields,
 )
+from splitbrain.harness.config.plan import CHECK_SKIPPED, Plan, mark_as_given, seeds_of, with_workloads
 from splitbrain.harness.faults.catalog import full_name
-from splitbrain.harness.judging.findings import EXIT_STATUS
-from splitbrain.harness.plan import CHECK_SKIPPED, Plan, mark_as_given, seeds_of, with_workloads
-from splitbrain.harness.progress import watcher
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import watcher
 
 HELP = """Compare two builds of a store under the same load and faults.
 

@@ -13,11 +13,11 @@ from splitbrain.checker import HistoryError
 from splitbrain.checker.formats.convert import convert, writable_formats
 from splitbrain.checker.formats.files import FORMATS
 from splitbrain.checker.printable import escape_single_line
-from splitbrain.harness.commands.answer import Json, as_json, console, say
-from splitbrain.harness.files import as_text
-from splitbrain.harness.phrases import counted
-from splitbrain.harness.store import FULL, StoreError
-from splitbrain.harness.usage import UsageError, known
+from splitbrain.harness.commands.output import Json, as_json, console, say
+from splitbrain.harness.run_dir import FULL, StoreError
+from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.files import as_text
+from splitbrain.harness.util.text import counted
 
 READ_ONLY = {True: ", read only", False: ""}
 HELP = f"""Convert a recorded history into another format.

@@ -14,16 +14,16 @@ import typer
 from rich.markup import escape
 from rich.table import Table
 
+from splitbrain.harness.adapters.catalog import OWN, SYSTEMS, make_ready, missing
 from splitbrain.harness.cluster import Cluster, ClusterError
-from splitbrain.harness.commands.answer import Json, as_json, console
+from splitbrain.harness.commands.output import Json, as_json, console
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.catalog import SCHEDULED
-from splitbrain.harness.interrupts import held_back
-from splitbrain.harness.leftovers import scratch
-from splitbrain.harness.opening import OPENERS
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.program import PROGRAM
-from splitbrain.harness.progress import Quiet, watcher
-from splitbrain.harness.systems.catalog import OWN, SYSTEMS, make_ready, missing
+from splitbrain.harness.process.orphans import scratch
+from splitbrain.harness.runner.setup import OPENERS
+from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.progress import Quiet, watcher
+from splitbrain.harness.util.signals import held_back
 
 HELP = """Show which clusters and faults work on this machine.
 

@@ -10,15 +10,15 @@ import msgspec
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.commands.answer import Json, Results, as_json, console
+from splitbrain.harness.commands.output import Json, Results, as_json, console
 from splitbrain.harness.commands.shrink import pack
+from splitbrain.harness.driver.scenario import as_text
 from splitbrain.harness.failures.export import START, Exported, export
 from splitbrain.harness.failures.replay import original_of
-from splitbrain.harness.failures.validate import require_ours
-from splitbrain.harness.program import PROGRAM
-from splitbrain.harness.progress import watcher
-from splitbrain.harness.simulation.scenario import as_text
-from splitbrain.harness.usage import UsageError, known
+from splitbrain.harness.failures.validate_scenario import require_ours
+from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.progress import watcher
 
 HELP = """Write down a failing run so that others can repeat it on real nodes.
 

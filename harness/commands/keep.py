@@ -9,9 +9,9 @@ import typer
 from rich.markup import escape
 
 from splitbrain.harness.campaigns.regressions import file_for, keep
-from splitbrain.harness.commands.answer import Json, Results, as_json, console
+from splitbrain.harness.commands.output import Json, Results, as_json, console
 from splitbrain.harness.failures.replay import SCENARIO
-from splitbrain.harness.store import find_run, from_here
+from splitbrain.harness.run_dir import find_run, from_here
 
 HELP = """Keep a failure as a regression test.
 

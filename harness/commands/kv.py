@@ -12,9 +12,9 @@ import typer
 from rich.markup import escape
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.playground import Access, known_access
-from splitbrain.harness.commands.answer import Json, as_json, console
-from splitbrain.harness.usage import UsageError, known
+from splitbrain.harness.clusters.dev_cluster import Access, known_access
+from splitbrain.harness.commands.output import Json, as_json, console
+from splitbrain.harness.util.errors import UsageError, known
 from splitbrain.raftnode.access import read_token
 from splitbrain.raftnode.bodies import PAGE_ITEMS, BatchBody, ChangeBody, Status, TxnBody
 from splitbrain.raftnode.client import Attempt, CasMismatchError, Client, KvError, NodeBody, Step

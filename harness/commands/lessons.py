@@ -10,18 +10,18 @@ from tempfile import TemporaryDirectory
 import msgspec
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault
-from splitbrain.harness.commands.answer import Json, Results, as_json, console
-from splitbrain.harness.files import write_whole
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet, watcher
-from splitbrain.harness.reports.chapters import Chapter, Play, played
-from splitbrain.harness.reports.reading import read_run
+from splitbrain.harness.commands.output import Json, Results, as_json, console
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.demos.bank import ACCOUNT, BANK, KEY, LEADS, MISTAKE, WANTED, withdrawals
+from splitbrain.harness.driver.scenario import Scenario, scenario_of
+from splitbrain.harness.reports.highlights import Chapter, Play, played
+from splitbrain.harness.reports.loader import read_run
 from splitbrain.harness.reports.visualiser import drawn
-from splitbrain.harness.run import run_scenario
-from splitbrain.harness.simulation.scenario import Scenario, scenario_of
-from splitbrain.harness.simulation.withdrawals import ACCOUNT, BANK, KEY, LEADS, MISTAKE, WANTED, withdrawals
-from splitbrain.harness.store import must_be_writable
-from splitbrain.harness.world.conditions import MILLISECOND, Conditions, NetworkConditions
+from splitbrain.harness.run_dir import must_be_writable
+from splitbrain.harness.runner.run import run_scenario
+from splitbrain.harness.sim.env.config import MILLISECOND, Conditions, NetworkConditions
+from splitbrain.harness.util.files import write_whole
+from splitbrain.harness.util.progress import Quiet, watcher
 from splitbrain.workloads.scripted import PlannedOp
 
 HELP = """Write a page that shows how Raft works, in eight short lessons.

@@ -10,15 +10,15 @@ from rich.markup import escape
 from rich.table import Column, Table
 
 from splitbrain.checker import MODELS
-from splitbrain.harness.commands.answer import Json, as_json, console
-from splitbrain.harness.failures.detections import HEAD, cells, measured_at, read_detections
+from splitbrain.harness.adapters.builtin.builds import planted
+from splitbrain.harness.adapters.catalog import SYSTEMS
+from splitbrain.harness.campaigns.detection_table import HEAD, cells, measured_at, read_detections
+from splitbrain.harness.commands.output import Json, as_json, console
+from splitbrain.harness.config.chaos_strategies import STRATEGIES
+from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.faults.catalog import FAMILIES, SCHEDULED, nameable_cards_of
-from splitbrain.harness.faults.chaos import STRATEGIES
-from splitbrain.harness.plan import CHAOS
-from splitbrain.harness.program import PROGRAM
-from splitbrain.harness.systems.catalog import SYSTEMS
-from splitbrain.harness.systems.splitbrain_builds import planted
-from splitbrain.harness.usage import UsageError, known
+from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.program import PROGRAM
 from splitbrain.workloads.catalog import WORKLOADS
 
 HELP = """List systems, workloads, faults, planted bugs or models.

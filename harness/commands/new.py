@@ -10,10 +10,10 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.commands.answer import console
-from splitbrain.harness.program import PROGRAM
-from splitbrain.harness.systems.catalog import FOLDER
-from splitbrain.harness.usage import UsageError, known
+from splitbrain.harness.adapters.catalog import FOLDER
+from splitbrain.harness.commands.output import console
+from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.program import PROGRAM
 
 HELP = """Write an adapter for your own store, to start from.
 

@@ -13,14 +13,14 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.clusters.playground import Access, Seat, newcomers, playground
-from splitbrain.harness.commands.answer import console
-from splitbrain.harness.ground.nodes import ClusterNode
-from splitbrain.harness.leftovers import scratch
-from splitbrain.harness.plan import MOST_NODES
-from splitbrain.harness.program import PROGRAM
-from splitbrain.harness.systems.splitbrain_builds import Build, resolve_build
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.adapters.builtin.builds import Build, resolve_build
+from splitbrain.harness.clusters.dev_cluster import Access, Seat, newcomers, playground
+from splitbrain.harness.commands.output import console
+from splitbrain.harness.config.plan import MOST_NODES
+from splitbrain.harness.nodes.node import ClusterNode
+from splitbrain.harness.process.orphans import scratch
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.program import PROGRAM
 from splitbrain.raftnode.client import Client, KvError
 
 HELP = """Start a cluster of the built-in Raft store, to try out.

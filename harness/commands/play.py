@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
-from splitbrain.harness.serving.listening import listen
-from splitbrain.harness.serving.table import table
+from splitbrain.harness.demos.play_app import table
+from splitbrain.harness.web.server import listen
 
 HELP = """Play with a simulated cluster in the browser.
 

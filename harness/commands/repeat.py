@@ -16,18 +16,18 @@ import msgspec
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.clusters import parent_death
-from splitbrain.harness.commands.answer import Json, Results, as_json, console
+from splitbrain.harness.analysis.findings import EXIT_STATUS
+from splitbrain.harness.commands.output import Json, Results, as_json, console
 from splitbrain.harness.commands.run import Seeds, Set, Where
-from splitbrain.harness.interrupts import held_back
-from splitbrain.harness.judging.findings import EXIT_STATUS
-from splitbrain.harness.phrases import counted
-from splitbrain.harness.plan import seeds_of
-from splitbrain.harness.program import PROGRAM
-from splitbrain.harness.progress import watcher
-from splitbrain.harness.results import RunResult
-from splitbrain.harness.store import from_here
-from splitbrain.harness.usage import UsageError, known
+from splitbrain.harness.config.plan import seeds_of
+from splitbrain.harness.process import pdeathsig
+from splitbrain.harness.run_dir import from_here
+from splitbrain.harness.runner.results import RunResult
+from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.progress import watcher
+from splitbrain.harness.util.signals import held_back
+from splitbrain.harness.util.text import counted
 
 HELP = """Try what a published report claims of a store: on your version, with your settings.
 
@@ -186,7 +186,7 @@ def _try_claim(claim: Claim, options: list[str], seeds: range) -> Answer:
 def _run(options: list[str]) -> RunResult:
     """One run in a process of its own. Raises `typer.Exit` if it could not be made, which it has explained, and KeyboardInterrupt after Ctrl-C."""
     words = [sys.executable, "-P", "-m", "splitbrain", "run", *options, "--json"]
-    words = [sys.executable, "-I", "-S", parent_death.__file__, str(os.getpid()), *words]  # ends if we are killed
+    words = [sys.executable, "-I", "-S", pdeathsig.__file__, str(os.getpid()), *words]  # ends if we are killed
     with held_back():  # the run hears Ctrl-C as well, and ends its cluster
         done = subprocess.run(words, stdout=subprocess.PIPE, check=False)
     if not done.stdout:

@@ -10,10 +10,12 @@ import msgspec
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.commands.answer import Json, Results, as_json, console
+from splitbrain.harness.adapters.catalog import OWN
+from splitbrain.harness.analysis.findings import EXIT_STATUS
+from splitbrain.harness.commands.output import Json, Results, as_json, console
 from splitbrain.harness.commands.run import SkipAdapterCheck, exit_status, tell
+from splitbrain.harness.config.plan import CLUSTERS
 from splitbrain.harness.failures.exclusive_faults import has_scripts
-from splitbrain.harness.failures.reductions import replaced
 from splitbrain.harness.failures.replay import (
     Recurrence,
     Replay,
@@ -23,13 +25,11 @@ from splitbrain.harness.failures.replay import (
     replay_simulated,
     replay_worlds,
 )
-from splitbrain.harness.failures.validate import require_ours
-from splitbrain.harness.judging.findings import EXIT_STATUS
-from splitbrain.harness.phrases import counted
-from splitbrain.harness.plan import CLUSTERS
-from splitbrain.harness.progress import watcher
-from splitbrain.harness.systems.catalog import OWN
-from splitbrain.harness.usage import UsageError, known
+from splitbrain.harness.failures.shrink_passes import replaced
+from splitbrain.harness.failures.validate_scenario import require_ours
+from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.progress import watcher
+from splitbrain.harness.util.text import counted
 
 HELP = """Repeat a run, or a scenario file, once or many times.
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.commands.answer import AnyRun, Json, Results, as_json, console
-from splitbrain.harness.files import DAMAGED
+from splitbrain.harness.commands.output import AnyRun, Json, Results, as_json, console
 from splitbrain.harness.reports.index import write_index
 from splitbrain.harness.reports.report import write_counterexample, write_report
 from splitbrain.harness.reports.tables import write_tables
-from splitbrain.harness.store import find_run
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.run_dir import find_run
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.files import DAMAGED
 
 HELP = """Draw the report of a run again from its files.
 

@@ -14,7 +14,13 @@ import typer
 from rich.markup import escape
 from rich.table import Table
 
-from splitbrain.harness.commands.answer import (
+from splitbrain.harness.adapters.consistency_levels import promise_named
+from splitbrain.harness.adapters.return_values import OPENING
+from splitbrain.harness.analysis.findings import EXIT_STATUS, causes_first, format_tally, worst
+from splitbrain.harness.analysis.legacy import findings_in, is_interrupted
+from splitbrain.harness.campaigns.seed_search import hunt, kept
+from splitbrain.harness.commands.budget import budget_seconds
+from splitbrain.harness.commands.output import (
     COLOURS,
     Json,
     Results,
@@ -25,17 +31,9 @@ from splitbrain.harness.commands.answer import (
     split,
     tell_causes,
 )
-from splitbrain.harness.commands.budget import budget_seconds
 from splitbrain.harness.commands.run_series import group_violations, run_series
-from splitbrain.harness.failures.hunt import hunt, kept
-from splitbrain.harness.failures.replay import scheduled
-from splitbrain.harness.faults.catalog import full_name
-from splitbrain.harness.faults.chaos import STRATEGIES
-from splitbrain.harness.judging.earlier import findings_in, is_interrupted
-from splitbrain.harness.judging.findings import EXIT_STATUS, causes_first, format_tally, worst
-from splitbrain.harness.other_node import hand_over, is_elsewhere
-from splitbrain.harness.phrases import KEPT, counted, joined
-from splitbrain.harness.plan import (
+from splitbrain.harness.config.chaos_strategies import STRATEGIES
+from splitbrain.harness.config.plan import (
     CHECK_SKIPPED,
     DRAWN_BY_CHAOS,
     MOST_SEEDS,
@@ -45,22 +43,24 @@ from splitbrain.harness.plan import (
     seeds_of,
     with_workloads,
 )
-from splitbrain.harness.program import PROGRAM
-from splitbrain.harness.progress import watcher
+from splitbrain.harness.demos.bank import BANK, MISTAKE, WANTED, scene
+from splitbrain.harness.failures.replay import scheduled
+from splitbrain.harness.faults.catalog import full_name
 from splitbrain.harness.reports.causes import causes
 from splitbrain.harness.reports.coverage import coverage_lines
-from splitbrain.harness.reports.reading import read_run
+from splitbrain.harness.reports.format_findings import named, verdict_lines
+from splitbrain.harness.reports.loader import read_run
 from splitbrain.harness.reports.report import STEPS
 from splitbrain.harness.reports.rules import rule_of
-from splitbrain.harness.reports.sentences import named, verdict_lines
-from splitbrain.harness.results import RunResult
-from splitbrain.harness.run import run
-from splitbrain.harness.simulation.coverage import Coverage, table
-from splitbrain.harness.simulation.withdrawals import BANK, MISTAKE, WANTED, scene
-from splitbrain.harness.store import StoreError, from_here, must_be_writable
-from splitbrain.harness.systems.promises import promise_named
-from splitbrain.harness.systems.results import OPENING
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.run_dir import StoreError, from_here, must_be_writable
+from splitbrain.harness.runner.other_revision import hand_over, is_elsewhere
+from splitbrain.harness.runner.results import RunResult
+from splitbrain.harness.runner.run import run
+from splitbrain.harness.sim.coverage.counters import Coverage, table
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.progress import watcher
+from splitbrain.harness.util.text import KEPT, counted, joined
 
 HELP = """Test a store under load and faults, and decide whether it stayed linearizable.
 

@@ -8,13 +8,13 @@ from collections.abc import Sequence
 
 import msgspec
 
-from splitbrain.harness.clusters.fork_client import FORK_SERVER
-from splitbrain.harness.judging.earlier import is_interrupted
-from splitbrain.harness.judging.signature import signatures_of
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import watcher
-from splitbrain.harness.results import RunResult
-from splitbrain.harness.run import Draw, run
+from splitbrain.harness.analysis.legacy import is_interrupted
+from splitbrain.harness.analysis.signature import signatures_of
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.process.fork_client import FORK_SERVER
+from splitbrain.harness.runner.results import RunResult
+from splitbrain.harness.runner.run import Draw, run
+from splitbrain.harness.util.progress import watcher
 
 LAST_RUN_MARGIN = 1.2  # a run may take longer than those before it
 

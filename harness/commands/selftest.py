@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.util.errors import UsageError
 
 HELP = "Run the tests of Splitbrain itself; needs a clone. Arguments go to pytest."
 SETTINGS = {"ignore_unknown_options": True, "allow_extra_args": True}  # of typer

@@ -8,10 +8,10 @@ from typing import Annotated
 
 import typer
 
-from splitbrain.harness.commands.answer import Results
-from splitbrain.harness.serving.listening import listen
-from splitbrain.harness.serving.site import site
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.commands.output import Results
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.web.app import site
+from splitbrain.harness.web.server import listen
 
 HELP = """Show all runs in the browser, live: filters, kinds of violations, builds over time, comparisons, and what runs at the moment.
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from rich.markup import escape
 from rich.table import Table
 
-from splitbrain.harness.commands.answer import (
+from splitbrain.harness.commands.output import (
     COLOURS,
     AnyRun,
     Json,
@@ -19,16 +19,16 @@ from splitbrain.harness.commands.answer import (
     print_coverage,
     tell_causes,
 )
-from splitbrain.harness.files import DAMAGED
-from splitbrain.harness.program import PROGRAM
 from splitbrain.harness.reports.causes import causes
 from splitbrain.harness.reports.counterexample import CounterexampleRow, rows, surroundings
 from splitbrain.harness.reports.coverage import describe_map
 from splitbrain.harness.reports.headline import outcome_of, sentences_of
-from splitbrain.harness.reports.reading import RunFiles, read_run
+from splitbrain.harness.reports.loader import RunFiles, read_run
 from splitbrain.harness.reports.rules import rule_of
-from splitbrain.harness.store import find_run, from_here
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.run_dir import find_run, from_here
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.files import DAMAGED
+from splitbrain.harness.util.program import PROGRAM
 
 HELP = """Print a summary of a run.
 

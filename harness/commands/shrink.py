@@ -12,20 +12,20 @@ import msgspec
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.commands.answer import Json, as_json, console
 from splitbrain.harness.commands.budget import budget_seconds
+from splitbrain.harness.commands.output import Json, as_json, console
+from splitbrain.harness.driver.scenario import as_text
 from splitbrain.harness.failures.bug_report import beside, write_bug_report
-from splitbrain.harness.failures.real import failed_run, shrink_real
-from splitbrain.harness.failures.reductions import replaced
 from splitbrain.harness.failures.replay import SCENARIO, Original, original_of
-from splitbrain.harness.failures.shrink import Shrunk, shrink
-from splitbrain.harness.failures.validate import require_ours
-from splitbrain.harness.phrases import counted
-from splitbrain.harness.program import PROGRAM
-from splitbrain.harness.progress import watcher
-from splitbrain.harness.simulation.scenario import as_text
-from splitbrain.harness.store import must_be_writable
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.failures.shrink_passes import replaced
+from splitbrain.harness.failures.shrink_real import failed_run, shrink_real
+from splitbrain.harness.failures.shrink_sim import Shrunk, shrink
+from splitbrain.harness.failures.validate_scenario import require_ours
+from splitbrain.harness.run_dir import must_be_writable
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.progress import watcher
+from splitbrain.harness.util.text import counted
 
 HELP = """Reduce a failing run to what its failure needs.
 

@@ -11,7 +11,7 @@ import msgspec
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.campaigns.found import (
+from splitbrain.harness.campaigns.failure_groups import (
     FACTS,
     NEW,
     SUMMARY,
@@ -25,12 +25,12 @@ from splitbrain.harness.campaigns.found import (
     share,
     status_in,
 )
-from splitbrain.harness.commands.answer import Json, Results, as_json, console, say, split
-from splitbrain.harness.failures.known import KnownFailure, Status, id_of, misspelt, read_known, write_known
-from splitbrain.harness.phrases import counted
-from splitbrain.harness.program import PROGRAM
-from splitbrain.harness.store import from_here
-from splitbrain.harness.usage import UsageError, known
+from splitbrain.harness.campaigns.known_failures import KnownFailure, Status, id_of, misspelt, read_known, write_known
+from splitbrain.harness.commands.output import Json, Results, as_json, console, say, split
+from splitbrain.harness.run_dir import from_here
+from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.text import counted
 
 HELP = """Group the failures of a campaign by cause, and mark groups as known or fixed.
 

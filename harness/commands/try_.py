@@ -7,17 +7,17 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
+from splitbrain.harness.adapter_check.cache import check_and_cache
 from splitbrain.harness.adapter_check.check import DEFAULT_NODE_COUNT
-from splitbrain.harness.adapter_check.kept import check_and_cache
+from splitbrain.harness.adapters.catalog import make_ready
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.commands.answer import Json, as_json, console
+from splitbrain.harness.commands.output import Json, as_json, console
 from splitbrain.harness.commands.run import Nodes, Set
-from splitbrain.harness.opening import OPENERS
-from splitbrain.harness.phrases import counted
-from splitbrain.harness.plan import validate_node_count
-from splitbrain.harness.progress import watcher
-from splitbrain.harness.systems.catalog import make_ready
-from splitbrain.harness.usage import known
+from splitbrain.harness.config.plan import validate_node_count
+from splitbrain.harness.runner.setup import OPENERS
+from splitbrain.harness.util.errors import known
+from splitbrain.harness.util.progress import watcher
+from splitbrain.harness.util.text import counted
 
 HELP = """Check an adapter: would it blame a correct store?
 

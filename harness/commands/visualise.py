@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from splitbrain.harness.commands.answer import AnyRun, Json, Results, as_json, console, say
-from splitbrain.harness.files import DAMAGED
+from splitbrain.harness.commands.output import AnyRun, Json, Results, as_json, console, say
 from splitbrain.harness.reports.report import STEPS
 from splitbrain.harness.reports.visualiser import write_visualiser
-from splitbrain.harness.store import find_run
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.run_dir import find_run
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.files import DAMAGED
 
 HELP = """Write a page that plays a run step by step, forward and back.
 

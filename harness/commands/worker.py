@@ -9,11 +9,11 @@ from typing import Annotated
 
 import typer
 
-from splitbrain.harness.campaigns.remote import load
+from splitbrain.harness.campaigns.executors.dask import load
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.commands.answer import say
-from splitbrain.harness.engine.engine import connect
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.commands.output import say
+from splitbrain.harness.containers.client import connect
+from splitbrain.harness.util.errors import UsageError
 
 HELP = """Run campaigns of other machines on this one.
 

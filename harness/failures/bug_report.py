@@ -9,23 +9,23 @@ from pathlib import Path
 from typing import Any
 
 from splitbrain.checker.printable import escape_controls
-from splitbrain.harness.failures.real import cause_of
-from splitbrain.harness.failures.reductions import replaced
+from splitbrain.harness.adapters.catalog import USUAL
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.signature import signature
+from splitbrain.harness.config.plan import CHECK_SKIPPED, Plan
+from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.replay import SCENARIO, as_file, page_of, renamed
-from splitbrain.harness.failures.statistics import UNMEASURED, runs_to_show
+from splitbrain.harness.failures.shrink_passes import replaced
+from splitbrain.harness.failures.shrink_real import cause_of
 from splitbrain.harness.faults.catalog import describe
-from splitbrain.harness.judging.findings import Finding
-from splitbrain.harness.judging.signature import signature
-from splitbrain.harness.phrases import counted, joined, markdown
-from splitbrain.harness.plan import CHECK_SKIPPED, Plan
-from splitbrain.harness.program import NAME, VERSION
+from splitbrain.harness.reports.format_findings import named
 from splitbrain.harness.reports.headline import sentences_of
-from splitbrain.harness.reports.reading import RunFiles, read_run
+from splitbrain.harness.reports.loader import RunFiles, read_run
 from splitbrain.harness.reports.rules import rule_of
-from splitbrain.harness.reports.sentences import named
-from splitbrain.harness.simulation.scenario import Scenario
-from splitbrain.harness.store import new_folder
-from splitbrain.harness.systems.catalog import USUAL
+from splitbrain.harness.run_dir import new_folder
+from splitbrain.harness.util.program import NAME, VERSION
+from splitbrain.harness.util.stats import UNMEASURED, runs_to_show
+from splitbrain.harness.util.text import counted, joined, markdown
 
 PAGE, TEXT = "report.html", "issue.md"
 MAX_NAME_LENGTH = 60

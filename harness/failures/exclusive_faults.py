@@ -12,13 +12,13 @@ from typing import Any
 from msgspec.structs import replace
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault
+from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.faults.catalog import FAMILIES
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.faults.crash_words import Crash, as_parameters, crashes_in
+from splitbrain.harness.faults.describe_crash import Crash, as_parameters, crashes_in
 from splitbrain.harness.faults.maintenance import MAINTENANCE
 from splitbrain.harness.faults.schedule import postponed
 from splitbrain.harness.faults.triggers import grounded
-from splitbrain.harness.simulation.scenario import Scenario
 
 SPARE_SHARE = 0.5  # by this much, scripts may take longer than they did before the last fault is left out
 TAIL_NS = 2 * NANOSECONDS  # of load after the time for faults

@@ -1,9 +1,9 @@
 """Makes a failing simulated run ready for a real cluster: its faults follow events instead of times.
 
-Times mean nothing in another world; "3 ms after the 2nd leader is elected" does (`harness/failures/keys.py`). Of the possible
+Times mean nothing in another world; "3 ms after the 2nd leader is elected" does (`harness/failures/trigger_candidates.py`). Of the possible
 keys of a fault, the one is taken with which the failure comes most often in worlds like the real cluster's (slow starts, TCP), and the best
 guess if that makes no difference. The failure is judged as on a real cluster, by histories and the nodes' own
-events (`harness/judging/raft_events.py`), not by the simulator's steps.
+events (`harness/analysis/raft/invariants.py`), not by the simulator's steps.
 
 The result is a scenario of such a world, in which it fails. Shrink it there and export it again: the result then needs nothing that only
 the simulator can do or see. A scenario that was shrunk by the simulator's steps ends at a violation that nobody outside would notice yet.
@@ -15,26 +15,20 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
+from splitbrain.harness.analysis.findings import Failure, failures_of
 from splitbrain.harness.cluster import Fault, Moment, Trigger
-from splitbrain.harness.failures.keys import choices
-from splitbrain.harness.failures.reductions import replaced
-from splitbrain.harness.failures.shrink import Rate
-from splitbrain.harness.failures.story import story_of, watched
-from splitbrain.harness.failures.translation import recurs, translated
+from splitbrain.harness.driver.scenario import Scenario, resolved
+from splitbrain.harness.failures.shrink_passes import replaced
+from splitbrain.harness.failures.shrink_sim import Rate
+from splitbrain.harness.failures.sim_to_real import recurs, translated
+from splitbrain.harness.failures.summary import story_of, watched
+from splitbrain.harness.failures.trigger_candidates import choices
 from splitbrain.harness.faults.catalog import describe
-from splitbrain.harness.faults.words import in_words
-from splitbrain.harness.judging.findings import Failure, failures_of
-from splitbrain.harness.progress import Watcher
-from splitbrain.harness.simulation.scenario import Scenario, resolved
-from splitbrain.harness.simulation.simulate import simulate
-from splitbrain.harness.usage import UsageError
-from splitbrain.harness.world.conditions import (
-    MILLISECOND,
-    Conditions,
-    DiskConditions,
-    HostConditions,
-    NetworkConditions,
-)
+from splitbrain.harness.faults.describe import in_words
+from splitbrain.harness.sim.env.config import MILLISECOND, Conditions, DiskConditions, HostConditions, NetworkConditions
+from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import Watcher
 
 SALTS = range(1, 21)
 # From the end of a kill until the node listens again (medians of 412 and 34 kills on a busy machine of two cores).

@@ -2,7 +2,7 @@
 
 What is replayed is what was resolved: the faults with their triggers, the operations as data, and the limits of the
 nodes. In the simulator the failure must be the same one, and with the same build, simulator and Python the trace as well.
-On a real cluster the same failure is the one that stands for it there (`harness/failures/translation.py`).
+On a real cluster the same failure is the one that stands for it there (`harness/failures/sim_to_real.py`).
 """
 
 from __future__ import annotations
@@ -19,33 +19,33 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from splitbrain.harness.adapters.variation import option_names
+from splitbrain.harness.analysis.findings import Failure, failures_of
+from splitbrain.harness.analysis.legacy import findings_in, is_interrupted
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
+from splitbrain.harness.config.plan import CHAOS, CHECK_SKIPPED, Plan
+from splitbrain.harness.driver.recorder import recorded_events
+from splitbrain.harness.driver.scenario import Scenario, as_text, scenario_of
 from splitbrain.harness.failures.exclusive_faults import has_scripts, prepare_replay
-from splitbrain.harness.failures.reductions import replaced
-from splitbrain.harness.failures.statistics import Estimate, wilson
-from splitbrain.harness.failures.translation import node_error, recurs, translated
-from splitbrain.harness.failures.validate import require_sense
+from splitbrain.harness.failures.shrink_passes import replaced
+from splitbrain.harness.failures.sim_to_real import node_error, recurs, translated
+from splitbrain.harness.failures.validate_scenario import require_sense
 from splitbrain.harness.faults.catalog import family_of
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.judging.earlier import findings_in, is_interrupted
-from splitbrain.harness.judging.findings import Failure, failures_of
-from splitbrain.harness.other_node import answer, is_elsewhere
-from splitbrain.harness.phrases import escape_for_terminal, joined
-from splitbrain.harness.plan import CHAOS, CHECK_SKIPPED, Plan
-from splitbrain.harness.program import PROGRAM
-from splitbrain.harness.progress import Quiet, Watcher
-from splitbrain.harness.recording import recorded_events
 from splitbrain.harness.reports.report import write_counterexample, write_report
 from splitbrain.harness.reports.tables import write_tables
-from splitbrain.harness.results import RunResult, judged_result, result_of
-from splitbrain.harness.run import run_scenario
+from splitbrain.harness.run_dir import find_run, from_here
+from splitbrain.harness.runner.other_revision import answer, is_elsewhere
+from splitbrain.harness.runner.results import RunResult, judged_result, result_of
+from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.search.kinds import is_search
-from splitbrain.harness.simulation.scenario import Scenario, as_text, scenario_of
-from splitbrain.harness.simulation.simulate import simulate
-from splitbrain.harness.store import find_run, from_here
-from splitbrain.harness.systems.variation import option_names
-from splitbrain.harness.usage import UsageError
-from splitbrain.harness.world.conditions import Conditions
+from splitbrain.harness.sim.env.config import Conditions
+from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.progress import Quiet, Watcher
+from splitbrain.harness.util.stats import Estimate, wilson
+from splitbrain.harness.util.text import escape_for_terminal, joined
 from splitbrain.workloads.scripted import planned_ops_from_events
 
 FOLDER = "replays"  # below --out

@@ -7,7 +7,7 @@ import signal
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 
-from splitbrain.harness.clusters.parent_death import die_with
+from splitbrain.harness.process.pdeathsig import die_with
 
 
 def create_worker_pool(process_count: int) -> ProcessPoolExecutor:

@@ -11,33 +11,33 @@ from collections.abc import Collection, Iterable, Sequence
 import msgspec
 
 from splitbrain.harness.cluster import Edge, Fault, Trigger
+from splitbrain.harness.faults.bitrot import ROT
 from splitbrain.harness.faults.clock import CLOCK
 from splitbrain.harness.faults.clog import CLOG
 from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.delay import DELAY
+from splitbrain.harness.faults.describe import in_words
 from splitbrain.harness.faults.disk import DISK
+from splitbrain.harness.faults.failpoint import POINT
 from splitbrain.harness.faults.family import Deck, Family
 from splitbrain.harness.faults.kill import KILL
-from splitbrain.harness.faults.lie import LIE
+from splitbrain.harness.faults.lying_fsync import LIE
 from splitbrain.harness.faults.maintenance import MAINTENANCE
 from splitbrain.harness.faults.members import MEMBERS
 from splitbrain.harness.faults.memory import MEMORY
 from splitbrain.harness.faults.packets import PACKETS
 from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.pause import PAUSE
-from splitbrain.harness.faults.point import POINT
 from splitbrain.harness.faults.power import POWER
 from splitbrain.harness.faults.replace import REPLACE
 from splitbrain.harness.faults.reset import RESET
 from splitbrain.harness.faults.restarts import RESTART
-from splitbrain.harness.faults.rot import ROT
 from splitbrain.harness.faults.slow import SLOW
+from splitbrain.harness.faults.slow_fsync import STALL
 from splitbrain.harness.faults.snapshot import SNAPSHOT
-from splitbrain.harness.faults.stall import STALL
 from splitbrain.harness.faults.transfer import TRANSFER
 from splitbrain.harness.faults.version import VERSION
-from splitbrain.harness.faults.words import in_words
 
 FAMILIES: dict[str, Family] = {
     family.name: family

@@ -12,6 +12,8 @@ from random import Random
 from typing import Any
 
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import milliseconds, who
 from splitbrain.harness.faults.family import (
     Deck,
     Drawn,
@@ -23,14 +25,12 @@ from splitbrain.harness.faults.family import (
     shuffled,
     somebody,
 )
-from splitbrain.harness.faults.life import NOBODY_UP, Evidence, FaultLife, Found
-from splitbrain.harness.faults.words import milliseconds, who
-from splitbrain.harness.ground.clocks import MONOTONIC, WALL, Busy, Clocks, with_children
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.ground.nodes import ClusterNode
-from splitbrain.harness.world.conditions import MILLISECOND
-from splitbrain.harness.world.host import rearm
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext
+from splitbrain.harness.faults.lifecycle import NOBODY_UP, Evidence, FaultLife, Found
+from splitbrain.harness.nodes.node import ClusterNode
+from splitbrain.harness.process.faketime import MONOTONIC, WALL, Busy, Clocks, with_children
+from splitbrain.harness.sim.env.config import MILLISECOND
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext
+from splitbrain.harness.sim.env.host import rearm
 
 CLOCKS = ("rate", "jump", "freeze")  # that chaos draws
 STROBE = "strobe"
@@ -82,7 +82,7 @@ def _refusal(stage: FaultContext) -> str:
 def each_clock(node: ClusterNode, act: Callable[[Clocks], Found]) -> dict[int, Found]:
     """Does something to the clocks of each process of a node, which is stopped meanwhile; process -> what came of it.
 
-    Raises `GroundError`.
+    Raises `HostError`.
     """
     done: dict[int, Found] = {}
     for last in range(TRIES, -1, -1):

@@ -5,14 +5,15 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import who
 from splitbrain.harness.faults.family import Deck, Family, OnNodes, OnSimulatedNodes, Tempo, kind_and_targets, somebody
-from splitbrain.harness.faults.life import Evidence, FaultLife
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLife
 from splitbrain.harness.faults.packets import edges, harm
 from splitbrain.harness.faults.partition import cut, heal, refusal
-from splitbrain.harness.faults.words import who
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.ground.ground import GroundError, LossyNetwork
-from splitbrain.harness.phrases import joined
+from splitbrain.harness.net.interface import LossyNetwork
+from splitbrain.harness.util.errors import HostError
+from splitbrain.harness.util.text import joined
 
 HELD = {"held": 1.0}
 
@@ -24,7 +25,7 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
     probed = [pair for pair in pairs if pair in cuts.probeable]
     mechanism, end, is_cut = network.mechanism, partial(cuts.take, pairs), True
     if isinstance(network, LossyNetwork):
-        with suppress(GroundError):
+        with suppress(HostError):
             harm(network, pairs, HELD)
             mechanism, end, is_cut = "packets wait until the end", partial(network.mend, pairs, HELD), False
     if is_cut:

@@ -7,7 +7,7 @@ The kind of a fault says what happens at the point:
 - `stall`: the call, and the node's other crash points, hang for longer than an election timeout.
 - `error`: the call fails. The node may exit, and then restarts as after a power cut.
 
-The phase and the point are chosen when the fault starts (`harness/ground/crash_coverage.py`), and then become
+The phase and the point are chosen when the fault starts (`harness/disk/crash_coverage.py`), and then become
 parameters of the fault, so that a replay crashes the node at the same point. `crash_phases.py` brings the node into
 the phase, and afterwards makes the cluster depend on it. `crash_series.py` sets the traps.
 
@@ -22,17 +22,17 @@ from functools import partial
 from random import Random
 
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.disk.crash_coverage import STARTS, WRITE, Choice, Phase, call_of
+from splitbrain.harness.faults.context import FaultContext, Hit
 from splitbrain.harness.faults.crash_parameters import validate_parameters
 from splitbrain.harness.faults.crash_phases import CrashScript, possible_phases
 from splitbrain.harness.faults.crash_series import METHODS, CrashSeries
-from splitbrain.harness.faults.crash_words import as_parameters, crashes_in, label_crashes
+from splitbrain.harness.faults.describe import who
+from splitbrain.harness.faults.describe_crash import as_parameters, crashes_in, label_crashes
 from splitbrain.harness.faults.family import Deck, Drawn, Family, OnNodes, OnSimulatedNodes, Tempo
 from splitbrain.harness.faults.kill import KILL, kill, restart
-from splitbrain.harness.faults.life import FaultLife, await_serving
+from splitbrain.harness.faults.lifecycle import FaultLife, await_serving
 from splitbrain.harness.faults.power import MOST_SEEDS, mark_durable, refusal
-from splitbrain.harness.faults.words import who
-from splitbrain.harness.ground.crash_coverage import STARTS, WRITE, Choice, Phase, call_of
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
 
 RELATED_FAMILIES = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall"}, "error": {"disk", "power"}}
 MINORITY = "minority"  # the card for kills that never take a majority down

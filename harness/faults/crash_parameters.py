@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from splitbrain.harness.cluster import ClusterError, Fault
+from splitbrain.harness.disk.crash_coverage import CALLS, KILLING_KINDS, Phase, call_of
 from splitbrain.harness.faults.crash_series import METHODS
-from splitbrain.harness.ground.crash_coverage import CALLS, KILLING_KINDS, Phase, call_of
 
 Problem = tuple[str, object, str]  # the parameter, its value, and what is expected
 

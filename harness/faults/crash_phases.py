@@ -13,12 +13,12 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 
+from splitbrain.harness.disk.crash_coverage import Phase
+from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.kill import await_killed, kill_nodes
-from splitbrain.harness.faults.life import FaultLife
-from splitbrain.harness.ground.crash_coverage import Phase
-from splitbrain.harness.ground.fault_context import FaultContext
-from splitbrain.harness.ground.nodes import ClusterNode
-from splitbrain.harness.parallel import in_parallel
+from splitbrain.harness.faults.lifecycle import FaultLife
+from splitbrain.harness.nodes.node import ClusterNode
+from splitbrain.harness.util.threads import in_parallel
 
 POLL_SECONDS = 0.02
 FEW_UPDATES = 5

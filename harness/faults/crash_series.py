@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from functools import partial
 
+from splitbrain.harness.disk.crash_coverage import STARTS, Choice, Phase, Visit, choose_any_point
+from splitbrain.harness.disk.interface import Trap, TrapMode, TrapState
+from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.crash_phases import LAG_SECONDS, RECOVERY_SECONDS, CrashScript
-from splitbrain.harness.faults.crash_words import Crash, as_parameters, crashes_in
+from splitbrain.harness.faults.describe_crash import Crash, as_parameters, crashes_in
 from splitbrain.harness.faults.kill import KILLED
-from splitbrain.harness.faults.life import Evidence, FaultLife
-from splitbrain.harness.ground.crash_coverage import STARTS, Choice, Phase, Visit, choose_any_point
-from splitbrain.harness.ground.disks import Trap, TrapMode, TrapState
-from splitbrain.harness.ground.fault_context import FaultContext
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLife
 
 METHODS = {
     "kill": {"kill before": TrapMode.BEFORE, "kill after": TrapMode.AFTER},

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import statistics
 
+from splitbrain.harness.faults.context import FaultContext, Hit
 from splitbrain.harness.faults.family import Deck, Drawn, Family, OnNodes, OnSimulatedNodes, Range, Tempo
-from splitbrain.harness.faults.life import Evidence, FaultLife
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLife
 from splitbrain.harness.faults.packets import damage_of, edges, mend, spoil
 from splitbrain.harness.faults.partition import refusal
-from splitbrain.harness.ground.cuts import PROBE_SECONDS
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.ground.ground import Pair
+from splitbrain.harness.net.interface import Pair
+from splitbrain.harness.net.partitions import PROBE_SECONDS
 
 DELAYS = ("slow-leader", "slow-one", "slow-all")
 DELAY_MS, JITTER_MS = (60, 120), (0, 40)  # together less than an election timeout

@@ -11,13 +11,13 @@ import errno
 from typing import Any
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.disk.interface import Manner
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import who
 from splitbrain.harness.faults.family import Deck, Family, OnNodes, OnSimulatedNodes, Range, Tempo
-from splitbrain.harness.faults.life import NO_SYNC, NOBODY_UP, Evidence, FaultLife, await_serving
+from splitbrain.harness.faults.lifecycle import NO_SYNC, NOBODY_UP, Evidence, FaultLife, await_serving
 from splitbrain.harness.faults.power import mark_durable, refusal
-from splitbrain.harness.faults.words import who
-from splitbrain.harness.ground.disks import Manner
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext, launch
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext, launch
 
 DISKS = ("full", "failing-sync")
 WHOM = ("leader", "one")

@@ -12,10 +12,10 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import Edge, Fault
-from splitbrain.harness.faults.life import FaultLife
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.ground.nodes import ClusterNode
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.lifecycle import FaultLife
+from splitbrain.harness.nodes.node import ClusterNode
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext
 
 Drawn = tuple[str, tuple[str, ...], dict[str, Any]]
 """What is drawn of a fault: its kind ("": its family has only one), its targets and its parameters."""

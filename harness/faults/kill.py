@@ -11,15 +11,15 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import after_effects, are, who
 from splitbrain.harness.faults.family import Deck, Family, OnNodes, OnSimulatedNodes, Tempo, kind_and_targets, without
-from splitbrain.harness.faults.life import NOBODY_UP, Evidence, FaultLife
-from splitbrain.harness.faults.words import after_effects, are, who
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.ground.nodes import ClusterNode
-from splitbrain.harness.parallel import in_parallel
-from splitbrain.harness.phrases import joined
-from splitbrain.harness.world.conditions import MILLISECOND
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext, die, end_start, launch
+from splitbrain.harness.faults.lifecycle import NOBODY_UP, Evidence, FaultLife
+from splitbrain.harness.nodes.node import ClusterNode
+from splitbrain.harness.sim.env.config import MILLISECOND
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext, die, end_start, launch
+from splitbrain.harness.util.text import joined
+from splitbrain.harness.util.threads import in_parallel
 
 KILLS = ("leader", "all", "followers", "one", "majority", "leader", "minority")
 STAGGER = (0.0, 0.04)  # seconds

@@ -11,14 +11,14 @@ from __future__ import annotations
 from functools import partial
 from random import Random
 
+from splitbrain.harness.adapters.admin import MAINTENANCE_SECONDS
 from splitbrain.harness.cluster import ClusterError, Fault
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import who
 from splitbrain.harness.faults.family import Deck, Drawn, Family, OnNodes, Tempo
-from splitbrain.harness.faults.life import FaultLife, await_serving
+from splitbrain.harness.faults.lifecycle import FaultLife, await_serving
 from splitbrain.harness.faults.snapshot import SNAPSHOT
-from splitbrain.harness.faults.words import who
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.parallel import in_parallel
-from splitbrain.harness.systems.administration import MAINTENANCE_SECONDS
+from splitbrain.harness.util.threads import in_parallel
 
 TARGETS = {"leader": "leader", "follower": "followers", "all": "all"}
 NO_ACTIONS = "the adapter declares no `maintenance` actions"

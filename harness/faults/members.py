@@ -14,7 +14,10 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.adapters.admin import AGAIN_SECONDS, PATIENCE_SECONDS, Operator
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import are, who
 from splitbrain.harness.faults.family import (
     Deck,
     Drawn,
@@ -25,16 +28,13 @@ from splitbrain.harness.faults.family import (
     kind_and_targets,
     shuffled,
 )
-from splitbrain.harness.faults.life import Evidence, FaultLife
-from splitbrain.harness.faults.words import are, who
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.parallel import in_parallel
-from splitbrain.harness.phrases import joined
-from splitbrain.harness.systems.administration import AGAIN_SECONDS, PATIENCE_SECONDS, Operator
-from splitbrain.harness.world.conditions import MILLISECOND
-from splitbrain.harness.world.host import Host
-from splitbrain.harness.world.operators import AGAIN, ask_for_members, call_home, configured, leads
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLife
+from splitbrain.harness.sim.env.admin import AGAIN, ask_for_members, call_home, configured, leads
+from splitbrain.harness.sim.env.config import MILLISECOND
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext
+from splitbrain.harness.sim.env.host import Host
+from splitbrain.harness.util.text import joined
+from splitbrain.harness.util.threads import in_parallel
 
 LEAVING = ("leader", "one", "minority")
 SHRINK, HASTY = "shrink", "hasty"

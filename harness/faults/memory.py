@@ -8,13 +8,13 @@ from __future__ import annotations
 from functools import partial
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import who
 from splitbrain.harness.faults.family import Deck, Family, OnNodes, OnSimulatedNodes, Tempo
 from splitbrain.harness.faults.kill import kill, restart
-from splitbrain.harness.faults.life import NOBODY_UP, Evidence, FaultLife, await_serving
-from splitbrain.harness.faults.words import who
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.ground.memory import Bounds, bound, kill_largest, size_of
-from splitbrain.harness.ground.nodes import EXIT_SECONDS, ClusterNode
+from splitbrain.harness.faults.lifecycle import NOBODY_UP, Evidence, FaultLife, await_serving
+from splitbrain.harness.nodes.node import EXIT_SECONDS, ClusterNode
+from splitbrain.harness.process.memory import Bounds, bound, kill_largest, size_of
 
 STARVES_SECONDS = 0.5  # until the kernel would kill
 

@@ -22,15 +22,16 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import Edge, Fault
+from splitbrain.harness.faults.context import FaultContext, Hit
 from splitbrain.harness.faults.family import Deck, Drawn, Family, OnNodes, OnSimulatedNodes, Range, Tempo
-from splitbrain.harness.faults.life import Evidence, FaultLife
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLife
 from splitbrain.harness.faults.partition import refusal
 from splitbrain.harness.faults.targets import targets_of, touching
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.ground.ground import VOLLEY_PACE, Arrival, GroundError, LossyNetwork, Network, Pair
-from splitbrain.harness.world.conditions import MILLISECOND
-from splitbrain.harness.world.network import Link
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext
+from splitbrain.harness.net.interface import VOLLEY_PACE, Arrival, LossyNetwork, Network, Pair
+from splitbrain.harness.sim.env.config import MILLISECOND
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext
+from splitbrain.harness.sim.env.network import Link
+from splitbrain.harness.util.errors import HostError
 
 RATES = {"loss": "lost", "double": "doubled", "late": "late"}  # those that a simulated link has
 MORE = ("burst", "corrupt", "rate")  # and what else a fault may say
@@ -97,11 +98,11 @@ def no_packets(stage: FaultContext) -> str:
 
 
 def harm(network: Network, pairs: Sequence[Pair], damage: dict[str, float]) -> None:
-    """Spoils links; where that is refused, nothing stays spoilt. Raises `GroundError`."""
+    """Spoils links; where that is refused, nothing stays spoilt. Raises `HostError`."""
     try:
         network.spoil(pairs, damage)
-    except GroundError:
-        with suppress(GroundError):  # only the answer may have been late: nothing else would ever end it
+    except HostError:
+        with suppress(HostError):  # only the answer may have been late: nothing else would ever end it
             network.mend(pairs, damage)
         raise
 

@@ -28,6 +28,8 @@ from random import Random
 from typing import Any
 
 from splitbrain.harness.cluster import Edge, Fault
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import are
 from splitbrain.harness.faults.family import (
     Choice,
     Deck,
@@ -40,15 +42,13 @@ from splitbrain.harness.faults.family import (
     shuffled,
     without,
 )
-from splitbrain.harness.faults.life import Evidence, FaultLife
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLife
 from splitbrain.harness.faults.targets import between, targets_of
-from splitbrain.harness.faults.words import are
-from splitbrain.harness.ground.cuts import Cuts
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.ground.ground import Pair
-from splitbrain.harness.phrases import joined
-from splitbrain.harness.world.conditions import MILLISECOND
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext
+from splitbrain.harness.net.interface import Pair
+from splitbrain.harness.net.partitions import Cuts
+from splitbrain.harness.sim.env.config import MILLISECOND
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext
+from splitbrain.harness.util.text import joined
 
 PARTITIONS = ("isolate-leader", "leaders-apart", "halves", "bridge", "one-way", "majority-ring", "isolate-one")
 MORE = ("majority-minority", "leader-hears-not", "leader-unheard", "partial", "clients-cut", "flapping")

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import are, who
 from splitbrain.harness.faults.family import Deck, Family, OnNodes, OnSimulatedNodes, Tempo, kind_and_targets, somebody
-from splitbrain.harness.faults.life import NOBODY_UP, Evidence, FaultLife
-from splitbrain.harness.faults.words import are, who
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.phrases import joined
-from splitbrain.harness.world.host import go_on
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext
+from splitbrain.harness.faults.lifecycle import NOBODY_UP, Evidence, FaultLife
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext
+from splitbrain.harness.sim.env.host import go_on
+from splitbrain.harness.util.text import joined
 
 
 def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:

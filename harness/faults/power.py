@@ -2,7 +2,7 @@
 
 A node that answers before its disk has what it promises loses that here, and nowhere else: `kill -9` leaves what was written.
 
-Real nodes are killed, and what they never synced is taken from their data (`harness/ground/disks.py`). Where a fault says that something
+Real nodes are killed, and what they never synced is taken from their data (`harness/disk/interface.py`). Where a fault says that something
 of it survives (`survives`, a seed), torn writes are part of that.
 
 The kind `unsynced-names` cuts the power of all nodes and follows POSIX strictly: a file's creation, rename or removal
@@ -19,12 +19,12 @@ from random import Random
 import msgspec
 
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault, Trigger
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import after_effects, who
 from splitbrain.harness.faults.family import Deck, Drawn, Family, OnNodes, OnSimulatedNodes, Tempo, shuffled, without
 from splitbrain.harness.faults.kill import KILLS, end_for_a_while, kill, restart
-from splitbrain.harness.faults.life import Evidence, FaultLife
-from splitbrain.harness.faults.words import after_effects, who
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.parallel import in_parallel
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLife
+from splitbrain.harness.util.threads import in_parallel
 
 MECHANISM = "SIGKILL; then what was not synced is taken from the data"
 EXPECTED = NANOSECONDS // 2  # so long before the cut each sync is followed at once
@@ -58,7 +58,7 @@ def mark_durable(context: FaultContext) -> None:
 
 
 def refusal(stage: FaultContext) -> str:
-    """Raises `GroundError` if the files of the nodes cannot be copied here."""
+    """Raises `HostError` if the files of the nodes cannot be copied here."""
     in_parallel(stage.disks.check_readable, list(stage.nodes))
     return ""
 

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from typing import Any
 
+from splitbrain.harness.adapters.admin import PATIENCE_SECONDS
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import who
 from splitbrain.harness.faults.family import Deck, Family, OnNodes, OnSimulatedNodes, Tempo, kind_and_targets
-from splitbrain.harness.faults.life import Evidence, FaultLife
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLife
 from splitbrain.harness.faults.members import METHODS, NOT_CHANGED, in_turn, refusal
-from splitbrain.harness.faults.words import who
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.ground.nodes import TO_JOIN
-from splitbrain.harness.systems.administration import PATIENCE_SECONDS
-from splitbrain.harness.world.operators import AGAIN, ask_for_members, call_home, has_left, leads
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext, die, launch, replace_disk
+from splitbrain.harness.nodes.node import TO_JOIN
+from splitbrain.harness.sim.env.admin import AGAIN, ask_for_members, call_home, has_left, leads
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext, die, launch, replace_disk
 
 
 def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:

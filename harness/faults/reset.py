@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import who
 from splitbrain.harness.faults.family import Deck, Family, OnNodes, OnSimulatedNodes, Tempo, kind_and_targets, somebody
-from splitbrain.harness.faults.life import Evidence, FaultLife
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLife
 from splitbrain.harness.faults.packets import edges, lossy
 from splitbrain.harness.faults.partition import refusal
-from splitbrain.harness.faults.words import who
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.ground.ground import GroundError, LossyNetwork
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext, disconnect
+from splitbrain.harness.net.interface import LossyNetwork
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext, disconnect
+from splitbrain.harness.util.errors import HostError
 
 
 def _refusal(stage: FaultContext) -> str:
@@ -18,7 +19,7 @@ def _refusal(stage: FaultContext) -> str:
     network = stage.network.network
     if not isinstance(network, LossyNetwork):
         return f"connections cannot be broken here ({network.mechanism})"
-    network.break_off(sorted(stage.network.probeable)[:1])  # raises `GroundError` where the kernel cannot
+    network.break_off(sorted(stage.network.probeable)[:1])  # raises `HostError` where the kernel cannot
     return ""
 
 
@@ -29,7 +30,7 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
     def broken() -> Evidence | None:
         try:
             count = network.break_off(pairs)
-        except GroundError:  # one of the nodes has just ended
+        except HostError:  # one of the nodes has just ended
             return None
         return {"connections": count} if count else None
 

@@ -12,13 +12,13 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import who
 from splitbrain.harness.faults.family import Deck, Family, OnNodes, OnSimulatedNodes, Tempo
-from splitbrain.harness.faults.life import NOBODY_UP, FaultLife, await_serving
-from splitbrain.harness.faults.words import who
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.ground.nodes import ClusterNode
-from splitbrain.harness.world.operators import leads
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext, die, launch
+from splitbrain.harness.faults.lifecycle import NOBODY_UP, FaultLife, await_serving
+from splitbrain.harness.nodes.node import ClusterNode
+from splitbrain.harness.sim.env.admin import leads
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext, die, launch
 
 RESTARTS = ("rolling", "succession", "crash-loop")
 WHOM = {"rolling": "all", "succession": "all", "crash-loop": "one"}

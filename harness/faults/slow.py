@@ -8,14 +8,14 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import milliseconds, who
 from splitbrain.harness.faults.family import Deck, Drawn, Family, OnNodes, OnSimulatedNodes, Range, Tempo, somebody
-from splitbrain.harness.faults.life import FaultLife, await_serving
-from splitbrain.harness.faults.words import milliseconds, who
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.ground.nodes import ClusterNode
-from splitbrain.harness.parallel import in_parallel
-from splitbrain.harness.world.conditions import MILLISECOND
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext
+from splitbrain.harness.faults.lifecycle import FaultLife, await_serving
+from splitbrain.harness.nodes.node import ClusterNode
+from splitbrain.harness.sim.env.config import MILLISECOND
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext
+from splitbrain.harness.util.threads import in_parallel
 
 RUNS_SECONDS = 0.005  # between two stops
 LEAST_STOPS = 3  # for a node to count as slow

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from splitbrain.harness.adapters.admin import PATIENCE_SECONDS
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import are, who
 from splitbrain.harness.faults.family import Deck, Family, OnNodes, OnSimulatedNodes, Tempo, kind_and_targets
-from splitbrain.harness.faults.life import Evidence, FaultLife
-from splitbrain.harness.faults.words import are, who
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.systems.administration import PATIENCE_SECONDS
-from splitbrain.harness.world.operators import ask_for_snapshot, newest_snapshot
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLife
+from splitbrain.harness.sim.env.admin import ask_for_snapshot, newest_snapshot
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext
 
 SHORT_LOGS = {"kept_entries": 100, "segment_bytes": 256 * 1024}  # limits of our own node
 METHODS = frozenset({"take_snapshot", "position"})

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from splitbrain.harness.adapters.admin import PATIENCE_SECONDS
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import are, who
 from splitbrain.harness.faults.family import Deck, Family, OnNodes, OnSimulatedNodes, Tempo
-from splitbrain.harness.faults.life import Evidence, FaultLife
-from splitbrain.harness.faults.words import are, who
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.systems.administration import PATIENCE_SECONDS
-from splitbrain.harness.world.operators import ask_for_leader, leads
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLife
+from splitbrain.harness.sim.env.admin import ask_for_leader, leads
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext
 
 METHODS = frozenset({"hand_over"})
 NOT_MOVED = "hand_over must return the name of the new leader, and `leads` must then be true for another node"

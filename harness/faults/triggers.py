@@ -19,9 +19,9 @@ import msgspec
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress, Moment, Trigger
 from splitbrain.harness.faults.catalog import FAMILIES, describe
+from splitbrain.harness.faults.describe import in_words
+from splitbrain.harness.faults.serialize import Turns
 from splitbrain.harness.faults.targets import late_targets, nodes_hit
-from splitbrain.harness.faults.turns import Turns
-from splitbrain.harness.faults.words import in_words
 
 NEVER = 2**63 - 1
 OF_CLIENTS = frozenset({"op-invoked", "op-ok"})

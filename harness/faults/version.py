@@ -10,12 +10,12 @@ from __future__ import annotations
 from typing import Any
 
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.describe import who
 from splitbrain.harness.faults.family import Deck, Family, OnNodes, OnSimulatedNodes, Tempo
-from splitbrain.harness.faults.life import NOBODY_UP, Evidence, FaultLife, await_serving
-from splitbrain.harness.faults.words import who
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.ground.nodes import AS_ASKED, AS_OTHER, ClusterNode
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext, die, launch
+from splitbrain.harness.faults.lifecycle import NOBODY_UP, Evidence, FaultLife, await_serving
+from splitbrain.harness.nodes.node import AS_ASKED, AS_OTHER, ClusterNode
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext, die, launch
 
 VERSIONS = ("upgrade", "mixed", "downgrade")
 WHOM = {"upgrade": "all", "mixed": "minority", "downgrade": "all"}

@@ -8,9 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from splitbrain.checker import rules
-from splitbrain.harness.faults.crash_words import describe_crashes
-from splitbrain.harness.judging.parts import RECENTLY, is_new
-from splitbrain.harness.phrases import joined
+from splitbrain.harness.analysis.node_role import RECENTLY, is_new
+from splitbrain.harness.faults.describe_crash import describe_crashes
 from splitbrain.harness.reports.compound_faults import explain_move
 from splitbrain.harness.reports.counterexample import (
     core_operations,
@@ -19,9 +18,10 @@ from splitbrain.harness.reports.counterexample import (
     last_operation,
     lines_of_logs,
 )
-from splitbrain.harness.reports.nodelogs import NAMED, distance
-from splitbrain.harness.reports.reading import DOWN, Operation, RunFiles, elections, leader_at, leaderships, outages
+from splitbrain.harness.reports.loader import DOWN, Operation, RunFiles, elections, leader_at, leaderships, outages
+from splitbrain.harness.reports.node_logs import NAMED, distance
 from splitbrain.harness.reports.timeline import question, reigns, returned
+from splitbrain.harness.util.text import joined
 from splitbrain.workloads.generator import READS
 
 SECOND = 1_000_000_000

@@ -16,10 +16,10 @@ import vl_convert
 from altair.utils.schemapi import debug_mode
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.files import write_whole
-from splitbrain.harness.leftovers import cache_folder
-from splitbrain.harness.reports.reading import Operation, RunFiles
+from splitbrain.harness.process.orphans import cache_folder
+from splitbrain.harness.reports.loader import Operation, RunFiles
 from splitbrain.harness.reports.timeline import FAMILY_COLOURS, OTHER_FAMILY
+from splitbrain.harness.util.files import write_whole
 
 SECOND = 1_000_000_000
 MOST_POINTS = 2_500

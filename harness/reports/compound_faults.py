@@ -5,7 +5,7 @@ from __future__ import annotations
 from splitbrain.harness.cluster import NANOSECONDS
 from splitbrain.harness.faults.compound.catalog import COMPOUND, MOVES
 from splitbrain.harness.faults.compound.script import parse_step
-from splitbrain.harness.reports.reading import RunFiles
+from splitbrain.harness.reports.loader import RunFiles
 
 MAX_STEPS = 8
 

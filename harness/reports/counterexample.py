@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker.formats.porcupine import PageAnnotation, PageOperation, PagePartition, build_visualization
-from splitbrain.harness.reports.nodelogs import LogLine, log_lines
-from splitbrain.harness.reports.reading import NEVER, FaultSpan, Operation, RunFiles, elections, leader_at, shorten
+from splitbrain.harness.reports.loader import NEVER, FaultSpan, Operation, RunFiles, elections, leader_at, shorten
+from splitbrain.harness.reports.node_logs import LogLine, log_lines
 from splitbrain.harness.reports.timeline import FAMILY_COLOURS, OTHER_FAMILY, label, question, returned, text_of, who
 from splitbrain.workloads.generator import READS
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.ground.crash_coverage import PointSummary
-from splitbrain.harness.phrases import counted
+from splitbrain.harness.disk.crash_coverage import PointSummary
 from splitbrain.harness.reports.coverage_map import (
     CoverageMap,
     SearchDepth,
@@ -16,6 +15,7 @@ from splitbrain.harness.reports.coverage_map import (
     median_tries,
 )
 from splitbrain.harness.search.coverage import SearchCoverage
+from splitbrain.harness.util.text import counted
 
 MAX_NAMES = 6  # in one list; pages show all
 DEPTH_PHRASES = {

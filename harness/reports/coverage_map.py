@@ -8,7 +8,7 @@ from enum import StrEnum
 
 import msgspec
 
-from splitbrain.harness.ground.crash_coverage import PointSummary
+from splitbrain.harness.disk.crash_coverage import PointSummary
 from splitbrain.harness.search.coverage import SearchCoverage
 from splitbrain.harness.search.memory import Totals
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
-from splitbrain.harness.judging.findings import Finding, causes_first
+from splitbrain.harness.analysis.findings import Finding, causes_first
 from splitbrain.harness.reports.causes import by_whom
-from splitbrain.harness.reports.reading import RunFiles
-from splitbrain.harness.reports.sentences import reason, said
+from splitbrain.harness.reports.format_findings import reason, said
+from splitbrain.harness.reports.loader import RunFiles
 
 WORDS = {
     "pass": "Pass",

@@ -18,13 +18,13 @@ from urllib.parse import quote
 import msgspec
 import pandas as pd
 
-from splitbrain.harness.files import DAMAGED, UNREADABLE, as_text, draft_of, locked, write_whole
-from splitbrain.harness.judging.earlier import findings_in
-from splitbrain.harness.judging.findings import OUTCOMES, worst
-from splitbrain.harness.judging.signature import signatures_of
-from splitbrain.harness.program import PROGRAM
+from splitbrain.harness.analysis.findings import OUTCOMES, worst
+from splitbrain.harness.analysis.legacy import findings_in
+from splitbrain.harness.analysis.signature import signatures_of
 from splitbrain.harness.reports.headline import WORDS, first_of
-from splitbrain.harness.reports.pages import page_of
+from splitbrain.harness.reports.templates import page_of
+from splitbrain.harness.util.files import DAMAGED, UNREADABLE, as_text, draft_of, locked, write_whole
+from splitbrain.harness.util.program import PROGRAM
 
 CACHE = ".runs"  # what was read of them; it may be removed
 CACHE_VERSION = 3  # another one when entries are made in another way

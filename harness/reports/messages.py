@@ -1,6 +1,6 @@
 """The messages of a run: collected from where nodes and clients wrote them down, and chosen for a diagram of what went wrong.
 
-Adapters whose nodes speak a known protocol (`harness/systems/maelstrom_node.py`) leave lines of JSON in the folders of their nodes: messages that were
+Adapters whose nodes speak a known protocol (`harness/adapters/maelstrom/node.py`) leave lines of JSON in the folders of their nodes: messages that were
 sent, and when each of them arrived. `messages.jsonl` has both in one line each, in the order in which they arrived, the lost ones last.
 """
 
@@ -16,9 +16,9 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.reports.nodelogs import decoded
-from splitbrain.harness.reports.reading import Operation, RunFiles, read_run, shorten
-from splitbrain.harness.reports.scenes import Scene, SceneEvent, Storyboard, saying
+from splitbrain.harness.reports.loader import Operation, RunFiles, read_run, shorten
+from splitbrain.harness.reports.node_logs import decoded
+from splitbrain.harness.reports.steps import Scene, SceneEvent, Storyboard, saying
 from splitbrain.workloads.generator import is_read
 
 MESSAGES = "messages.jsonl"

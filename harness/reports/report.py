@@ -19,13 +19,10 @@ import msgspec
 import pandas as pd
 from markupsafe import Markup
 
-from splitbrain.harness.files import as_text, write_whole
-from splitbrain.harness.judging.client_errors import worth_showing
-from splitbrain.harness.judging.consensus import ELECTION_SECONDS
-from splitbrain.harness.phrases import KEPT, counted
-from splitbrain.harness.program import PROGRAM
+from splitbrain.harness.adapters.catalog import OWN
+from splitbrain.harness.analysis.client_errors import worth_showing
+from splitbrain.harness.analysis.raft.properties import ELECTION_SECONDS
 from splitbrain.harness.reports.causes import by_whom, causes
-from splitbrain.harness.reports.chapters import played
 from splitbrain.harness.reports.charts import charts, vega_bundle
 from splitbrain.harness.reports.counterexample import (
     CounterexampleRow,
@@ -35,14 +32,17 @@ from splitbrain.harness.reports.counterexample import (
     surroundings,
 )
 from splitbrain.harness.reports.headline import WORDS, further_reasons, outcome_of, sentences_of
+from splitbrain.harness.reports.highlights import played
+from splitbrain.harness.reports.loader import RunFiles, read_run, shorten
 from splitbrain.harness.reports.messages import choose, steps_of
-from splitbrain.harness.reports.nodelogs import last_words
-from splitbrain.harness.reports.pages import as_data, document_of, packed, page_of
-from splitbrain.harness.reports.reading import RunFiles, read_run, shorten
+from splitbrain.harness.reports.node_logs import last_words
 from splitbrain.harness.reports.rules import rule_of
 from splitbrain.harness.reports.tables import latency_table, operations_table, summary_table, unavailability_table
+from splitbrain.harness.reports.templates import as_data, document_of, packed, page_of
 from splitbrain.harness.reports.timeline import timeline, who
-from splitbrain.harness.systems.catalog import OWN
+from splitbrain.harness.util.files import as_text, write_whole
+from splitbrain.harness.util.program import PROGRAM
+from splitbrain.harness.util.text import KEPT, counted
 
 MOST_COUNTERS = 3
 PHASES = {"all": "whole run", "before": "before the faults", "during": "during the faults", "after": "after the faults"}

@@ -1,7 +1,7 @@
 """The rules that a violation breaks, each in one sentence with its source, by the names of the checks.
 
-What was observed means little to readers who do not know what should have been. The names are those of `harness/simulation/invariants.py`,
-`harness/judging/raft_events.py` and the other checks of a run.
+What was observed means little to readers who do not know what should have been. The names are those of `harness/sim/invariants/step.py`,
+`harness/analysis/raft/invariants.py` and the other checks of a run.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from collections.abc import Sequence
 import msgspec
 
 from splitbrain.checker import rules as broken
-from splitbrain.harness.judging.findings import MISSED, Finding, causes_first
-from splitbrain.harness.judging.signature import common
+from splitbrain.harness.analysis.findings import MISSED, Finding, causes_first
+from splitbrain.harness.analysis.signature import common
 
 
 class Rule(msgspec.Struct, frozen=True):

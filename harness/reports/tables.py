@@ -24,8 +24,8 @@ from typing import Any
 import msgspec
 import pandas as pd
 
-from splitbrain.harness.reports import reading
-from splitbrain.harness.reports.reading import UPDATES, Event, FaultSpan, Operation, RunFiles
+from splitbrain.harness.reports import loader
+from splitbrain.harness.reports.loader import UPDATES, Event, FaultSpan, Operation, RunFiles
 from splitbrain.harness.reports.timeline import text_of
 
 SECOND = 1_000_000_000
@@ -54,7 +54,7 @@ def write_tables(folder: Path) -> None:
         FileNotFoundError: the folder has no run.json.
         OSError: the tables cannot be written.
     """
-    run = reading.read_run(folder)
+    run = loader.read_run(folder)
     place = folder / "tables"
     place.mkdir(exist_ok=True)
     table = operations_table(run.operations)
@@ -180,10 +180,10 @@ def unavailability_table(run: RunFiles) -> pd.DataFrame:
     if until > since:
         rows.append(("longest", "", "", 0, since, until))
     for fault in run.faults:
-        kills = [span for span in reading.outages(run, "kill") if fault.family == "kill" and span.node in fault.nodes]
+        kills = [span for span in loader.outages(run, "kill") if fault.family == "kill" and span.node in fault.nodes]
         kills = [span for span in kills if fault.start <= span.start and (fault.end is None or span.start <= fault.end)]
         for kill in kills:
-            leader = reading.leader_at(run, kill.start - 1)
+            leader = loader.leader_at(run, kill.start - 1)
             if leader is not None and leader.node == kill.node:
                 # Not the answers that the killed leader had sent before.
                 new = [end for end, start, node in writes if node != kill.node or start >= kill.start]
@@ -221,7 +221,7 @@ def summary_table(table: pd.DataFrame, gaps: pd.DataFrame, run: RunFiles) -> pd.
         ("faults", len(run.faults), "faults"),
         ("faults_not_reached", len(run.not_reached), "faults"),
         ("faults_shown_to_bite", sum(fault.bit for fault in run.faults), "faults"),
-        ("elections", len(reading.elections(run)), "elections"),
+        ("elections", len(loader.elections(run)), "elections"),
     ]
     return pd.DataFrame(figures, columns=["name", "value", "unit"])
 

@@ -13,8 +13,8 @@ from typing import Any, Literal
 
 import msgspec
 
-from splitbrain.harness.reports import reading
-from splitbrain.harness.reports.reading import FaultSpan, Operation, RunFiles, Span, shorten
+from splitbrain.harness.reports import loader
+from splitbrain.harness.reports.loader import FaultSpan, Operation, RunFiles, Span, shorten
 
 FAMILY_COLOURS = {"partition": "#E9DCA0", "kill": "#E9A4A0", "pause": "#A0B1E9"}
 OTHER_FAMILY = "#D1E8A0"
@@ -206,8 +206,8 @@ def lanes(run: RunFiles) -> dict[str, Any]:
         "nodes": run.nodes,
         "terms": run.raft,
         "faults": [_fault(fault) for fault in run.faults],
-        "outages": [_span(each, family=name) for name in ("kill", "pause") for each in reading.outages(run, name)],
-        "leaders": [_span(span, term=span.term) for span in reading.leaderships(run)],
+        "outages": [_span(each, family=name) for name in ("kill", "pause") for each in loader.outages(run, name)],
+        "leaders": [_span(span, term=span.term) for span in loader.leaderships(run)],
         "elected": [_span(span, term=span.term) for span in reigns(run)],
     }
 
@@ -218,9 +218,9 @@ def _span(span: Span, **what: Any) -> dict[str, Any]:
 
 def reigns(run: RunFiles) -> list[Span]:
     """Who led the latest term, with gaps where nobody did: from an election to the next one or to the leader's end."""
-    lost = {(span.node, span.term): span.end for span in reading.leaderships(run)}
+    lost = {(span.node, span.term): span.end for span in loader.leaderships(run)}
     found = []
-    for span in reading.elections(run):
+    for span in loader.elections(run):
         ends = [end for end in (span.end, lost.get((span.node, span.term))) if end is not None]
         found.append(Span(span.node, span.start, min(ends, default=None), span.term))
     return found

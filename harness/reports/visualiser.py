@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from splitbrain.harness.files import write_whole
-from splitbrain.harness.reports.chapters import Play, played
 from splitbrain.harness.reports.headline import outcome_of, sentences_of
-from splitbrain.harness.reports.pages import as_data, page_of
-from splitbrain.harness.reports.reading import read_run
+from splitbrain.harness.reports.highlights import Play, played
+from splitbrain.harness.reports.loader import read_run
 from splitbrain.harness.reports.report import STEPS
+from splitbrain.harness.reports.templates import as_data, page_of
+from splitbrain.harness.util.files import write_whole
 
 
 def write_visualiser(folder: Path) -> Path:

@@ -7,8 +7,8 @@ from collections.abc import Collection
 
 import msgspec
 
+from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.faults.catalog import SCHEDULED, family_of
-from splitbrain.harness.plan import CHAOS, Plan
 from splitbrain.harness.search.kinds import allowed_kinds, equivalent_kinds, unrequested_kinds
 from splitbrain.harness.search.memory import FailedPoint, KindRecord, RunRecord, SearchMemory, Totals
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.disk.crash_coverage import Phase
 from splitbrain.harness.faults import crash
 from splitbrain.harness.faults.catalog import FAMILIES, ON_REQUEST, SCHEDULED, cards_of, family_of, nameable_cards_of
 from splitbrain.harness.faults.cluster_size import fits_cluster
 from splitbrain.harness.faults.compound import catalog as compound
 from splitbrain.harness.faults.version import VERSION
-from splitbrain.harness.ground.crash_coverage import Phase
-from splitbrain.harness.plan import CHAOS, Plan
 
 CARD = "card"  # the parameter with which the search notes the kind that it chose
 # These targets are all the same in a cluster of one node. A search keeps the first that a family has.

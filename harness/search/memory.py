@@ -7,8 +7,8 @@ from typing import Literal
 
 import msgspec
 
+from splitbrain.harness.disk.crash_coverage import CoverageRecord, Phase, Visit
 from splitbrain.harness.faults.catalog import family_of
-from splitbrain.harness.ground.crash_coverage import CoverageRecord, Phase, Visit
 
 
 class Totals(msgspec.Struct, frozen=True):

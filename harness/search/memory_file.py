@@ -9,9 +9,9 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.files import DAMAGED, locked, write_whole
-from splitbrain.harness.plan import Plan
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.search.memory import RunRecord, SearchMemory
+from splitbrain.harness.util.files import DAMAGED, locked, write_whole
 
 FOLDER = ".search"  # campaigns and runs cannot have a name that starts with a dot
 RUN_RECORD_FILE = "search.json"  # in the folder of a run

@@ -15,13 +15,13 @@ from random import Random
 import msgspec
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.disk.crash_coverage import Phase
 from splitbrain.harness.faults.catalog import FAMILIES, FATAL, deck_of, family_of
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.family import shuffled, without
 from splitbrain.harness.faults.pause import PAUSE
 from splitbrain.harness.faults.schedule import postponed
-from splitbrain.harness.ground.crash_coverage import Phase
-from splitbrain.harness.plan import Plan
 from splitbrain.harness.search.kinds import CARD, added_kinds, allowed_kinds, excluded_families
 from splitbrain.harness.search.memory import SearchMemory
 

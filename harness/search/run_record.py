@@ -7,12 +7,12 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
+from splitbrain.harness.analysis.analyze import Judgement
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.run_log import RunLog, last_crash_of
 from splitbrain.harness.cluster import FINAL_PHASES, NANOSECONDS, Fault
-from splitbrain.harness.faults.crash_words import crashes_in
-from splitbrain.harness.ground.crash_coverage import Phase, Visit
-from splitbrain.harness.judging.findings import Finding
-from splitbrain.harness.judging.judge import Judgement
-from splitbrain.harness.judging.run_log import RunLog, last_crash_of
+from splitbrain.harness.disk.crash_coverage import Phase, Visit
+from splitbrain.harness.faults.describe_crash import crashes_in
 from splitbrain.harness.search.kinds import kind_of
 from splitbrain.harness.search.memory import FailedPoint, FaultAttempt, RunRecord, Totals
 

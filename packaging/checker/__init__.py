@@ -5,9 +5,9 @@ from typing import Any
 import splitbrain.checker
 from splitbrain.checker import *  # noqa: F403 -- whatever the package hands on
 from splitbrain.checker import __all__ as __all__
-from splitbrain.earlier_names import hand_on
+from splitbrain.earlier_names import alias_top_level_package
 
-hand_on(__name__)
+alias_top_level_package(__name__)
 
 
 def __getattr__(name: str) -> Any:

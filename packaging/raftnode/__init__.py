@@ -1,5 +1,5 @@
 """The name under which earlier releases installed `splitbrain.raftnode`."""
 
-from splitbrain.earlier_names import hand_on
+from splitbrain.earlier_names import alias_top_level_package
 
-hand_on(__name__)
+alias_top_level_package(__name__)

@@ -1,5 +1,5 @@
 """Runs as data frames, for notebooks: see docs/runs.md."""
 
-from splitbrain.harness.reports.frames import Run, run, runs
+from splitbrain.harness.reports.dataframes import Run, run, runs
 
 __all__ = ["Run", "run", "runs"]

@@ -1,6 +1,6 @@
 """What the adapter of a store imports: see docs/systems.md."""
 
-from splitbrain.harness.systems.system import (
+from splitbrain.harness.adapters.api import (
     Answer,
     Differs,
     Doubt,

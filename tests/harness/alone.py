@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from splitbrain.harness.campaigns.executors.local import Work, WorkerPool
 from splitbrain.harness.campaigns.jobs import Job, JobResult, carry_out
-from splitbrain.harness.campaigns.pool import Work, WorkerPool
 
 
 class Alone(WorkerPool):

@@ -12,7 +12,7 @@ from local_runs import Watched, open_in
 from stage import Stage
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.engine.engine import connect
+from splitbrain.harness.containers.client import connect
 
 
 @pytest.fixture

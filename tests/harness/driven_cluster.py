@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from splitbrain.harness.cluster import NANOSECONDS, Completion, Fault, NodeEvent, Request
-from splitbrain.harness.simulation.cluster import SimulatedCluster
-from splitbrain.harness.simulation.coverage import Coverage
-from splitbrain.harness.simulation.invariants import InvariantWatch
-from splitbrain.harness.world.conditions import Conditions
+from splitbrain.harness.sim.cluster import SimulatedCluster
+from splitbrain.harness.sim.coverage.counters import Coverage
+from splitbrain.harness.sim.env.config import Conditions
+from splitbrain.harness.sim.invariants.step import InvariantWatch
 from splitbrain.raftnode.build import CURRENT
 
 

@@ -6,6 +6,7 @@ import heapq
 from collections.abc import Callable
 from typing import Any
 
+from splitbrain.harness.analysis.failover import silences_leader
 from splitbrain.harness.cluster import (
     Attempt,
     Completion,
@@ -16,7 +17,6 @@ from splitbrain.harness.cluster import (
     Report,
     Request,
 )
-from splitbrain.harness.judging.succession import silences_leader
 
 MILLISECOND = 1_000_000
 LATENCY = 2 * MILLISECOND

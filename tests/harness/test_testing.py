@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.systems import skeleton
+from splitbrain.harness.adapters import skeleton
 from splitbrain.harness.testing import leased
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.util.errors import UsageError
 from splitbrain.testing import NotDone, Recorder, Unknown, assert_linearizable
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -65,9 +65,7 @@ def test_values_come_back_as_they_were_written(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "workers", ["0", pytest.param("2", marks=pytest.mark.thorough("harness/testing.py"))], ids=["alone", "xdist"]
-)
+@pytest.mark.parametrize("workers", ["0", pytest.param("2", marks=pytest.mark.thorough)], ids=["alone", "xdist"])
 def test_it_works_in_a_project_of_their_own(tmp_path: Path, workers: str) -> None:
     write_store(tmp_path)
     (tmp_path / "test_theirs.py").write_text(THEIRS, encoding="utf-8")
@@ -196,7 +194,7 @@ def test_threads_are_clients_of_their_own() -> None:
     assert sorted(event["process"] for event in history.events) == ["client 0", "client 0", "client 1", "client 1"]
 
 
-@pytest.mark.thorough("harness/testing.py", "harness/clusters", "harness/faults")
+@pytest.mark.thorough
 @pytest.mark.parametrize("build, right", [("bug:read-without-quorum", False), ("current", True)])
 def test_a_fault_hits_a_leader_whose_stale_answers_are_seen(tmp_path: Path, build: str, *, right: bool) -> None:
     """The test itself begins with the fault, and never reads: who leads is awaited, and every node is read before the cut ends."""

@@ -12,15 +12,15 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.leftovers import began
+from splitbrain.harness.process.orphans import began
 
 TIMEOUT_SECONDS = 60
 
 # Each program makes a worker print its process id and sleep.
 PREAMBLE = """
 import os, sys, time
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.util.progress import Quiet
 
 def sleep(*_):
     print(os.getpid(), flush=True)
@@ -28,23 +28,23 @@ def sleep(*_):
 """
 PROGRAMS = {
     "shrink": """
-from splitbrain.harness.failures.shrink import _Cores
+from splitbrain.harness.failures.shrink_sim import _Cores
 _Cores(0.0, Quiet(), 1).submit(sleep).result()
 """,
     "seed search": """
-from splitbrain.harness.failures import hunt
+from splitbrain.harness.campaigns import seed_search as hunt
 hunt._search = sleep
 hunt.hunt(Plan(cluster="sim"), [1], None, Quiet(), 1)
 """,
     "campaign and compare": """
 from splitbrain.harness.campaigns.jobs import Job
-from splitbrain.harness.campaigns.pool import Processes
+from splitbrain.harness.campaigns.executors.local import Processes
 Processes(work=sleep).begin(Job(0, 0, Plan(), (1,)))
 time.sleep(600)
 """,
     "simulator of another revision": """
 import subprocess, types
-from splitbrain.harness import other_node
+from splitbrain.harness.runner import other_revision as other_node
 other_node.resolve_build = lambda *_: types.SimpleNamespace(source=other_node.ROOT)
 with other_node._called("git:HEAD") as (python, environment):
     child = "import os, time; print(os.getpid(), flush=True); time.sleep(600)"

@@ -6,7 +6,7 @@ from random import Random
 
 from memory_cluster import MemoryCluster, Node, Watcher
 
-from splitbrain.harness.world.disk import Damage, SimulatedFiles
+from splitbrain.harness.sim.env.disk import Damage, SimulatedFiles
 from splitbrain.raftnode.build import Build
 from splitbrain.raftnode.messages import (
     HardState,

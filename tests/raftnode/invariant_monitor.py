@@ -8,7 +8,7 @@ from typing import Any
 from meeting_watch import LazyInvariantWatch
 from memory_cluster import Node, Watcher
 
-from splitbrain.harness.simulation.seen import BrokenInvariant, is_quorum
+from splitbrain.harness.sim.invariants.shadow_state import BrokenInvariant, is_quorum
 from splitbrain.raftnode.messages import Effect, Event, Persist, Reply, Send
 from splitbrain.raftnode.storage import Recovered
 

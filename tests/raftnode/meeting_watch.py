@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.simulation.invariants import InvariantWatch, Watched
+from splitbrain.harness.sim.invariants.step import InvariantWatch, Watched
 from splitbrain.raftnode.messages import Event
 from splitbrain.raftnode.storage import Recovered
 

@@ -112,7 +112,7 @@ class Node:
 
 
 class Watcher:
-    """Receives callbacks for everything that happens. `harness/simulation/invariants.py` has one that checks them."""
+    """Receives callbacks for everything that happens. `harness/sim/invariants/step.py` has one that checks them."""
 
     def before(self, node: Node, event: Event) -> None:
         """Called before a step."""

@@ -13,7 +13,7 @@ import msgspec
 from meeting_watch import LazyInvariantWatch
 from memory_cluster import MILLISECOND, MemoryCluster
 
-from splitbrain.harness.simulation.invariants import InvariantWatch, Watched
+from splitbrain.harness.sim.invariants.step import InvariantWatch, Watched
 from splitbrain.raftnode.configuration import everyone
 from splitbrain.raftnode.machine import KEY_VALUE, Machine
 from splitbrain.raftnode.messages import (

@@ -102,7 +102,7 @@ async def run_transfers(endpoints: dict[str, str], seed: int, stop_event: asynci
     return completed
 
 
-@pytest.mark.thorough("raftnode")
+@pytest.mark.thorough
 def test_total_balance_is_preserved_while_leaders_are_killed(cluster: LoopbackCluster) -> None:
     endpoints = get_endpoints(cluster)
     with Client(endpoints) as kv:

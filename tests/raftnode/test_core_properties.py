@@ -1,7 +1,7 @@
 """Checks the core under random schedules: the safety properties, durability, reads, exactly-once writes and recovery.
 
 Figure 3 of the paper guarantees "that each of these properties is true at all times", so
-`harness/simulation/invariants.py` checks them after every step. The same seeds must also detect buggy cores, or they
+`harness/sim/invariants/step.py` checks them after every step. The same seeds must also detect buggy cores, or they
 would prove nothing about the correct one.
 """
 
@@ -15,7 +15,7 @@ from random_schedule import run_seed
 from share import seeds, some
 from wrong_nodes import replaced_functions
 
-from splitbrain.harness.simulation.invariants import BrokenInvariant
+from splitbrain.harness.sim.invariants.step import BrokenInvariant
 from splitbrain.raftnode import core, elections, reads, replication
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.messages import Effect, Event
@@ -66,7 +66,7 @@ def test_shortcuts_in_step_skip_no_pending_work(part: int, monkeypatch: pytest.M
         run_seed(seed)
 
 
-@pytest.mark.thorough("raftnode")
+@pytest.mark.thorough
 @pytest.mark.parametrize("part", range(PARTS))
 def test_every_property_holds_in_long_schedules(part: int) -> None:
     for seed in seeds(10_000, 10_400)[part::PARTS]:
@@ -108,7 +108,7 @@ def affects_memory_cluster(name: str) -> bool:
 
 def bug_parameter(name: str) -> Any:
     if name in NEEDS_MANY_SEEDS:
-        return pytest.param(name, marks=[pytest.mark.thorough("raftnode")])
+        return pytest.param(name, marks=[pytest.mark.thorough])
     return pytest.param(name)
 
 

@@ -19,7 +19,7 @@ from typing import Any, Self
 import pytest
 
 from splitbrain.checker import Budget, History, check, make_model
-from splitbrain.harness.clusters.certificates import certify, make_authority
+from splitbrain.harness.clusters.dev_cluster_tls import certify, make_authority
 from splitbrain.raftnode.client import Client, KvError, NodeBody, PutOp
 from tests.raftnode.nodes import HTTP, TIMEOUT_SECONDS, LoopbackCluster, LoopbackNode, wait_until
 
@@ -172,7 +172,7 @@ def test_lagging_follower_installs_a_snapshot_with_values_larger_than_a_frame(tm
         assert not any(node.has_exited() for node in nodes)
 
 
-@pytest.mark.thorough("raftnode")
+@pytest.mark.thorough
 def test_history_is_linearizable_with_kills_during_snapshots_and_membership_changes(
     large_cluster: LoopbackCluster,
 ) -> None:
@@ -214,7 +214,7 @@ def test_history_is_linearizable_with_kills_during_snapshots_and_membership_chan
     load.assert_linearizable()
 
 
-@pytest.mark.thorough("raftnode")
+@pytest.mark.thorough
 def test_secured_cluster_is_linearizable_under_kills_transfers_and_membership_changes(tmp_path: Path) -> None:
     if shutil.which("openssl") is None:
         pytest.skip("no openssl command here: certificates cannot be made")

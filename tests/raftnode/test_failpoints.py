@@ -12,7 +12,7 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
-from splitbrain.harness.faults.point import ACTS, POINTS
+from splitbrain.harness.faults.failpoint import ACTS, POINTS
 from splitbrain.raftnode.bodies import PointBody
 from splitbrain.raftnode.failpoints import ENVIRONMENT_VARIABLE, STALL_SECONDS
 from tests.raftnode.nodes import HTTP, LoopbackCluster, LoopbackNode, wait_for

@@ -191,7 +191,7 @@ async def change_members_randomly(cluster: real.LoopbackCluster, times: int) -> 
     return completed
 
 
-@pytest.mark.thorough("raftnode")
+@pytest.mark.thorough
 def test_a_hundred_changes_under_load_leave_the_store_linearizable(cluster: real.LoopbackCluster) -> None:
     for name in ("n4", "n5"):
         cluster.join(name)

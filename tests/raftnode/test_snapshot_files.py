@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.harness.world.disk import PowerCut, SimulatedFiles
+from splitbrain.harness.sim.env.disk import PowerCut, SimulatedFiles
 from splitbrain.raftnode import snapshot_file
 from splitbrain.raftnode.messages import (
     Base,

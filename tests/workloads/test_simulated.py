@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from share import seeds
 
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.simulation.scenario import Scenario, scenario_of
-from splitbrain.harness.simulation.simulate import simulate
-from splitbrain.harness.systems.requests import OPERATIONS
-from splitbrain.harness.world.host import Watching
+from splitbrain.harness.adapters.builtin.requests import OPERATIONS
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import Scenario, scenario_of
+from splitbrain.harness.sim.env.host import Watching
+from splitbrain.harness.sim.run import simulate
 from splitbrain.workloads.catalog import WORKLOADS
 
 # Eventually consistent workloads are left out because their exact check can take long.
@@ -26,9 +26,9 @@ BUG_BY_WORKLOAD = {
 SOURCES = (
     "workloads",
     "raftnode",
-    "harness/simulation",
-    "harness/world",
-    "harness/systems/requests.py",
+    "harness/sim",
+    "harness/sim/env",
+    "harness/adapters/builtin/requests.py",
     "checker/models",
 )
 
@@ -50,7 +50,7 @@ def test_correct_build_passes_under_chaos(workload: str) -> None:
     assert_passes(workload, 1000)
 
 
-@pytest.mark.thorough(*SOURCES)
+@pytest.mark.thorough
 @pytest.mark.parametrize("workload", SUPPORTED_WORKLOADS)
 def test_correct_build_passes_under_chaos_with_many_seeds(workload: str) -> None:
     for seed in seeds(100):
@@ -58,7 +58,7 @@ def test_correct_build_passes_under_chaos_with_many_seeds(workload: str) -> None
 
 
 @pytest.mark.parametrize("workload", SUPPORTED_WORKLOADS)
-@pytest.mark.thorough("workloads", "checker", "raftnode", "harness/simulation", "harness/world")
+@pytest.mark.thorough
 def test_history_alone_exposes_a_buggy_build(workload: str) -> None:
     build = f"bug:{BUG_BY_WORKLOAD.get(workload, 'quorum-half')}"
     runs = (simulate(chaos_scenario(workload, seed, build), Watching()) for seed in range(1, 30))

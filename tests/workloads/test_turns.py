@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.plan import Plan
+from splitbrain.harness.config.plan import Plan
 from splitbrain.workloads.arrivals import SECOND, GeneratedLoad, TimeoutSampler
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.mix import WorkloadMix

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 
+from splitbrain.harness.disk.interface import Trap, TrapMode
 from splitbrain.harness.faults.compound.controls import Injection
 from splitbrain.harness.faults.compound.real import real_controls
 from splitbrain.harness.faults.compound.script import (
@@ -20,7 +21,6 @@ from splitbrain.harness.faults.compound.script import (
     NoLeaderError,
     Script,
 )
-from splitbrain.harness.ground.disks import Trap, TrapMode
 
 ANY_CALL = Trap(TrapMode.BEFORE)
 ANY_SYNC = Trap(TrapMode.BEFORE, pattern="sync *")

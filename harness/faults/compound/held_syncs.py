@@ -10,6 +10,7 @@ import errno
 from collections.abc import Sequence
 from contextlib import ExitStack
 
+from splitbrain.harness.disk.interface import Manner
 from splitbrain.harness.faults.compound.controls import Injection
 from splitbrain.harness.faults.compound.disk_holds import (
     ANY_SYNC,
@@ -27,7 +28,6 @@ from splitbrain.harness.faults.compound.move import Move
 from splitbrain.harness.faults.compound.real import RealControls, real_controls
 from splitbrain.harness.faults.compound.recoveries import followers_lose_power
 from splitbrain.harness.faults.compound.script import GaveUpError, Script
-from splitbrain.harness.ground.disks import Manner
 
 TAIL_SHARE = 0.4  # of the failover time: most of an election timeout
 

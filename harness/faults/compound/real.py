@@ -11,15 +11,16 @@ from splitbrain.harness.faults.clock import each_clock
 from splitbrain.harness.faults.compound.controls import Injection
 from splitbrain.harness.faults.compound.move import MIN_NODES, Move
 from splitbrain.harness.faults.compound.script import GaveUpError, Script
+from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.kill import await_killed, kill_nodes
-from splitbrain.harness.faults.life import FaultLife, await_serving
+from splitbrain.harness.faults.lifecycle import FaultLife, await_serving
 from splitbrain.harness.faults.packets import harm
 from splitbrain.harness.faults.power import mark_durable
-from splitbrain.harness.ground.clocks import MONOTONIC, WALL, Clocks
-from splitbrain.harness.ground.fault_context import FaultContext
-from splitbrain.harness.ground.ground import Damage, GroundError, Pair
-from splitbrain.harness.ground.nodes import ClusterNode
-from splitbrain.harness.parallel import in_parallel
+from splitbrain.harness.net.interface import Damage, Pair
+from splitbrain.harness.nodes.node import ClusterNode
+from splitbrain.harness.process.faketime import MONOTONIC, WALL, Clocks
+from splitbrain.harness.util.errors import HostError
+from splitbrain.harness.util.threads import in_parallel
 
 DISK_FAMILIES = frozenset({"power", "stall", "disk"})
 PROBE_SECONDS = 0.25
@@ -28,7 +29,7 @@ MAX_MOVE_SECONDS = 15.0  # times the store's tempo
 
 
 class RealControls:
-    """See `Controls`. Methods raise `GroundError` or `ClusterError` if the machine refuses a fault."""
+    """See `Controls`. Methods raise `HostError` or `ClusterError` if the machine refuses a fault."""
 
     def __init__(self, life: FaultLife, context: FaultContext) -> None:
         self.life, self.context = life, context
@@ -56,7 +57,7 @@ class RealControls:
         damage = {"held": 1.0} if window_seconds is None else {"held": 1.0, "window": window_seconds}
         try:
             undo = self._impair(pairs, damage)
-        except GroundError:
+        except HostError:
             return self.cut(edges)  # relays do not handle packets, but they deliver what a cut has held back
         return Injection("held messages", undo, lambda: self._are_blocked(self.context.network.free(pairs)))
 
@@ -166,7 +167,7 @@ def real_controls(script: Script) -> RealControls:
 def track_syncs_if_possible(context: FaultContext) -> None:
     """Prepares for power cuts. Where syncs cannot be tracked, the moves that do not need them still work."""
     if context.disk_keeper is not None:
-        with suppress(GroundError):
+        with suppress(HostError):
             mark_durable(context)
 
 
@@ -213,7 +214,7 @@ def _why_impossible(move: Move, controls: RealControls) -> str | None:
             context.disks.syncs(node.node)
         if "clock" in move.families:
             each_clock(node, lambda clocks: clocks.ahead(MONOTONIC))
-    except GroundError as error:
+    except HostError as error:
         return str(error)
     return None
 

@@ -19,7 +19,7 @@ from random import Random
 from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.faults.compound.controls import Controls, Injection
 from splitbrain.harness.faults.targets import touching
-from splitbrain.harness.phrases import joined
+from splitbrain.harness.util.text import joined
 
 POLL_SECONDS = 0.002
 LONGEST_BLOCK_SECONDS = 0.1  # the driver has to notice when the run ends

@@ -21,8 +21,8 @@ from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.pause import PAUSE
 from splitbrain.harness.faults.power import POWER
-from splitbrain.harness.world.operators import leads
-from splitbrain.harness.world.scene import Installed, SimulatedFaultContext
+from splitbrain.harness.sim.env.admin import leads
+from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext
 
 TYPICAL_FAILOVER_SECONDS = 0.3  # of the built-in store
 

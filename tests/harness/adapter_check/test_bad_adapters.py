@@ -9,14 +9,14 @@ import pytest
 from local_runs import processes_of
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters import live
-from splitbrain.harness.leftovers import scratch
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.results import RunResult
-from splitbrain.harness.run import run
+from splitbrain.harness.clusters import real
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.process.orphans import scratch
+from splitbrain.harness.runner.results import RunResult
+from splitbrain.harness.runner.run import run
+from splitbrain.harness.util.progress import Quiet
 
-WRONG = Path(__file__).parents[1] / "systems" / "wrong"
+WRONG = Path(__file__).parents[1] / "adapters" / "wrong"
 HEAD = f"""import sys, time
 sys.path.insert(0, {str(WRONG)!r})
 from right import Right
@@ -47,7 +47,7 @@ def nothing_runs(tmp_path: Path) -> bool:
 
 def found_late(method: str, told: str) -> Any:
     """One that takes a long time to find."""
-    return pytest.param(method, told, marks=pytest.mark.thorough("harness/adapter_check", "harness/systems"))
+    return pytest.param(method, told, marks=pytest.mark.thorough)
 
 
 @pytest.mark.slow
@@ -94,7 +94,7 @@ def test_a_run_says_where_the_adapter_is_wrong(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str, told: str
 ) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    monkeypatch.setattr(live, "COMMAND_SECONDS", 2.0)
+    monkeypatch.setattr(real, "COMMAND_SECONDS", 2.0)
     record = run_of(tmp_path, method)
     assert record.outcome == "infrastructure"
     assert told in record.reasons[0]
@@ -125,7 +125,7 @@ def test_an_adapter_that_cannot_be_loaded_is_no_adapter(tmp_path: Path, method: 
     assert told in str(refusal.value)
 
 
-@pytest.mark.thorough("harness/systems/loading.py", "harness/systems/catalog.py")
+@pytest.mark.thorough
 def test_an_adapter_that_hangs_while_it_is_loaded_is_given_up(tmp_path: Path) -> None:
     with pytest.raises(ClusterError, match=r"takes too long to load or to prepare \(bad.py:7, in Bad\)"):
         run_of(tmp_path, "    time.sleep(1000)\n")
@@ -135,7 +135,7 @@ def test_an_adapter_that_hangs_while_it_is_loaded_is_given_up(tmp_path: Path) ->
 @pytest.mark.slow
 def test_what_no_adapter_may_return_ends_a_run_that_had_begun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It is never taken for an answer of the store, which would be accused of it."""
-    monkeypatch.setattr("splitbrain.harness.run.check_adapter", lambda *_: None)
+    monkeypatch.setattr("splitbrain.harness.runner.run.check_adapter", lambda *_: None)
     odd = "    def elements(self, node, key):\n        found = super().elements(node, key)\n"
     record = run_of(tmp_path, f"{odd}        return found if len(found) < 3 else ','.join(found)\n")
     assert record.outcome == "infrastructure"

@@ -14,12 +14,11 @@ from command_line import Splitbrain
 
 from splitbrain.harness.adapter_check import operations
 from splitbrain.harness.adapter_check.check import STEPS, AdapterCheck, CheckStep, _misspelled, try_out
+from splitbrain.harness.adapters.catalog import make_ready, missing
 from splitbrain.harness.clusters.local import open_local
-from splitbrain.harness.systems.catalog import make_ready, missing
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.util.errors import UsageError
 
-WRONG = Path(__file__).parents[1] / "systems" / "wrong"
-SOURCES = ("harness/adapter_check", "harness/systems", "harness/clusters")
+WRONG = Path(__file__).parents[1] / "adapters" / "wrong"
 
 # What is wrong, the method and the place that are named, what is said of it, and the steps that suffice to find it.
 CAUGHT = {
@@ -85,7 +84,7 @@ def need(system: str) -> None:
 @pytest.mark.parametrize(
     "name",
     [
-        pytest.param(name, marks=[] if place % 4 == 0 else pytest.mark.thorough(*SOURCES))
+        pytest.param(name, marks=[] if place % 4 == 0 else pytest.mark.thorough)
         for place, name in enumerate([*CAUGHT, *UNCLEAR])
     ],
 )
@@ -98,7 +97,7 @@ def test_a_wrong_adapter_is_caught(name: str) -> None:
     assert caught.advice
 
 
-@pytest.mark.thorough(*SOURCES)
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", [*CAUGHT, *UNCLEAR, *IN_ANOTHER_FORM])
 def test_a_wrong_adapter_is_caught_by_a_whole_trial(name: str) -> None:
     if name == "retries.py:InALoop":
@@ -145,7 +144,7 @@ def test_redirects_of_a_sharded_store_are_accepted() -> None:
     assert (trial.findings, trial.warnings, trial.notes) == ([], [], [])
 
 
-@pytest.mark.thorough(*SOURCES)
+@pytest.mark.thorough
 def test_redirects_do_not_hide_a_wrong_adapter() -> None:
     trial = trial_of(f"{WRONG}/deployments.py:ShardedDeniesTimeouts", steps_named("losing"))
     assert trial.findings
@@ -159,7 +158,7 @@ def test_busy_may_be_reported_as_an_unknown_outcome() -> None:
     assert any("database is locked" in note for note in trial.notes)
 
 
-@pytest.mark.thorough(*SOURCES)
+@pytest.mark.thorough
 def test_a_single_node_is_checked_without_a_witness() -> None:
     right = trial_of(f"{WRONG}/right.py", nodes=1)
     assert (right.findings, right.warnings, right.notes) == ([], [], [])
@@ -169,7 +168,7 @@ def test_a_single_node_is_checked_without_a_witness() -> None:
     assert "append" in [finding.method for finding in retries.findings]
 
 
-@pytest.mark.thorough(*SOURCES)
+@pytest.mark.thorough
 @pytest.mark.parametrize("name, nodes", [("Sharded", 4), ("Busy", 2), ("FourthServes", 4)])
 def test_other_deployments_pass_the_whole_check(splitbrain: Splitbrain, name: str, nodes: int) -> None:
     done = splitbrain("try", f"{WRONG}/deployments.py:{name}", "--nodes", str(nodes), "--json")
@@ -187,7 +186,7 @@ def test_a_store_that_keeps_nothing_and_says_so_is_right() -> None:
 @pytest.mark.parametrize(
     "name", ["sets.py", "counters.py", "queues.py:Confirmed", "transactions.py:Atomic", "transactions.py:Registers"]
 )
-@pytest.mark.thorough("harness/adapter_check", "harness/systems")
+@pytest.mark.thorough
 def test_stores_without_values_and_lists_are_tried_as_well(name: str) -> None:
     trial = trial_of(f"{WRONG}/{name}")
     assert (trial.findings, trial.warnings, trial.notes) == ([], [], [])
@@ -241,7 +240,7 @@ def test_clients_that_all_ask_one_node_are_worth_a_word() -> None:
     ]
 
 
-@pytest.mark.thorough(*SOURCES)
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "name",
     [
@@ -264,7 +263,7 @@ def test_adapters_that_ship_pass(name: str) -> None:
 
 
 @pytest.mark.docker
-@pytest.mark.thorough(*SOURCES)
+@pytest.mark.thorough
 def test_try_takes_containers(splitbrain: Splitbrain) -> None:
     done = splitbrain("try", "splitbrain", "--cluster", "docker", "--json")
     told = json.loads(done.stdout)

@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.adapter_check.check import STEPS, try_out
+from splitbrain.harness.adapters.catalog import make_ready
 from splitbrain.harness.clusters.local import open_local
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.failures.replay import original_of
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.run import run, run_scenario
-from splitbrain.harness.systems.catalog import make_ready
+from splitbrain.harness.runner.run import run, run_scenario
+from splitbrain.harness.util.progress import Quiet
 
-STORE = Path(__file__).parents[1] / "systems" / "small_store.py"
+STORE = Path(__file__).parents[1] / "adapters" / "small_store.py"
 ADAPTER = f"""
 import json, sys
 from splitbrain.systems import NotDone, System, ask

@@ -10,11 +10,11 @@ from typing import Any, cast
 import pytest
 
 from splitbrain.harness.adapter_check import outages
-from splitbrain.harness.adapter_check.bench import Unclear
 from splitbrain.harness.adapter_check.check import AdapterCheck, Check, CheckStep, try_out
 from splitbrain.harness.adapter_check.findings import AdapterFindings
+from splitbrain.harness.adapter_check.fixture import Unclear
+from splitbrain.harness.adapters.catalog import Adapter, make_ready
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError, NodeEvent
-from splitbrain.harness.systems.catalog import Adapter, make_ready
 
 ADAPTER = """
 from splitbrain.systems import System

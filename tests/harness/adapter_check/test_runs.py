@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 from command_line import Splitbrain
 
-from splitbrain.harness import opening
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.config.plan import CHECK_SKIPPED
 from splitbrain.harness.failures import replay
-from splitbrain.harness.plan import CHECK_SKIPPED
+from splitbrain.harness.runner import setup
 
-ADAPTER = f"{Path(__file__).parents[1]}/systems/wrong/right.py"
+ADAPTER = f"{Path(__file__).parents[1]}/adapters/wrong/right.py"
 
 
 @pytest.fixture
@@ -27,7 +27,7 @@ def started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, 
         raise ClusterError("no nodes in this test")
 
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    monkeypatch.setitem(opening.OPENERS, "local", open_cluster)
+    monkeypatch.setitem(setup.OPENERS, "local", open_cluster)
     return attempts
 
 

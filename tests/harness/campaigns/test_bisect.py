@@ -9,11 +9,11 @@ import pytest
 from splitbrain.harness.campaigns.bisect import Bisection, bisect
 from splitbrain.harness.campaigns.jobs import failed
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.failures.replay import Recurrence
-from splitbrain.harness.failures.statistics import wilson
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.stats import wilson
 
 COMMITS = [(f"{number:040}", f"Change {number}") for number in range(30)]
 

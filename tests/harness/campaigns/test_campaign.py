@@ -15,27 +15,27 @@ import pytest
 from alone import Alone
 from fake_cluster import FakeCluster
 
-from splitbrain.harness import opening
+from splitbrain.harness.adapters.loader import Offer
+from splitbrain.harness.analysis.findings import INTERRUPTED, Finding
 from splitbrain.harness.campaigns import campaign as campaign_module
-from splitbrain.harness.campaigns import cells as cells_module
-from splitbrain.harness.campaigns import compare as compare_module
+from splitbrain.harness.campaigns import matrix as cells_module
 from splitbrain.harness.campaigns.campaign import run_campaign
-from splitbrain.harness.campaigns.cells import Cell, cells_of, label
+from splitbrain.harness.campaigns.compare import run as compare_module
+from splitbrain.harness.campaigns.compare.metrics import FIGURES, Sample
+from splitbrain.harness.campaigns.config import Campaign, Matrix, read_campaign
 from splitbrain.harness.campaigns.jobs import carry_out
 from splitbrain.harness.campaigns.journal import left_over, read_journal
+from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known
+from splitbrain.harness.campaigns.matrix import Cell, cells_of, label
 from splitbrain.harness.campaigns.report import CampaignReport
-from splitbrain.harness.campaigns.samples import FIGURES, Sample
-from splitbrain.harness.campaigns.settings import Campaign, Matrix, read_campaign
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.failures.known import KnownFailure, write_known
+from splitbrain.harness.config.plan import Plan, fit
+from splitbrain.harness.driver.scenario import scenario_of
 from splitbrain.harness.failures.replay import renamed
-from splitbrain.harness.judging.findings import INTERRUPTED, Finding
-from splitbrain.harness.plan import Plan, fit
-from splitbrain.harness.progress import Quiet, Watcher
-from splitbrain.harness.results import RunResult
-from splitbrain.harness.simulation.scenario import scenario_of
-from splitbrain.harness.systems.loading import Offer
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.runner import setup
+from splitbrain.harness.runner.results import RunResult
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import Quiet, Watcher
 
 ROOT = Path(__file__).resolve().parents[3]
 SMALL = Campaign(
@@ -550,7 +550,7 @@ def test_the_campaigns_that_we_bring_make_sense(name: str) -> None:
 
 
 def test_real_runs_over_a_cluster_in_memory_make_a_campaign(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(opening.OPENERS, "local", lambda **_: FakeCluster())
+    monkeypatch.setitem(setup.OPENERS, "local", lambda **_: FakeCluster())
     matrix = Matrix(seeds=(1,), workloads=("register", "append"), faults=("kill",), time=12, rate=100, concurrency=10)
     night = run_campaign(Campaign("real", (matrix,)), tmp_path / "real.toml", tmp_path, Quiet())
     assert [record.outcome for record in night.findings.records] == ["pass", "pass"]

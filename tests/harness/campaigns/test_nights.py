@@ -15,24 +15,24 @@ import msgspec
 import pytest
 from alone import Alone
 
+from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns import report
+from splitbrain.harness.campaigns.aggregate import causes_of
 from splitbrain.harness.campaigns.campaign import run_campaign
-from splitbrain.harness.campaigns.found import BACK, KNOWN, NEW, read_found
+from splitbrain.harness.campaigns.config import Campaign, Matrix, Retention, read_campaign
+from splitbrain.harness.campaigns.failure_groups import BACK, KNOWN, NEW, read_found
 from splitbrain.harness.campaigns.jobs import carry_out, failed
+from splitbrain.harness.campaigns.known_failures import KnownFailure, read_known, status_of, write_known
+from splitbrain.harness.campaigns.output.markdown import github_lines
 from splitbrain.harness.campaigns.regressions import file_for, keep
 from splitbrain.harness.campaigns.report import CampaignReport, found_in, gone_since
-from splitbrain.harness.campaigns.settings import Campaign, Matrix, Retention, read_campaign
-from splitbrain.harness.campaigns.summary import github_lines
-from splitbrain.harness.campaigns.tallies import causes_of
 from splitbrain.harness.commands import triage
 from splitbrain.harness.commands.triage import find_campaign
-from splitbrain.harness.failures.known import KnownFailure, read_known, status_of, write_known
-from splitbrain.harness.judging.findings import Finding
-from splitbrain.harness.plan import Plan, again
-from splitbrain.harness.progress import Quiet, Watcher
-from splitbrain.harness.reports.sentences import reason, reasons
-from splitbrain.harness.results import RunResult
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.config.plan import Plan, again
+from splitbrain.harness.reports.format_findings import reason, reasons
+from splitbrain.harness.runner.results import RunResult
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import Quiet, Watcher
 
 SIGNATURES = {
     "bug:vote-twice": "one-vote-a-term: n2 has voted for n2 in term 1, and now for n1",

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.campaigns import elsewhere
-from splitbrain.harness.campaigns.elsewhere import check_writable, copy
-from splitbrain.harness.campaigns.remote import load
-from splitbrain.harness.store import StoreError
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.campaigns import upload
+from splitbrain.harness.campaigns.executors.dask import load
+from splitbrain.harness.campaigns.upload import check_writable, copy
+from splitbrain.harness.run_dir import StoreError
+from splitbrain.harness.util.errors import UsageError
 
 
 class FakeObjectStore:
@@ -51,7 +51,7 @@ class FakeObjectStore:
 @pytest.fixture
 def object_store(monkeypatch: pytest.MonkeyPatch) -> FakeObjectStore:
     store = FakeObjectStore()
-    monkeypatch.setattr(elsewhere, "load", store.load)
+    monkeypatch.setattr(upload, "load", store.load)
     return store
 
 
@@ -142,7 +142,7 @@ def s3(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     try:
-        client, _ = load("fsspec.core", print, [elsewhere.FSSPEC, elsewhere.LIBRARIES["s3"]]).url_to_fs("s3://")
+        client, _ = load("fsspec.core", print, [upload.FSSPEC, upload.LIBRARIES["s3"]]).url_to_fs("s3://")
         client.mkdir("nights")
         yield client
     finally:
@@ -150,7 +150,7 @@ def s3(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
 
 
 @pytest.mark.slow
-@pytest.mark.thorough("harness/campaigns/elsewhere.py", "harness/systems/libraries.py")
+@pytest.mark.thorough
 def test_results_are_copied_to_an_s3_server(s3: Any, results: Path) -> None:
     with pytest.raises(UsageError, match="the bucket must already exist"):
         check_writable("s3://nihgts/ours", print)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
-from splitbrain.harness.systems.system import Node, System
+from splitbrain.harness.adapters.api import Node, System
 
 LISTEN = "import socket, sys, time; kept = [socket.create_server((sys.argv[1], int(each))) for each in sys.argv[2:]]; time.sleep(1000)"
 

@@ -6,7 +6,7 @@ import os
 import shutil
 from collections.abc import Sequence
 
-from splitbrain.harness.systems.system import Node, System
+from splitbrain.harness.adapters.api import Node, System
 
 NOBODY = 65534
 STORE = """

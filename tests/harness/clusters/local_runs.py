@@ -11,11 +11,11 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.adapters.catalog import Adapter
+from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, ready
 from splitbrain.harness.cluster import NANOSECONDS, Completion, Fault, FaultProgress, NodeEvent, Report, Request
-from splitbrain.harness.clusters.live import LiveCluster
 from splitbrain.harness.clusters.local import open_local
-from splitbrain.harness.systems.catalog import Adapter
-from splitbrain.harness.systems.loading import AdapterChoice, AdapterError, ready
+from splitbrain.harness.clusters.real import LiveCluster
 
 NODES = ("n1", "n2", "n3")
 PATIENCE = 30.0

@@ -11,16 +11,16 @@ from typing import Any
 
 import pytest
 
+from splitbrain.harness.adapters.admin import Operator
 from splitbrain.harness.cluster import Edge, Fault
-from splitbrain.harness.clusters.agent import TROUBLE
-from splitbrain.harness.faults import life as fault_life
+from splitbrain.harness.clusters.nemesis import TROUBLE
+from splitbrain.harness.faults import lifecycle as fault_life
 from splitbrain.harness.faults.catalog import FAMILIES
-from splitbrain.harness.faults.life import FaultLife
-from splitbrain.harness.ground.cuts import Cuts
-from splitbrain.harness.ground.fault_context import FaultContext, Hit
-from splitbrain.harness.ground.ground import Damage, Pair
-from splitbrain.harness.ground.nodes import ClusterNode, Program
-from splitbrain.harness.systems.administration import Operator
+from splitbrain.harness.faults.context import FaultContext, Hit
+from splitbrain.harness.faults.lifecycle import FaultLife
+from splitbrain.harness.net.interface import Damage, Pair
+from splitbrain.harness.net.partitions import Cuts
+from splitbrain.harness.nodes.node import ClusterNode, Program
 
 NODES = ("n1", "n2")
 KILLED = -signal.SIGKILL

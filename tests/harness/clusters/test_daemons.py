@@ -15,9 +15,9 @@ from told_node import WAYS
 
 from splitbrain.harness.cluster import SERVES_AGAIN
 from splitbrain.harness.clusters.docker import open_docker
-from splitbrain.harness.clusters.first_process import children
-from splitbrain.harness.clusters.live import LiveCluster
 from splitbrain.harness.clusters.local import LocalBackend, RedirectedNetwork
+from splitbrain.harness.clusters.real import LiveCluster
+from splitbrain.harness.process.init import children
 
 FIVE = tuple(WAYS)
 

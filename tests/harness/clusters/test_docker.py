@@ -18,20 +18,20 @@ import msgspec
 import pytest
 from local_runs import NODES, Watched, adapter_of, eventually, fault, statuses, write
 
+from splitbrain.harness.adapters.catalog import Adapter, make_ready
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError
 from splitbrain.harness.clusters import docker as docker_cluster
 from splitbrain.harness.clusters.docker import DockerBackend, open_docker
-from splitbrain.harness.clusters.live import LiveCluster
-from splitbrain.harness.clusters.sweeping import sweep_all, sweep_engine
-from splitbrain.harness.engine.engine import LABEL_RUN
-from splitbrain.harness.engine.node_image import ROOT, ensure_image
+from splitbrain.harness.clusters.real import LiveCluster
+from splitbrain.harness.clusters.reap_orphans import sweep_all, sweep_engine
+from splitbrain.harness.containers.client import LABEL_RUN
+from splitbrain.harness.containers.node_image import ROOT, ensure_image
 from splitbrain.harness.faults.catalog import SCHEDULED
-from splitbrain.harness.ground.ground import GroundError
-from splitbrain.harness.systems.catalog import Adapter, make_ready
+from splitbrain.harness.util.errors import HostError
 
 pytestmark = [pytest.mark.docker, pytest.mark.slow]
 
-LATER = pytest.mark.thorough("harness/clusters", "harness/engine")
+LATER = pytest.mark.thorough
 ISOLATED = 12  # ways by which a node and its clients reach the two others and theirs, or are reached
 
 
@@ -237,7 +237,7 @@ def test_a_bridge_that_comes_with_the_first_container_is_kept_by_one(
 
 
 def refused(*_: Any) -> None:
-    raise GroundError("Operation not permitted")
+    raise HostError("Operation not permitted")
 
 
 @LATER
@@ -343,7 +343,7 @@ def test_an_adapter_that_starts_its_own_file_needs_no_image(engine: Any, cache: 
 
 
 @pytest.mark.skipif(shutil.which("apt-get") is None, reason="this machine has no apt-get, which brings etcd")
-@pytest.mark.thorough("harness/clusters", "harness/engine", "harness/systems")
+@pytest.mark.thorough
 def test_a_store_runs_from_its_packages_and_keeps_what_it_had(engine: Any, cache: Path, tmp_path: Path) -> None:
     cluster = open_in(tmp_path, make_ready("etcd", "current", {"cluster": "docker", "seed": 1}, print))
     watched = Watched(cluster)

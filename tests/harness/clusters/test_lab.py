@@ -16,10 +16,11 @@ import msgspec
 import pytest
 
 import splitbrain
-from splitbrain.harness.clusters import first_process, process_tree
-from splitbrain.harness.clusters.forking import find_main
-from splitbrain.harness.clusters.local_networks import NamespaceNetwork, ProcessInNetwork
-from splitbrain.harness.ground.ground import FIRST_HOME, FIRST_NODE, GroundError
+from splitbrain.harness.net.interface import FIRST_HOME, FIRST_NODE
+from splitbrain.harness.net.local import NamespaceNetwork, ProcessInNetwork
+from splitbrain.harness.process import init, tree
+from splitbrain.harness.process.forking import find_main
+from splitbrain.harness.util.errors import HostError
 
 PATIENCE = 20.0
 NOBODY = 54321  # the id of a user and of a group that do not exist
@@ -58,7 +59,7 @@ class Site:
 def site(tmp_path: Path) -> Iterator[Site]:
     try:
         made = Site(tmp_path)
-    except GroundError as error:
+    except HostError as error:
         if "user namespace is allowed here" not in str(error):
             raise
         pytest.skip(str(error))
@@ -86,7 +87,7 @@ def test_a_program_runs_at_its_address_with_its_folder_environment_and_streams(s
 
 def as_node(*command: str) -> tuple[str, ...]:
     """Returns the command with which a node's program starts. The keeper forks for it, and does not execute it."""
-    return sys.executable, "-I", "-S", first_process.__file__, *command
+    return sys.executable, "-I", "-S", init.__file__, *command
 
 
 def test_a_forked_node_starts_in_the_same_state_as_an_executed_one(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -104,10 +105,10 @@ def test_a_forked_node_starts_in_the_same_state_as_an_executed_one(site: Site, m
 def test_a_forked_node_reports_its_exit_status_and_why_it_cannot_start(site: Site) -> None:
     assert site.start(site.nodes[0], *as_node("sh", "-c", "exit 7")).wait(PATIENCE) == 7
     output = site.folder / "output"
-    assert site.start(site.nodes[0], *as_node("no-store"), output=output).wait(PATIENCE) == first_process.NOT_STARTED
+    assert site.start(site.nodes[0], *as_node("no-store"), output=output).wait(PATIENCE) == init.NOT_STARTED
     assert output.read_text() == "no-store cannot be started: No such file or directory\n"
     site.folder /= "missing"
-    with pytest.raises(GroundError, match=r"No such file or directory \(.*/missing\)"):
+    with pytest.raises(HostError, match=r"No such file or directory \(.*/missing\)"):
         site.start(site.nodes[0], *as_node("true"))
 
 
@@ -117,7 +118,7 @@ def test_exit_statuses_are_known(site: Site) -> None:
     sleeping = site.start(address, "sleep", "1000")
     assert sleeping.poll() is None
     assert sleeping.wait(0.01) is None
-    process_tree.send(sleeping.pid, signal.SIGKILL)
+    tree.send(sleeping.pid, signal.SIGKILL)
     assert sleeping.wait(PATIENCE) == sleeping.poll() == -9
 
 
@@ -132,9 +133,9 @@ def test_signals_reach_the_whole_group(site: Site) -> None:
     outer = site.start(site.nodes[0], "sh", "-c", "sleep 1000 & echo started; wait", output=output)
     until(lambda: output.exists() and output.read_text())
     (child,) = children_of(outer.pid)
-    process_tree.send(outer.pid, signal.SIGSTOP)
+    tree.send(outer.pid, signal.SIGSTOP)
     until(lambda: state_of(outer.pid) == state_of(child) == "T")
-    process_tree.send(outer.pid, signal.SIGKILL)
+    tree.send(outer.pid, signal.SIGKILL)
     until(lambda: not state_of(child))
 
 
@@ -153,11 +154,11 @@ def test_what_a_program_starts_in_other_sessions_is_stopped_and_killed_with_it(s
     until(lambda: output.exists() and output.read_text())
     (child,) = children_of(outer.pid)
     assert os.getsid(child) == child
-    process_tree.send(outer.pid, signal.SIGSTOP)
+    tree.send(outer.pid, signal.SIGSTOP)
     until(lambda: state_of(outer.pid) == state_of(child) == "T")
-    process_tree.send(outer.pid, signal.SIGCONT)
+    tree.send(outer.pid, signal.SIGCONT)
     until(lambda: state_of(outer.pid) == state_of(child) == "S")
-    process_tree.send(outer.pid, signal.SIGKILL)
+    tree.send(outer.pid, signal.SIGKILL)
     assert outer.wait(PATIENCE) == -9
     until(lambda: not state_of(child))
 
@@ -180,15 +181,15 @@ def state_of(pid: int) -> str:
 
 
 def test_what_cannot_be_started_is_named(site: Site) -> None:
-    with pytest.raises(GroundError, match=r"^/no/such cannot be started: No such file or directory$"):
+    with pytest.raises(HostError, match=r"^/no/such cannot be started: No such file or directory$"):
         site.start(site.nodes[0], "/no/such", "--option")
     site.folder = Path("/no/folder")
-    with pytest.raises(GroundError, match=r"^true cannot be started: No such file or directory \(/no/folder\)$"):
+    with pytest.raises(HostError, match=r"^true cannot be started: No such file or directory \(/no/folder\)$"):
         site.start(site.nodes[0], "true")
 
 
 def test_a_command_that_is_too_long_is_refused_and_others_still_start(site: Site) -> None:
-    with pytest.raises(GroundError, match=r"^echo cannot be started: Message too long$"):
+    with pytest.raises(HostError, match=r"^echo cannot be started: Message too long$"):
         site.start(site.nodes[0], "echo", "x" * (1 << 21))
     assert site.says(site.nodes[0], "echo", "x").split() == ["x"]
 
@@ -381,10 +382,10 @@ def test_links_are_quick_again_if_what_slows_them_ends_by_itself(site: Site) -> 
     one, two, _ = site.settle()
     site.lab.network.spoil([(one, two)], {"delay": 0.1, "jitter": 0})
     namespace = Path(f"/proc/{site.start(one, 'sleep', '1000').pid}/ns/user").readlink()
-    (holding,) = set(processes_of("splitbrain.harness.clusters.wire")) & members_of(namespace)
+    (holding,) = set(processes_of("splitbrain.harness.net.netns.impairment_daemon")) & members_of(namespace)
     os.kill(holding, signal.SIGKILL)
     until(lambda: site.lab.network.times([(one, two)], 0.05))
-    with pytest.raises(GroundError, match="so the fault ended early"):
+    with pytest.raises(HostError, match="so the fault ended early"):
         site.lab.network.mend([(one, two)], {"delay": 0.1, "jitter": 0})
     site.lab.network.spoil([(one, two)], {"delay": 0.1, "jitter": 0})
     assert site.lab.network.times([(one, two)], PATIENCE)[one, two] >= 100
@@ -433,7 +434,7 @@ def test_a_daemon_ends_with_the_lab(site: Site) -> None:
 def test_a_closed_lab_starts_nothing(site: Site) -> None:
     site.lab.close()
     site.lab.close()
-    with pytest.raises(GroundError, match="the keeper of the local nodes has ended"):
+    with pytest.raises(HostError, match="the keeper of the local nodes has ended"):
         site.start(site.nodes[0], "true")
 
 
@@ -447,7 +448,7 @@ def test_the_death_of_a_keeper_that_had_stopped_is_heard_of(site: Site) -> None:
         until(lambda: fields_of(keeper)[0] == "T")
         time.sleep(0.1)  # for the call to be sent
         os.kill(keeper, signal.SIGKILL)
-        with pytest.raises(GroundError, match="the keeper of the local nodes has ended"):
+        with pytest.raises(HostError, match="the keeper of the local nodes has ended"):
             asked.result(PATIENCE)
     assert site.broken
     site.broken.clear()
@@ -459,18 +460,18 @@ def test_the_death_of_the_keeper_is_heard_of(site: Site) -> None:
     until(lambda: site.broken)
     assert "the keeper of the local nodes has ended" in str(site.broken.pop())
     assert sleeping.wait(PATIENCE) == -9
-    with pytest.raises(GroundError, match="the keeper of the local nodes has ended"):
+    with pytest.raises(HostError, match="the keeper of the local nodes has ended"):
         site.lab.network.passing([])
 
 
 HARNESS = """
 import os, sys
 from pathlib import Path
-from splitbrain.harness.clusters.local_networks import NamespaceNetwork
-from splitbrain.harness.ground.ground import GroundError
+from splitbrain.harness.net.local import NamespaceNetwork
+from splitbrain.harness.util.errors import HostError
 try:
     lab = NamespaceNetwork(sys.stderr.buffer, print)
-except GroundError as error:
+except HostError as error:
     sys.exit(str(error))
 """
 """The beginning of a harness of its own."""
@@ -526,8 +527,8 @@ one, two = (lab.address(last) for last in (11, 12))
 lab.start(one, ["true"], {{}}, Path("/"), (null, 1, 2))
 process = lab.start(two, ["sh", "-c", "id -u; id -g; grep CapEff /proc/self/status"], {{}}, Path("/"), (null, 1, 2))
 assert process.wait(20) == 0
-from splitbrain.harness.clusters import first_process
-forked = [sys.executable, "-I", "-S", first_process.__file__, "sh", "-c", "grep CapEff /proc/$PPID/status"]
+from splitbrain.harness.process import init
+forked = [sys.executable, "-I", "-S", init.__file__, "sh", "-c", "grep CapEff /proc/$PPID/status"]
 assert lab.start(two, forked, {{}}, Path("/"), (null, 1, 2)).wait(20) == 0
 lab.network.cut([(one, two)])
 print(lab.network.passing([(one, two)])[one, two])
@@ -578,17 +579,17 @@ def test_a_machine_that_forbids_it_is_told_at_once_with_what_to_do() -> None:
     program = """
 import sys
 from pathlib import Path
-from splitbrain.harness.ground.ground import GroundError
-from splitbrain.harness.clusters.isolation import isolate
-from splitbrain.harness.clusters.local_networks import NamespaceNetwork
+from splitbrain.harness.util.errors import HostError
+from splitbrain.harness.net.netns.unshare import isolate
+from splitbrain.harness.net.local import NamespaceNetwork
 try:
     isolate()
-except GroundError as error:
+except HostError as error:
     sys.exit(str(error))
 Path("/proc/sys/user/max_user_namespaces").write_text("0")
 try:
     NamespaceNetwork(sys.stderr.buffer, print)
-except GroundError as error:
+except HostError as error:
     print(error)
 """
     run = subprocess.run([sys.executable, "-P", "-c", program], capture_output=True, text=True, check=False)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from splitbrain.harness.adapters.client_daemon import NodeState
 from splitbrain.harness.cluster import SILENT, NodeEvent
-from splitbrain.harness.clusters.live import LeaderTracker
-from splitbrain.harness.clusters.reports import Reports
-from splitbrain.harness.systems.client_server import NodeState
+from splitbrain.harness.clusters.event_queue import Reports
+from splitbrain.harness.clusters.real import LeaderTracker
 
 
 def told(*said: tuple[str, int | None]) -> list[tuple[str, str, Any]]:

@@ -25,9 +25,9 @@ from local_runs import (
 )
 
 from splitbrain.harness.cluster import SERVES_AGAIN, ClusterError
-from splitbrain.harness.clusters.live import LiveCluster
+from splitbrain.harness.clusters.real import LiveCluster
 from splitbrain.harness.faults.catalog import SCHEDULED
-from splitbrain.harness.leftovers import sweep_stale
+from splitbrain.harness.process.orphans import sweep_stale
 
 ISOLATED = 12  # ways by which a node and its clients reach the two others and theirs, or are reached
 

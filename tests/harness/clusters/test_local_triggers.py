@@ -10,10 +10,10 @@ import msgspec
 import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault, Trigger
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.run import run_scenario
-from splitbrain.harness.simulation.scenario import scenario_of
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import scenario_of
+from splitbrain.harness.runner.run import run_scenario
+from splitbrain.harness.util.progress import Quiet
 
 MILLISECOND = 1_000_000
 MOST_LATE = 300 * MILLISECOND  # sooner than anybody else could be elected
@@ -25,7 +25,7 @@ def fault(name: str, family: str, target: str, at: int | Trigger, seconds: float
     return Fault(name, family, family, (target,), {"order": NODES}, at, until)
 
 
-@pytest.mark.thorough("harness/clusters", "harness/faults/triggers.py")
+@pytest.mark.thorough
 def test_whoever_is_elected_second_is_killed_three_milliseconds_later(tmp_path: Path) -> None:
     """Faults follow moments of the protocol on every cluster: just elected, between append and commit."""
     schedule = (

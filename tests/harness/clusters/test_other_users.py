@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.harness.adapters.catalog import make_ready
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.docker import open_docker
 from splitbrain.harness.clusters.local import open_local
-from splitbrain.harness.systems.catalog import make_ready
 
 pytestmark = pytest.mark.skipif(
     not (shutil.which("setpriv") and Path("/usr/bin/python3").exists()), reason="needs setpriv and the system's python3"

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from splitbrain.harness.clusters.playground import HOST, PortReservation
+from splitbrain.harness.clusters.dev_cluster import HOST, PortReservation
 
 
 def test_a_reserved_port_can_be_listened_on_again_and_again_but_not_be_bound_by_others() -> None:

@@ -10,9 +10,10 @@ from typing import NoReturn
 import pytest
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.clusters import isolation, local
+from splitbrain.harness.clusters import local
 from splitbrain.harness.commands import doctor
-from splitbrain.harness.ground.ground import GroundError
+from splitbrain.harness.net.netns import unshare
+from splitbrain.harness.util.errors import HostError
 
 APPARMOR = "apparmor_restrict_unprivileged_userns"
 REMEDY = f"sudo sysctl kernel.{APPARMOR}=0"
@@ -29,32 +30,32 @@ def ubuntu(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     kernel.mkdir(parents=True)
     (kernel / APPARMOR).write_text("1\n")
     (kernel / "unprivileged_userns_clone").write_text("1\n")
-    monkeypatch.setattr(isolation, "SYSCTL_ROOT", kernel.parent)
-    monkeypatch.setattr(isolation, "CONTAINER_MARKERS", (tmp_path / ".containerenv",))
-    monkeypatch.setattr(isolation, "_enter_users", lambda: None)
-    monkeypatch.setattr(isolation._libc, "unshare", deny)
+    monkeypatch.setattr(unshare, "SYSCTL_ROOT", kernel.parent)
+    monkeypatch.setattr(unshare, "CONTAINER_MARKERS", (tmp_path / ".containerenv",))
+    monkeypatch.setattr(unshare, "_enter_users", lambda: None)
+    monkeypatch.setattr(unshare._libc, "unshare", deny)
     return kernel
 
 
 def test_an_unreadable_sysctl_does_not_hide_the_remedy(ubuntu: Path) -> None:
     (ubuntu / "unprivileged_userns_clone").unlink()
     (ubuntu / "unprivileged_userns_clone").mkdir()  # even root cannot read this
-    with pytest.raises(GroundError, match=f"no network namespace within it.*{REMEDY}$"):
-        isolation.isolate()
+    with pytest.raises(HostError, match=f"no network namespace within it.*{REMEDY}$"):
+        unshare.isolate()
 
 
 @pytest.mark.usefixtures("ubuntu")
 def test_a_container_on_ubuntu_gets_both_remedies(tmp_path: Path) -> None:
     (tmp_path / ".containerenv").touch()
-    with pytest.raises(GroundError, match=f"{REMEDY}.*seccomp=unconfined"):
-        isolation.isolate()
+    with pytest.raises(HostError, match=f"{REMEDY}.*seccomp=unconfined"):
+        unshare.isolate()
 
 
 @pytest.mark.usefixtures("ubuntu")
 def test_doctor_succeeds_and_explains_how_to_get_disk_faults(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(local, "NamespaceNetwork", lambda *_: isolation.isolate())
+    monkeypatch.setattr(local, "NamespaceNetwork", lambda *_: unshare.isolate())
     monkeypatch.setattr(doctor, "OPENERS", {"local": local.open_local})
     status = run_command_line(["doctor", "--json"])
     findings = {finding["what"]: finding for finding in json.loads(capsys.readouterr().out)["findings"]}

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.clusters import live
+from splitbrain.harness.adapters.catalog import make_ready
+from splitbrain.harness.clusters import real
 from splitbrain.harness.clusters.local import open_local
-from splitbrain.harness.systems.catalog import make_ready
 
 
 def open_active(folder: Path, name: str) -> None:
@@ -23,8 +23,8 @@ def test_standbys_are_up_once_they_listen_at_the_port_that_the_adapter_names(
 ) -> None:
     """Whether a node that listens nowhere is a standby or has never come up, nobody can know."""
     open_active(tmp_path / "named", "ByReplication")
-    monkeypatch.setattr(live, "READY_SECONDS", 2.0)
+    monkeypatch.setattr(real, "READY_SECONDS", 2.0)
     with pytest.raises(
-        live.NotServing, match=r"n2 accepted no connection at `port` \(7000\) in 2 s, as standbys must, too"
+        real.NotServing, match=r"n2 accepted no connection at `port` \(7000\) in 2 s, as standbys must, too"
     ):
         open_active(tmp_path / "refused", "ByClients")

@@ -6,8 +6,8 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from splitbrain.harness.systems.splitbrain import Splitbrain
-from splitbrain.harness.systems.system import Node, ask
+from splitbrain.harness.adapters.api import Node, ask
+from splitbrain.harness.adapters.builtin.adapter import Splitbrain
 
 
 class Told(Splitbrain):

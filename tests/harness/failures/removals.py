@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.failures import reductions
-from splitbrain.harness.failures.reductions import replaced
-from splitbrain.harness.failures.shrink import Acceptance, Rate, failed_in, fails
-from splitbrain.harness.judging.findings import Failure
-from splitbrain.harness.simulation.scenario import Scenario
+from splitbrain.harness.analysis.findings import Failure
+from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.failures import shrink_passes
+from splitbrain.harness.failures.shrink_passes import replaced
+from splitbrain.harness.failures.shrink_sim import Acceptance, Rate, failed_in, fails
 
 
 def removals(scenario: Scenario) -> dict[str, Scenario]:
@@ -16,16 +16,16 @@ def removals(scenario: Scenario) -> dict[str, Scenario]:
     without = {}
     for fault in scenario.faults:
         without[fault.id] = replaced(scenario, faults=tuple(each for each in scenario.faults if each != fault))
-    asked = reductions.operations(scenario)
+    asked = shrink_passes.operations(scenario)
     for place in range(len(asked)):
         left = asked[:place] + asked[place + 1 :]
-        without[f"operation {place}"] = reductions.tidied(replaced(scenario, operations=left))
+        without[f"operation {place}"] = shrink_passes.tidied(replaced(scenario, operations=left))
     ids = scenario.plan.node_ids
     for node in ids if len(ids) > 1 else ():
-        without[node] = reductions.with_nodes(scenario, [each for each in ids if each != node])
-    workers = reductions.workers(scenario)
+        without[node] = shrink_passes.with_nodes(scenario, [each for each in ids if each != node])
+    workers = shrink_passes.workers(scenario)
     for worker in workers:
-        without[f"client {worker}"] = reductions.with_workers(scenario, [each for each in workers if each != worker])
+        without[f"client {worker}"] = shrink_passes.with_workers(scenario, [each for each in workers if each != worker])
     return without
 
 

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 from source_tree import ROOT
 
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.run import run
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.runner.run import run
+from splitbrain.harness.util.progress import Quiet
 from splitbrain.raftnode.bugs import BUGS
 
 SENTENCE = re.compile(r"(Read|Write|Cas|Append)\b.* by process \d+ of key \w+ .*\d s, ")
@@ -30,15 +30,7 @@ SENTENCE = re.compile(r"(Read|Write|Cas|Append)\b.* by process \d+ of key \w+ .*
         pytest.param("docker", "read-without-quorum", marks=pytest.mark.docker),
     ],
 )
-@pytest.mark.thorough(
-    "raftnode",
-    "checker",
-    "workloads",
-    "harness/clusters",
-    "harness/faults",
-    "harness/loop.py",
-    "harness/judging/requirements.py",
-)
+@pytest.mark.thorough
 def test_a_bug_is_caught_by_a_bare_run(cluster: str, bug: str, tmp_path: Path) -> None:
     """Each by a bare run and by clients' histories alone, with a sentence that names the operation."""
     record = run(Plan(cluster=cluster, build=f"bug:{bug}", seed=11, out=str(tmp_path)), Quiet())

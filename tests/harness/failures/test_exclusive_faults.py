@@ -11,25 +11,25 @@ from msgspec.structs import replace
 from recorded_run import SECOND, write_run
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.campaigns.cells import Cell
+from splitbrain.harness.analysis.findings import Failure, Finding
+from splitbrain.harness.analysis.signature import signature
+from splitbrain.harness.campaigns.aggregate import CampaignResults
+from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.jobs import JobResult, row_of
+from splitbrain.harness.campaigns.known_failures import KnownFailure, read_known, status_of, write_known
+from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.regressions import keep
-from splitbrain.harness.campaigns.settings import read_campaign
-from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.failures import real, replay
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import as_text, scenario_of
+from splitbrain.harness.failures import replay, shrink_real
 from splitbrain.harness.failures.bug_report import write_bug_report
 from splitbrain.harness.failures.exclusive_faults import single_actions
-from splitbrain.harness.failures.known import KnownFailure, read_known, status_of, write_known
 from splitbrain.harness.failures.replay import original_of
-from splitbrain.harness.faults.crash_words import crashes_in
-from splitbrain.harness.judging.findings import Failure, Finding
-from splitbrain.harness.judging.signature import signature
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.reports.reading import read_run
-from splitbrain.harness.results import result_of
-from splitbrain.harness.simulation.scenario import as_text, scenario_of
+from splitbrain.harness.faults.describe_crash import crashes_in
+from splitbrain.harness.reports.loader import read_run
+from splitbrain.harness.runner.results import result_of
+from splitbrain.harness.util.progress import Quiet
 
 PLAN = Plan(faults=("chaos",), seconds=6.0, rate=60.0, concurrency=20, seed=7, varied_options=("a=1", "b=2"))
 FURTHER_CRASH = {"phase": "restart", "method": "power cut after", "point": "unlink meta"}
@@ -85,10 +85,10 @@ def shrink(failed, tmp_path, monkeypatch):
             record = result_of(scenario.plan, "violation" if findings else "pass", [])
             return replace(record, run=str(folder), findings=findings)
 
-        monkeypatch.setattr(real, "run_scenario", run_scenario)
-        monkeypatch.setattr(real, "read_run", lambda _: files)
+        monkeypatch.setattr(shrink_real, "run_scenario", run_scenario)
+        monkeypatch.setattr(shrink_real, "read_run", lambda _: files)
         scenario = original_of(tmp_path, str(failed)).scenario
-        return real.shrink_real(scenario, failed, tmp_path / "trials", 3600.0, Quiet())[0].scenario, scenarios
+        return shrink_real.shrink_real(scenario, failed, tmp_path / "trials", 3600.0, Quiet())[0].scenario, scenarios
 
     return call
 
@@ -144,8 +144,10 @@ def test_a_campaign_names_the_replay_of_a_failed_search(failed):
 @pytest.mark.slow
 def test_the_last_script_before_the_failure_is_tried_first_alone_and_early(shrink, failed, tmp_path):
     result, tried = shrink(lambda scenario: "rename snap" in points(scenario))
-    assert [(fault.id, fault.at) for fault in tried[0].faults] == [("crash-3", real.LEAD)]
-    assert tried[0].faults[0].until < real.LEAD + SECOND, "what the script did after the failure takes no planned time"
+    assert [(fault.id, fault.at) for fault in tried[0].faults] == [("crash-3", shrink_real.LEAD)]
+    assert tried[0].faults[0].until < shrink_real.LEAD + SECOND, (
+        "what the script did after the failure takes no planned time"
+    )
     (fault,) = result.faults
     assert [fault.parameters[name] for name in ("again", "promote", "survives")] == [[], False, 0]
     assert (result.operations, result.plan.rate) == (None, PLAN.rate), "the script needs the load"
@@ -160,8 +162,8 @@ def test_an_earlier_script_is_tried_alone_before_several_together(shrink):
 
 
 def test_the_fault_under_which_an_update_was_lost_is_tried_early(shrink, monkeypatch):
-    monkeypatch.setattr(real, "when", lambda _: (SECOND, 5 * SECOND))
-    monkeypatch.setattr(real, "NEAREST", 1)
+    monkeypatch.setattr(shrink_real, "when", lambda _: (SECOND, 5 * SECOND))
+    monkeypatch.setattr(shrink_real, "NEAREST", 1)
     _, tried = shrink(lambda scenario: "sync db" in points(scenario))
     first, second, *_ = dict.fromkeys(tuple(points(scenario)) for scenario in tried)
     assert (first, second) == (("rename snap",), ("sync db",))
@@ -201,13 +203,13 @@ def test_maintenance_is_tried_with_one_action_at_a_time():
 def test_a_logged_error_points_to_the_script_of_its_time_and_may_recur_as_an_exit(shrink):
     result, tried = shrink(lambda scenario: "sync db" in points(scenario), LOGGED, EXITED)
     assert points(tried[0]) == points(result) == ["sync db"]
-    assert result.recurs == (real.MEASURED, real.MEASURED)
+    assert result.recurs == (shrink_real.MEASURED, shrink_real.MEASURED)
 
 
 def test_candidates_wait_less_for_a_node_with_the_known_error_but_the_result_does_not(shrink):
     result, tried = shrink(lambda scenario: bool(scenario.faults), EXITED)
     assert tried[0].plan.recovery_seconds < PLAN.recovery_seconds
-    measured = tried[-real.MEASURED :]
+    measured = tried[-shrink_real.MEASURED :]
     assert {scenario.plan.recovery_seconds for scenario in (*measured, result)} == {PLAN.recovery_seconds}
 
 
@@ -246,7 +248,7 @@ def test_a_script_that_needs_an_older_store_keeps_its_time(shrink):
 
 def test_scripts_move_together_when_those_between_them_are_gone(failed):
     scenario = original_of(failed, str(failed)).scenario
-    short = real.around(scenario, [crash(1, 3, 5), crash(2, 20, 22)], 21 * SECOND)
+    short = shrink_real.around(scenario, [crash(1, 3, 5), crash(2, 20, 22)], 21 * SECOND)
     assert [(fault.at / SECOND, fault.until / SECOND) for fault in short.faults] == [(1.5, 3.5), (5.0, 7.0)]
     assert short.plan.seconds < 10
 

@@ -9,19 +9,19 @@ import msgspec
 import pytest
 
 from splitbrain.harness.__main__ import run_command_line
+from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import NANOSECONDS, Fault, Trigger
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import Scenario, as_text, from_text, scenario_of
 from splitbrain.harness.failures.export import SALTS, SLACK, START, export
-from splitbrain.harness.failures.reductions import replaced
-from splitbrain.harness.failures.shrink import Rate
-from splitbrain.harness.failures.story import watched
-from splitbrain.harness.failures.translation import translated
-from splitbrain.harness.judging.findings import Failure
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.simulation.scenario import Scenario, as_text, from_text, scenario_of
-from splitbrain.harness.simulation.simulate import simulate
-from splitbrain.harness.usage import UsageError
-from splitbrain.harness.world.conditions import MILLISECOND, Conditions, NetworkConditions
+from splitbrain.harness.failures.shrink_passes import replaced
+from splitbrain.harness.failures.shrink_sim import Rate
+from splitbrain.harness.failures.sim_to_real import translated
+from splitbrain.harness.failures.summary import watched
+from splitbrain.harness.sim.env.config import MILLISECOND, Conditions, NetworkConditions
+from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import Quiet
 from splitbrain.raftnode.messages import Limits
 
 SECOND = NANOSECONDS
@@ -185,7 +185,7 @@ def test_the_command_writes_what_replay_takes(
 
 
 @pytest.mark.slow
-@pytest.mark.thorough("harness/failures", "harness/clusters")
+@pytest.mark.thorough
 def test_an_exported_failure_comes_on_local_processes(
     elected: tuple[int, str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -11,21 +11,21 @@ import pytest
 from share import some
 
 from splitbrain.harness.__main__ import run_command_line
+from splitbrain.harness.adapters.builtin.builds import resolve_build, simulator_digest, under_limits
+from splitbrain.harness.analysis.findings import Failure, failures_of
+from splitbrain.harness.analysis.legacy import findings_of
+from splitbrain.harness.campaigns.seed_search import try_seed
 from splitbrain.harness.cluster import ClusterError, Fault, Trigger
 from splitbrain.harness.commands.replay import _rate
 from splitbrain.harness.commands.run import tell
-from splitbrain.harness.failures.hunt import try_seed
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import Scenario, resolved, scenario_of
 from splitbrain.harness.failures.replay import _recurrence, happened, original_of, replay_simulated
-from splitbrain.harness.failures.translation import recurs, translated
-from splitbrain.harness.judging.earlier import findings_of
-from splitbrain.harness.judging.findings import Failure, failures_of
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.results import RunResult
-from splitbrain.harness.run import run
-from splitbrain.harness.simulation.scenario import Scenario, resolved, scenario_of
-from splitbrain.harness.simulation.simulate import simulate
-from splitbrain.harness.systems.splitbrain_builds import resolve_build, simulator_digest, under_limits
+from splitbrain.harness.failures.sim_to_real import recurs, translated
+from splitbrain.harness.runner.results import RunResult
+from splitbrain.harness.runner.run import run
+from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.util.progress import Quiet
 from splitbrain.raftnode.__main__ import parse_limits
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.messages import Limits
@@ -37,7 +37,7 @@ OFTEN = (
     *("truncates-on-reorder", "bad-conflict-hint", "no-dedup", "timeout-says-no", "step-down-says-no"),
 )
 
-LATER = pytest.mark.thorough("harness/failures", "harness/simulation", "harness/world", "raftnode")
+LATER = pytest.mark.thorough
 SCENARIO = Path(__file__).with_name("scenarios") / "no-dedup.json"
 
 
@@ -58,7 +58,7 @@ def planned(record: RunResult) -> Plan:
     return msgspec.structs.replace(CHAOS, seed=record.seed, build=record.build)
 
 
-@pytest.mark.thorough("harness/failures", "harness/simulation", "harness/world", "raftnode")
+@pytest.mark.thorough
 def test_replay_of_failing_seeds_comes_to_the_same_failures() -> None:
     """From the resolved scenario, as JSON, as a file has it: 50 seeds in the thorough suite."""
     replayed = 0
@@ -331,7 +331,7 @@ def test_what_recurs_what_is_another_what_passes_and_what_could_not_run_are_coun
     assert "2 could not run" in _rate(none)
 
 
-@pytest.mark.thorough("harness/failures", "harness/clusters")
+@pytest.mark.thorough
 def test_a_simulated_failure_recurs_on_local_processes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """`--cluster local|docker` runs the resolved schedule there, k of n times, and reports the rate with an interval."""
     made = run(msgspec.structs.replace(planned(failing("cas-before-log", 1)[0]), out=str(tmp_path)), Quiet())

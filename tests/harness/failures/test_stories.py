@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 from removals import passes, removals
 
-from splitbrain.harness.failures.detections import read_detections
-from splitbrain.harness.failures.reductions import replaced
-from splitbrain.harness.failures.shrink import Rate
-from splitbrain.harness.failures.story import MOST_LINES, story_of
-from splitbrain.harness.simulation.scenario import Scenario, as_text, from_text
-from splitbrain.harness.simulation.simulate import simulate
+from splitbrain.harness.campaigns.detection_table import read_detections
+from splitbrain.harness.driver.scenario import Scenario, as_text, from_text
+from splitbrain.harness.failures.shrink_passes import replaced
+from splitbrain.harness.failures.shrink_sim import Rate
+from splitbrain.harness.failures.summary import MOST_LINES, story_of
+from splitbrain.harness.sim.run import simulate
 
 KEPT = {
     path.stem: from_text(path.read_bytes()) for path in sorted((Path(__file__).parent / "scenarios").glob("*.json"))
@@ -53,7 +53,7 @@ def test_it_is_written_as_it_is_read(bug: str) -> None:
     assert as_text(KEPT[bug]) == path.read_bytes()
 
 
-@pytest.mark.thorough("harness/failures", "harness/simulation", "harness/world", "raftnode")
+@pytest.mark.thorough
 @EACH
 def test_nothing_more_can_be_taken_away(bug: str) -> None:
     """Done-when 4: "minimal by the acceptance rule with fixed reseeds (a test removes each element)"."""

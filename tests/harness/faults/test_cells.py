@@ -7,11 +7,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.catalog import SCHEDULED
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.results import RunResult
-from splitbrain.harness.run import run
+from splitbrain.harness.runner.results import RunResult
+from splitbrain.harness.runner.run import run
+from splitbrain.harness.util.progress import Quiet
 
 AT_ONCE = (  # with one at most of those that end processes, and nothing that a node must be up for beside a power cut
     ("partition", "delay", "packets", "clog", "reset"),
@@ -27,7 +27,7 @@ AT_ONCE = (  # with one at most of those that end processes, and nothing that a 
     ("crash",),
     ("compound",),
 )
-LATER = pytest.mark.thorough("harness/faults", "harness/ground", "harness/clusters", "harness/loop.py")
+LATER = pytest.mark.thorough
 
 
 def run_with(families: tuple[str, ...], cluster: str, out: Path) -> RunResult:

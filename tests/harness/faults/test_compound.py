@@ -8,15 +8,15 @@ import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.clusters import local
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import scenario_of
 from splitbrain.harness.faults.catalog import SCHEDULED
 from splitbrain.harness.faults.compound.catalog import MOVES, expand_to_possible_moves, kinds_without
 from splitbrain.harness.faults.compound.script import Script, parse_step
-from splitbrain.harness.ground.ground import GroundError
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.run import run_scenario
-from splitbrain.harness.simulation.scenario import scenario_of
-from splitbrain.harness.simulation.simulate import simulate
+from splitbrain.harness.runner.run import run_scenario
+from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.util.errors import HostError
+from splitbrain.harness.util.progress import Quiet
 
 SIMULATED_MOVES = ["followers-lose-power", *(name for name, move in MOVES.items() if move.simulated_play is None)]
 
@@ -152,7 +152,7 @@ def test_each_move_takes_effect_on_real_nodes(move, tmp_path):
 @pytest.mark.thorough
 def test_without_namespaces_moves_work_through_relays_unless_they_need_disks(tmp_path, monkeypatch):
     def refuse(*_arguments):
-        raise GroundError("namespaces are restricted")
+        raise HostError("namespaces are restricted")
 
     monkeypatch.setattr(local, "NamespaceNetwork", refuse)
     phases = run_on_real_nodes(["followers-lose-power", "late-connection", "paused-leader"], tmp_path)

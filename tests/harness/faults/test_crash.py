@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.disk.crash_coverage import Phase
+from splitbrain.harness.driver.scenario import scenario_of
 from splitbrain.harness.faults import crash_phases
-from splitbrain.harness.faults.life import FaultLife
-from splitbrain.harness.ground.crash_coverage import Phase
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
+from splitbrain.harness.faults.lifecycle import FaultLife
 from splitbrain.harness.reports.report import render
-from splitbrain.harness.run import run, run_scenario
-from splitbrain.harness.simulation.scenario import scenario_of
+from splitbrain.harness.runner.run import run, run_scenario
+from splitbrain.harness.util.progress import Quiet
 
 ADAPTER = '''
 """The small store, with a metadata file that it replaces at each start, and a backup that maintenance replaces."""
@@ -99,7 +99,7 @@ def single_node(adapter, build, folder):
 @pytest.fixture
 def adapter(tmp_path):
     path = tmp_path / "store.py"
-    path.write_text(ADAPTER.format(systems=str(Path(__file__).parents[1] / "systems")))
+    path.write_text(ADAPTER.format(systems=str(Path(__file__).parents[1] / "adapters")))
     return path
 
 

@@ -8,6 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.disk.interface import Syncs, TrapState
 from splitbrain.harness.faults.compound import disk_holds
 from splitbrain.harness.faults.compound.controls import Injection
 from splitbrain.harness.faults.compound.disk_holds import (
@@ -21,10 +23,8 @@ from splitbrain.harness.faults.compound.disk_holds import (
 )
 from splitbrain.harness.faults.compound.held_syncs import fail_syncs
 from splitbrain.harness.faults.compound.script import NoLeaderError, Script
-from splitbrain.harness.ground.disks import Syncs, TrapState
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.run import run
+from splitbrain.harness.runner.run import run
+from splitbrain.harness.util.progress import Quiet
 
 NODES = ("n1", "n2", "n3")
 

@@ -9,7 +9,8 @@ import pytest
 from stage import Stage
 
 from splitbrain.harness.faults.delay import PROBES_BEFORE
-from splitbrain.harness.ground.ground import GroundError, Pair
+from splitbrain.harness.net.interface import Pair
+from splitbrain.harness.util.errors import HostError
 
 EDGES = [("n1", "n2"), ("n2", "n1")]
 WHOLE = ["installed", "bitten", "healed", "heal-shown"]
@@ -45,7 +46,7 @@ def test_a_cut_that_was_made_though_its_answer_was_late_is_taken_back(
 
     def late(pairs: Collection[Pair]) -> None:
         stage.network.cut_now |= set(pairs)
-        raise GroundError("no answer in time")
+        raise HostError("no answer in time")
 
     monkeypatch.setattr(stage.network, "cut", late)
     cut(stage)
@@ -54,7 +55,7 @@ def test_a_cut_that_was_made_though_its_answer_was_late_is_taken_back(
 
 
 def test_a_cut_whose_fault_fails_is_healed(stage: Stage) -> None:
-    stage.network.refused = GroundError("no probe today")
+    stage.network.refused = HostError("no probe today")
     cut(stage)
     assert stage.told[-1] == ("failed", {"reason": "no probe today"})
     assert stage.phases == ["installed", "failed"]
@@ -63,7 +64,7 @@ def test_a_cut_whose_fault_fails_is_healed(stage: Stage) -> None:
 
 def test_a_heal_that_fails_is_told_as_such(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     def refused(_pairs: Collection[Pair]) -> None:
-        raise GroundError("no heal today")
+        raise HostError("no heal today")
 
     monkeypatch.setattr(stage.network, "heal", refused)
     cut(stage)
@@ -73,10 +74,10 @@ def test_a_heal_that_fails_is_told_as_such(stage: Stage, monkeypatch: pytest.Mon
 
 def test_a_heal_that_fails_is_told_with_what_it_was_healed_for(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     def refused(_pairs: Collection[Pair]) -> None:
-        raise GroundError("no heal today")
+        raise HostError("no heal today")
 
     monkeypatch.setattr(stage.network, "heal", refused)
-    stage.network.refused = GroundError("no probe today")
+    stage.network.refused = HostError("no probe today")
     cut(stage)
     assert stage.told[-1] == (
         "heal-failed",
@@ -86,7 +87,7 @@ def test_a_heal_that_fails_is_told_with_what_it_was_healed_for(stage: Stage, mon
 
 def test_a_probe_that_fails_after_the_heal_leaves_it_not_shown(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     def healed(pairs: Collection[Pair]) -> None:
-        stage.network.refused = GroundError("no probe today")
+        stage.network.refused = HostError("no probe today")
         stage.network.cut_now -= set(pairs)
 
     monkeypatch.setattr(stage.network, "heal", healed)
@@ -195,7 +196,7 @@ def test_a_delay_whose_fault_fails_is_taken_away(stage: Stage, monkeypatch: pyte
 
     def then_refuse(*delay: object) -> None:
         take(*delay)  # type: ignore[arg-type]
-        stage.network.refused = GroundError("no probe today")
+        stage.network.refused = HostError("no probe today")
 
     monkeypatch.setattr(stage.network, "spoil", then_refuse)
     slow(stage)

@@ -9,19 +9,19 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.clusters.agent import Agent
-from splitbrain.harness.clusters.disks import KeptDisks
-from splitbrain.harness.clusters.rpc_client import RemoteNetwork
+from splitbrain.harness.adapters.admin import Operator
+from splitbrain.harness.adapters.operator_calls import OperatorCalls
+from splitbrain.harness.clusters.nemesis import Agent
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.disk.client import KeptDisks
 from splitbrain.harness.faults import memory
+from splitbrain.harness.faults.bitrot import Flipped
 from splitbrain.harness.faults.catalog import SCHEDULED
-from splitbrain.harness.faults.rot import Flipped
-from splitbrain.harness.ground.clocks import Clocks
-from splitbrain.harness.ground.nodes import ClusterNode
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.run import run
-from splitbrain.harness.systems.administration import Operator
-from splitbrain.harness.systems.operator_calls import OperatorCalls
+from splitbrain.harness.net.remote import RemoteNetwork
+from splitbrain.harness.nodes.node import ClusterNode
+from splitbrain.harness.process.faketime import Clocks
+from splitbrain.harness.runner.run import run
+from splitbrain.harness.util.progress import Quiet
 
 
 def nothing(*_: Any) -> None:
@@ -79,7 +79,7 @@ DOES_NOTHING: dict[str, dict[tuple[Any, str], Callable[..., Any]]] = {
 
 KINDS = {"compound": "compound:lagging-follower"}  # where not every kind uses the mechanism that is switched off
 FIRST = "partition"
-LATER = pytest.mark.thorough("harness/judging/requirements.py", "harness/loop.py", "harness/faults", "harness/clusters")
+LATER = pytest.mark.thorough
 
 
 def test_no_family_is_left_out() -> None:

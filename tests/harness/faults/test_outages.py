@@ -8,10 +8,10 @@ import threading
 import pytest
 from stage import KILLED, PlayedMachine, Stage
 
-from splitbrain.harness.faults.life import FaultLife
-from splitbrain.harness.faults.rot import Flipped
+from splitbrain.harness.faults.bitrot import Flipped
+from splitbrain.harness.faults.lifecycle import FaultLife
 from splitbrain.harness.faults.slow import LEAST_STOPS
-from splitbrain.harness.ground.ground import GroundError
+from splitbrain.harness.util.errors import HostError
 
 WHOLE = ["installed", "bitten", "healed", "heal-shown"]
 
@@ -123,7 +123,7 @@ def test_a_kill_after_which_the_store_accepts_connections_has_not_bitten(stage: 
 
 
 def test_a_node_whose_kill_fails_is_started_again(stage: Stage) -> None:
-    stage.machines["n1"].refused = GroundError("no exit today")
+    stage.machines["n1"].refused = HostError("no exit today")
     strike(stage, "n1")
     assert stage.phases == ["installed", "failed"]
     assert not stage.nodes["n1"].down
@@ -149,7 +149,7 @@ def test_a_pause_of_a_node_that_a_kill_holds_down_bites_once_it_is_up(stage: Sta
 
 
 def test_a_node_whose_pause_fails_goes_on(stage: Stage) -> None:
-    stage.machines["n1"].refused = GroundError("no look today")
+    stage.machines["n1"].refused = HostError("no look today")
     stop(stage, "n1")
     assert stage.phases == ["installed", "failed"]
     assert not stage.machines["n1"].paused

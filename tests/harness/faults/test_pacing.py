@@ -6,17 +6,17 @@ import msgspec
 import pytest
 from fake_cluster import FakeCluster, right_answer
 
-from splitbrain.harness import opening
+from splitbrain.harness.analysis.pass_criteria import requirements
+from splitbrain.harness.analysis.run_log import describe_in, new_log
 from splitbrain.harness.cluster import NANOSECONDS, Attempt, Fault, FaultProgress
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.loop import drive, new_loop
+from splitbrain.harness.driver.recorder import Memory
+from splitbrain.harness.driver.scenario import resolved, scenario_of
 from splitbrain.harness.faults.schedule import draw_schedule
-from splitbrain.harness.judging.requirements import requirements
-from splitbrain.harness.judging.run_log import describe_in, new_log
-from splitbrain.harness.loop import drive, new_loop
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.recording import Memory
-from splitbrain.harness.run import run_scenario
-from splitbrain.harness.simulation.scenario import resolved, scenario_of
+from splitbrain.harness.runner import setup
+from splitbrain.harness.runner.run import run_scenario
+from splitbrain.harness.util.progress import Quiet
 
 ELECTION_NS = 5 * NANOSECONDS
 TUTORIAL = Plan(nodes=3, faults=("partition", "kill", "pause", "power"), seconds=60.0, rate=30.0, concurrency=6)
@@ -90,7 +90,7 @@ def test_chaos_draws_again_if_the_cluster_can_do_none_of_its_faults(tmp_path, mo
     scenario = next(scenario for scenario in map(scenario_of, plans) if scenario.faults[0].family == "crash")
     cluster = FakeCluster()
     cluster.refuses = dict.fromkeys(("crash", "power", "disk", "stall"), "no namespaces")
-    monkeypatch.setitem(opening.OPENERS, "local", lambda **_: cluster)
+    monkeypatch.setitem(setup.OPENERS, "local", lambda **_: cluster)
     record = run_scenario(scenario, Quiet(), draw=False)
     assert record.outcome == "pass", record.reasons
     assert cluster.injected

@@ -13,13 +13,13 @@ import pytest
 from stage import Stage
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.disk.interface import Manner, Syncs
+from splitbrain.harness.driver.scenario import scenario_of
 from splitbrain.harness.faults import power
 from splitbrain.harness.faults.schedule import draw_schedule
-from splitbrain.harness.ground.disks import Manner, Syncs
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.run import run, run_scenario
-from splitbrain.harness.simulation.scenario import scenario_of
+from splitbrain.harness.runner.run import run, run_scenario
+from splitbrain.harness.util.progress import Quiet
 
 STORE = '''
 """One node that keeps registers in a log, which is synced before each answer or once a second."""
@@ -269,7 +269,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.thorough("harness/clusters", "harness/faults", "harness/judging")
+@pytest.mark.thorough
 def test_a_violation_after_a_cut_with_strict_names_says_so(tmp_path):
     (tmp_path / "store.py").write_text(STORE)
     (tmp_path / "forgetful.py").write_text(FORGETS_DIRECTORY)
@@ -297,7 +297,7 @@ def test_a_violation_after_a_cut_with_strict_names_says_so(tmp_path):
     "how, outcome",
     [
         ("each second", "violation"),
-        pytest.param("first", "pass", marks=pytest.mark.thorough("harness/clusters", "harness/faults/power.py")),
+        pytest.param("first", "pass", marks=pytest.mark.thorough),
     ],
 )
 def test_a_store_that_answers_before_it_syncs_loses_updates(how: str, outcome: str, tmp_path: Path) -> None:

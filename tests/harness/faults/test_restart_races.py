@@ -7,9 +7,9 @@ import subprocess
 import sys
 import threading
 
-from splitbrain.harness.clusters import first_process
 from splitbrain.harness.faults.memory import restart_if_exited
-from splitbrain.harness.ground.nodes import ClusterNode
+from splitbrain.harness.nodes.node import ClusterNode
+from splitbrain.harness.process import init
 
 
 class RestartedMeanwhile:
@@ -46,7 +46,7 @@ def test_the_end_of_a_memory_fault_does_not_start_a_node_that_was_just_restarted
 
 
 def test_a_program_does_not_start_if_its_launcher_was_killed_right_after_the_fork():
-    script = f"from {first_process.__name__} import become; become(['echo', 'started'], parent=int(input()))"
+    script = f"from {init.__name__} import become; become(['echo', 'started'], parent=int(input()))"
 
     def output_with(parent):
         command = [sys.executable, "-c", script]

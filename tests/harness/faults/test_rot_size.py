@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from splitbrain.harness.faults.rot import CHUNK_BYTES, size_without_padding
+from splitbrain.harness.faults.bitrot import CHUNK_BYTES, size_without_padding
 
 
 @pytest.mark.parametrize(

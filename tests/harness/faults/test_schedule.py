@@ -8,13 +8,13 @@ import msgspec
 import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault, Leaders
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.catalog import FATAL, SCHEDULED, cards_of, describe, edges_of
 from splitbrain.harness.faults.delay import DELAYS
 from splitbrain.harness.faults.kill import KILLS
 from splitbrain.harness.faults.partition import PARTITIONS
 from splitbrain.harness.faults.schedule import draw_schedule
 from splitbrain.harness.faults.targets import targets_of
-from splitbrain.harness.plan import Plan
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 

@@ -12,26 +12,25 @@ from unittest.mock import AsyncMock, Mock, create_autospec
 import msgspec
 import pytest
 
+from splitbrain.harness.adapters.stores.ovsdb import Ovsdb
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.clusters.first_start import FirstStartCrash, runs_shell
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.disk.crash_coverage import Choice, Phase
+from splitbrain.harness.disk.interface import Disks, Syncs, TrapState
 from splitbrain.harness.failures.replay import scheduled
 from splitbrain.harness.faults import crash, crash_series
 from splitbrain.harness.faults.compound import held_syncs, real
 from splitbrain.harness.faults.compound.move import Move
 from splitbrain.harness.faults.compound.script import GaveUpError, NoLeaderError, Script
+from splitbrain.harness.faults.context import Hit
 from splitbrain.harness.faults.crash_parameters import validate_parameters
 from splitbrain.harness.faults.crash_phases import CrashScript
-from splitbrain.harness.faults.life import FaultLife
+from splitbrain.harness.faults.lifecycle import FaultLife
 from splitbrain.harness.faults.restarts import RESTART
-from splitbrain.harness.ground.crash_coverage import Choice, Phase
-from splitbrain.harness.ground.disks import Disks, Syncs, TrapState
-from splitbrain.harness.ground.fault_context import Hit
-from splitbrain.harness.ground.ground import GroundError
-from splitbrain.harness.ground.node_output import STDERR, NodeOutput
-from splitbrain.harness.ground.nodes import Program
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.systems.ovsdb import Ovsdb
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.nodes.node import Program
+from splitbrain.harness.nodes.node_output import STDERR, NodeOutput
+from splitbrain.harness.util.errors import HostError, UsageError
 
 SYNC = "sync log"
 CUT = {"phase": "restart", "method": "power cut before", "point": SYNC}
@@ -180,8 +179,8 @@ def test_a_power_cut_that_met_no_point_is_withdrawn(stage, disks):
 
 
 def test_killed_nodes_are_started_even_if_the_disk_keeper_fails(stage, disks):
-    disks.arm_trap.side_effect = disks.disarm_trap.side_effect = GroundError("the keeper is gone")
-    with pytest.raises(GroundError):
+    disks.arm_trap.side_effect = disks.disarm_trap.side_effect = HostError("the keeper is gone")
+    with pytest.raises(HostError):
         run_crash(stage, "kill", phase="restart")
     assert not stage.nodes["n2"].down
 
@@ -281,9 +280,9 @@ def test_a_move_withdraws_the_cuts_that_it_has_announced(stage, disks, monkeypat
 
 
 def test_syncs_that_cannot_fail_on_one_node_are_repaired_on_the_others(stage, disks):
-    disks.begin.side_effect = [None, GroundError("the keeper is gone")]
+    disks.begin.side_effect = [None, HostError("the keeper is gone")]
     controls = real.RealControls(life_on(stage, fault_with({})), stage.context)
-    with pytest.raises(GroundError):
+    with pytest.raises(HostError):
         held_syncs.fail_syncs(controls, ["n1", "n2"], errno.EIO)
     assert [call.args[0] for call in disks.end.call_args_list] == ["n1"]
     assert not any(node.may_exit or node.down for node in stage.nodes.values())

@@ -34,7 +34,7 @@ class Opened:
 
     def hurdles(self) -> list[str]:
         """What stands in the way of readers with weak eyes, without a mouse or with a screen reader, by axe-core."""
-        found = Axe().run(self.page).parse_response["violations"]
+        found = Axe().run(self.page).response["violations"]
         return [f"{each['id']}: {node['html'][:120]}" for each in found for node in each["nodes"]]
 
     def picture(self, name: str) -> None:

@@ -5,7 +5,7 @@ import json
 import msgspec
 from recorded_run import write_run
 
-from splitbrain.harness.ground.crash_coverage import Phase, PointSummary
+from splitbrain.harness.disk.crash_coverage import Phase, PointSummary
 from splitbrain.harness.search.coverage import KindSummary, SearchCoverage
 from splitbrain.harness.search.memory import FailedPoint, Totals
 

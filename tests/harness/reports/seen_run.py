@@ -9,7 +9,7 @@ from typing import Any
 
 from splitbrain.checker import Budget, History, check
 from splitbrain.checker.models.catalog import make_model
-from splitbrain.harness.ground.log_times import LOG_TIMES, NOTES_BEGIN
+from splitbrain.harness.nodes.log_timestamps import LOG_TIMES, NOTES_BEGIN
 
 SECOND = 1_000_000_000
 CLOCK = 7 * SECOND  # what the clock of the logs showed when the run began

@@ -9,7 +9,7 @@ import pytest
 from seen_run import Asked, alone, write_seen_run
 
 from splitbrain.harness.reports.causes import causes
-from splitbrain.harness.reports.reading import read_run
+from splitbrain.harness.reports.loader import read_run
 
 STALE: list[Asked] = [
     (1.0, 1.01, "write", 1, 1, "n1"),

@@ -11,7 +11,7 @@ from jsonschema import ValidationError
 from source_tree import ROOT
 
 from splitbrain.harness.reports.charts import charts, vega_bundle
-from splitbrain.harness.reports.reading import read_run
+from splitbrain.harness.reports.loader import read_run
 
 
 def test_the_charts_follow_the_schema_of_vega_lite() -> None:

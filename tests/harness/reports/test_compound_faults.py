@@ -5,7 +5,7 @@ import json
 from seen_run import write_seen_run
 
 from splitbrain.harness.reports.compound_faults import explain_move
-from splitbrain.harness.reports.reading import read_run
+from splitbrain.harness.reports.loader import read_run
 
 STALE_READ = [(1.0, 1.01, "write", 1, 1, "n1"), (3.0, 3.01, "write", 2, 2, "n2"), (3.1, 3.11, "read", None, 1, "n1")]
 READ_NS = 3_110_000_000

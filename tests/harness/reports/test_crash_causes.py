@@ -5,9 +5,9 @@ import json
 import pytest
 from seen_run import SECOND, write_seen_run
 
-from splitbrain.harness.faults.crash_words import describe_crashes
+from splitbrain.harness.faults.describe_crash import describe_crashes
 from splitbrain.harness.reports.causes import causes
-from splitbrain.harness.reports.reading import read_run
+from splitbrain.harness.reports.loader import read_run
 from splitbrain.harness.reports.timeline import lanes
 
 LOST = [

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from splitbrain.harness.reports.loader import read_run
 from splitbrain.harness.reports.messages import Message, MessageExtract, choose, collect_messages, steps_of
-from splitbrain.harness.reports.reading import read_run
 from splitbrain.harness.reports.report import render
 
 MS = 1_000_000

@@ -20,13 +20,13 @@ from test_tables import folder_of, operation
 
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.faults.catalog import DOWN
-from splitbrain.harness.reports import reading
+from splitbrain.harness.reports import loader
 from splitbrain.harness.reports import timeline as timeline_module
 from splitbrain.harness.reports.causes import causes
 from splitbrain.harness.reports.counterexample import porcupine, rows, surroundings
 from splitbrain.harness.reports.headline import _claims, further_reasons, sentences_of
-from splitbrain.harness.reports.nodelogs import clock_offset
-from splitbrain.harness.reports.reading import FaultSpan, leaderships, outages, read_run, shorten
+from splitbrain.harness.reports.loader import FaultSpan, leaderships, outages, read_run, shorten
+from splitbrain.harness.reports.node_logs import clock_offset
 from splitbrain.harness.reports.report import evidence_lines, render, write_counterexample, write_report
 from splitbrain.harness.reports.rules import RULES, rule_of
 from splitbrain.harness.reports.timeline import choose, label, timeline, who
@@ -352,7 +352,7 @@ def test_choosing_keeps_the_core_even_where_it_is_far_away(violation: Path) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.thorough("harness/reports")
+@pytest.mark.thorough
 def test_a_page_of_a_hundred_thousand_operations_stays_below_five_mebibytes(tmp_path: Path) -> None:
     """Peers, idea 9: "file opens without network ... < 5 MB for 100 k ops"."""
     folder = write_run(tmp_path, violation=True, seconds=34, rate=3000, concurrency=60)
@@ -642,4 +642,4 @@ def test_around_a_violation_on_a_busy_key_all_clients_are_drawn(tmp_path: Path) 
 
 def test_reports_know_which_faults_end_nodes() -> None:
     """They read files alone, and have the list for themselves."""
-    assert reading.DOWN == DOWN
+    assert loader.DOWN == DOWN

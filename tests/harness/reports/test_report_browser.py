@@ -43,7 +43,7 @@ def run_in(results: Path, part: str) -> Path:
     return next(folder for folder in (results / "runs").iterdir() if part in folder.name)
 
 
-@pytest.mark.parametrize("scheme", ["light", pytest.param("dark", marks=pytest.mark.thorough("harness/reports"))])
+@pytest.mark.parametrize("scheme", ["light", pytest.param("dark", marks=pytest.mark.thorough)])
 @pytest.mark.parametrize("width", WIDTHS)
 @pytest.mark.parametrize("part, words", [("bug", "Violation"), ("current", "Pass")])
 def test_a_report_opens_from_its_file_and_draws_everything(

@@ -12,19 +12,19 @@ from recorded_run import write_run
 from searched_run import HOSTILE_POINT, KINDS, after_a_night, after_first_run, write_searched_run
 
 from splitbrain.harness.campaigns.campaign import run_campaign
+from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.coverage import combine_runs
 from splitbrain.harness.campaigns.jobs import carry_out
-from splitbrain.harness.campaigns.settings import Campaign, Matrix
 from splitbrain.harness.commands import show
-from splitbrain.harness.ground.crash_coverage import Phase, PointSummary
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.disk.crash_coverage import Phase, PointSummary
 from splitbrain.harness.reports.coverage import coverage_lines
-from splitbrain.harness.reports.reading import read_run
+from splitbrain.harness.reports.loader import read_run
 from splitbrain.harness.reports.report import render, write_counterexample, write_report
-from splitbrain.harness.results import result_of
+from splitbrain.harness.runner.results import result_of
 from splitbrain.harness.search.coverage import KindSummary, SearchCoverage
 from splitbrain.harness.search.memory import Totals
+from splitbrain.harness.util.progress import Quiet
 
 
 def test_a_first_run_says_that_the_search_has_only_begun_and_names_the_gaps():
@@ -174,9 +174,7 @@ def test_the_banner_of_a_campaign_with_many_builds_has_one_line(tmp_path):
 
 @pytest.mark.browser
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "scheme, width", [("light", 1400), pytest.param("dark", 700, marks=pytest.mark.thorough("harness/reports"))]
-)
+@pytest.mark.parametrize("scheme, width", [("light", 1400), pytest.param("dark", 700, marks=pytest.mark.thorough)])
 def test_the_picture_shows_every_point_by_a_symbol_and_fits_the_page(browser, tmp_path, scheme, width):
     folder = write_searched_run(tmp_path / "run", *after_a_night(has_failed=True))
     opened = Opened(browser, write_report(folder), width=width, scheme=scheme)

@@ -13,7 +13,7 @@ from recorded_run import MILLISECOND, SECOND, write_run
 from splitbrain.checker import HistoryError
 from splitbrain.checker.command import check_file
 from splitbrain.checker.formats.files import load
-from splitbrain.harness.reports.reading import read_run
+from splitbrain.harness.reports.loader import read_run
 from splitbrain.harness.reports.tables import OPERATION_COLUMNS, unavailability_table, write_tables
 
 

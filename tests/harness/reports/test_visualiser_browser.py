@@ -13,11 +13,11 @@ from seen_run import alone, write_seen_run
 from test_causes import STALE
 
 from splitbrain.harness.commands.lessons import NAME, command
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.reports.report import write_report
 from splitbrain.harness.reports.visualiser import write_visualiser
-from splitbrain.harness.run import run
+from splitbrain.harness.runner.run import run
+from splitbrain.harness.util.progress import Quiet
 
 pytestmark = [pytest.mark.browser, pytest.mark.slow]
 
@@ -50,7 +50,7 @@ def clean(opened: Opened) -> bool:
 
 
 @pytest.mark.parametrize("page, width", [("played", 1280), ("played", 390), ("lessons", 1280)])
-@pytest.mark.thorough("harness/reports", "harness/simulation")
+@pytest.mark.thorough
 def test_stepping_back_shows_what_was_there_before(
     browser: Browser, page: str, width: int, request: pytest.FixtureRequest
 ) -> None:

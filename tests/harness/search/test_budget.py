@@ -9,18 +9,18 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
+from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.commands import run as run_command
 from splitbrain.harness.commands import run_series
 from splitbrain.harness.commands.budget import budget_seconds
-from splitbrain.harness.judging.findings import Finding
-from splitbrain.harness.plan import Plan
-from splitbrain.harness.progress import Quiet
-from splitbrain.harness.results import result_of
-from splitbrain.harness.run import run
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.runner.results import result_of
+from splitbrain.harness.runner.run import run
 from splitbrain.harness.search import memory_file
 from splitbrain.harness.search.coverage import SearchCoverage
 from splitbrain.harness.search.memory import Totals
-from splitbrain.harness.usage import UsageError
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import Quiet
 
 
 @pytest.mark.parametrize("text, seconds", [("90", 90), ("1e2", 100), ("10m", 600), ("1.5h", 5400), (None, None)])

@@ -1,10 +1,10 @@
 """On real nodes, a fault of an exclusive family never overlaps another fault, however long either of them takes."""
 
+from splitbrain.harness.analysis.fault_timing import FaultTiming
+from splitbrain.harness.analysis.run_log import new_log
 from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.triggers import Missed, Start, Triggers
-from splitbrain.harness.judging.fault_timing import FaultTiming
-from splitbrain.harness.judging.run_log import new_log
-from splitbrain.harness.plan import Plan
 
 TICK = NANOSECONDS // 10
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from splitbrain.harness.plan import Plan
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.search.coverage import KindSummary, summarize_search
 from splitbrain.harness.search.kinds import allowed_kinds
 from splitbrain.harness.search.memory import KindRecord, RunRecord, SearchMemory, Totals

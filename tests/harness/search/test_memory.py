@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.ground.crash_coverage import Phase, Visit
-from splitbrain.harness.plan import Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.disk.crash_coverage import Phase, Visit
 from splitbrain.harness.reports.coverage import coverage_lines
 from splitbrain.harness.search import memory_file
 from splitbrain.harness.search.coverage import summarize_search

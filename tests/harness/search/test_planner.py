@@ -6,10 +6,10 @@ from collections import Counter
 import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault
+from splitbrain.harness.config.plan import Plan, checked
+from splitbrain.harness.disk.crash_coverage import Phase, Visit
 from splitbrain.harness.faults.catalog import FAMILIES, FATAL
 from splitbrain.harness.faults.compound.catalog import MOVES
-from splitbrain.harness.ground.crash_coverage import Phase, Visit
-from splitbrain.harness.plan import Plan, checked
 from splitbrain.harness.search.kinds import allowed_kinds, kind_of
 from splitbrain.harness.search.memory import FaultAttempt, RunRecord, SearchMemory, Totals
 from splitbrain.harness.search.planner import plan_chaos

@@ -1,11 +1,11 @@
 """What the search remembers of a run."""
 
+from splitbrain.harness.analysis.analyze import Judgement
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.run_log import new_log
 from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress
-from splitbrain.harness.ground.crash_coverage import CrashCoverage, Phase, Visit
-from splitbrain.harness.judging.findings import Finding
-from splitbrain.harness.judging.judge import Judgement
-from splitbrain.harness.judging.run_log import new_log
-from splitbrain.harness.plan import Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.disk.crash_coverage import CrashCoverage, Phase, Visit
 from splitbrain.harness.search.memory import SearchMemory
 from splitbrain.harness.search.run_record import record_run
 

@@ -1,0 +1,1 @@
+"""Runs programs that speak Maelstrom's protocol as a store under test."""

@@ -1,0 +1,1 @@
+"""The shipped adapters for etcd, ZooKeeper, NATS and other stores."""

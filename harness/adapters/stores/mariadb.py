@@ -1,0 +1,195 @@
+# /// script
+# dependencies = ["pymysql>=1.1"]
+# ///
+"""MariaDB with Galera: registers, lists and transactions. Clients read and write at the node beside them, as any node takes updates."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from functools import cached_property
+from typing import Any
+
+import pymysql
+from pymysql.connections import Connection
+from pymysql.constants import CLIENT, ER
+
+from splitbrain.harness.adapters.api import Node, NotDone, RolledBack, System
+
+PROVIDER = "/usr/lib/galera/libgalera_smm.so"
+CONFLICTS = {ER.LOCK_DEADLOCK, ER.CHECKREAD}  # another transaction came first, and this one was rolled back
+JOIN_SECONDS = 90
+
+# At first all nodes have the same empty state and the same last view, as if they had been killed together. So none needs a copy of another one's data.
+# After a kill, the position is read from InnoDB first, as Debian's service does.
+START = r"""
+server="mariadbd --defaults-file=$PWD/my.cnf"
+if [ ! -e started ]; then
+  rm -rf db && mariadb-install-db --defaults-file=$PWD/my.cnf --skip-test-db --auth-root-authentication-method=normal
+  $server --bootstrap --wsrep-on=OFF < users.sql
+  cp grastate.dat gvwstate.dat db && touch started
+  exec $server
+fi
+position=$($server --wsrep-recover --log-error=$PWD/recovery.log; sed -n 's/.*Recovered position: *//p' recovery.log | tail -1)
+exec $server ${position:+--wsrep-start-position=$position}
+"""
+# Clients connect as root from other addresses. `skip-grant-tables` would allow that too, but then mariabackup fails,
+# and a node that needs a state snapshot transfer can never rejoin.
+USERS = "flush privileges;\ncreate user root@'%';\ngrant all on *.* to root@'%';\n"
+STATE = "# GALERA saved state\nversion: 2.1\nuuid: {}\nseqno: 0\nsafe_to_bootstrap: 0\n"
+VIEW = "my_uuid: {}\n#vwbeg\nview_id: 3 {} 1\nbootstrap: 0\n{}#vwend\n"
+
+
+def uuid(number: int) -> str:
+    """Returns a UUID whose first field is unique, as in real ones. Galera's log names nodes by that field."""
+    return f"5b6c{number:04}-0000-11ee-8000-{number:012}"
+
+
+class MariaDB(System):
+    """MariaDB documents "a distributed variant of Snapshot Isolation" for Galera.
+
+    The source is mariadb.com/docs, "Known Limitations". That page also lists lost updates, which snapshot isolation
+    forbids, as a known anomaly.
+    """
+
+    port = 3306
+    packages = ("mariadb-server", "mariadb-backup", "galera-4", "socat")
+    tempo = 5.0  # a node is taken for dead after five seconds
+    settings: Mapping[str, Any] = {
+        "flush": (1, 0, 2),  # innodb_flush_log_at_trx_commit
+        "snapshot": ("default", "OFF", "ON"),  # innodb_snapshot_isolation; the default is ON since MariaDB 11.6.2
+        "sync": 0,  # wsrep_sync_wait
+        "isolation": ("REPEATABLE-READ", "READ-COMMITTED", "SERIALIZABLE"),
+    }
+
+    @cached_property
+    def promises(self) -> str:  # type: ignore[override]
+        if self.settings.get("isolation") == "READ-COMMITTED":
+            return "read committed"
+        return "snapshot isolation"
+
+    def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
+        settings: dict[str, Any] = {
+            "user": "root",  # which it refuses to be otherwise
+            "datadir": node.data / "db",
+            "tmpdir": node.data,  # with the same process ids, nodes would take each other's files
+            "socket": "s.sock",
+            "pid-file": "pid",
+            "bind-address": node.host,
+            "port": self.port,
+            "skip-name-resolve": 1,
+            "skip-log-bin": 1,
+            "max_connections": 300,
+            "innodb_buffer_pool_size": "64M",
+            "innodb_log_file_size": "16M",
+            "innodb_use_native_aio": 0,
+            "innodb_lock_wait_timeout": 1,
+            "innodb_autoinc_lock_mode": 2,
+            "innodb_flush_log_at_trx_commit": self.settings["flush"],
+            "transaction_isolation": self.settings["isolation"],
+            "binlog_format": "ROW",
+            "wsrep_on": "ON",
+            "wsrep_provider": PROVIDER,
+            "wsrep_provider_options": f'"gcache.size=32M;gmcast.listen_addr=tcp://{node.host}:4567"',
+            "wsrep_cluster_name": "splitbrain",
+            "wsrep_cluster_address": f"gcomm://{','.join(each.host for each in nodes)}",
+            "wsrep_node_address": node.host,
+            "wsrep_node_name": node.name,
+            "wsrep_sst_method": "mariabackup",
+            "wsrep_sst_auth": "root:",
+            "wsrep_sync_wait": self.settings["sync"],
+        }
+        # The default depends on the version, and servers before 10.6.18, 10.11.8 and 11.4.2 reject the variable.
+        if self.settings["snapshot"] != "default":
+            settings["innodb_snapshot_isolation"] = self.settings["snapshot"]
+        lines = "\n".join(f"{name} = {value}" for name, value in settings.items())
+        (node.data / "my.cnf").write_text(f"[sst]\nsst-log-archive = 0\n[mysqld]\n{lines}\n")  # that would lie in /tmp
+        (node.data / "users.sql").write_text(USERS)
+        (node.data / "grastate.dat").write_text(STATE.format(uuid(0)))
+        members = "".join(f"member: {uuid(each.number)} 0\n" for each in nodes)
+        (node.data / "gvwstate.dat").write_text(VIEW.format(uuid(node.number), uuid(1), members))
+        return ["sh", "-c", START]
+
+    def version(self) -> Sequence[object]:
+        return ["mariadbd", "--version"]
+
+    def begin(self, nodes: Sequence[Node]) -> None:
+        """Waits until every node has joined, and creates the table."""
+        until = time.monotonic() + JOIN_SECONDS
+        while not all(self.has_joined(node, len(nodes)) for node in nodes):
+            if time.monotonic() > until:
+                raise TimeoutError(f"not all nodes have joined after {JOIN_SECONDS} s")
+            time.sleep(0.2)
+        for node in nodes:  # each has applied this when it answers
+            with self.connect(node, ()) as client:
+                self.run(client, "create database if not exists test")
+                self.run(client, "create table if not exists test.kv (k varchar(100) primary key, v longtext)")
+
+    def has_joined(self, node: Node, size: int) -> bool:
+        wanted = {"wsrep_cluster_size": str(size), "wsrep_ready": "ON"}
+        try:
+            with self.connect(node, ()) as client, client.cursor() as cursor:
+                cursor.execute(f"show status where variable_name in {tuple(wanted)}")
+                return dict(cursor.fetchall()) == wanted
+        except pymysql.Error:
+            return False
+
+    def connect(self, node: Node, nodes: Sequence[Node]) -> Connection[Any]:
+        return pymysql.connect(
+            host=node.host,
+            port=node.port,
+            user="root",
+            autocommit=True,
+            connect_timeout=node.seconds,
+            read_timeout=node.seconds,
+            write_timeout=node.seconds,
+            client_flag=CLIENT.FOUND_ROWS,  # a row counts as updated though it had that value before
+            ssl_disabled=True,  # else each connection first reads all certificates of this machine
+        )
+
+    def read(self, client: Connection[Any], key: str) -> str | None:
+        _, row = self.run(client, "select v from test.kv where k = %s", key)
+        return row[0] if row else None
+
+    def write(self, client: Connection[Any], key: str, value: str) -> None:
+        self.run(client, "insert into test.kv values (%s, %s) on duplicate key update v = %s", key, value, value)
+
+    def cas(self, client: Connection[Any], key: str, expected: str, value: str) -> bool:
+        count, _ = self.run(client, "update test.kv set v = %s where k = %s and v = %s", value, key, expected)
+        return count == 1
+
+    def append(self, client: Connection[Any], key: str, element: str) -> None:
+        """Lists are texts such as "1 2 "."""
+        longer = "insert into test.kv values (%s, %s) on duplicate key update v = concat(v, %s)"
+        self.run(client, longer, key, f"{element} ", f"{element} ")
+
+    def elements(self, client: Connection[Any], key: str) -> list[str]:
+        return (self.read(client, key) or "").split()
+
+    def transact(self, client: Connection[Any], steps: Sequence[Any], lists: object) -> list[Any]:
+        self.run(client, "begin")
+        done = self.one_by_one(client, steps, lists)
+        self.run(client, "commit")
+        return done
+
+    def run(self, client: Connection[Any], statement: str, *values: object) -> tuple[int, Any]:
+        """Executes a statement, and returns the number of affected rows and the first row of the result."""
+        with client.cursor() as cursor:
+            try:
+                return cursor.execute(statement, values), cursor.fetchone() if cursor.description else None
+            except pymysql.MySQLError as error:
+                code = error.args[0] if error.args else 0
+                # Galera also reports a deadlock if it loses the group while it replicates a transaction that was
+                # aborted locally. The other nodes may have committed that transaction, so its outcome is unknown.
+                if code == ER.LOCK_DEADLOCK and self.has_left_primary_component(client):
+                    raise
+                if code in CONFLICTS:
+                    raise RolledBack(error) from error
+                if code == ER.UNKNOWN_COM_ERROR:  # the node is outside of the primary component
+                    raise NotDone(error) from error
+                raise
+
+    def has_left_primary_component(self, client: Connection[Any]) -> bool:
+        with client.cursor() as cursor:
+            cursor.execute("show status like 'wsrep_cluster_status'")
+            return any(status != "Primary" for _, status in cursor.fetchall())

@@ -1,0 +1,307 @@
+# /// script
+# dependencies = ["nats-py>=2.9"]
+# ///
+"""NATS JetStream: a bucket of registers, and a stream of messages with lists. Each has three replicas, if there are as many nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import cached_property
+from typing import Any, NamedTuple
+
+import nats
+from nats.aio.client import Client
+from nats.aio.msg import Msg
+from nats.errors import Error, NoRespondersError
+from nats.js import JetStreamContext
+from nats.js.api import RawStreamMsg, StreamConfig
+from nats.js.errors import APIError, KeyWrongLastSequenceError, NotFoundError
+from nats.js.kv import KV_OP, KeyValue
+
+from splitbrain.harness.adapters.api import STALE_READS, Node, System, ask
+from splitbrain.harness.adapters.store_program import resolve_program
+
+CONFIG = """\
+server_name: {node.name}
+listen: "{node.address}"
+http: "{node.host}:8222"
+{cluster}
+jetstream {{ store_dir: "{node.data}", max_memory_store: 64M, max_file_store: 1G, {more} }}
+"""
+CLUSTER = 'cluster {{ name: splitbrain, listen: "{node.host}:6222", routes: [{routes}] }}'
+START_SECONDS = 90
+API_SECONDS = 5
+NO_MESSAGE_FOUND = 10037  # JetStream's error code; "stream not found" is 10059, and both have the status 404
+ENCRYPTION_KEY = "a key for tests, not a secret"
+DEFAULTS: Mapping[str, Any] = {
+    "program": "nats-server",
+    "sync_interval": "2m",  # or "always"
+    "cipher": ("none", "chachapoly", "aes"),  # encrypts the files of JetStream
+    "compression": ("none", "s2"),  # of a stream's files; NATS 2.9 ignores it
+}
+FILLER = bytes(1_000_000)  # just below the largest message
+FILLER_COUNT = 9  # a stream's files hold up to 8 MB
+
+Successors = dict[int, Mapping[str, Any] | None]
+
+
+async def find_message(connection: Client, stream: str, **query: Any) -> RawStreamMsg | None:
+    """Returns the matching message, or None if the stream has none. A missing stream is an error, not an empty one."""
+    try:
+        return await connection.jetstream().get_msg(stream, **query)
+    except NotFoundError as error:
+        # The response to a direct get has no error code. If the stream is missing, no server responds to it at all.
+        if error.err_code == NO_MESSAGE_FOUND or query.get("direct"):
+            return None
+        raise
+
+
+async def request_all(connection: Client, subject: str, bodies: Sequence[object]) -> list[Any]:
+    """Sends all requests without waiting for their responses, and returns these in the order of the requests."""
+    inbox = connection.new_inbox()
+    responses: dict[int, Msg] = {}
+    is_complete = asyncio.Event()
+
+    async def receive(response: Msg) -> None:
+        responses[int(response.subject.rpartition(".")[2])] = response
+        if len(responses) == len(bodies):
+            is_complete.set()
+
+    subscription = await connection.subscribe(f"{inbox}.*", cb=receive)
+    for index, body in enumerate(bodies):
+        await connection.publish(subject, json.dumps(body).encode(), reply=f"{inbox}.{index}")
+    async with asyncio.timeout(API_SECONDS):
+        await is_complete.wait()
+    await subscription.unsubscribe()
+    if not all(response.data for response in responses.values()):
+        raise NoRespondersError
+    return [json.loads(responses[index].data) for index in range(len(bodies))]
+
+
+async def find_next_messages(connection: Client, stream: str, subject: str, starts: Sequence[int]) -> Successors:
+    """Returns the subject's first message from each of these sequence numbers on. A missing stream is an error."""
+    queries = [{"seq": start, "next_by_subj": subject} for start in starts]
+    responses = await request_all(connection, f"$JS.API.STREAM.MSG.GET.{stream}", queries)
+    for response in responses:
+        if "error" in response and response["error"].get("err_code") != NO_MESSAGE_FOUND:
+            raise APIError.from_error(response["error"])
+    return {start: response.get("message") for start, response in zip(starts, responses, strict=True)}
+
+
+async def call_api(connection: Client, subject: str, body: object = None) -> Any:
+    """Returns the response of JetStream's API. An error response raises OSError."""
+    request = b"" if body is None else json.dumps(body).encode()
+    response = json.loads((await connection.request(f"$JS.API.{subject}", request, API_SECONDS)).data)
+    if "error" in response:
+        raise OSError(response["error"].get("description"))
+    return response
+
+
+async def retry_until(deadline: float, request: Callable[[], Awaitable[None]]) -> None:
+    while True:
+        try:
+            return await request()
+        except (Error, OSError):
+            if time.monotonic() > deadline:
+                raise
+            await asyncio.sleep(0.2)
+
+
+class Connected(NamedTuple):
+    """A client of a bucket."""
+
+    connection: Client
+    bucket: KeyValue
+
+    async def close(self) -> None:
+        await self.connection.close()
+
+
+class Nats(System):
+    """NATS documents linearizable writes, but does not guarantee read-your-writes: docs.nats.io, "JetStream"."""
+
+    port = 4222
+    packages = ("nats-server",)
+    promises = STALE_READS
+    tempo = 4.0  # a new leader takes up to nine seconds
+    survives_power_cuts = False  # by default; docs.nats.io, "Syncing data to disk"
+    stream_name = "splitbrain"
+    filler_subject = "splitbrain.filler"
+    settings: Mapping[str, Any] = DEFAULTS
+    varied: Mapping[str, Sequence[Any]] = {
+        "cipher": ("none", "chachapoly", "aes"),
+        "compression": ("none", "s2"),
+    }
+    maintenance: Sequence[str] = ("step_down", "update_stream", "back_up", "purge")
+
+    def prepare(self) -> Mapping[str, Any]:
+        if self.settings["sync_interval"] == "always":
+            self.survives_power_cuts = True
+        if self.settings.get("node_count") == 1:
+            self.tempo = 1.0  # a single node elects no leader
+            # There is no other node to ask, and all clients share one process. On a busy machine, their reconnects
+            # after short timeouts would leave no time for anything else.
+            self.patience = 3.0
+        return resolve_program(self.settings)
+
+    def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
+        routes = ", ".join(f'"nats://{each.host}:6222"' for each in nodes)
+        cluster = CLUSTER.format(node=node, routes=routes) if len(nodes) > 1 else ""  # one node elects no leader
+        interval = self.settings["sync_interval"]
+        more = []
+        if interval != "2m":  # NATS 2.9 has no such setting
+            more.append(f"sync_interval: {interval}")
+        if self.settings.get("cipher", "none") != "none":
+            more.append(f'cipher: {self.settings["cipher"]}, key: "{ENCRYPTION_KEY}"')
+        (node.data / "nats.conf").write_text(CONFIG.format(node=node, cluster=cluster, more=", ".join(more)))
+        return [self.settings.get("program", "nats-server"), "-c", node.data / "nats.conf"]
+
+    def version(self) -> Sequence[object]:
+        return [self.settings.get("program", "nats-server"), "--version"]
+
+    def begin(self, nodes: Sequence[Node]) -> None:
+        asyncio.run(self.create_when_possible(nodes[0], min(3, len(nodes))))
+
+    async def create_when_possible(self, node: Node, replicas: int) -> None:
+        """Nodes can create nothing before they have elected a leader for that."""
+        until = time.monotonic() + START_SECONDS
+        async with await self.dial(node) as connection:
+            await retry_until(until, lambda: self.create(connection.jetstream(), replicas))
+            if (compression := self.settings.get("compression", "none")) != "none":
+                await retry_until(until, lambda: self.configure_stream(connection, {"compression": compression}))
+
+    async def configure_stream(self, connection: Client, changes: Mapping[str, object]) -> None:
+        config = (await call_api(connection, f"STREAM.INFO.{self.stream_name}"))["config"]
+        await call_api(connection, f"STREAM.UPDATE.{self.stream_name}", {**config, **changes})
+
+    async def create(self, stream: JetStreamContext, replicas: int) -> None:
+        raise NotImplementedError
+
+    def leads(self, node: Node) -> bool:
+        """Whether it leads the only stream that there is."""
+        known = ask(node, "GET", "/jsz?streams=true", port=8222).json
+        streams = [
+            stream for account in known.get("account_details", ()) for stream in account.get("stream_detail", ())
+        ]
+        return any("cluster" not in stream or stream["cluster"].get("leader") == node.name for stream in streams)
+
+    async def step_down(self, node: Node) -> bool:
+        """Makes the leader of the stream hand over to another replica, if the stream has one."""
+        async with await self.dial(node) as connection:
+            if (await call_api(connection, f"STREAM.INFO.{self.stream_name}"))["config"]["num_replicas"] == 1:
+                return False
+            await call_api(connection, f"STREAM.LEADER.STEPDOWN.{self.stream_name}")
+        return True
+
+    async def update_stream(self, node: Node) -> None:
+        """Changes the description of the stream, so that all replicas write its configuration again."""
+        async with await self.dial(node) as connection:
+            await self.configure_stream(connection, {"description": f"updated at {time.time()}"})
+
+    async def back_up(self, node: Node) -> None:
+        """Receives a snapshot of the stream, as `nats stream backup` does. An empty message ends it."""
+        async with await self.dial(node) as connection:
+            inbox = connection.new_inbox()
+            chunks = await connection.subscribe(inbox)
+            await call_api(connection, f"STREAM.SNAPSHOT.{self.stream_name}", {"deliver_subject": inbox})
+            while (chunk := await chunks.next_msg(API_SECONDS)).data:
+                if chunk.reply:
+                    await chunk.respond(b"")
+
+    async def purge(self, node: Node) -> None:
+        """Fills a file of the stream with messages that no client reads, and purges them. NATS then compacts the file."""
+        async with await self.dial(node) as connection:
+            stream = connection.jetstream()
+            await asyncio.gather(*(stream.publish(self.filler_subject, FILLER) for _ in range(FILLER_COUNT)))
+            await call_api(connection, f"STREAM.PURGE.{self.stream_name}", {"filter": self.filler_subject})
+
+    async def dial(self, node: Node) -> Client:
+        # Despite `allow_reconnect=False`, nats-py retries the first connect for two minutes. It takes 0 attempts to
+        # mean "unlimited", so 1 is the lowest limit.
+        return await nats.connect(
+            f"nats://{node.address}", allow_reconnect=False, max_reconnect_attempts=1, reconnect_time_wait=0
+        )
+
+
+class NatsKv(Nats):
+    """A register is a key of the bucket, and `cas` an update that names the revision which it replaces."""
+
+    settings: Mapping[str, Any] = {**Nats.settings, "reads": ("leader", "any")}
+    stream_name = "KV_splitbrain"
+    filler_subject = "$KV.splitbrain.filler"
+
+    async def create(self, stream: JetStreamContext, replicas: int) -> None:
+        direct = self.settings["reads"] == "any"
+        await stream.create_key_value(bucket="splitbrain", replicas=replicas, direct=direct)
+
+    async def connect(self, node: Node, nodes: Sequence[Node]) -> Connected:
+        connection = await self.dial(node)
+        return Connected(connection, await connection.jetstream().key_value("splitbrain"))
+
+    async def read(self, client: Connected, key: str) -> str | None:
+        entry = await self.find_entry(client, key)
+        return (entry.data or b"").decode() if entry else None
+
+    async def write(self, client: Connected, key: str, value: str) -> None:
+        await client.bucket.put(key, value.encode())
+
+    async def delete(self, client: Connected, key: str) -> None:
+        await client.bucket.delete(key)
+
+    async def cas(self, client: Connected, key: str, expected: str, value: str) -> bool:
+        entry = await self.find_entry(client, key)
+        if entry is None or (entry.data or b"").decode() != expected:
+            return False
+        try:
+            await client.bucket.update(key, value.encode(), entry.seq)
+        except KeyWrongLastSequenceError:
+            return False
+        return True
+
+    async def find_entry(self, client: Connected, key: str) -> RawStreamMsg | None:
+        """Sends the same request as `KeyValue.get`, which cannot tell a missing bucket from a missing key."""
+        direct = self.settings["reads"] == "any"
+        entry = await find_message(client.connection, self.stream_name, subject=f"$KV.splitbrain.{key}", direct=direct)
+        if entry and KV_OP in (entry.headers or {}):  # the marker that a deletion leaves
+            return None
+        return entry
+
+
+class NatsStream(Nats):
+    """Each key is a subject, and each element a message."""
+
+    @cached_property
+    def last_starts(self) -> dict[str, list[int]]:
+        """Maps each key to the sequence numbers from which its last read asked for a message."""
+        return {}
+
+    async def create(self, stream: JetStreamContext, replicas: int) -> None:
+        await stream.add_stream(StreamConfig("splitbrain", subjects=["splitbrain.*"], num_replicas=replicas))
+
+    async def connect(self, node: Node, nodes: Sequence[Node]) -> Client:
+        return await self.dial(node)
+
+    async def append(self, client: Client, key: str, element: str) -> None:
+        await client.jetstream().publish(f"splitbrain.{key}", element.encode())
+
+    async def elements(self, client: Client, key: str) -> list[str]:
+        """Follows the subject from message to message. NATS returns only one for each request.
+
+        A round trip for each element would overload the clients. So the requests that the last read needed are sent
+        at once. Every element still comes from a response to this read.
+        """
+        subject = f"splitbrain.{key}"
+        successors = await find_next_messages(client, self.stream_name, subject, self.last_starts.get(key, [1]))
+        elements: list[str] = []
+        starts = [1]
+        while message := successors[starts[-1]]:
+            elements.append(base64.b64decode(message["data"]).decode())
+            starts.append(message["seq"] + 1)
+            if starts[-1] not in successors:
+                self.last_starts[key] = list(starts)  # now, so that a read that times out still helps the next one
+                successors |= await find_next_messages(client, self.stream_name, subject, starts[-1:])
+        return elements

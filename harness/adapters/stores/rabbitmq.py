@@ -1,0 +1,111 @@
+# /// script
+# dependencies = ["aiormq>=7"]
+# ///
+"""RabbitMQ: each key is a quorum queue, with publisher confirms and manual acknowledgements.
+
+The adapter starts the `rabbitmq-server` in PATH. Another version than Debian's needs its Erlang in PATH as well.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any
+
+from aiormq import Channel, connect
+
+from splitbrain.harness.adapters.api import Doubt, Node, System
+
+HEARTBEAT_SECONDS = 5  # the lowest value that RabbitMQ recommends
+
+# RabbitMQ 4 drops a message after 20 deliveries by default, which would look like a loss. It accepts -1 for
+# "unlimited", but 3.x rejects negative limits.
+QUEUE_ARGUMENTS = {"x-queue-type": "quorum", "x-delivery-limit": 2**31 - 1}
+
+# Shell code, because in a container only the node sees the installation. Debian's command in /usr/sbin is a wrapper
+# that switches to the user rabbitmq and drops the environment, so it is bypassed.
+FIND_SERVER = """
+server=$(command -v "rabbitmq-server")
+case $server in
+  "" | /usr/sbin/* | /sbin/*) server=/usr/lib/rabbitmq/bin/rabbitmq-server ;;
+esac
+"""
+# `rabbitmqctl version` would start an Erlang VM, and write a cookie into the user's home folder.
+PRINT_VERSION = r"""
+ls "$(dirname "$(readlink -f "$server")")/../plugins" | sed -n 's/^rabbit_common-\([0-9.]*[0-9]\).*/RabbitMQ \1/p'
+"""
+
+
+class RabbitMQ(System):
+    """A confirmed message "should not be lost" unless a majority of the queue's nodes is permanently unavailable.
+
+    The source is rabbitmq.com/docs/quorum-queues, "Data Safety". A message is delivered again if the client that
+    received it is lost.
+    """
+
+    port = 5672
+    packages = ("rabbitmq-server",)
+    tempo = 6.0
+    settings: Mapping[str, Any] = {
+        # RabbitMQ's own default is ignore. Its production checklist recommends pause_minority.
+        "partition_handling": ("pause_minority", "ignore", "autoheal"),
+    }
+
+    def environment(self, node: Node) -> Mapping[str, str]:  # type: ignore[override]
+        return {
+            "HOME": str(node.data),
+            "RABBITMQ_ERLANG_COOKIE": "splitbrain",
+            "RABBITMQ_NODENAME": name(node),
+            "RABBITMQ_USE_LONGNAME": "true",
+            "RABBITMQ_NODE_IP_ADDRESS": node.host,
+            "RABBITMQ_CONFIG_FILE": f"{node.data}/rabbitmq.conf",
+            "RABBITMQ_MNESIA_BASE": f"{node.data}/mnesia",
+            "RABBITMQ_ENABLED_PLUGINS_FILE": f"{node.data}/enabled_plugins",
+            "RABBITMQ_LOG_BASE": str(node.data),
+            "RABBITMQ_LOGS": "-",
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+S 1:1 +sbwt none",
+            "RUNNING_UNDER_SYSTEMD": "true",  # else the script starts the server, and waits for it
+        }
+
+    def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
+        settings = [
+            "loopback_users = none",
+            f"cluster_partition_handling = {self.settings.get('partition_handling', 'pause_minority')}",
+            "cluster_formation.peer_discovery_backend = classic_config",
+        ]
+        settings += [f"cluster_formation.classic_config.nodes.{each.number} = {name(each)}" for each in nodes]
+        (node.data / "rabbitmq.conf").write_text("\n".join([*settings, ""]))
+        return ["sh", "-c", FIND_SERVER + 'exec "$server"']
+
+    def version(self) -> Sequence[object]:
+        return ["sh", "-c", FIND_SERVER + PRINT_VERSION]
+
+    async def connect(self, node: Node, nodes: Sequence[Node]) -> Channel:
+        # Heartbeats let a node detect a lost client, and deliver its unacknowledged messages to other clients.
+        connection = await connect(f"amqp://{node.address}?heartbeat={HEARTBEAT_SECONDS}")
+        return await connection.channel(on_return_raises=True)
+
+    async def disconnect(self, client: Channel) -> None:
+        await client.connection.close()
+
+    async def enqueue(self, client: Channel, key: str, element: str) -> None:
+        """Returns when a majority has the element."""
+        await self.declare(client, key)
+        await client.basic_publish(element.encode(), routing_key=key, mandatory=True)
+
+    async def receive(self, client: Channel, key: str) -> tuple[bytes, Callable[[], Awaitable[None]]] | None:
+        await self.declare(client, key)
+        found = await client.basic_get(key)
+
+        async def acknowledge() -> None:
+            await client.basic_ack(found.delivery_tag)
+            raise Doubt("RabbitMQ does not confirm acknowledgements")
+
+        return (found.body, acknowledge) if found.delivery_tag else None
+
+    async def declare(self, client: Channel, key: str) -> None:
+        """Makes the queue, if there is none."""
+        await client.queue_declare(key, durable=True, arguments=QUEUE_ARGUMENTS)
+
+
+def name(node: Node) -> str:
+    return f"{node.name}@{node.host}"

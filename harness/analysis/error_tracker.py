@@ -1,0 +1,50 @@
+"""Tracks the errors that clients get during a run, and stops the run if the adapter itself keeps failing."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+
+from splitbrain.harness.adapters.adapter_errors import ADVICE, ErrorPersistence
+from splitbrain.harness.analysis.client_errors import FailedOperation, is_failure
+from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Completion
+from splitbrain.workloads.generator import Op
+
+
+class ErrorTracker:
+    """Appends failed operations to the run log, and tells programming errors of the adapter from the store's errors."""
+
+    def __init__(self, log: RunLog) -> None:
+        self._log = log
+        self._persistence = ErrorPersistence(round(log.plan.tempo * NANOSECONDS))
+        self._final_read_errors: dict[tuple[Hashable, str], str] = {}  # by read and node
+
+    def record(self, op: Op, completion: Completion, now_ns: int) -> None:
+        """Records the errors of an operation. Raises `ClusterError` if the adapter keeps raising programming errors."""
+        kind = op.workload, op.f
+        if not is_failure(completion):
+            self._persistence.record_success(kind)
+            if attempts := tuple(attempt for attempt in completion.attempts if attempt.adapter_error):
+                self._log.failed.append(FailedOperation(now_ns, op.workload, op.f, attempts, succeeded_later=True))
+            return
+        failed = FailedOperation(now_ns, op.workload, op.f, completion.attempts)
+        self._log.failed.append(failed)
+        if (error := failed.adapter_error) is None:
+            return
+        if self._persistence.record_error(kind, now_ns, healthy=not self._log.progress):
+            raise ClusterError(f"the adapter is wrong: {op.f} operations keep raising {error}. {ADVICE}")
+
+    def record_final_read(self, read: Hashable, completion: Completion) -> None:
+        """Remembers whether the latest attempt of a final read at each node ended in a programming error."""
+        for attempt in completion.attempts:
+            if attempt.adapter_error:
+                self._final_read_errors[read, attempt.node] = attempt.adapter_error
+            else:
+                self._final_read_errors.pop((read, attempt.node), None)
+
+    def final_read_error(self, read: Hashable, node: str) -> str | None:
+        """Returns the programming error with which a final read last failed at a node ("": at any node)."""
+        for (failed_read, failed_at), error in self._final_read_errors.items():
+            if failed_read == read and node in {"", failed_at}:
+                return error
+        return None

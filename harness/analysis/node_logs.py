@@ -1,0 +1,129 @@
+"""The log oracle: turns panics, failed assertions and sanitizer reports in the nodes' output into findings.
+
+A report does not count in these cases:
+
+- The process was exposed to a fault under which a correct node may exit, such as a failed sync.
+- The node had a wrong clock or was out of the cluster, or a bit had flipped on its disk.
+- The abort may be deliberate, and the store fails fast or the process never served. Such exits have their own rules
+  (`harness/analysis/node_exits.py`).
+- The adapter ignores it.
+- The node wrote it while the cluster was shut down.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Mapping
+
+import msgspec
+
+from splitbrain.harness.adapters.loader import Offer
+from splitbrain.harness.analysis.error_signature import error_signature
+from splitbrain.harness.analysis.fault_history import describe_faults_before, describe_last_crash, is_excused
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.run_log import NodeLogs, RunLog
+from splitbrain.harness.cluster import NANOSECONDS
+from splitbrain.harness.nodes.log_scanner import LogError, scan_log
+from splitbrain.harness.nodes.log_timestamps import LineClock
+from splitbrain.harness.nodes.node_output import NodeOutput, OutputSpan
+
+MAX_FINDINGS = 10
+MAX_REPORTS_PER_SPAN = 1000  # a node that floods its log with reports is found guilty by the first ones
+
+
+class LoggedError(msgspec.Struct, frozen=True):
+    """An error report that counts, with the node that wrote it."""
+
+    at_ns: int
+    node: str
+    file: str
+    error: LogError
+
+
+def capture_logs(log: RunLog, outputs: Mapping[str, NodeOutput], offer: Offer, now_ns: int) -> None:
+    """Notes in `log` what the nodes have written so far. To be called before the cluster is shut down."""
+    try:
+        spans = {node: output.unexcused_spans() for node, output in outputs.items()}
+        last_errors = {node: output.logged_errors() for node, output in outputs.items() if log.final_silent}
+    except OSError as error:
+        log.trouble(f"the logs of the nodes could not be read: {error}")
+    else:
+        log.node_logs = NodeLogs(spans, now_ns, offer.log_errors, offer.log_ignore, offer.fails_fast, last_errors)
+
+
+def error_of_silent_node(log: RunLog) -> tuple[str, str] | None:
+    """Returns a node that runs but does not serve, and its first error that no serving node has logged too."""
+    if log.node_logs is None:
+        return None
+    silent, errors = {node for _, node in log.final_silent}, log.node_logs.last_errors
+    harmless = {error_signature(error) for node in errors.keys() - silent for error in errors[node]}
+    for node in sorted(silent & errors.keys()):
+        for error in errors[node]:
+            if error_signature(error) not in harmless:
+                return node, error
+    return None
+
+
+def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> list[Finding]:
+    """Returns the first occurrence of each distinct error. Errors that ended a node are not repeated."""
+    if log.node_logs is None:
+        return []
+    errors: list[LoggedError] = []
+    for node, spans in log.node_logs.spans.items():
+        if any(finding.node == node and finding.check == "assertion" for finding in reported_exits):
+            continue
+        try:
+            errors += _errors_of_node(log, log.node_logs, node, spans)
+        except OSError as error:
+            log.trouble(f"the log of {node} could not be read: {error}")
+    occurrences: dict[str, list[LoggedError]] = {}
+    for logged in sorted(errors, key=lambda logged: logged.at_ns):
+        occurrences.setdefault(error_signature(logged.error.message, logged.error.frame), []).append(logged)
+    for finding in reported_exits:
+        occurrences.pop(finding.part, None)
+    distinct = list(occurrences.items())[:MAX_FINDINGS]
+    return [_finding(log, signature, same) for signature, same in distinct]
+
+
+def _errors_of_node(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSpan]) -> Iterator[LoggedError]:
+    ignored = [re.compile(pattern) for pattern in logs.ignore_patterns]
+    clock: LineClock | None = None
+    for span in spans:
+        count = 0
+        for error in scan_log(span.path, span.start, span.end, logs.error_patterns):
+            if error.may_be_deliberate and (logs.fails_fast or not span.served):
+                continue
+            if any(pattern.search(error.message) or pattern.search(error.frame or "") for pattern in ignored):
+                continue
+            clock = clock or LineClock(span.path.parent)
+            at_ns = min(clock.time_of(span.path.name, error.offset) or logs.end_ns, logs.end_ns) - log.start_ns
+            if is_excused(log, node, at_ns):
+                continue
+            yield LoggedError(at_ns, node, span.path.name, error)
+            count += 1
+            if count == MAX_REPORTS_PER_SPAN:
+                break
+
+
+def _finding(log: RunLog, signature: str, occurrences: list[LoggedError]) -> Finding:
+    first = occurrences[0]
+    when = f"at {first.at_ns / NANOSECONDS:.1f} s" if first.at_ns >= 0 else "before the load began"
+    lines = [f"{first.node} logged an error {when}", f"`{first.error.message}`"]
+    if first.error.frame is not None:
+        lines.append(f"in {first.error.frame}")
+    if (crash := describe_last_crash(log, first.node, first.at_ns)) is not None:
+        lines.append(f"earlier, {crash}")
+    lines += describe_faults_before(log, first.node, first.at_ns)
+    if len(occurrences) > 1:
+        nodes = ", ".join(sorted({logged.node for logged in occurrences}))
+        lines.append(f"logged {len(occurrences):,} times in this run, by {nodes}")
+    lines.append(f"its log: nodes/{first.node}/{first.file}")
+    lines.append(f"if this error is harmless, add {ignore_pattern(first.error)!r} to `log_ignore` in the adapter")
+    return Finding("violation", "log", signature, node=first.node, evidence="\n".join(lines), at_ns=first.at_ns)
+
+
+def ignore_pattern(error: LogError) -> str:
+    """Returns a regular expression for `log_ignore` that also matches later occurrences of the error."""
+    constant_parts = re.split(r"\S*[\d/]\S*", error.message)
+    text = error.frame or max(constant_parts, key=len).strip() or error.message
+    return re.sub(r"[\\.^$*+?{}\[\]|()]", ".", text)  # more readable than backslashes

@@ -1,0 +1,1 @@
+"""Checks the events and the disks of Raft nodes against Raft's invariants."""

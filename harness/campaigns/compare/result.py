@@ -1,0 +1,393 @@
+"""What pairs of runs say of two builds: an outcome, one sentence that holds, and a table.
+
+B is judged against A. Only safety decides, and limits that the user sets: the comparison is a violation if B has broken a promise that A
+has kept, or if it is shown to be beyond a limit. All intervals together miss the truth in at most one comparison of twenty.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from statistics import fmean
+from typing import Literal
+from urllib.parse import quote
+
+import msgspec
+
+from splitbrain.harness.analysis.findings import OUTCOMES, promises_broken, worst
+from splitbrain.harness.analysis.legacy import findings_in, is_interrupted
+from splitbrain.harness.campaigns.compare.intervals import WRONG, Ratio, mean, ratio
+from splitbrain.harness.campaigns.compare.metrics import FIGURES, Figure, Sample
+from splitbrain.harness.reports.templates import document_of, page_of
+from splitbrain.harness.runner.results import RunResult
+from splitbrain.harness.util.stats import Estimate, more_often, wilson
+from splitbrain.harness.util.text import counted, joined
+
+PROVED = {"pass", "violation"}
+KEYS = [figure.key for figure in FIGURES]
+MAIN = "p50"  # the figure whose smallest visible difference the sentence tells
+LEAST_PAIRS = 8  # fewer may agree by chance
+LEAST_SPREAD = 0.025  # of the times of real clusters that are started anew; pairs that agree better do so by chance
+MOST_TOLD = 3  # figures that differ, in the sentence
+LONGEST_NAME = 40
+TENFOLD = 10.0
+LEAST_REACH = 1.25  # of the drawing, to both sides of 1
+SELDOM = 0.01  # what chance alone does less often is a difference
+# A run that answered a smaller share of operations has no figures worth a comparison: such runs are counted.
+SILENT = 0.1
+
+
+class ComparisonRow(msgspec.Struct, frozen=True):
+    """One line of the table; `ratio` is B against A, where it means something."""
+
+    name: str
+    unit: str
+    a: Estimate
+    b: Estimate
+    ratio: Ratio | None = None
+
+
+class Comparison(msgspec.Struct, frozen=True):
+    """What a comparison came to; `compare --json` prints it."""
+
+    outcome: str
+    sentence: str
+    a: str
+    b: str
+    seeds: list[int]
+    broken_by_a: list[str]
+    broken_by_b: list[str]
+    same_schedules: bool
+    interrupted: bool
+    rows: list[ComparisonRow]
+    runs: list[RunResult]
+    folder: str
+    wall_seconds: float
+    rate: float = 0.0  # operations a second during the faults; 0: a quarter of what each build can answer
+
+
+class Side:
+    """The runs of one build, and what they came to."""
+
+    def __init__(self, name: str, samples: Sequence[Sample]) -> None:
+        self.name, self.samples, self.runs = name, samples, len(samples)
+        records = [sample.record for sample in samples]
+        violations = [record for record in records if record.outcome == "violation"]
+        self.broken = sorted({promise for record in violations for promise in promises_broken(findings_in(record))})
+        self.violations = len(violations)
+        self.proved = sum(record.outcome in PROVED for record in records)
+        self.silent = sum(map(_is_silent, samples))
+
+
+NewIn = Callable[[RunResult], Sequence[str]]
+
+
+class Pairs(msgspec.Struct, frozen=True):
+    """The runs so far, with the names of the builds.
+
+    A campaign has a list of known failures. `new_in` names those of a run that are not in it; then these count against B, whatever A does.
+    """
+
+    a: str
+    b: str
+    runs: Sequence[tuple[str, Sample]]  # "a" or "b", and what was seen
+    new_in: NewIn | None = None
+
+    def side(self, which: str) -> list[Sample]:
+        return [sample for side, sample in self.runs if side == which]
+
+    @property
+    def sides(self) -> tuple[Side, Side]:
+        """Both; the sentence calls them by their builds, unless that is the same one, or their names are too long to read."""
+        names = ("A", "B") if self.a == self.b or max(len(self.a), len(self.b)) > LONGEST_NAME else (self.a, self.b)
+        return Side(names[0], self.side("a")), Side(names[1], self.side("b"))
+
+    @property
+    def matched(self) -> list[tuple[Sample, Sample]]:
+        """The runs of both sides with the same seed; an interrupted comparison may lack the second of the last pair."""
+        by_seed = {sample.record.seed: sample for sample in self.side("b")}
+        return [(sample, by_seed[sample.record.seed]) for sample in self.side("a") if sample.record.seed in by_seed]
+
+
+def judge(
+    pairs: Pairs, folder: Path, limits: Mapping[str, float], rate: float = 0.0, see: float = math.inf
+) -> Comparison:
+    """The outcome, the sentence and the table; `limits`: by how much each figure may be worse, 0.2 for a fifth; `see`: what was to show."""
+    records, (a, b) = [sample.record for _, sample in pairs.runs], pairs.sides
+    ratios = ratios_of(pairs)
+    outcome, sentence = _judged(pairs, ratios, limits, see)
+    interrupted = any(map(is_interrupted, records))
+    return Comparison(
+        outcome=outcome,
+        sentence=f"{sentence}; it was interrupted" if interrupted else sentence,
+        a=pairs.a,
+        b=pairs.b,
+        seeds=list(dict.fromkeys(record.seed for record in records)),
+        broken_by_a=a.broken,
+        broken_by_b=b.broken,
+        same_schedules=all(_schedule(x) == _schedule(y) for x, y in pairs.matched),
+        interrupted=interrupted,
+        rows=_rows(a, b, ratios),
+        runs=records,
+        folder=str(folder),
+        wall_seconds=round(sum(record.wall_seconds for record in records), 3),
+        rate=rate,
+    )
+
+
+def ratios_of(pairs: Pairs) -> dict[str, Ratio]:
+    """Each figure of B against A. They share the chance of a false alarm, and the main one gets most, so that it sees most.
+
+    A sixth of that chance is left over for the early end: a comparison ends sooner if its pairs happen to agree, and its intervals are then a little too narrow.
+    """
+    matched = [pair for pair in pairs.matched if not any(map(_is_silent, pair))]
+    a, b = ([pair[side].figures for pair in matched] for side in (0, 1))
+    real, found = any(sample.record.cluster != "sim" for _, sample in pairs.runs), {}
+    for key in KEYS:
+        wrong = WRONG / 3 if key == MAIN else WRONG / 2 / (len(KEYS) - 1)
+        least = LEAST_SPREAD if real and key not in {"availability", "written"} else 0.0
+        found[key] = ratio([each[key] for each in a], [each[key] for each in b], wrong, least)
+    return found
+
+
+def is_decided(pairs: Pairs, limits: Mapping[str, float], see: float) -> bool:
+    """Whether a difference of size `see` would have shown, and each limit is kept or broken. Whether the builds differ plays no part."""
+    if len(pairs.matched) < LEAST_PAIRS:
+        return False
+    ratios = ratios_of(pairs)
+    seen = (ratios[MAIN].visible or math.inf) <= 1 + see
+    return seen and None not in _kept(*pairs.sides, ratios, limits).values()
+
+
+# --- the sentence -----------------------------------------------------------------------------------------------------------
+
+
+def _judged(pairs: Pairs, ratios: Mapping[str, Ratio], limits: Mapping[str, float], see: float) -> tuple[str, str]:
+    """The outcome and the sentence."""
+    a, b = pairs.sides
+    other = [promise for promise in b.broken if promise not in a.broken]
+    new = sorted({name for each in b.samples for name in pairs.new_in(each.record)}) if pairs.new_in else other
+    kept = _kept(a, b, ratios, limits)
+    if not new and (unproved := _unproved(pairs)):
+        return unproved
+    if new or False in kept.values():
+        outcome = "violation"
+    else:
+        outcome = "inconclusive" if None in kept.values() or (limits and not kept) else "pass"
+    differing = sorted((each for each in FIGURES if ratios[each.key].differs), key=lambda each: each.key != MAIN)
+    verdict, said = _verdict(a, b, ratios, differing), [_safety(a, b, other)]
+    if pairs.new_in and b.broken:
+        verdict = f"{b.name} has a new failure" if new else verdict
+        said.append(f"not marked as known: {', '.join(new)}" if new else f"those of {b.name} are known")
+    said += [*_differences(a, b, ratios, differing), *_limits(kept, limits), *_unseen(pairs, ratios[MAIN], see)]
+    return outcome, f"{verdict}: {'; '.join(said)}"
+
+
+def _differences(a: Side, b: Side, ratios: Mapping[str, Ratio], differing: Sequence[Figure]) -> Iterator[str]:
+    if a.silent or b.silent:
+        runs = counted(a.runs, "run")
+        yield f"{a.name} answered hardly anything in {a.silent} of {runs}, {b.name} in {b.silent} of {b.runs}"
+    for figure in differing[:MOST_TOLD]:
+        found = ratios[figure.key]
+        yield f"{figure.name} is {found.value:.3g} times that of {a.name} [{found.low:.3g}, {found.high:.3g}]"
+    if more := differing[MOST_TOLD:]:
+        yield f"the table has {counted(len(more), 'more difference')}"
+    else:
+        yield "nothing else differs" if differing else "no figure differs"
+
+
+def _limits(kept: Mapping[str, bool | None], limits: Mapping[str, float]) -> Iterator[str]:
+    if beyond := [name for name, held in kept.items() if held is False]:
+        yield f"beyond the limit: {joined(beyond)}"
+    if undecided := [name for name, held in kept.items() if held is None]:
+        yield f"more seeds are needed to decide the limit of {joined(undecided)}"
+    lacking = [figure.key for figure in FIGURES if figure.key in limits and figure.name not in kept]
+    if lacking and (not kept or len(limits) < len(KEYS)):  # a limit for all figures asks for none of them
+        yield f"no run has a figure for the limit of {joined(lacking)}"
+
+
+def _unseen(pairs: Pairs, found: Ratio, see: float) -> Iterator[str]:
+    """What would not have shown, and how much longer it takes until `see` does: half the difference needs four times as many pairs."""
+    if found.value and found.pairs < LEAST_PAIRS and not found.differs:
+        yield f"the median latency was {found.value:.3g} times that of A, but it takes {LEAST_PAIRS} pairs of runs to tell"
+    if found.visible is None or found.pairs < LEAST_PAIRS:
+        return
+    yield f"a difference of less than {_seen(found)} in the median latency would not show"
+    if found.visible > 1 + see and not pairs.new_in:  # a campaign has no such option
+        needed = math.ceil(found.pairs * (math.log(found.visible) / math.log1p(see)) ** 2)
+        seconds = fmean(max(a.record.wall_seconds, b.record.wall_seconds) for a, b in pairs.matched)
+        minutes = counted(math.ceil(needed * seconds / 60), "minute")
+        yield f"{_percent(see)} would show after {needed} pairs of runs, in some {minutes}: --seeds {needed}"
+
+
+def _verdict(a: Side, b: Side, ratios: Mapping[str, Ratio], differing: Sequence[Figure]) -> str:
+    """Which of the two is the better one, in a few words."""
+    more, less = zip(_chances(a, b, "violations"), _chances(a, b, "silent"), strict=True)
+    slower = [((ratios[figure.key].value or 1) < 1) == figure.more_is_better for figure in differing]
+    new, gone = set(b.broken) - set(a.broken), set(a.broken) - set(b.broken)
+    worse = "is worse" if min(more) < SELDOM or True in slower else "may be worse" if new else ""
+    better = "is better" if min(less) < SELDOM or False in slower else "may be better" if gone else ""
+    if worse and better:
+        return f"{b.name} {worse} in one way and {better} in another"
+    alike = "no difference shown" if 0 < ratios[MAIN].pairs < LEAST_PAIRS else "no difference"
+    return f"{b.name} {worse or better}" if worse or better else alike
+
+
+def _safety(a: Side, b: Side, new: Sequence[str]) -> str:
+    """Who has broken promises, in how many runs."""
+    in_a, in_b = (f"{side.violations} of {counted(side.runs, 'run')}" for side in (a, b))
+    if not a.broken and not b.broken:
+        return f"neither {a.name} nor {b.name} had a violation"
+    if not b.broken:
+        return f"only {a.name} had violations, in {in_a} ({', '.join(a.broken)})"
+    if not a.broken:
+        return f"only {b.name} had violations, in {in_b} ({', '.join(b.broken)})"
+    if new:
+        return f"{b.name} had violations in {in_b} ({', '.join(new)}); {a.name} had other ones ({', '.join(a.broken)})"
+    chance, _ = _chances(a, b, "violations")
+    often = f", a difference that chance alone makes in {_percent(chance)} of comparisons" if chance < SELDOM else ""
+    return f"both had the same violation ({', '.join(b.broken)}), {a.name} in {in_a}, {b.name} in {in_b}{often}"
+
+
+def _chances(a: Side, b: Side, what: Literal["violations", "silent"]) -> tuple[float, float]:
+    """How likely it is that B has so many more of them than A by chance alone; and A than B."""
+    hits, tries = (getattr(a, what), getattr(b, what)), (a.runs, b.runs)
+    return more_often(hits, tries), more_often(hits[::-1], tries[::-1])
+
+
+def _percent(share: float) -> str:
+    return f"{100 * share:.2g} %" if share < 1 else f"{100 * share:.0f} %"
+
+
+def _unproved(pairs: Pairs) -> tuple[str, str] | None:
+    """What to say instead of a pass unless more than half of the pairs of runs were conclusive on both sides."""
+    a, b = pairs.sides
+    for side in (a, b):
+        records = [sample.record for sample in side.samples]
+        if not side.proved:
+            outcome = "infrastructure" if "infrastructure" in [each.outcome for each in records] else "inconclusive"
+            why = f": {records[0].reasons[0]}" if records else ""
+            return outcome, f"no run of {side.name} was conclusive{why}"
+    both = sum({x.record.outcome, y.record.outcome} <= PROVED for x, y in pairs.matched)
+    wanted = max(a.runs, b.runs)
+    if 2 * both > wanted:
+        return None
+    only = f"only {both} of {counted(wanted, 'pair')} of runs were"
+    failed = [each.record for each in (*a.samples, *b.samples) if each.record.outcome not in PROVED]
+    if not failed:
+        return "inconclusive", f"{only} made on both sides: too few to compare"
+    return worst(record.outcome for record in failed), (
+        f"{only} conclusive on both sides ({a.proved} of {counted(a.runs, 'run')} of {a.name}, {b.proved} of {b.runs} of"
+        f" {b.name}): too few to compare; one of the reasons: {failed[0].reasons[0]}"
+    )
+
+
+def _kept(a: Side, b: Side, ratios: Mapping[str, Ratio], limits: Mapping[str, float]) -> dict[str, bool | None]:
+    """Whether B keeps each limit, None where that is not shown. What no run has, as a failover without a killed leader, has none."""
+    found: dict[str, bool | None] = {}
+    for figure in (each for each in FIGURES if each.key in limits):
+        first, second = ({sample.figures[figure.key] for sample in side.samples} for side in (a, b))
+        if not any(value > 0 for value in first | second):
+            continue
+        if {0} in (first, second):  # no ratio says how much more something is than nothing
+            found[figure.name] = (first == {0}) == figure.more_is_better
+        else:
+            found[figure.name] = _keeps(figure, ratios[figure.key], limits[figure.key])
+    if limits and b.silent > a.silent:
+        found["runs that answer"] = False if _chances(a, b, "silent")[0] < SELDOM else None
+    return found
+
+
+def _keeps(figure: Figure, found: Ratio, limit: float) -> bool | None:
+    """Whether a figure is at most so much worse; None where that is not shown either way."""
+    if found.low is None or found.high is None:
+        return None
+    least, most = (1 / found.high, 1 / found.low) if figure.more_is_better else (found.low, found.high)
+    return False if least > 1 + limit else True if most <= 1 + limit else None
+
+
+def _is_silent(sample: Sample) -> bool:
+    """Whether a run answered next to nothing, or has no figures at all."""
+    return not sample.figures["availability"] >= SILENT
+
+
+def _schedule(sample: Sample) -> bytes:
+    try:
+        return (Path(sample.record.run) / "schedule.json").read_bytes()
+    except OSError:
+        return b""
+
+
+# --- the table --------------------------------------------------------------------------------------------------------------
+
+
+def _rows(a: Side, b: Side, ratios: Mapping[str, Ratio]) -> list[ComparisonRow]:
+    rows = [ComparisonRow("runs", "", Estimate(a.runs), Estimate(b.runs))]
+    for outcome in OUTCOMES:
+        counts = [sum(sample.record.outcome == outcome for sample in side.samples) for side in (a, b)]
+        rows.append(ComparisonRow(outcome, "share of runs", wilson(counts[0], a.runs), wilson(counts[1], b.runs)))
+    for figure in FIGURES:
+        first, second = (mean([sample.figures[figure.key] for sample in side.samples]) for side in (a, b))
+        rows.append(ComparisonRow(figure.name, figure.unit, first, second, ratios[figure.key]))
+    return rows
+
+
+def table_of(result: Comparison, *, brief: bool = False) -> list[tuple[str, str, str, str, str]]:
+    """The table as text, its head first: what, A, B, B against A, and from which difference on it would have been seen.
+
+    `brief`: for a terminal, where only the ratios have room for their intervals.
+    """
+    table = [("", f"A: {result.a}", f"B: {result.b}", "B / A", "visible from")]
+    for row in result.rows:
+        name = f"{row.name} ({row.unit})" if row.unit else row.name
+        a, b = (_shown(Estimate(each.value) if brief else each) for each in (row.a, row.b))
+        table.append((name, a, b, _shown(row.ratio), _seen(row.ratio)))
+    return table
+
+
+def _seen(found: Ratio | None) -> str:
+    """From which difference on it would have been seen; with two or three pairs that may be any number."""
+    if found is None or found.visible is None:
+        return ""
+    return _percent(found.visible - 1) if found.visible < TENFOLD else "over tenfold"
+
+
+def _shown(estimate: Estimate | None) -> str:
+    if estimate is None or estimate.value is None:
+        return "-"
+    if estimate.low is None or estimate.high is None:
+        return f"{estimate.value:.4g}"
+    return f"{estimate.value:.4g}  [{estimate.low:.4g}, {estimate.high:.4g}]"
+
+
+def render_table(result: Comparison) -> str:
+    """The comparison in Markdown."""
+    return document_of("comparison.markdown", found=result, table=table_of(result))
+
+
+def render_page(result: Comparison, runs: str = "") -> str:
+    """The comparison as a page; `runs`: where `splitbrain serve` shows the folders of its runs; "": they lie beside it."""
+    drawn = [row for row in result.rows if row.ratio and row.ratio.value]
+    ends = [abs(math.log(end)) for row in drawn if row.ratio for end in (row.ratio.low, row.ratio.high) if end]
+    reach = min(max([*ends, math.log(LEAST_REACH)]), math.log(TENFOLD))
+
+    def place(factor: float) -> float:
+        """Where it stands on a line of 100, in whose middle is 1."""
+        return 50 + 50 * max(-1.0, min(1.0, math.log(factor) / reach))
+
+    return page_of(
+        "comparison.html",
+        result.outcome,
+        ["serve.css"],
+        title=f"{result.a} and {result.b}",
+        found=result,
+        drawn=drawn,
+        place=place,
+        reach=math.exp(reach),
+        worse={figure.name: not figure.more_is_better for figure in FIGURES},
+        table=table_of(result),
+        shown=_shown,
+        served=bool(runs),
+        runs=[(run, f"{runs}{quote(Path(run.run).name)}/report.html") for run in result.runs],
+    )

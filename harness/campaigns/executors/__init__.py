@@ -1,0 +1,1 @@
+"""Runs a campaign's jobs in local processes or on Dask workers."""

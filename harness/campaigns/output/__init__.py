@@ -1,0 +1,1 @@
+"""Writes a campaign's results as HTML, Markdown, Parquet and JUnit XML."""

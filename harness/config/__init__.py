@@ -1,0 +1,1 @@
+"""The settings of a run: its plan and its scenario."""

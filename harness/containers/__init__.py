@@ -1,0 +1,1 @@
+"""The connection to Docker, and the images in which nodes run."""

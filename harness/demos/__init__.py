@@ -1,0 +1,1 @@
+"""Interactive lessons on a simulated cluster: the game and the bank example."""

@@ -1,0 +1,1 @@
+"""The main loop of a run, its workers, and the recorder of the history."""

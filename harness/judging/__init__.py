@@ -1,1 +1,0 @@
-"""Judges runs and histories: takes what was recorded, and writes no file."""

@@ -1,0 +1,1 @@
+"""A network without namespaces: intercepts connect() and routes connections through a TCP proxy."""

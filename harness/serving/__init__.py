@@ -1,1 +1,0 @@
-"""Pages over all runs, live: `splitbrain serve`."""

@@ -1,0 +1,1 @@
+"""The deterministic simulation of a cluster of built-in nodes."""

@@ -1,0 +1,1 @@
+"""Records which situations and states simulated runs have reached."""

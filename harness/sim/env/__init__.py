@@ -1,0 +1,1 @@
+"""The simulated environment: virtual time, hosts, network, disks and clocks."""

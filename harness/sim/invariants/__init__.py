@@ -1,0 +1,1 @@
+"""Checks Raft's invariants after each step of a simulation."""

@@ -1,0 +1,1 @@
+"""Small shared helpers: errors, files, signals, progress, text and statistics."""

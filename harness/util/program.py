@@ -1,0 +1,28 @@
+"""How the user calls this program, in a clone or installed: for commands that can be copied."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sysconfig
+from pathlib import Path
+
+NAME = "splitbrain"
+VERSION = "0.2.0"  # as pyproject.toml has it
+
+
+def _called() -> str:
+    """The command as a shell finds it that stands where this process was started: in a clone, or installed."""
+    in_clone = "/packaging/splitbrain/" in __file__
+    command = Path(__file__).resolve().parents[2] / NAME if in_clone else Path(sysconfig.get_path("scripts"), NAME)
+    on_path = shutil.which(NAME)
+    if not command.is_file() or (not in_clone and on_path and command.samefile(on_path)):
+        return NAME
+    try:
+        below = os.path.relpath(command)
+    except FileNotFoundError:  # the working directory was removed
+        return str(command)
+    return str(command) if below.startswith(os.pardir) else f".{os.sep}{below}"
+
+
+PROGRAM = _called()

@@ -1,0 +1,130 @@
+"""What methods of adapters may return, and what counts as an answer that nobody has looked at."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from splitbrain.harness.adapters.api import Answer, Node, ask, begins, overlooked
+from splitbrain.harness.adapters.return_values import complaint, number_of, taken
+
+ASKED = [["r", "t1", None], ["append", "t2", 6]]
+
+
+def yields() -> Iterator[int]:
+    yield 1
+
+
+@pytest.mark.parametrize(
+    "f, found",
+    [
+        *(("read", found) for found in (None, "5", b"5", 5, "")),
+        *(("elements", found) for found in (None, [], ["1", b"2", 3], ("1",))),
+        *(("cas", found) for found in (True, False)),
+        *(("write", found) for found in (None, True, "OK", object())),
+        ("read_pair", [1, 2]),
+        *(("members", found) for found in (None, [], {"1", b"2"}, ["1", 2])),
+        *(("total", found) for found in (0, "-5", b"12", "1765000000000000000")),
+        *(("generate", found) for found in ("a-1", b"x", 1 << 70)),
+        ("transact", [["r", "t1", ["5"]], ("append", b"t2", "6")]),
+        ("delete", False),  # as libraries say that nothing was there
+        ("balances", {f"account-{number}": "20" for number in range(5)}),
+    ],
+)
+def test_what_may_be_returned(f: str, found: Any) -> None:
+    assert complaint(f, found, ASKED) == ""
+
+
+@pytest.mark.parametrize(
+    "f, found, told",
+    [
+        ("read", ("5", 1), "returned ('5', 1); it must return one value"),
+        ("read", True, "returned True; it must return one value"),
+        ("read", 5.0, "returned 5.0; it must return one value"),
+        ("elements", "1,2", "returned '1,2'; it must return a list"),
+        ("elements", [["1"]], "returned [['1']]; it must return a list"),
+        ("cas", None, "returned None; it must return True if it took place"),
+        ("cas", 0, "returned 0; it must return True if it took place"),
+        ("append", False, "returned False; it must raise NotDone"),
+        ("members", "1,2", "returned '1,2'; it must return a list or a set"),
+        ("total", "7.0", "returned '7.0'; it must return a whole number"),
+        ("total", None, "returned None; it must return a whole number"),
+        ("generate", None, "returned None; it must return an identifier"),
+        ("transact", None, "returned None; it must return the steps"),
+        ("transact", [["r", "t1", None]], "but was asked for the steps"),
+        ("transact", [["r", "t1", None], ["append", "t3", 6]], "but was asked for the steps"),
+        ("total", "1" * 20, "it must return a whole number of 64 bits"),
+        ("balances", {"account-0": 100}, "it must return a dict with a whole number for each of account-0, "),
+        ("cas-pair", None, "returned None; it must return True if it took place"),
+        ("add", False, "returned False; it must raise NotDone"),
+        *((f, False, "returned False; it must raise NotDone") for f in ("acquire-again", "release-fenced")),
+        ("write", yields(), "returned a generator"),
+        ("read", {"value": "5" * 100}, "55...; it must return one value"),
+    ],
+)
+def test_what_may_not(f: str, found: Any, told: str) -> None:
+    assert told in complaint(f, found, ASKED)
+
+
+@pytest.mark.parametrize(
+    "f, found, told",
+    [
+        ("read", b"5", 5),
+        ("read", "007", "007"),
+        ("total", "007", 7),
+        ("acquire-fenced", b"1765000000000000000", 1765000000000000000),
+        ("balances", {b"account-0": "100"}, {"account-0": 100}),
+        ("generate", "12", "12"),
+        ("transact", [["r", "t1", ["5"]], ["append", "t2", None]], [["r", "t1", [5]], ["append", "t2", 6]]),
+    ],
+)
+def test_answers_are_compared_as_what_they_must_be(f: str, found: Any, told: Any) -> None:
+    assert taken(f, found, ASKED) == told
+
+
+class Refuses(BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        self.send_response(int(self.path[1:]))
+        self.send_header("Content-Length", "2")
+        self.end_headers()
+        self.wfile.write(b"{}")
+
+    def log_message(self, *_: object) -> None:
+        """Says nothing."""
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[Node]:
+    with HTTPServer(("127.0.0.1", 0), Refuses) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield Node("n1", 1, "127.0.0.1", server.server_address[1], Path(), seconds=20)
+        server.shutdown()
+
+
+def test_an_error_must_be_looked_at_to_count_as_an_answer(node: Node) -> None:
+    def seen(answer: Answer) -> int:
+        return answer.status
+
+    begins()
+    assert overlooked() == 0
+    ask(node, "GET", "/503")
+    assert overlooked() == 503
+    for look in (seen, lambda answer: answer.json, lambda answer: answer.content):
+        begins()
+        look(ask(node, "GET", "/503"))
+        assert overlooked() == 0
+    ask(node, "GET", "/404")
+    ask(node, "GET", "/200")
+    assert overlooked() == 0
+
+
+@pytest.mark.parametrize(
+    "elements", [[], ["1", "-20", "0"], ["1,2"], ["1", ""], ["007"], [" 1"], ["1", b"2", 3], ["9" * 19], ["1", "x"]]
+)
+def test_a_list_is_converted_like_each_of_its_elements(elements):
+    assert number_of(elements) == [number_of(element) for element in elements]

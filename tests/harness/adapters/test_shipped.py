@@ -1,0 +1,155 @@
+"""The adapters that ship, each against its real program: skipped where that is not installed."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import socket
+import threading
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+from command_line import Splitbrain
+from local_runs import NODES, Watched, fault, open_in
+
+from splitbrain.harness.adapters.api import Node
+from splitbrain.harness.adapters.catalog import SYSTEMS, Adapter, make_ready, missing
+from splitbrain.harness.adapters.stores import ovsdb
+from splitbrain.harness.cluster import NANOSECONDS, Attempt, Request
+from splitbrain.harness.util.errors import UsageError
+
+STORES = (
+    "etcd",
+    pytest.param("redis", marks=pytest.mark.thorough),
+    *(pytest.param(name, marks=pytest.mark.thorough) for name in ("zookeeper-sync", "pysyncobj-logged", "mariadb")),
+)
+SECONDS = 30.0
+OPTIONS = {"mariadb": ("sync=3",)}  # with which a node waits for what others have acknowledged
+
+
+def adapter_of(name: str) -> Adapter:
+    if lacking := missing(name):
+        pytest.skip(f"not installed: {', '.join(lacking)}")
+    try:
+        adapter = make_ready(name, "", {"cluster": "local", "seed": 1}, print, OPTIONS.get(name, ()))
+    except UsageError as error:
+        if "cannot be installed" not in str(error):
+            raise
+        pytest.skip(str(error))
+    assert set(adapter.offer.packages) == set(SYSTEMS[name].needs.values())
+    return adapter
+
+
+class Clients:
+    """One beside each node."""
+
+    def __init__(self, watched: Watched) -> None:
+        self._watched = watched
+
+    def ask(self, node: str, f: str, key: str, value: Any = None) -> Attempt:
+        """What came of an operation in the end."""
+        time_left = round(SECONDS * NANOSECONDS)
+        name = f"op-{time.monotonic_ns()}"
+        done = self._watched.do(Request(NODES.index(node), name, f, key, value, "", time_left, time_left // 6))
+        return done.attempts[-1]
+
+    def read(self, f: str, key: str) -> dict[str, Any]:
+        """What the client beside each node reads."""
+        return {node: self.ask(node, f, key).body["value"] for node in NODES}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", STORES)
+def test_a_store_answers_as_its_adapter_says_and_keeps_it_when_all_nodes_are_killed(name: str, tmp_path: Path) -> None:
+    adapter = adapter_of(name)
+    with contextlib.closing(open_in(tmp_path, adapter)) as cluster:
+        watched = Watched(cluster)
+        if adapter.offer.leads:
+            watched.event("leader-elected")
+        clients = Clients(watched)
+        assert clients.read("read", "r") == dict.fromkeys(NODES)
+        assert clients.read("elements", "a") == {node: [] for node in NODES}
+        assert clients.ask("n1", "write", "r", 1).status == 200
+        assert clients.ask("n2", "cas", "r", [1, 2]).status == 200
+        refused = clients.ask("n3", "cas", "r", [1, 3])
+        assert (refused.status, refused.definite) == (409, True)
+        for number, node in enumerate(NODES, start=1):
+            assert clients.ask(node, "append", "a", number).status == 200
+        assert clients.read("read", "r") == dict.fromkeys(NODES, 2)
+        assert clients.read("elements", "a") == {node: [1, 2, 3] for node in NODES}
+        kill = fault("kill", "kill", "all")
+        watched.inject(kill)
+        watched.phase(kill, "bitten")
+        watched.heal(kill)
+        watched.phase(kill, "heal-shown")
+        assert clients.read("read", "r") == dict.fromkeys(NODES, 2)
+        assert clients.read("elements", "a") == {node: [1, 2, 3] for node in NODES}
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_fewer_nodes_than_replicas_do(splitbrain: Splitbrain, tmp_path: Path) -> None:
+    if lacking := missing("nats-kv"):
+        pytest.skip(f"not installed: {', '.join(lacking)}")
+    load = ("--faults", "none", "--rate", "40", "--time", "10", "--seed", "1", "--out", str(tmp_path))
+    done = splitbrain("run", "--system", "nats-kv", "--nodes", "1", *load)
+    assert done.returncode == 0, done.stderr
+
+
+SMALL_WRITE_SET_CACHE = """
+# /// script
+# dependencies = ["pymysql>=1.1"]
+# ///
+from splitbrain.harness.adapters.stores.mariadb import MariaDB
+
+
+class SmallCache(MariaDB):
+    def command(self, node, nodes):
+        command = super().command(node, nodes)
+        config = node.data / "my.cnf"
+        config.write_text(config.read_text().replace("gcache.size=32M", "gcache.size=16K;gcache.page_size=64K"))
+        return command
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+@pytest.mark.timeout(900)
+def test_a_mariadb_node_rejoins_by_a_state_snapshot_transfer(splitbrain: Splitbrain, tmp_path: Path) -> None:
+    adapter_of("mariadb")
+    (tmp_path / "small_cache.py").write_text(SMALL_WRITE_SET_CACHE)
+    system = ("--system", str(tmp_path / "small_cache.py"), "--set", "snapshot=ON", "--nodes", "3")
+    load = ("--faults", "kill:one", "--rate", "100", "--time", "20", "--seed", "1", "--out", str(tmp_path))
+    done = splitbrain("run", *system, *load)
+    assert done.returncode in {0, 3}, done.stdout  # a busy machine may make the run inconclusive
+    logs = [log.read_text(errors="replace") for log in tmp_path.glob("runs/*/nodes/*/stderr.log")]
+    assert any("mariabackup SST completed on joiner" in log for log in logs)
+
+
+def test_an_error_of_ovsdb_is_told_in_its_own_words(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+
+        def serve() -> None:
+            client, _ = server.accept()
+            with client:
+                client.recv(65536)
+                client.sendall(json.dumps({"id": 0, "error": {"error": "unknown database"}}).encode())
+
+        threading.Thread(target=serve, daemon=True).start()
+        client = ovsdb.Client(Node("n1", 1, *server.getsockname(), tmp_path, seconds=10.0))
+        with contextlib.closing(client), pytest.raises(OSError, match="unknown database"):
+            client.ask("Test")
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_a_purge_of_nats_removes_nothing_but_its_filler(tmp_path):
+    with contextlib.closing(open_in(tmp_path, adapter_of("nats-stream"))) as cluster:
+        clients = Clients(Watched(cluster))
+        assert clients.ask("n1", "append", "a", "before").status == 200
+        assert cluster.context.operator.maintain("n1", "purge", SECONDS)
+        assert clients.ask("n1", "append", "a", "after").status == 200
+        assert clients.ask("n1", "elements", "a").body["value"] == ["before", "after"]
+        assert clients.ask("n1", "elements", "filler").body["value"] == []

@@ -1,0 +1,31 @@
+"""Users' subclasses of shipped adapters keep working when those gain features."""
+
+from splitbrain.harness.adapters.loader import offer_of
+from splitbrain.harness.adapters.stores.etcd import Etcd
+
+
+def test_a_subclass_that_writes_elsewhere_does_not_inherit_delete():
+    class Prefixed(Etcd):
+        def write(self, node, key, value):
+            super().write(node, f"app/{key}", value)
+
+    class Complete(Prefixed):
+        def delete(self, node, key):
+            super().delete(node, f"app/{key}")
+
+    class Slower(Etcd):
+        tempo = 2
+
+    assert ["delete" in offer_of(kind()).methods for kind in (Prefixed, Complete, Slower)] == [False, True, True]
+
+
+def test_settings_are_not_varied_if_a_subclass_keeps_them_from_etcd():
+    class Debugging(Etcd):
+        def environment(self, node):
+            return {"NAME": node.name}
+
+    class Slower(Etcd):
+        tempo = 2
+
+    assert not offer_of(Debugging()).varied
+    assert offer_of(Slower()).varied

@@ -1,0 +1,173 @@
+"""A mistake in the adapter is shown with its line, and is never taken for a violation of the store."""
+
+import json
+import queue
+from pathlib import Path
+
+import msgspec
+import pytest
+from fake_cluster import FakeCluster, right_answer
+
+from splitbrain.harness.adapters.adapter_errors import ErrorPersistence
+from splitbrain.harness.adapters.api import Node, System
+from splitbrain.harness.adapters.client_group import ClientGroup
+from splitbrain.harness.analysis.client_errors import FailedOperation, most_frequent
+from splitbrain.harness.cluster import NANOSECONDS, Attempt, Completion, Request
+from splitbrain.harness.commands.run import tell
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import scenario_of
+from splitbrain.harness.reports.report import render
+from splitbrain.harness.runner import setup
+from splitbrain.harness.runner.run import run_scenario
+from splitbrain.harness.util.progress import Quiet
+
+BUG = "KeyError: 'value' (mine.py:12, in read)"
+FAILED_BY_BUG = Attempt("n1", error="KeyError: 'value'", body={"adapter_error": BUG})
+
+
+class Mistaken(System):
+    def read(self, node, key):
+        if key == "missing field":
+            return {}["value"]
+        if key == "not a number":
+            return int(key)
+        if key == "passed on":
+            raise ValueError("the store is busy")
+        raise TimeoutError
+
+    def write(self, node, key):  # lacks the value
+        pass
+
+
+def first_attempt(f, key, value=None):
+    results = queue.SimpleQueue()
+    group = ClientGroup(Mistaken(), [Node("n1", 1, "127.0.0.1", 1, Path())], "n1", results.put)
+    group.client(iter([Request(0, "c0-1", f, key, value, "", NANOSECONDS // 5, NANOSECONDS)]))
+    return results.get(timeout=60).attempts[0]
+
+
+@pytest.mark.parametrize("key, name", [("missing field", "KeyError"), ("not a number", "ValueError")])
+def test_a_programming_error_is_marked_with_its_line_and_logged(key, name, capsys):
+    error = first_attempt("read", key).adapter_error
+    assert error.startswith(name)
+    assert "(test_client_errors.py:" in error
+    assert capsys.readouterr().err.count("Traceback") == 1
+
+
+def test_a_wrong_signature_is_shown_at_the_method():
+    line = Mistaken.write.__code__.co_firstlineno
+    assert first_attempt("write", "k", 1).adapter_error.endswith(f"(test_client_errors.py:{line}, in write)")
+
+
+@pytest.mark.parametrize("key", ["passed on", "timeout"])
+def test_errors_of_the_store_are_not_blamed_on_the_adapter(key):
+    assert first_attempt("read", key).adapter_error is None
+
+
+@pytest.fixture
+def run_with(tmp_path, monkeypatch):
+    def run(respond):
+        """Runs against a cluster in virtual time. `respond(request, seconds)` returns None for a correct response."""
+        cluster = FakeCluster()
+
+        def answers(request, state):
+            return respond(request, cluster.now() / NANOSECONDS) or right_answer(request, state)
+
+        cluster.answers = answers
+        monkeypatch.setitem(setup.OPENERS, "local", lambda **_: cluster)
+        plan = Plan(seconds=12.0, rate=100.0, concurrency=10, recovery_seconds=1.0, out=str(tmp_path))
+        return run_scenario(scenario_of(plan), Quiet(), draw=False)
+
+    return run
+
+
+def test_a_method_that_keeps_raising_stops_the_run_early(run_with):
+    record = run_with(lambda request, _: FAILED_BY_BUG if request.f == "read" else None)
+    assert record.outcome == "infrastructure"
+    assert f"the adapter is wrong: read operations keep raising {BUG}" in record.reasons[0]
+    assert not any("not earned" in reason for reason in record.reasons)
+    last_event = json.loads(Path(record.run, "history.jsonl").read_text().splitlines()[-1])
+    assert last_event["t"] < 3 * NANOSECONDS
+
+
+def test_final_reads_that_fail_in_the_adapter_are_no_liveness_violation(run_with):
+    def respond(request, seconds):
+        return msgspec.structs.replace(FAILED_BY_BUG, node=request.prefer) if seconds > 12 else None
+
+    record = run_with(respond)
+    assert record.outcome == "infrastructure"
+    assert BUG in record.reasons[0]
+
+
+def test_an_adapter_error_on_one_key_does_not_hide_that_the_store_serves_no_other(run_with):
+    def respond(request, seconds):
+        if seconds <= 12:
+            return None
+        return FAILED_BY_BUG if request.key == "r0" else Attempt("n1", error="timeout")
+
+    record = run_with(respond)
+    assert (record.outcome, record.findings[0].check) == ("violation", "liveness")
+    assert any(error.in_adapter for error in record.client_errors)
+
+
+def test_a_rare_programming_error_does_not_stop_a_run():
+    persistence = ErrorPersistence(NANOSECONDS)
+    for second in range(20):
+        assert not persistence.record_error("read", second * NANOSECONDS, healthy=True)
+        for _ in range(100):
+            persistence.record_success("read")
+
+
+@pytest.mark.slow
+def test_reads_that_never_worked_are_no_liveness_violation(run_with, capsys):
+    record = run_with(lambda *_: Attempt("n1", error="wrong <password>"))
+    assert record.outcome == "inconclusive"
+    assert "--rate" not in " ".join(record.reasons)
+    tell(record)
+    assert f"{record.client_errors[0].count} x wrong <password>" in capsys.readouterr().out
+    assert "<td>wrong &lt;password&gt;</td>" in render(Path(record.run))
+
+
+def test_reads_that_stop_working_are_still_a_liveness_violation(run_with):
+    record = run_with(lambda _, seconds: Attempt("n1", error="timeout") if seconds > 12 else None)
+    assert (record.outcome, record.findings[0].check) == ("violation", "liveness")
+
+
+def test_a_pass_shows_programming_errors_that_came_only_under_faults(run_with, capsys):
+    def respond(request, seconds):
+        if 5 < seconds < 7:
+            return FAILED_BY_BUG if request.f == "read" else Attempt("n1", error="timeout")
+        return None
+
+    record = run_with(respond)
+    assert record.outcome == "pass", record.reasons
+    tell(record)
+    printed = capsys.readouterr().out
+    assert f"adapter bug: {BUG} in read" in printed
+    assert "x timeout" not in printed
+
+
+def test_a_programming_error_is_shown_even_if_a_later_attempt_succeeds(tmp_path, monkeypatch):
+    class Stumbling(FakeCluster):
+        def submit(self, request):
+            attempts = (FAILED_BY_BUG,) if request.f == "read" else ()
+            self._later(0, Completion(request.worker, request.op, (*attempts, right_answer(request, self._state))))
+
+    monkeypatch.setitem(setup.OPENERS, "local", lambda **_: Stumbling())
+    plan = Plan(seconds=10.0, rate=100.0, concurrency=10, faults=(), out=str(tmp_path))
+    record = run_scenario(scenario_of(plan), Quiet(), draw=False)
+    assert record.outcome == "pass"
+    assert [(error.message, error.in_adapter) for error in record.client_errors] == [(BUG, True)]
+
+
+def test_doubts_of_the_adapter_check_are_repeated_next_to_the_outcome(run_with, monkeypatch, capsys):
+    monkeypatch.setattr("splitbrain.harness.runner.run.check_adapter", lambda *_: {"warnings": ["read() returns None"]})
+    tell(run_with(lambda *_: None))
+    assert "caution     the adapter may be wrong: read() returns None" in capsys.readouterr().out
+
+
+def test_errors_that_differ_only_in_ids_are_counted_together():
+    messages = ["key r1 is locked", "key r22 is locked", "status 500", "status 503"]
+    failed = [FailedOperation(0, "register", "read", (Attempt("n1", error=message),)) for message in messages]
+    counts = [(error.message, error.count) for error in most_frequent(failed)]
+    assert counts == [("key r1 is locked", 2), ("status 500", 1), ("status 503", 1)]

@@ -1,0 +1,144 @@
+"""Replicas may lag after the faults, but a difference that stays is a violation."""
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+
+from splitbrain.harness.adapters import skeleton
+from splitbrain.harness.analysis.replicas import ReplicaComparison, comparable_nodes
+from splitbrain.harness.analysis.run_log import new_log
+from splitbrain.harness.analysis.signature import signatures_of
+from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.runner.run import run
+from splitbrain.harness.util.progress import Quiet
+
+NODES = ("n1", "n2", "n3")
+STATE = {"a": 1, "b": [1, 2]}
+RECOVERY_SECONDS = 10
+
+
+def compare(state_of_n3, step_seconds=1):
+    """Returns the finished comparison and how long it took. `state_of_n3` is a function of the time."""
+    seconds = 0
+    comparison = ReplicaComparison(
+        NODES, lambda node: state_of_n3(seconds) if node == "n3" else STATE, STATE, 0, RECOVERY_SECONDS * NANOSECONDS
+    )
+    while True:
+        comparison.run_round(seconds * NANOSECONDS)
+        if comparison.summary is not None:
+            return comparison, seconds
+        seconds += step_seconds
+
+
+@pytest.mark.parametrize(
+    "state_of_n3, summary, seconds",
+    [
+        (lambda _: {"deleted": None, **STATE}, "the replicas of n1, n2 and n3 agree on 3 keys", 0),
+        (lambda seconds: STATE if seconds >= 9 else {}, "the replicas of n1, n2 and n3 agree on 2 keys", 9),
+        (lambda seconds: {"a": -seconds}, "the replicas could not be compared, because they kept changing", 30),
+        (lambda _: None, "the replicas of n1 and n2 agree on 2 keys; `local_state` failed for n3", 3),
+    ],
+)
+def test_replicas_that_agree_lag_or_cannot_be_read_are_not_accused(state_of_n3, summary, seconds):
+    comparison, took = compare(state_of_n3)
+    assert (comparison.finding, comparison.summary, took) == (None, summary, seconds)
+
+
+def test_a_stall_of_the_machine_does_not_make_a_difference_stable():
+    assert compare(lambda seconds: STATE if seconds > 11 else {}, step_seconds=11)[0].finding is None
+
+
+def test_a_stable_difference_names_the_key_and_the_values():
+    comparison, _ = compare(lambda seconds: {"b": [1, 3]} if seconds >= 4 else {})
+    assert comparison.finding.node == "n3"
+    assert comparison.finding.lines == [
+        "the replicas differ in key 'a'",
+        "n3 has no value",
+        "n1 and n2 have 1",
+        "they also differ in 1 other key",
+        "all faults had healed, and the difference did not change for 10 s",
+    ]
+
+
+def test_long_values_are_shown_where_they_differ(monkeypatch):
+    monkeypatch.setitem(STATE, "b", list(range(1000)))
+    comparison, _ = compare(lambda _: {"a": 1, "b": [number for number in range(1000) if number != 500]})
+    assert ",499,501," in comparison.finding.lines[1]
+    assert ",499,500," in comparison.finding.lines[2]
+
+
+def test_nodes_with_an_excuse_are_not_compared():
+    log = new_log(Plan(nodes=5), (Fault("rot-1", "rot", "rot", ("n1",), {}, 0, 1),))
+    log.progress.append(FaultProgress("rot-1", "installed", 0, {"nodes": ["n1"]}))
+    log.refused, log.final_silent = ["n2"], [("register", "n3")]
+    assert comparable_nodes(log, unhealed=()) == ["n4", "n5"]
+    assert comparable_nodes(log, unhealed={"n1"}) == []
+    log.schedule += (Fault("members-1", "members", "members", ("n4",), {}, 0, 1),)
+    log.progress.append(FaultProgress("members-1", "installed", 0, {"nodes": ["n4"]}))
+    assert comparable_nodes(log, unhealed=()) == []
+
+
+# Only the leader serves clients, so they cannot see what is wrong with a follower.
+ADAPTER_METHODS = """
+    def read(self, node, key):
+        if node.number != 1:
+            raise NotDone("not the leader")
+        return ask(node, "GET", f"/{key}").json["value"]
+
+    def local_state(self, node):
+        return dict(ask(node, "GET", "/log/0").json)
+"""
+PLANTED_BUGS = """                    threading.Thread(target=lambda: values["missing"]).start() if not log else None
+                    store(key, "0" if ADDRESS == NODES[2] else value)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_buggy", [True, pytest.param(False, marks=pytest.mark.thorough)])
+def test_a_real_store_with_a_diverging_follower_and_a_dying_thread(tmp_path, is_buggy):
+    source = Path(skeleton.__file__).parent
+    store = (source / "store.py").read_text()
+    if is_buggy:
+        store = store.replace(" " * 20 + "store(key, value)\n", PLANTED_BUGS)
+    (tmp_path / "store.py").write_text(store)
+    (tmp_path / "adapter.py").write_text((source / "adapter.py").read_text() + ADAPTER_METHODS)
+    plan = Plan(
+        system=str(tmp_path / "adapter.py"),
+        nodes=3,
+        faults=(),
+        seconds=10.0,
+        rate=20.0,
+        recovery_seconds=3.0 if is_buggy else 20.0,
+        skip_adapter_check=True,
+        out=str(tmp_path),
+    )
+    result = run(plan, Quiet())
+    folder = Path(result.run)
+    if not is_buggy:
+        assert signatures_of(result.findings) == ()
+        assert "the replicas of n1, n2 and n3 agree" in (folder / "cluster.jsonl").read_text()
+        return
+    assert signatures_of(result.findings) == ("replicas", "log/KeyError # in <lambda>")
+    assert re.match(
+        r"safety: replicas: the replicas differ in key '/\S+'; n3 has 0; n1 and n2 have \d+", result.reasons[0]
+    )
+    page = (folder / "report.html").read_text()
+    assert "n3 has 0." in page
+    assert "logged an error" in page
+    assert json.loads((folder / "run.json").read_text())["phase"] == "reported"
+
+
+def test_an_older_method_that_returns_a_status_accuses_nobody():
+    comparison = ReplicaComparison(NODES, lambda node: {"role": node}, ["r0", "a1"], 0, NANOSECONDS)
+    for seconds in range(5):
+        comparison.run_round(seconds * NANOSECONDS)
+    assert comparison.finding is None
+    assert "returns no key that the clients used" in comparison.summary
+
+
+def test_a_replica_that_is_unreadable_now_and_then_cannot_hide_its_difference():
+    comparison, _ = compare(lambda seconds: None if seconds % 4 == 3 else {**STATE, "a": 2})
+    assert comparison.finding.node == "n3"

@@ -1,0 +1,33 @@
+"""Faults stay on hold even if the run loop is late, as it is on a busy machine."""
+
+from fake_cluster import FakeCluster
+
+from splitbrain.harness.analysis.run_log import new_log
+from splitbrain.harness.cluster import NANOSECONDS, Fault
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.loop import drive, new_loop
+from splitbrain.harness.driver.recorder import Memory
+from splitbrain.harness.util.progress import Quiet
+
+
+class LateCluster(FakeCluster):
+    """Every poll returns 300 ms late."""
+
+    def poll(self, until):
+        reports = super().poll(until)
+        self._clock += 300_000_000
+        return reports
+
+
+def test_no_fault_starts_during_an_exclusive_one():
+    plan = Plan(nodes=3, faults=("chaos",), seconds=20.0, rate=10.0)
+    parameters = {"order": plan.node_ids}
+    crash = Fault("crash-1", "crash", "kill", ("one",), parameters, NANOSECONDS, 8 * NANOSECONDS)
+    pauses = [
+        Fault(f"pause-{n}", "pause", "pause", ("one",), parameters, n * NANOSECONDS + 1, (n + 1) * NANOSECONDS)
+        for n in (2, 4)
+    ]
+    log = new_log(plan, (crash, *pauses))
+    drive(new_loop(plan, LateCluster(plan.node_ids), Memory(), log, Quiet()))
+    times = {(step.fault, step.phase): step.at for step in log.progress}
+    assert times["pause-2", "requested"] >= times["crash-1", "heal-shown"]

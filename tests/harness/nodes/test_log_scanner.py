@@ -1,0 +1,142 @@
+"""The log scanner finds what language runtimes print for bugs, and nothing that correct stores print under faults."""
+
+import re
+
+import pytest
+
+from splitbrain.harness.analysis.node_logs import ignore_pattern
+from splitbrain.harness.nodes.log_patterns import DEFAULT_PATTERNS
+from splitbrain.harness.nodes.log_scanner import scan_log
+
+GO_STACK = (
+    "\ngoroutine 7 [running]:\npanic({0x1, 0x2})\n\t/go/panic.go:8\nexample.org/kv/raft.(*Log).apply(0x0)\n\t/a.go:4\n"
+)
+JAVA_STACK = "\tat java.base/java.util.HashMap.get(HashMap.java:5)\n\tat org.kv.Learner.sync(Learner.java:655)\n"
+TRACEBACK = (
+    'Traceback (most recent call last):\n  File "threading.py", line 9, in run\n    self._target()\n'
+    '  File "kv.py", line 2, in apply\n    state[key]\n'
+)
+JAVA_WRAPPER = "java.io.IOException: failed\n\tat org.kv.Peer.run(Peer.java:3)\nCaused by: "
+HANDLED_TRACEBACK = 'Traceback (most recent call last):\n  File "kv.py", line 7, in load\n    cache[key]\n'
+CHAIN = "\nDuring handling of the above exception, another exception occurred:\n\n"
+
+BUGS = [
+    (f"panic: runtime error: index out of range [5] with length 3\n{GO_STACK}", "raft.(*Log).apply"),
+    (f"2024/01/02 03:04:05 http: panic serving 10.0.0.1:5: runtime error: nil map{GO_STACK}", "raft.(*Log).apply"),
+    (f"fatal error: concurrent map writes\n{GO_STACK}", "raft.(*Log).apply"),
+    (
+        "WARNING: DATA RACE\nWrite at 0xc0 by goroutine 7:\n  runtime.mapassign()\n      /m.go:1\n  main.put()\n",
+        "main.put",
+    ),
+    ("thread '<unnamed>' (204) panicked at src/wal.rs:1:40:\nassertion `left == right` failed\n", "wal.rs"),
+    ("thread 'io' panicked at 'index out of bounds: the len is 0', src/wal.rs:4:5\n", "wal.rs"),
+    (
+        (
+            "==20==ERROR: AddressSanitizer: heap-use-after-free on address 0x60\nREAD of size 4\n"
+            "    #0 0x7f4c in __interceptor_memcpy x.inc:827\n    #1 0x556a in apply /a.c:6\n"
+        ),
+        "apply",
+    ),
+    ("WARNING: ThreadSanitizer: data race (pid=2)\n  Read of size 4:\n    #0 bump /a.c:7 (t+0x13ff)\n", "bump"),
+    ("src/a.c:7:3: runtime error: signed integer overflow: 2147483646 + 2\n", "a.c"),
+    ("kv: a.c:7: main: Assertion `term > 0' failed.\n", None),
+    ("Assertion failed: term > 0 (a.c: main: 7)\n", None),
+    ("F0102 03:04:05.678901  4242 log.cc:12] Check failed: index > 0\n", None),
+    ("*** stack smashing detected ***: terminated\n", None),
+    ("double free or corruption (out)\n", None),
+    ("free(): double free detected in tcache 2\n", None),
+    (f'WARN Exception when following\njava.lang.NullPointerException: "pif" is null\n{JAVA_STACK}', "Learner.sync"),
+    (f"ERROR failed\njava.util.ConcurrentModificationException\n{JAVA_STACK}", "Learner.sync"),
+    (f'INFO up\nException in thread "t-1" java.lang.ArrayIndexOutOfBoundsException: 3\n{JAVA_STACK}', "Learner.sync"),
+    ("# A fatal error has been detected by the Java Runtime Environment:\n", None),
+    ("    exception error: {assertEqual,[{module,kv_log},\n", "kv_log"),
+    (f"Exception in thread Thread-1 (apply):\n{TRACEBACK}KeyError: 'x'\n", "apply"),
+    (f"Task exception was never retrieved\nfuture: <Task finished>\n{TRACEBACK}AssertionError\n", "apply"),
+    (f"Exception in thread T:\n{HANDLED_TRACEBACK}OSError: closed\n{CHAIN}{TRACEBACK}TypeError: None\n", "apply"),
+    (f"ERROR failed\n{JAVA_WRAPPER}java.lang.NullPointerException\n{JAVA_STACK}", "Learner.sync"),
+    (f'INFO up\nException in thread "t" {JAVA_WRAPPER}java.lang.NullPointerException\n{JAVA_STACK}', "Learner.sync"),
+    (f"INFO up\nWARN failed: {JAVA_WRAPPER}java.lang.NullPointerException\n{JAVA_STACK}", "Learner.sync"),
+    (f"Exception in thread T:\n{TRACEBACK}AssertionError\n{CHAIN}{HANDLED_TRACEBACK}OSError: closed\n", "apply"),
+    ("Fatal Python error: Segmentation fault\n", None),
+]
+ABORTS = [
+    f"panic: the log has a gap\n{GO_STACK}",
+    f"panic: unreachable\n{GO_STACK}",
+    "thread 'main' panicked at src/wal.rs:4:5:\nbad checksum\n",
+    "terminate called after throwing an instance of 'std::logic_error'\n  what():  gap\n",
+    "Kernel pid terminated (application_controller)\n",
+    "Crash dump is being written to: erl_crash.dump...done\n",
+]
+HARMLESS = [
+    f"WARN closing\njava.io.IOException: ZooKeeperServer not running\n{JAVA_STACK}",
+    f'Exception in thread "peer" java.net.SocketException: Connection reset\n{JAVA_STACK}',
+    f"WARN torn record\njava.lang.IndexOutOfBoundsException: 3\n{JAVA_STACK}",
+    f"WARN Ignoring exception during shutdown\njava.lang.NullPointerException\n{JAVA_STACK}",
+    f"12:00 DEBUG probing\njava.lang.NullPointerException\n{JAVA_STACK}",
+    f"DEBUG probing\n{JAVA_WRAPPER}java.lang.NullPointerException\n{JAVA_STACK}",
+    f"Exception in thread T:\n{HANDLED_TRACEBACK}KeyError: 'x'\n{CHAIN}{TRACEBACK}BrokenPipeError: Broken pipe\n",
+    f"DEBUG probing: {JAVA_WRAPPER}java.lang.NullPointerException\n{JAVA_STACK}",
+    f"DEBUG probing\nof n2\n{JAVA_WRAPPER}java.lang.NullPointerException\n{JAVA_STACK}",
+    f"ERROR:root:request failed\n{TRACEBACK}KeyError: 'x'\n",
+    f"Exception in thread Thread-9:\n{TRACEBACK}BrokenPipeError: [Errno 32] Broken pipe\n",
+    "thread 'peer' panicked at src/net.rs:4:5:\ncalled `Result::unwrap()` on an `Err` value: ConnectionReset\n",
+    f"panic: write /data/wal: no space left on device\n{GO_STACK}",
+    f"fatal error: runtime: out of memory\n{GO_STACK}",
+    f"fatal error: newosproc\n{GO_STACK}",
+    "thread 'main' panicked at src/main.rs:4:5:\nfailed to spawn thread: Resource temporarily unavailable\n",
+    "thread 'peer' panicked at src/net.rs:4:5:\nattempt to connect to peer failed: Connection refused\n",
+    f"FINE: probing\njava.lang.NullPointerException\n{JAVA_STACK}",
+    f"12:00 [debug] probing\njava.lang.NullPointerException\n{JAVA_STACK}",
+    "==7==ERROR: LeakSanitizer: detected memory leaks\n",
+    "=CRASH REPORT====\n    exception error: no match of right hand side value {error,closed}\n",
+    'put key=a value="panic: runtime error: x"\nput key=b value=java.lang.NullPointerException\n',
+    "panic: at the disco\njava.lang.NullPointerException\nfatal error: none\n",  # values on lines of their own
+    '{"level":"info","on-panic: ":"restart","msg":"Assertion `x\' failed."}\n',
+]
+
+
+def scan(tmp_path, content, patterns=()):
+    path = tmp_path / "stderr.log"
+    path.write_bytes(content if isinstance(content, bytes) else content.encode())
+    return list(scan_log(path, 0, path.stat().st_size, patterns))
+
+
+@pytest.mark.parametrize("report, frame", BUGS)
+def test_a_bug_is_found_once_with_its_place(tmp_path, report, frame):
+    (error,) = scan(tmp_path, f"starting\n{report}serving\n")
+    assert (error.frame, error.may_be_deliberate) == (frame, False)
+    assert error.message in " ".join(report.split())
+    assert re.search(ignore_pattern(error), error.frame or error.message)
+
+
+@pytest.mark.parametrize("report", ABORTS)
+def test_an_abort_may_be_deliberate(tmp_path, report):
+    (error,) = scan(tmp_path, report)
+    assert error.may_be_deliberate
+
+
+def test_every_default_pattern_has_an_example():
+    lines = [report for report, _ in BUGS] + ABORTS
+    examples = [text[start.start() :] for text in lines for start in re.finditer(r"(?m)^", text)]
+    assert [p.marker for p in DEFAULT_PATTERNS if not any(p.report.match(example) for example in examples)] == []
+
+
+@pytest.mark.parametrize("text", HARMLESS)
+def test_what_correct_stores_log_is_no_error(tmp_path, text):
+    assert scan(tmp_path, text) == []
+
+
+def test_an_adapter_adds_patterns_for_single_lines(tmp_path):
+    errors = scan(tmp_path, "ok\n\x1b[31mDATA corrupt\x1b[0m at 7\r\ndata\ncorrupt", [r"(?i)^data\s+corrupt"])
+    assert [(error.offset, error.message) for error in errors] == [(3, "DATA corrupt at 7")]
+
+
+def test_binary_data_and_endless_lines_do_not_hide_an_error(tmp_path):
+    noise = bytes(range(256)) * 4000 + b"panic: " * 500_000
+    (error,) = scan(tmp_path, noise + b"\n" + ABORTS[0].encode() + noise, ["corrupt"])
+    assert (error.offset, error.message) == (len(noise) + 1, "panic: the log has a gap")
+
+
+def test_a_log_that_its_node_has_truncated_has_no_errors(tmp_path):
+    (tmp_path / "stderr.log").touch()
+    assert list(scan_log(tmp_path / "stderr.log", 10, 500)) == []
