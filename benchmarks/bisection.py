@@ -16,14 +16,14 @@ from pathlib import Path
 from random import Random
 
 from benchmarks.figures import ROOT, Figure, heading, scratch, table
-from splitbrain.harness.adapters.builtin.builds import commits_of_node
-from splitbrain.harness.campaigns.bisect import Bisection, bisect, replays_of
+from splitbrain.harness.adapters.builtin.builds import list_node_commits
+from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_commit_replayer
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import Scenario, as_text, resolved, scenario_of
-from splitbrain.harness.failures.replay import Original, original_of
-from splitbrain.harness.failures.shrink_sim import failed_in
+from splitbrain.harness.driver.scenario import Scenario, encode_scenario, generate_scenario, scenario_as_run
+from splitbrain.harness.failures.replay import ReplaySource, load_replay_source
+from splitbrain.harness.failures.shrink_sim import reproduces_per_salt
 from splitbrain.harness.sim.run import simulate
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
 
 TRIALS, COMMITS, DEAD = 40, 30, 3
 SHARE, WORLDS = (0.25, 0.35), 60
@@ -44,19 +44,19 @@ def main() -> None:
     found = []
     with scratch() as folder:
         original, share = failing(folder)
-        replays = replays_of(original, "sim", folder, Quiet())
+        replays = make_commit_replayer(original, "sim", folder, SilentProgress())
 
-        def search(number: int) -> tuple[Bisection, str]:
+        def search(number: int) -> tuple[BisectResult, str]:
             commits, first = history(Random(number))
-            return bisect(commits[0], commits_of_node(commits[0], commits[-1]), "sim", replays, 0.01, Quiet()), commits[
-                first
-            ]
+            return bisect_commits(
+                commits[0], list_node_commits(commits[0], commits[-1]), "sim", replays, 0.01, SilentProgress()
+            ), commits[first]
 
         with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:  # the runs are made by other processes
             for number, (result, commit) in enumerate(pool.map(search, range(1, chosen.trials + 1)), 1):
                 found.append((result, commit))
                 print(
-                    f"{number}: {'right' if named(result, commit) else 'WRONG'}, {result.runs} runs: {result.sentence}",
+                    f"{number}: {'right' if named(result, commit) else 'WRONG'}, {result.runs} runs: {result.message}",
                     flush=True,
                 )
     rows = [
@@ -71,28 +71,28 @@ def main() -> None:
     print(f"\n{table(rows)}")
 
 
-def named(result: Bisection, commit: str) -> bool:
+def named(result: BisectResult, commit: str) -> bool:
     return result.suspects[0].commit == commit
 
 
-def failing(folder: Path) -> tuple[Original, float]:
+def failing(folder: Path) -> tuple[ReplaySource, float]:
     """A scenario that fails in some three of ten worlds, and how often it did."""
     for seed in range(1, 1000):
-        scenario = scenario_of(Plan(cluster="sim", faults=("chaos",), build=BUG, seed=seed))
+        scenario = generate_scenario(Plan(cluster="sim", faults=("chaos",), build=BUG, seed=seed))
         done = simulate(scenario)
         if done.failure is None:
             continue
-        whole = resolved(scenario, done.log, done.failure)
-        share = sum(failed_in(whole, done.failure, range(1, WORLDS + 1))) / WORLDS
+        whole = scenario_as_run(scenario, done.log, done.failure)
+        share = sum(reproduces_per_salt(whole, done.failure, range(1, WORLDS + 1))) / WORLDS
         if SHARE[0] <= share <= SHARE[1]:
             return _kept(folder, whole), share
     raise AssertionError("no seed fails so often")
 
 
-def _kept(folder: Path, scenario: Scenario) -> Original:
+def _kept(folder: Path, scenario: Scenario) -> ReplaySource:
     place = folder / "failing.json"
-    place.write_bytes(as_text(scenario))
-    return original_of(folder, str(place))
+    place.write_bytes(encode_scenario(scenario))
+    return load_replay_source(folder, str(place))
 
 
 def history(draw: Random) -> tuple[list[str], int]:

@@ -21,11 +21,11 @@ import msgspec
 
 from benchmarks.figures import revision
 from splitbrain.harness.analysis.findings import Failure
-from splitbrain.harness.campaigns.detection_table import MEASURED, Detection, read_detections
+from splitbrain.harness.campaigns.detection_table import MEASUREMENTS_FILE, Detection, read_detections
 from splitbrain.harness.cluster import NANOSECONDS
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.plan import CHAOS, Plan
-from splitbrain.harness.driver.scenario import scenario_of
+from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.sim.run import simulate
 from splitbrain.raftnode.bugs import BUGS
 
@@ -69,7 +69,7 @@ def main() -> None:
     new = {row.bug: row for row in measure(names, chosen.tries, chosen.seconds)}
     old = {row.bug: row for row in read_detections()}
     for name, row in new.items():  # a story tells of another seed, but says itself at which revision it was made
-        new[name] = msgspec.structs.replace(row, story=old[name].story if name in old else None)
+        new[name] = msgspec.structs.replace(row, shrunk=old[name].shrunk if name in old else None)
     rows = [(old | new)[name] for name in BUGS if name in old | new]
     write_detections(rows)
 
@@ -81,7 +81,7 @@ def plan_of(bug: str, seed: int, strategy: str = "") -> Plan:
 
 
 def write_detections(rows: list[Detection]) -> None:
-    MEASURED.write_bytes(msgspec.json.format(msgspec.json.encode(rows), indent=1) + b"\n")
+    MEASUREMENTS_FILE.write_bytes(msgspec.json.format(msgspec.json.encode(rows), indent=1) + b"\n")
 
 
 def measure(names: list[str], tries: int, seconds: float, strategy: str = "") -> list[Detection]:
@@ -94,8 +94,8 @@ def measure(names: list[str], tries: int, seconds: float, strategy: str = "") ->
             rows.append(row_of(name, list(hunts), seconds))
             each = rows[-1]
             print(
-                f"{name:28} {each.found} of {each.hunts}, median {each.seeds:g} {'seed' if each.seeds == 1 else 'seeds'}, {each.simulated:.4g} simulated"
-                f" seconds, {each.cpu:.3g} s CPU; {each.failures} {each.strategies}",
+                f"{name:28} {each.found} of {each.searches}, median {each.seeds:g} {'seed' if each.seeds == 1 else 'seeds'}, {each.simulated_seconds:.4g} simulated"
+                f" seconds, {each.cpu_seconds:.3g} s CPU; {each.failures} {each.strategies}",
                 flush=True,
             )
     return rows
@@ -107,12 +107,12 @@ def hunt(bug: str, number: int, seconds: float, strategy: str) -> Hunted:
     simulated = 0.0
     first = number * APART + 1
     for seed in count(first):
-        scenario = scenario_of(plan_of(bug, seed, strategy))
+        scenario = generate_scenario(plan_of(bug, seed, strategy))
         done = simulate(scenario)
         simulated += done.log.simulated_ns / NANOSECONDS
         spent = time.process_time() - begun
         if done.failure is not None:
-            return Hunted(seed - first + 1, simulated, spent, done.failure, seed, done.events, scenario.strategy)
+            return Hunted(seed - first + 1, simulated, spent, done.failure, seed, done.event_count, scenario.strategy)
         if spent >= seconds:
             return Hunted(seed - first + 1, simulated, spent)
     raise AssertionError("seeds do not end")
@@ -123,12 +123,12 @@ def row_of(bug: str, hunts: list[Hunted], limit: float) -> Detection:
     shortest = min(found, key=lambda each: each.events, default=None)
     return Detection(
         bug=bug,
-        hunts=len(hunts),
+        searches=len(hunts),
         found=len(found),
-        limit=limit,
+        limit_seconds=limit,
         seeds=statistics.median(each.seeds for each in hunts),
-        simulated=round(statistics.median(each.simulated for each in hunts), 2),
-        cpu=round(statistics.median(each.cpu for each in hunts), 3),
+        simulated_seconds=round(statistics.median(each.simulated for each in hunts), 2),
+        cpu_seconds=round(statistics.median(each.cpu for each in hunts), 3),
         failures=dict(Counter(str(each.failure) for each in found)),
         strategies=dict(Counter(each.strategy for each in found)),
         seed=shortest.seed if shortest else None,
@@ -141,7 +141,7 @@ def row_of(bug: str, hunts: list[Hunted], limit: float) -> Detection:
 
 def still_fails(row: Detection) -> bool:
     """Whether the seed that is kept still comes to the same failure; whoever changes what a seed draws loses it."""
-    return row.seed is not None and simulate(scenario_of(plan_of(row.bug, row.seed))).failure == row.failure
+    return row.seed is not None and simulate(generate_scenario(plan_of(row.bug, row.seed))).failure == row.failure
 
 
 def compare(names: list[str], strategies: list[str], tries: int, seconds: float) -> None:
@@ -151,7 +151,7 @@ def compare(names: list[str], strategies: list[str], tries: int, seconds: float)
     for strategy in strategies:
         print(f"# {strategy}", flush=True)
         for row in measure(names, tries, seconds, "" if strategy == PORTFOLIO else strategy):
-            medians[row.bug][strategy] = f"{row.cpu:.3g} s ({row.found} of {row.hunts})"
+            medians[row.bug][strategy] = f"{row.cpu_seconds:.3g} s ({row.found} of {row.searches})"
     lines += [f"| `{name}` | {' | '.join(medians[name][each] for each in strategies)} |" for name in names]
     print("\n".join(lines))
 

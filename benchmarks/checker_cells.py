@@ -23,7 +23,7 @@ from splitbrain.checker.by_key import split_by_object
 from splitbrain.checker.formats import files
 from splitbrain.checker.scheduling import key_check
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome
-from tests.checker import published
+from tests.support.checker import published_histories as published
 
 BUDGET = Budget(seconds=120, bytes=4 << 30)
 WARM_UP = 600

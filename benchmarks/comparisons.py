@@ -22,13 +22,24 @@ from statistics import median
 import msgspec
 
 from benchmarks.figures import ROOT, Figure, heading, scratch, table
-from splitbrain.harness.campaigns.compare.intervals import POWER, WRONG, Ratio, ratio
-from splitbrain.harness.campaigns.compare.metrics import Sample, sample_of
-from splitbrain.harness.campaigns.compare.result import MAIN, Pairs, is_decided, ratios_of
-from splitbrain.harness.campaigns.compare.run import SEE, SEEDS, Question, compare, planned
-from splitbrain.harness.config.plan import SIDES, Plan
-from splitbrain.harness.runner.results import result_of
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.campaigns.compare.intervals import ALPHA, POWER, Ratio, estimate_paired_ratio
+from splitbrain.harness.campaigns.compare.metrics import RunMetrics, measure_run
+from splitbrain.harness.campaigns.compare.result import (
+    PRIMARY_METRIC,
+    PairedRuns,
+    estimate_ratios,
+    is_comparison_decided,
+)
+from splitbrain.harness.campaigns.compare.run import (
+    DEFAULT_SEEDS,
+    DEFAULT_TARGET_DIFFERENCE,
+    ComparisonSpec,
+    compare_builds,
+    prepare_comparison_plan,
+)
+from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
+from splitbrain.harness.runner.run_result import make_run_result
+from splitbrain.harness.util.progress import SilentProgress
 
 RECORDED = Path(__file__).with_suffix(".json")
 DRAWS = 200
@@ -103,7 +114,7 @@ def figures(record: Record, machine: str) -> Iterator[Figure]:
         whole = of_all_pairs(real)
         yield Figure(f"{name}: median latency of B over that of A, {whole.pairs} pairs", whole.value or math.nan, "")
         yield Figure(f"{name}: a real comparison takes", median(each.seconds for each in real), "s")
-        limit = (POWER * DRAWS, "expected") if slower else (WRONG * DRAWS, "allowed")
+        limit = (POWER * DRAWS, "expected") if slower else (ALPHA * DRAWS, "allowed")
         yield Figure(f"{name}: {'found' if slower else 'false alarms'}", reported(real), f"of {DRAWS}", *limit)
 
 
@@ -113,35 +124,37 @@ def of_kind(record: Record, machine: str, *, slower: bool) -> list[Recorded]:
 
 def of_all_pairs(real: list[Recorded]) -> Ratio:
     """How much slower B really is, as far as all pairs together tell."""
-    first, second = ([pair[side][MAIN] or math.nan for each in real for pair in each.pairs] for side in (0, 1))
-    return ratio(first, second)
+    first, second = (
+        [pair[side][PRIMARY_METRIC] or math.nan for each in real for pair in each.pairs] for side in (0, 1)
+    )
+    return estimate_paired_ratio(first, second)
 
 
 def reported(real: list[Recorded]) -> int:
     """How many comparisons out of these pairs report a difference: of equal builds in any figure, of a slower one in the median latency."""
     pool, draw = [pair for each in real for pair in each.pairs], Random(1)
-    most = min(len(SEEDS), int(SECONDS * len(pool) / sum(each.seconds for each in real)))
+    most = min(len(DEFAULT_SEEDS), int(SECONDS * len(pool) / sum(each.seconds for each in real)))
     count = 0
     for _ in range(DRAWS):
         chosen = draw.sample(pool, most)
         if real[0].slower:
-            main = ratios_of(_until_decided(chosen))[MAIN]
+            main = estimate_ratios(_until_decided(chosen))[PRIMARY_METRIC]
             count += main.low is not None and main.low > 1
         else:  # equal builds can change their places
             turned = [(b, a) if draw.random() < 0.5 else (a, b) for a, b in chosen]
-            count += any(each.differs for each in ratios_of(_until_decided(turned)).values())
+            count += any(each.differs for each in estimate_ratios(_until_decided(turned)).values())
     return count
 
 
-def _until_decided(chosen: list[tuple[Figures, Figures]]) -> Pairs:
+def _until_decided(chosen: list[tuple[Figures, Figures]]) -> PairedRuns:
     """As many of them as `compare` would make."""
-    runs: list[tuple[str, Sample]] = []
-    pairs = Pairs("A", "B", runs)
+    runs: list[tuple[str, RunMetrics]] = []
+    pairs = PairedRuns("A", "B", runs)
     for seed, pair in enumerate(chosen):
-        for side, kept in zip(SIDES, pair, strict=True):
+        for side, kept in zip(COMPARISON_SIDES, pair, strict=True):
             known = {name: math.nan if value is None else value for name, value in kept.items()}
-            runs.append((side, Sample(result_of(Plan(seed=seed), "pass", [""]), known)))
-        if is_decided(pairs, {}, SEE):
+            runs.append((side, RunMetrics(make_run_result(Plan(seed=seed), "pass", [""]), known)))
+        if is_comparison_decided(pairs, {}, DEFAULT_TARGET_DIFFERENCE):
             break
     return pairs
 
@@ -151,27 +164,30 @@ def make(count: int) -> None:
     record = Record(heading("comparisons"), [])
     slow = {machine: slowed(share) for machine, share in SLOWER.items()}
     for number in range(count):
-        seeds = range(1 + number * len(SEEDS), 1 + (number + 1) * len(SEEDS))
+        seeds = range(1 + number * len(DEFAULT_SEEDS), 1 + (number + 1) * len(DEFAULT_SEEDS))
         for machine in SLOWER:
             for slower in (True, False):
                 with _beside(machine), scratch() as out:
                     builds = f"git:{slow[machine]}~1", f"git:{slow[machine]}{'' if slower else '~1'}"
                     plan = Plan(seconds=0.0, rate=0.0, nodes=3, out=str(out))
-                    made = _compared(Question(plan, *builds, seeds), machine, slower=slower)
+                    made = _compared(ComparisonSpec(plan, *builds, seeds), machine, slower=slower)
                 print(f"{_kind(machine, slower=slower)}, {made.seconds:.0f} s: {made.sentence}", file=sys.stderr)
                 record.comparisons.append(made)
                 RECORDED.write_bytes(msgspec.json.encode(record) + b"\n")
 
 
-def _compared(question: Question, machine: str, *, slower: bool) -> Recorded:
+def _compared(question: ComparisonSpec, machine: str, *, slower: bool) -> Recorded:
     began = time.monotonic()
-    found = compare(question, Quiet())
-    seconds, plan = time.monotonic() - began, msgspec.structs.replace(planned(question, Quiet()), side=SIDES[0])
+    found = compare_builds(question, SilentProgress())
+    seconds, plan = (
+        time.monotonic() - began,
+        msgspec.structs.replace(prepare_comparison_plan(question, SilentProgress()), side=COMPARISON_SIDES[0]),
+    )
     kept: list[Figures] = [
-        {name: float(f"{value:.5g}") if math.isfinite(value) else None for name, value in each.figures.items()}
-        for each in (sample_of(run, plan) for run in found.runs)
+        {name: float(f"{value:.5g}") if math.isfinite(value) else None for name, value in each.metrics.items()}
+        for each in (measure_run(run, plan) for run in found.runs)
     ]
-    return Recorded(machine, slower, found.sentence, round(seconds), list(zip(kept[::2], kept[1::2], strict=True)))
+    return Recorded(machine, slower, found.message, round(seconds), list(zip(kept[::2], kept[1::2], strict=True)))
 
 
 @contextmanager

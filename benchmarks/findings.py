@@ -6,10 +6,10 @@ import argparse
 from pathlib import Path
 from statistics import median
 
-from splitbrain.harness.campaigns.journal import read_facts, read_journal
-from splitbrain.harness.config.plan import again
-from splitbrain.harness.reports.counterexample import last_operation
-from splitbrain.harness.reports.loader import read_run
+from splitbrain.harness.campaigns.journal import read_campaign_metadata, read_journal
+from splitbrain.harness.config.plan import format_standalone_command
+from splitbrain.harness.reports.counterexample import violating_operation
+from splitbrain.harness.reports.run_loader import read_run
 
 
 def main() -> None:
@@ -17,21 +17,23 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("folder", type=Path, help="the campaign's folder")
     folder = parser.parse_args().folder
-    facts, done = read_facts(folder), list(read_journal(folder))
+    facts, done = read_campaign_metadata(folder), list(read_journal(folder))
     print("| command | broken | in | first after |\n|---|---|---|---|")
     for place, cell in enumerate(facts.cells if facts else ()):
         runs = [each.record for each in done if each.cell == place and each.record.outcome in {"pass", "violation"}]
         bad = [run for run in runs if run.outcome == "violation"]
         broken = sorted({finding.rule for run in bad for finding in run.findings if finding.outcome == "violation"})
         seconds = f"{median(first_after(Path(run.run)) for run in bad):.1f} s" if bad else ""
-        print(f"| `{again(cell.plan)}` | {', '.join(broken)} | {len(bad)} of {len(runs)} | {seconds} |")
+        print(
+            f"| `{format_standalone_command(cell.plan)}` | {', '.join(broken)} | {len(bad)} of {len(runs)} | {seconds} |"
+        )
 
 
 def first_after(folder: Path) -> float:
     """Seconds from the first operation of a run to the first impossible one."""
     run = read_run(folder)
-    wrong = last_operation(run)
-    return ((wrong.start if wrong else run.end) - run.operations[0].start) / 1e9
+    wrong = violating_operation(run)
+    return ((wrong.start_ns if wrong else run.end_ns) - run.operations[0].start_ns) / 1e9
 
 
 if __name__ == "__main__":

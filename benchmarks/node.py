@@ -24,8 +24,8 @@ from benchmarks import failover
 from benchmarks.figures import Figure, heading, scratch, table
 from benchmarks.load import drive
 from benchmarks.stores import Cluster, etcd, raft_nodes, running
-from splitbrain.harness.clusters.resource_monitor import worked
-from splitbrain.harness.util.threads import in_parallel
+from splitbrain.harness.clusters.resource_monitor import read_cpu_seconds
+from splitbrain.harness.util.threads import map_in_threads
 
 ROUNDS = 3
 SECONDS = 1.0  # of each load in each round
@@ -99,9 +99,11 @@ def _of_puts(name: str, own: Round, other: Round) -> list[Figure]:
 
 def _round(cluster: Cluster, requests: Sequence[bytes], connections: int) -> Round:
     leader, _ = cluster.leader()
-    before = {node: worked(process.pid) for node, process in cluster.processes.items()}
+    before = {node: read_cpu_seconds(process.pid) for node, process in cluster.processes.items()}
     load = drive(cluster.ports[leader], requests, connections, SECONDS)
-    cores = {node: (worked(process.pid) - before[node]) / SECONDS for node, process in cluster.processes.items()}
+    cores = {
+        node: (read_cpu_seconds(process.pid) - before[node]) / SECONDS for node, process in cluster.processes.items()
+    }
     return Round(load.rate, load.p50, load.p99, load.client, cores.pop(leader), sum(cores.values()))
 
 
@@ -122,7 +124,7 @@ def _sync(folder: Path, writers: int) -> float:
                 count += 1
         return count
 
-    return SECONDS / statistics.fmean(in_parallel(write, range(writers)))
+    return SECONDS / statistics.fmean(map_in_threads(write, range(writers)))
 
 
 if __name__ == "__main__":

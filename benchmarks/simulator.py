@@ -22,11 +22,11 @@ import msgspec
 from benchmarks.bugs import plan_of
 from benchmarks.figures import Figure, heading, table
 from splitbrain.harness.cluster import NANOSECONDS
-from splitbrain.harness.driver.scenario import Scenario, scenario_of
-from splitbrain.harness.sim.env.host import Watching
-from splitbrain.harness.sim.invariants.step import InvariantWatch
+from splitbrain.harness.driver.scenario import Scenario, generate_scenario
+from splitbrain.harness.sim.env.host import StepObserver
+from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
 from splitbrain.harness.sim.run import SimulatedRun, simulate
-from splitbrain.harness.sim.trace import Trace
+from splitbrain.harness.sim.trace import TraceRecorder
 
 ROUNDS = 5
 WORLD = {"nodes": 5, "rate": 200.0, "concurrency": 40, "seconds": 10.0}
@@ -63,33 +63,33 @@ def main() -> None:
 def world(seed: int) -> Scenario:
     """Five nodes under a steady load, with every fault at random times."""
     plan = plan_of("", seed, "uniform")
-    return scenario_of(msgspec.structs.replace(plan, **WORLD, given=tuple(WORLD)))
+    return generate_scenario(msgspec.structs.replace(plan, **WORLD, explicit_fields=tuple(WORLD)))
 
 
 def storm(seed: int) -> Scenario:
-    return scenario_of(plan_of("", seed, "storm"))
+    return generate_scenario(plan_of("", seed, "storm"))
 
 
 def measure(number: int) -> Round:
     """One round, with seeds of its own: all that is compared with one another comes soon after one another."""
     bare = BARE / bare_events(BARE)
-    first, (done,) = timed([world(number)], InvariantWatch)
-    unwatched = min(timed([world(number)], Watching)[0] for _ in range(2))
-    watched = min(first, timed([world(number)], InvariantWatch)[0])
-    storming, storms = timed([storm(STORMS * number + each) for each in range(STORMS)], InvariantWatch)
+    first, (done,) = timed([world(number)], InvariantChecker)
+    unwatched = min(timed([world(number)], StepObserver)[0] for _ in range(2))
+    watched = min(first, timed([world(number)], InvariantChecker)[0])
+    storming, storms = timed([storm(STORMS * number + each) for each in range(STORMS)], InvariantChecker)
     return Round(
         bare=bare,
         world=done.log.simulated_ns / NANOSECONDS / watched,
-        world_events=done.events / watched,
+        world_events=done.event_count / watched,
         storms=STORMS / storming,
-        storm_events=sum(each.events for each in storms) / storming,
+        storm_events=sum(each.event_count for each in storms) / storming,
         invariants=1 - unwatched / watched,
         operations=len(done.log.completions),
-        events=done.events,
+        events=done.event_count,
     )
 
 
-def timed(scenarios: Sequence[Scenario], watch: Callable[[], Watching]) -> tuple[float, list[SimulatedRun]]:
+def timed(scenarios: Sequence[Scenario], watch: Callable[[], StepObserver]) -> tuple[float, list[SimulatedRun]]:
     """How long the runs take, judging included, and what they come to."""
     begun = time.process_time()
     done = [simulate(scenario, watch()) for scenario in scenarios]
@@ -115,7 +115,7 @@ def nothing(_one: Any, _other: Any) -> None:
 
 def trace_bytes(scenario: Scenario) -> float:
     """Bytes of a compressed record of the trace, as a failing run keeps it."""
-    trace = Trace(InvariantWatch())
+    trace = TraceRecorder(InvariantChecker())
     simulate(scenario, trace)
     lines = b"".join(msgspec.json.encode(record) + b"\n" for record in trace.records)
     return len(gzip.compress(lines, mtime=0)) / len(trace.records)

@@ -16,16 +16,27 @@ import msgspec
 
 from benchmarks.bugs import plan_of, write_detections
 from benchmarks.figures import ROOT, revision, scratch
-from splitbrain.harness.analysis.findings import failures_of
-from splitbrain.harness.campaigns.detection_table import REAL, Elsewhere, Story, read_detections
-from splitbrain.harness.driver.scenario import Scenario, as_text, from_text, resolved, scenario_of
-from splitbrain.harness.failures.export import Exported, as_there, export
-from splitbrain.harness.failures.replay import original_of, replay_real
-from splitbrain.harness.failures.shrink_sim import Shrunk, shrink
-from splitbrain.harness.failures.sim_to_real import translated
-from splitbrain.harness.runner.results import RunResult
+from splitbrain.harness.analysis.findings import extract_failures
+from splitbrain.harness.campaigns.detection_table import (
+    REAL_CLUSTERS,
+    RealClusterReplays,
+    ShrunkFailureStats,
+    read_detections,
+)
+from splitbrain.harness.driver.scenario import (
+    Scenario,
+    decode_scenario,
+    encode_scenario,
+    generate_scenario,
+    scenario_as_run,
+)
+from splitbrain.harness.failures.export_scenario import ExportResult, export_scenario, with_real_cluster_conditions
+from splitbrain.harness.failures.replay import load_replay_source, replay_on_real_cluster
+from splitbrain.harness.failures.shrink_sim import ShrinkResult, shrink_simulated_run
+from splitbrain.harness.failures.sim_to_real import translate_faults
+from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.run import simulate
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.raftnode.bugs import BUGS
 
 BUDGET = 120.0  # seconds of wall clock for each bug
@@ -43,7 +54,7 @@ def main() -> None:
     options = argparse.ArgumentParser(description=__doc__)
     options.add_argument("--bug", action="append", choices=list(BUGS), help="this one only; the other rows stay")
     options.add_argument("--budget", type=float, default=BUDGET, help="seconds for shrinking one bug")
-    options.add_argument("--cluster", choices=REAL, help="replay the kept stories there instead of shrinking")
+    options.add_argument("--cluster", choices=REAL_CLUSTERS, help="replay the kept stories there instead of shrinking")
     options.add_argument("--times", type=int, default=TIMES, help="replays of each story")
     options.add_argument("--keep", type=Path, default=KEEP, help="folder of the stories")
     chosen = options.parse_args()
@@ -53,83 +64,87 @@ def main() -> None:
         if row.seed is None or (chosen.bug and row.bug not in chosen.bug):
             continue
         if not chosen.cluster:  # the run in which it was found with the fewest events
-            story = shrunk(row.bug, scenario_of(plan_of(row.bug, row.seed)), chosen.budget, chosen.keep)
-        elif row.story is None:
+            story = shrunk(row.bug, generate_scenario(plan_of(row.bug, row.seed)), chosen.budget, chosen.keep)
+        elif row.shrunk is None:
             print(f"{row.bug}: no story yet", flush=True)
             continue
         else:
-            story = replayed(row.bug, row.story, chosen.cluster, chosen.times, chosen.keep)
-        rows[place] = msgspec.structs.replace(row, story=story)
+            story = replayed(row.bug, row.shrunk, chosen.cluster, chosen.times, chosen.keep)
+        rows[place] = msgspec.structs.replace(row, shrunk=story)
         write_detections(rows)
-    summary([row.story for row in rows if row.story is not None])
+    summary([row.shrunk for row in rows if row.shrunk is not None])
 
 
-def shrunk(bug: str, recorded: Scenario, budget: float, keep: Path) -> Story:
-    found = shrink(recorded, budget, Quiet())
+def shrunk(bug: str, recorded: Scenario, budget: float, keep: Path) -> ShrunkFailureStats:
+    found = shrink_simulated_run(recorded, budget, SilentProgress())
     name = f"{bug}.json"
     for folder in (keep, *([TESTED] if (TESTED / name).exists() else [])):
-        (folder / name).write_bytes(as_text(found.scenario))
+        (folder / name).write_bytes(encode_scenario(found.scenario))
     story = story_of(found)
     print(f"{bug:28} {found.before} -> {story}", flush=True)
     return story
 
 
-def story_of(found: Shrunk) -> Story:
-    return Story(
+def story_of(found: ShrinkResult) -> ShrunkFailureStats:
+    return ShrunkFailureStats(
         faults=found.after.faults,
         operations=found.after.operations,
         clients=found.after.clients,
         nodes=found.after.nodes,
-        lines=len(found.scenario.story),
+        lines=len(found.scenario.summary),
         minimal=found.minimal,
-        asked=tuple((rate.failed, rate.tried) for rate in found.asked),
+        thresholds=tuple((rate.failed, rate.tried) for rate in found.asked),
         recurs=(found.rate.failed, found.rate.tried),
-        wall=round(found.wall_seconds, 1),
+        wall_seconds=round(found.wall_seconds, 1),
         revision=REVISION,
     )
 
 
-def replayed(bug: str, story: Story, cluster: str, times: int, keep: Path) -> Story:
+def replayed(bug: str, story: ShrunkFailureStats, cluster: str, times: int, keep: Path) -> ShrunkFailureStats:
     """The story with what became of it on a real cluster."""
     exported = exported_for(bug, cluster, keep)
-    elsewhere = {name: found for name, found in story.elsewhere.items() if name != cluster}
+    elsewhere = {name: found for name, found in story.real_clusters.items() if name != cluster}
     if exported is None:
         print(f"{bug:28} needs what {cluster} cannot do", flush=True)
-        return msgspec.structs.replace(story, elsewhere=elsewhere)
+        return msgspec.structs.replace(story, real_clusters=elsewhere)
     place = keep / f"{bug}-{cluster}.json"
-    place.write_bytes(as_text(exported.scenario))
+    place.write_bytes(encode_scenario(exported.scenario))
     with scratch() as out:
-        found = replay_real(original_of(out, str(place)), cluster, times, out, "", Quiet(), [])
+        found = replay_on_real_cluster(
+            load_replay_source(out, str(place)), cluster, times, out, "", SilentProgress(), []
+        )
     unseen = sum(only_events_tell(record) for record in found.runs)
-    elsewhere[cluster] = Elsewhere(same=found.same, times=found.times, by_events=unseen)
-    print(f"{bug:28} {exported.chance} -> {elsewhere[cluster]} {found.failures}", flush=True)
-    return msgspec.structs.replace(story, elsewhere=elsewhere)
+    elsewhere[cluster] = RealClusterReplays(same=found.same, times=found.times, by_events=unseen)
+    print(f"{bug:28} {exported.rate_with_triggers} -> {elsewhere[cluster]} {found.failures}", flush=True)
+    return msgspec.structs.replace(story, real_clusters=elsewhere)
 
 
-def exported_for(bug: str, cluster: str, keep: Path) -> Exported | None:
+def exported_for(bug: str, cluster: str, keep: Path) -> ExportResult | None:
     """The story for a real cluster, or another one that such a cluster can show; None if no seed has one."""
-    exported = export(from_text((keep / f"{bug}.json").read_bytes()), cluster, Quiet())
-    if exported.fails:
+    exported = export_scenario(decode_scenario((keep / f"{bug}.json").read_bytes()), cluster, SilentProgress())
+    if exported.is_reproduced:
         return exported
     for seed in range(1, SEEDS):
-        drawn = scenario_of(plan_of(bug, seed, "storm"))
-        scenario = as_there(drawn, cluster, translated(drawn.faults, drawn.plan.nodes).faults)
+        drawn = generate_scenario(plan_of(bug, seed, "storm"))
+        scenario = with_real_cluster_conditions(drawn, cluster, translate_faults(drawn.faults, drawn.plan.nodes).faults)
         done = simulate(scenario)
         if done.failure is not None:
-            scenario = resolved(scenario, done.log, done.failure)
-            exported = export(shrink(scenario, ANEW, Quiet()).scenario, cluster, Quiet())
-            if exported.fails:
+            scenario = scenario_as_run(scenario, done.log, done.failure)
+            exported = export_scenario(
+                shrink_simulated_run(scenario, ANEW, SilentProgress()).scenario, cluster, SilentProgress()
+            )
+            if exported.is_reproduced:
                 return exported
     return None
 
 
 def only_events_tell(record: RunResult) -> bool:
     """A violation that the clients' histories do not show."""
-    failures = failures_of(record.findings)
+    failures = extract_failures(record.findings)
     return record.outcome == "violation" and not any(failure.check == "history" for failure in failures)
 
 
-def summary(stories: Sequence[Story]) -> None:
+def summary(stories: Sequence[ShrunkFailureStats]) -> None:
     """Prints what holds for the whole table: medians, and the largest stories."""
     if not stories:
         return
@@ -139,8 +154,8 @@ def summary(stories: Sequence[Story]) -> None:
     print(f"1-minimal: {sum(story.minimal for story in stories)} of {len(stories)}")
     fragile = sum(story.recurs[0] < story.recurs[1] / 4 for story in stories)
     print(f"fragile: {fragile} of {len(stories)}")
-    for cluster in REAL:
-        there = [story.elsewhere[cluster] for story in stories if cluster in story.elsewhere]
+    for cluster in REAL_CLUSTERS:
+        there = [story.real_clusters[cluster] for story in stories if cluster in story.real_clusters]
         seen = sum(found.same > 0 for found in there)
         print(
             f"{cluster}: {seen} of {len(there)} came again, {sum(found.by_events > 0 for found in there)} by events alone"

@@ -18,12 +18,12 @@ from pathlib import Path
 from random import Random
 
 from benchmarks.figures import ROOT, Figure, heading, table
-from splitbrain.harness.analysis.signature import signatures_of
-from splitbrain.harness.campaigns.aggregate import causes_of
+from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.campaigns.aggregate import cluster_by_cause
 from splitbrain.harness.campaigns.config import read_campaign
-from splitbrain.harness.campaigns.jobs import ways_of
+from splitbrain.harness.campaigns.jobs import count_variant_signatures
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import scenario_of
+from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.sim.run import simulate
 from splitbrain.raftnode.bugs import BUGS
 
@@ -76,10 +76,10 @@ def failures(build: str) -> list[Ways]:
     for seed in count(FIRST_SEED):
         if len(found) == RUNS or seed == FIRST_SEED + MOST_SEEDS:
             return found
-        scenario = scenario_of(Plan(cluster="sim", faults=("chaos",), build=build, seed=seed))
+        scenario = generate_scenario(Plan(cluster="sim", faults=("chaos",), build=build, seed=seed))
         done = simulate(scenario)
         if done.outcome == "violation":
-            found.append(ways_of(scenario, signatures_of(done.judgement.findings)[0]))
+            found.append(count_variant_signatures(scenario, violation_signatures(done.judgement.findings)[0]))
     raise AssertionError("seeds do not end")
 
 
@@ -87,7 +87,7 @@ def index(found: dict[str, list[Ways]]) -> float:
     """How well the groups agree with the builds that the failures are from."""
     return adjusted_rand(
         [build for build, ways in found.items() for _ in ways],
-        causes_of([each for ways in found.values() for each in ways]),
+        cluster_by_cause([each for ways in found.values() for each in ways]),
     )
 
 

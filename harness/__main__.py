@@ -21,11 +21,11 @@ from typer.exceptions import TyperException
 from splitbrain.checker import HistoryError
 from splitbrain.checker.printable import escape_unencodable_output, print_to_stderr
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.run_dir import FULL, StoreError
+from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util import signals
-from splitbrain.harness.util.errors import UsageError, known
-from splitbrain.harness.util.files import as_text
-from splitbrain.harness.util.program import NAME, PROGRAM, VERSION
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.files import path_to_text
+from splitbrain.harness.util.program import PROGRAM, PROGRAM_NAME, VERSION
 from splitbrain.harness.util.progress import EscapingFormatter
 from splitbrain.harness.util.text import escape_for_terminal
 
@@ -83,14 +83,14 @@ def main() -> NoReturn:
     handler.setFormatter(EscapingFormatter("%(levelname)s %(name)s: %(message)s"))
     logging.basicConfig(level=logging.WARNING, handlers=[handler])
     try:
-        signals.listen()
+        signals.install_signal_handlers()
         status = run_command_line(sys.argv[1:])
     except KeyboardInterrupt:  # before the command began, or once more while it was told of the first
         status = _say("interrupted", INTERRUPTED)
     try:
         sys.stdout.flush()
     except BrokenPipeError:  # whoever read it has seen enough; that is no failure of the command
-        signals.write_to_nobody(1)
+        signals.redirect_to_devnull(1)
     sys.exit(status)
 
 
@@ -104,17 +104,17 @@ def run_command_line(arguments: list[str]) -> int:
         return USAGE
     except (UsageError, HistoryError) as error:
         return _say(str(error), USAGE)
-    except (ClusterError, StoreError) as error:
+    except (ClusterError, ResultsWriteError) as error:
         return _say(str(error), INFRASTRUCTURE)
     except KeyboardInterrupt:
         return _say("interrupted", INTERRUPTED)
     except (BrokenPipeError, SystemExit):  # rich's consoles, such as that of --help, end with status 1 then
-        signals.write_to_nobody(1)
+        signals.redirect_to_devnull(1)
         return 0
     except Exception as error:
-        if isinstance(error, OSError) and error.errno in FULL:
+        if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
             return _say(f"the disk is full: {error}", INFRASTRUCTURE)
-        odd = next((word for word in arguments if as_text(word) != word), None)
+        odd = next((word for word in arguments if path_to_text(word) != word), None)
         if isinstance(error, UnicodeEncodeError) and odd is not None:
             return _say(f"paths and names must be text in UTF-8, not {os.fsencode(odd)!r}", USAGE)
         why = "internal error, not a failure of the store: please report it with these lines"
@@ -147,7 +147,7 @@ def _in_groups(params: list[Any]) -> list[Any]:
     return params
 
 
-def application(arguments: list[str]) -> typer.Typer:
+def build_app(arguments: list[str]) -> typer.Typer:
     """The command line. Only the module of the command that is named is loaded: `kv get` need not wait for pandas."""
     name = next((word for word in arguments if not word.startswith("-")), None)
     app = typer.Typer(
@@ -164,7 +164,7 @@ def application(arguments: list[str]) -> typer.Typer:
     group = ""
     for command, says in COMMANDS.items():
         group, called, settings = GROUPS.get(command, group), _not_loaded, None
-        if name and command == known("command", name, COMMANDS):
+        if name and command == require_known_name("command", name, COMMANDS):
             module = importlib.import_module(MODULES.get(command, f"splitbrain.harness.commands.{command}"))
             says, called, settings = _readable(module.HELP), module.command, getattr(module, "SETTINGS", None)
         app.command(command, cls=Command, help=says, rich_help_panel=group, context_settings=settings)(called)
@@ -190,12 +190,12 @@ def _options(
         tree = importlib.import_module("splitbrain.harness.adapters.builtin.builds").this_tree()
         changes = " with changes" if tree["dirty"] else ""
         code = f", revision {tree['revision'][:12]}{changes}" if tree["revision"] else ""
-        typer.echo(f"{NAME} {VERSION}{code}")
+        typer.echo(f"{PROGRAM_NAME} {VERSION}{code}")
         raise typer.Exit
 
 
 def _call(arguments: list[str]) -> int:
-    status: Any = application(arguments)(arguments, prog_name=PROGRAM, standalone_mode=False)
+    status: Any = build_app(arguments)(arguments, prog_name=PROGRAM, standalone_mode=False)
     if status == TYPERS_INTERRUPTED:
         raise KeyboardInterrupt
     return status if isinstance(status, int) else 0

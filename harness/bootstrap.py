@@ -31,7 +31,7 @@ STAMP = "splitbrain-stamp"
 UNFINISHED = "unfinished\n"
 INSTALLER_LOCK, FIRST_LOCK = "installer.lock", "run.lock"
 FIRST = ".venv"  # the one that has pip and uv; both install into any other from there, and others use its packages
-UNREACHABLE = re.compile(
+INDEX_UNREACHABLE_PATTERN = re.compile(
     r"connection broken|NewConnectionError|ConnectTimeout|ReadTimeout|Max retries|error sending request|dns error"
     r"|client error \(Connect\)|Connection refused|timed out|Temporary failure in name resolution|ProxyError",
     re.IGNORECASE,
@@ -44,8 +44,11 @@ UV_NAMES = {
     "cert": "SSL_CERT_FILE",
 }
 # What every run imports, in two halves for two processors. The rest is compiled when it is needed.
-IMPORTED = ("pandas, pyarrow.parquet", "altair, splitbrain.harness.__main__, splitbrain.harness.commands.run")
-PIP = '#!/bin/sh\nexec "$(dirname "$(realpath "$0")")/python" -m pip "$@"\n'
+PRECOMPILED_IMPORTS = (
+    "pandas, pyarrow.parquet",
+    "altair, splitbrain.harness.__main__, splitbrain.harness.commands.run",
+)
+PIP_WRAPPER_SCRIPT = '#!/bin/sh\nexec "$(dirname "$(realpath "$0")")/python" -m pip "$@"\n'
 COMMAS = {"UV_FIND_LINKS"}  # several values stand between commas here, between spaces elsewhere
 
 Stamper = Callable[[str], str]
@@ -67,7 +70,7 @@ class Installer(NamedTuple):
         return _call([*self.command, "install", *words], self.environment)
 
 
-def installers(root: Path) -> list[Installer]:
+def find_installers(root: Path) -> list[Installer]:
     """What can install packages here, the best first: uv, then pip; [] where there is neither.
 
     The first environment of a clone always has both. A package that was installed elsewhere has what its own Python has,
@@ -181,11 +184,11 @@ def _make_empty(root: Path, folder: Path) -> None:
         without = ["--without-pip"] if wheel or folder.name != FIRST else []
         done = _call([str(python), "-m", "venv", *without, str(folder)])
     if done.returncode != 0:
-        raise SetupError(f"a virtual environment could not be made in {folder}: {last_words(done.stdout)}")
+        raise SetupError(f"a virtual environment could not be made in {folder}: {extract_error_line(done.stdout)}")
     if wheel:
         shutil.unpack_archive(wheel, _libraries(folder), "zip")
         for name in ("pip", "pip3"):
-            (folder / "bin" / name).write_text(PIP, encoding="utf-8")
+            (folder / "bin" / name).write_text(PIP_WRAPPER_SCRIPT, encoding="utf-8")
             (folder / "bin" / name).chmod(0o755)
 
 
@@ -208,9 +211,9 @@ def _find_uv(root: Path) -> Path | None:
         done = _pip(root, root / FIRST, root / "requirements" / INSTALLER_LOCK)
     if done.returncode == 0:
         return uv
-    if UNREACHABLE.search(done.stdout):
+    if INDEX_UNREACHABLE_PATTERN.search(done.stdout):
         raise SetupError(_unreachable(root))
-    _say(f"  no uv for this machine ({last_words(done.stdout)}): using pip, which takes longer\n")
+    _say(f"  no uv for this machine ({extract_error_line(done.stdout)}): using pip, which takes longer\n")
     return None
 
 
@@ -240,13 +243,15 @@ def _install(root: Path, folder: Path, whole: Path, uv: Path | None) -> None:
             done = _call([str(uv), *words], _uv_environment(root / FIRST / "bin" / "python"))
         if done.returncode == 0:
             return
-        _say(f"  uv failed ({last_words(done.stdout)}): trying pip\n")
+        _say(f"  uv failed ({extract_error_line(done.stdout)}): trying pip\n")
     with _step(f"installing {count} locked packages with pip"):
         done = _pip(root, folder, lock)
     if done.returncode != 0:
-        if UNREACHABLE.search(done.stdout):
+        if INDEX_UNREACHABLE_PATTERN.search(done.stdout):
             raise SetupError(_unreachable(root))
-        raise SetupError(f"the packages of {whole.relative_to(root)} could not be installed: {last_words(done.stdout)}")
+        raise SetupError(
+            f"the packages of {whole.relative_to(root)} could not be installed: {extract_error_line(done.stdout)}"
+        )
 
 
 def _compile(folder: Path) -> None:
@@ -254,12 +259,12 @@ def _compile(folder: Path) -> None:
     python = [str(folder / "bin" / "python"), "-P"]
     if folder.name == FIRST:
         with _step("compiling what a run imports"), ThreadPoolExecutor() as halves:
-            halves.map(_call, ([*python, "-c", f"import {names}"] for names in IMPORTED))
+            halves.map(_call, ([*python, "-c", f"import {names}"] for names in PRECOMPILED_IMPORTS))
     else:
         with _step("compiling the checker's search"):
             done = _call([*python, "-m", "splitbrain.checker.search.precompile"])
         if done.returncode != 0:
-            _say(f"  that failed ({last_words(done.stdout)}): the first tests compile it\n")
+            _say(f"  that failed ({extract_error_line(done.stdout)}): the first tests compile it\n")
 
 
 def _pip(root: Path, folder: Path, lock: Path) -> subprocess.CompletedProcess[str]:
@@ -309,7 +314,7 @@ def _unreachable(root: Path) -> str:
     )
 
 
-def last_words(output: str) -> str:
+def extract_error_line(output: str) -> str:
     """The line of a tool's output that says what went wrong: its last error, else its last line."""
     lines = [line.strip() for line in output.splitlines() if line.strip()]
     errors = [line for line in lines if re.search(r"error|failed|no solution", line, re.IGNORECASE)]

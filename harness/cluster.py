@@ -17,7 +17,7 @@ import msgspec
 NANOSECONDS = 1_000_000_000
 
 
-class Request(msgspec.Struct, frozen=True):
+class OperationRequest(msgspec.Struct, frozen=True):
     """One operation on its way to the cluster.
 
     The cluster makes attempts until one is answered or `deadline` is over; all of them carry the same idempotency key.
@@ -28,14 +28,16 @@ class Request(msgspec.Struct, frozen=True):
     f: str  # read | write | delete | cas | append | read-pair | write-pair | cas-pair
     key: str
     value: Any  # the argument: write: value; cas: [expect, value]; append: element; read: None
-    prefer: str  # the node to ask first ("" = the home node for reads, the last known leader for writes)
-    deadline: int  # nanoseconds from the submit until the operation is given up
-    attempt_timeout: int  # nanoseconds for one attempt
-    lists: bool = False  # of a transaction: whether its keys hold lists
+    preferred_node: str = msgspec.field(
+        name="prefer"
+    )  # the node to ask first ("" = the home node for reads, the last known leader for writes)
+    deadline_ns: int = msgspec.field(name="deadline")  # nanoseconds from the submit until the operation is given up
+    attempt_timeout_ns: int = msgspec.field(name="attempt_timeout")  # nanoseconds for one attempt
+    keys_hold_lists: bool = msgspec.field(default=False, name="lists")  # of a transaction: whether its keys hold lists
     stop_at_refusal: bool = False  # for the adapter check: after a NotDone, no other node is tried
 
 
-class Attempt(msgspec.Struct, frozen=True):
+class OperationAttempt(msgspec.Struct, frozen=True):
     """What became of one HTTP request: an answer (`status` and `body`), or an `error` of the transport."""
 
     node: str
@@ -44,7 +46,9 @@ class Attempt(msgspec.Struct, frozen=True):
     sent: bool = True  # False only if the request certainly never left (for example the connection was refused)
     definite: bool = False  # the node itself said that the operation certainly did not happen
     body: Any = None  # the decoded JSON body, where there was one
-    by: str = ""  # the node that answered, where that is another one than was asked: clients may look for the leader by themselves
+    served_by: str = msgspec.field(
+        default="", name="by"
+    )  # the node that answered, where that is another one than was asked: clients may look for the leader by themselves
 
     @property
     def adapter_error(self) -> str | None:
@@ -60,8 +64,10 @@ class Completion(msgspec.Struct, frozen=True):
 
     worker: int
     op: str
-    attempts: tuple[Attempt, ...]
-    waited: int = 0  # ns that the client let pass between attempts: they are no part of the store's latency
+    attempts: tuple[OperationAttempt, ...]
+    waited_ns: int = msgspec.field(
+        default=0, name="waited"
+    )  # ns that the client let pass between attempts: they are no part of the store's latency
 
 
 class Trigger(msgspec.Struct, frozen=True):
@@ -82,24 +88,24 @@ Edge = tuple[str, str]
 """A directed link between two nodes: from, to."""
 
 
-class Leaders(msgspec.Struct, frozen=True):
+class LeaderHistory(msgspec.Struct, frozen=True):
     """Who leads, and who led before that, as far as the nodes have said so ("": nobody yet)."""
 
     term: int = 0
-    now: str = ""
-    before: str = ""
+    current: str = ""
+    previous: str = ""
 
-    def elected(self, term: int, node: str) -> Leaders:
+    def after_election(self, term: int, node: str) -> LeaderHistory:
         """The same after one more election; of an earlier term than the last one, nothing new."""
         if term <= self.term:
             return self
-        return Leaders(term, node, self.before if node == self.now else self.now)
+        return LeaderHistory(term, node, self.previous if node == self.current else self.current)
 
 
 FINAL_PHASES = frozenset({"heal-shown", "heal-not-shown", "heal-failed", "refused", "failed", "not-reached"})
 """The phases of `FaultProgress` after which a fault is over."""
 
-Moment = int | Trigger  # an int: nanoseconds by the cluster's clock, counted from the start of the run
+FaultTime = int | Trigger  # an int: nanoseconds by the cluster's clock, counted from the start of the run
 
 
 class Fault(msgspec.Struct, frozen=True):
@@ -111,8 +117,8 @@ class Fault(msgspec.Struct, frozen=True):
     # Node ids, or what `harness/faults/targets.py` resolves: leader, one, actor, $<fault id>, ...
     targets: tuple[str, ...]
     parameters: dict[str, Any]  # always has "order": a permutation of the node ids, drawn from the seed
-    at: Moment
-    until: Moment
+    at: FaultTime
+    until: FaultTime
 
 
 class FaultProgress(msgspec.Struct, frozen=True):
@@ -132,7 +138,7 @@ class FaultProgress(msgspec.Struct, frozen=True):
 
 
 SERVES_AGAIN = "serves-again"  # a node that had ended by itself, and was started again
-SILENT = "silent"  # a node that is asked who leads does not say; `trouble` has the adapter's words
+LEADER_POLL_FAILED = "silent"  # a node that is asked who leads does not say; `trouble` has the adapter's words
 
 
 class NodeEvent(msgspec.Struct, frozen=True):
@@ -144,7 +150,7 @@ class NodeEvent(msgspec.Struct, frozen=True):
     fields: dict[str, Any]
 
 
-class Refusal(msgspec.Struct, frozen=True):
+class UnsupportedFault(msgspec.Struct, frozen=True):
     """Why a cluster cannot do a fault, in the words of whoever refused it."""
 
     fault: str
@@ -155,7 +161,7 @@ class ClusterError(Exception):
     """The infrastructure failed (no daemon, no port, a node that does not start); the sentence says what to do."""
 
 
-Report = Completion | FaultProgress | NodeEvent
+ClusterReport = Completion | FaultProgress | NodeEvent
 
 
 class Cluster(Protocol):
@@ -165,18 +171,18 @@ class Cluster(Protocol):
     """
 
     node_ids: tuple[str, ...]
-    event_latency: int  # nanoseconds after which an event of a node is mostly told: triggers act no sooner
+    event_latency_ns: int  # nanoseconds after which an event of a node is mostly told: triggers act no sooner
 
     def now(self) -> int:
         """The cluster's clock."""
 
-    def can(self, family: str) -> Refusal | None:
+    def check_fault_support(self, family: str) -> UnsupportedFault | None:
         """Whether faults of a family can be done here, found by trying. None = yes."""
 
-    def watch(self, kinds: frozenset[str]) -> None:
+    def subscribe(self, kinds: frozenset[str]) -> None:
         """Which kinds of protocol events are asked for; others need not be told. All, unless this was called."""
 
-    def submit(self, request: Request) -> None:
+    def submit(self, request: OperationRequest) -> None:
         """Starts an operation; never blocks. At most one per worker is under way."""
 
     def inject(self, fault: Fault) -> None:
@@ -185,21 +191,21 @@ class Cluster(Protocol):
     def heal(self, fault: str) -> None:
         """Ends a fault that was injected; progress (healed, heal-shown) comes from `poll`. Never blocks."""
 
-    def poll(self, until: int) -> list[Report]:
+    def poll(self, until: int) -> list[ClusterReport]:
         """Waits until something happened or the clock shows `until`; returns what happened, in order."""
 
     def close(self) -> None:
         """Heals, stops and removes everything this cluster started. May be called twice, and after a failed start."""
 
 
-class Insight(Protocol):
+class Introspection(Protocol):
     """What can be seen of nodes from inside, at no cost and at any time: in a simulation only."""
 
-    def leader(self) -> str:
+    def current_leader(self) -> str:
         """Who leads in the highest term, of the nodes that are up; "": nobody does."""
 
-    def ends(self) -> dict[str, int]:
+    def last_log_indexes(self) -> dict[str, int]:
         """Where the logs of the nodes that are up end."""
 
-    def apart(self) -> list[str]:
+    def unconverged_nodes(self) -> list[str]:
         """The nodes that are up and have not applied, or not to the same state, what their leader has committed."""

@@ -23,7 +23,7 @@ class Check(StrEnum):
     REPLICAS = "replicas"
     LIVENESS = "liveness"
     UNRESPONSIVE_NODE = "silent"
-    PASS_CRITERION = "requirement"
+    PASS_CRITERION = "requirement"  # noqa: S105 - not a password
     UNDECIDED = "undecided"
     EVENTS = "events"
     INFRASTRUCTURE_ERROR = "trouble"

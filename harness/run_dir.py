@@ -22,19 +22,19 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.files import as_text, draft_of, write_whole
+from splitbrain.harness.util.files import path_to_text, temporary_path_for, write_atomically
 from splitbrain.harness.util.program import PROGRAM
 
-LEAST_FREE_BYTES = 200 * 1024 * 1024
-MOST_OF_NODES, MOST_OF_A_LOG = 50 * 2**20, 4 * 2**20  # bytes that the nodes of a run may leave
-LEFT_OUT = "left-out.txt"  # in the folder of all nodes
+MIN_FREE_BYTES = 200 * 1024 * 1024
+MAX_NODE_FILES_BYTES, MAX_LOG_BYTES = 50 * 2**20, 4 * 2**20  # bytes that the nodes of a run may leave
+LEFT_OUT_FILE = "left-out.txt"  # in the folder of all nodes
 EVENTS = "events.jsonl"  # of a node; reports are drawn from them
 BEFORE = 5  # seconds
-FULL = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
+DISK_FULL_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
 """How the system says that nothing more can be written."""
 
 
-class StoreError(Exception):
+class ResultsWriteError(Exception):
     """Results cannot be written; the sentence says where, why and what to do."""
 
 
@@ -46,23 +46,23 @@ class RunFolder:
         self.out = out.absolute()
         stamp = dt.datetime.now(dt.UTC).strftime("%Y%m%dT%H%M%S.%f")[:-3] + "Z"
         path = self.out / name / f"{stamp}-{re.sub(r'[^A-Za-z0-9._-]+', '-', label)}"
-        must_be_writable(self.out)
+        require_writable_results_dir(self.out)
         try:
-            self.path = new_folder(path)
+            self.path = create_unique_folder(path)
             for part in ("checks", "nodes", "tables"):
                 (self.path / part).mkdir()
         except OSError as error:
-            raise StoreError(
+            raise ResultsWriteError(
                 f"cannot write results to {path}: {error.strerror}; choose another place with --out"
             ) from error
 
-    def write(self, name: str, value: Any) -> None:
+    def write_json(self, name: str, value: Any) -> None:
         """Writes one JSON file whole: a reader sees the old one or the new one."""
         target = self.path / name
         target.parent.mkdir(parents=True, exist_ok=True)
-        write_whole(target, msgspec.json.format(msgspec.json.encode(value).decode(), indent=1) + "\n")
+        write_atomically(target, msgspec.json.format(msgspec.json.encode(value).decode(), indent=1) + "\n")
 
-    def append(self, name: str, line: dict[str, Any]) -> None:
+    def append_json_line(self, name: str, line: dict[str, Any]) -> None:
         """Appends one JSON line to a file; it is there when this returns."""
         with (self.path / name).open("ab") as file:
             file.write(msgspec.json.encode(line) + b"\n")
@@ -71,23 +71,23 @@ class RunFolder:
         """Wall-clock seconds since the folder was made."""
         return time.monotonic() - self._begun
 
-    def publish(self, outcome: str) -> None:
+    def update_latest_links(self, outcome: str) -> None:
         """Points `latest` (and, where it is one, `latest-violation`) at this run."""
         _link(self.out / "latest", self.path)
         if outcome == "violation":
             _link(self.out / "latest-violation", self.path)
 
-    def forget_data(self) -> None:
+    def delete_node_data(self) -> None:
         """Removes the nodes' data, which nobody looks at after a pass and many runs would fill the disk with."""
         for data in self.path.glob("nodes/*/data"):
             shutil.rmtree(data, ignore_errors=True)
 
-    def thin_out(self, broke: Callable[[], float]) -> int:
+    def prune_node_files(self, broke: Callable[[], float]) -> int:
         """Keeps of the nodes' files what explains a failure, and returns how many bytes went; LEFT_OUT lists them.
 
         Their events stay, then logs, then data, the smallest files first. `broke`: when the run failed, by this machine's clock.
         """
-        nodes, room = self.path / "nodes", MOST_OF_NODES
+        nodes, room = self.path / "nodes", MAX_NODE_FILES_BYTES
         gone: dict[Path, int] = {}
         found = (path for path in nodes.rglob("*") if path.is_file() and not path.is_symlink() and path.name != EVENTS)
         files = sorted((not _is_log(path), path.stat().st_size, path) for path in found)
@@ -95,7 +95,7 @@ class RunFolder:
         for is_data, size, path in files if moment else ():
             kept = size
             with contextlib.suppress(OSError):  # what another user owns may have to stay
-                kept = size if is_data or size <= MOST_OF_A_LOG else _cut(path, moment)
+                kept = size if is_data or size <= MAX_LOG_BYTES else _cut(path, moment)
                 if kept > room:
                     path.unlink()
                     kept = 0
@@ -103,7 +103,9 @@ class RunFolder:
             if kept < size:
                 gone[path.relative_to(nodes)] = size - kept
         if gone:
-            (nodes / LEFT_OUT).write_text("".join(f"{size} bytes of {as_text(name)}\n" for name, size in gone.items()))
+            (nodes / LEFT_OUT_FILE).write_text(
+                "".join(f"{size} bytes of {path_to_text(name)}\n" for name, size in gone.items())
+            )
         return sum(gone.values())
 
 
@@ -122,7 +124,7 @@ def _cut(log: Path, moment: float) -> int:
     Lines are found by their minutes and seconds, which are the same in nearly all time zones.
     """
     seconds = (dt.datetime.fromtimestamp(moment + late, dt.UTC) for late in range(-BEFORE, BEFORE))
-    part = MOST_OF_A_LOG // 3
+    part = MAX_LOG_BYTES // 3
     with log.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as text:
         found = next((place for each in seconds if (place := text.find(f":{each:%M:%S}".encode())) >= 0), 0)
         left, end = b"", 0
@@ -135,7 +137,7 @@ def _cut(log: Path, moment: float) -> int:
     return len(left)
 
 
-def new_folder(path: Path) -> Path:
+def create_unique_folder(path: Path) -> Path:
     """Makes a folder of this name, with a number behind it if there is one already: several runs may begin at the same moment."""
     path.parent.mkdir(parents=True, exist_ok=True)
     folder, number = path, 1
@@ -149,11 +151,11 @@ def new_folder(path: Path) -> Path:
             return folder
 
 
-def must_be_writable(out: Path) -> None:
+def require_writable_results_dir(out: Path) -> None:
     """Before long work whose results are to be kept there: raises StoreError if they could not be."""
     place = str(out.absolute())
-    if as_text(place) != place:
-        raise StoreError(
+    if path_to_text(place) != place:
+        raise ResultsWriteError(
             f"cannot write results to {os.fsencode(place)!r}: this is no text in UTF-8; choose another place with --out"
         )
     try:
@@ -165,27 +167,29 @@ def must_be_writable(out: Path) -> None:
             pass
         free = shutil.disk_usage(out).free
     except OSError as error:
-        raise StoreError(f"cannot write results to {out}: {error.strerror}; choose another place with --out") from error
-    if free < LEAST_FREE_BYTES:
-        raise StoreError(
-            f"only {free // 2**20} MiB are free at {out}; a run needs {LEAST_FREE_BYTES // 2**20} MiB:"
+        raise ResultsWriteError(
+            f"cannot write results to {out}: {error.strerror}; choose another place with --out"
+        ) from error
+    if free < MIN_FREE_BYTES:
+        raise ResultsWriteError(
+            f"only {free // 2**20} MiB are free at {out}; a run needs {MIN_FREE_BYTES // 2**20} MiB:"
             " free some space or choose another place with --out"
         )
 
 
 def _link(link: Path, target: Path) -> None:
-    draft = draft_of(link)
+    draft = temporary_path_for(link)
     draft.symlink_to(os.path.relpath(target, link.parent))
     draft.replace(link)
 
 
-def from_here(path: Path) -> str:
+def relative_to_cwd(path: Path) -> str:
     """A path as one types it where the program was called: what lies below that folder without it, the rest whole."""
     path, here = path.absolute(), Path.cwd()
     return str(path.relative_to(here) if path.is_relative_to(here) else path)
 
 
-def find_run(out: Path, text: str) -> Path:
+def find_run_folder(out: Path, text: str) -> Path:
     """The folder of a run that a user named: a path, `latest`, `latest-violation`, or the (start of the) folder's name.
 
     Raises:

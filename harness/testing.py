@@ -20,19 +20,19 @@ import msgspec
 
 from splitbrain.checker import History, Model, check, make_model
 from splitbrain.harness.adapters.api import NotDone
-from splitbrain.harness.adapters.catalog import make_ready
+from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Completion, FaultProgress
 from splitbrain.harness.clusters.node_control import NodeControl, ObservedNode
-from splitbrain.harness.clusters.real import LiveCluster
-from splitbrain.harness.config.plan import CARDS, Plan, validate_node_count, with_workloads
-from splitbrain.harness.driver.loop import HEALED_KEY, SETTLE_SECONDS
-from splitbrain.harness.driver.worker import Worker, completion_of, request_for
-from splitbrain.harness.faults.catalog import FAMILIES, full_name
+from splitbrain.harness.clusters.real_cluster import RealCluster
+from splitbrain.harness.config.plan import FAULT_NAMES_BY_KIND, Plan, validate_node_count, with_workloads
+from splitbrain.harness.driver.loop import FIRST_LEADER_TIMEOUT_SECONDS, RECOVERY_PROBE_KEY
+from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
+from splitbrain.harness.faults.catalog import FAULT_TYPES, qualify_fault_name
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.nodes.node_output import quote_output
-from splitbrain.harness.runner.setup import OPENERS
-from splitbrain.harness.util.errors import UsageError, known
-from splitbrain.harness.util.text import escape_for_terminal, joined
+from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.text import escape_for_terminal, join_with_and
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op, is_read
 
@@ -64,7 +64,7 @@ class Recorder:
             self.events.append(event)
 
     @contextmanager
-    def call(self, f: str, key: Any = None, value: Any = None) -> Iterator[Call]:
+    def call(self, f: str, key: Any = None, value: Any = None) -> Iterator[RecordedCall]:
         """An operation of a client of yours: `with history.call("read", "x") as call: call.result = client.get("x")`.
 
         If it raises `NotDone`, it certainly did not happen. After any other exception it may have: that is recorded, and the exception goes on.
@@ -72,7 +72,10 @@ class Recorder:
         process = getattr(self._local, "process", None)
         if process is None:
             process = self._local.process = f"client {next(self._processes)}"
-        called, about = Call(UNSET if f == READ and value is None else value), {"process": process, "f": f, "key": key}
+        called, about = (
+            RecordedCall(UNSET if f == READ and value is None else value),
+            {"process": process, "f": f, "key": key},
+        )
         self.add(**about, type="invoke", value=value)
         try:
             yield called
@@ -93,7 +96,7 @@ class Recorder:
             return History.from_events(list(self.events))
 
 
-class Call:
+class RecordedCall:
     """What became of an operation; `result` is what it was answered."""
 
     def __init__(self, value: Any) -> None:
@@ -112,10 +115,10 @@ def assert_linearizable(history: Recorder | History | list[dict[str, Any]], mode
         raise AssertionError(escape_for_terminal(f"{verdict.verdict}: {verdict.explanation or verdict.reason}"))
 
 
-class Leased:
+class ClusterUnderTest:
     """A running cluster. It is driven by a thread of its own; operations may be asked from any thread."""
 
-    def __init__(self, opened: LiveCluster, workload: str, record: Recorder) -> None:
+    def __init__(self, opened: RealCluster, workload: str, record: Recorder) -> None:
         self.nodes = opened.node_ids
         self._cluster, self._workload, self._record = opened, WORKLOADS[workload], record
         self._workers = {node: queue.LifoQueue[Worker]() for node in self.nodes}
@@ -150,7 +153,7 @@ class Leased:
 
     def node(self, name: str) -> NodeControl:
         """Returns a node that the test can kill, start, and hold at a crash point."""
-        return NodeControl(self._observed[known("node", name, self.nodes)], self._await_recovery)
+        return NodeControl(self._observed[require_known_name("node", name, self.nodes)], self._await_recovery)
 
     def ask(self, f: str, key: str, value: Any = None, *, node: str = "", seconds: float = 2.0) -> Any:
         """Asks an operation as a client that stands beside `node`, and returns the answer.
@@ -160,13 +163,15 @@ class Leased:
             Unknown: it may have happened, or may still.
             ClusterError: a node has ended by itself.
         """
-        beside = known("node", node, self.nodes) if node else self.nodes[next(self._numbers) % len(self.nodes)]
+        beside = (
+            require_known_name("node", node, self.nodes) if node else self.nodes[next(self._numbers) % len(self.nodes)]
+        )
         clients = self._workers[beside]
         if self._trouble:  # nobody takes answers in any more
             raise ClusterError(self._trouble)
         worker, value = clients.get(), self._as_given(value)
         try:
-            op = worker.begin(Op(self._workload.name, f, key, value))
+            op = worker.begin_operation(Op(self._workload.name, f, key, value))
             self._used.append((key, value))
             about = {"f": f, "key": key, "process": op.process}
             self._record.add(**about, type="invoke", value=value)
@@ -174,11 +179,11 @@ class Leased:
             patience = round(seconds * NANOSECONDS)
             if self._trouble:  # since a moment ago
                 raise ClusterError(self._trouble)
-            self._cluster.submit(request_for(worker, node, patience, patience))
-            done, error = completion_of(op, future.result())
+            self._cluster.submit(build_request(worker, node, patience, patience))
+            done, error = classify_completion(op, future.result())
             done = msgspec.structs.replace(done, value=self._as_given(done.value))
             self._record.add(**about, type=done.type, value=done.value, **({"error": error[0]} if error else {}))
-            worker.end(done)
+            worker.end_operation(done)
         finally:
             clients.put(worker)
         if done.type == "ok":
@@ -204,17 +209,17 @@ class Leased:
         It begins once the fault has taken effect, and ends once all has recovered. Before the fault is ended, what the test has used is read at
         every node: a wrong answer mostly comes from a node that the test itself would no longer have asked.
         """
-        family, _, card = full_name(name).partition(":")
-        known("fault", family, (*FAMILIES, *CARDS))
-        deck = FAMILIES[family].deck if family in FAMILIES else None
+        family, _, card = qualify_fault_name(name).partition(":")
+        require_known_name("fault", family, (*FAULT_TYPES, *FAULT_NAMES_BY_KIND))
+        deck = FAULT_TYPES[family].schedule_policy if family in FAULT_TYPES else None
         if deck is None:
-            families = " or ".join(CARDS.get(name, ()))
+            families = " or ".join(FAULT_NAMES_BY_KIND.get(name, ()))
             raise UsageError(f"several fault families have the kind {name!r}: choose {families}")
         number = next(self._numbers)
         order = tuple(Random(number).sample(self.nodes, len(self.nodes)))
-        if refusal := self._cluster.can(family):
+        if refusal := self._cluster.check_fault_support(family):
             raise ClusterError(f"{family} faults do not work here: {refusal.reason}")
-        fault = deck.fault(family, number, card or deck.cards[0], order, Random(number), 0, OPEN_END)
+        fault = deck.build_fault(family, number, card or deck.variants[0], order, Random(number), 0, OPEN_END)
         self._cluster.inject(fault)
         self._active_faults.add(fault.id)
         try:
@@ -229,7 +234,7 @@ class Leased:
 
     def record_crash_points(self) -> None:
         """Records the nodes' crash points and syncs from now on, if the cluster observes their disks."""
-        if self._cluster.context.disk_keeper is not None:
+        if self._cluster.context.optional_disks is not None:
             for node in self._observed.values():
                 node.start_recording()
 
@@ -247,9 +252,9 @@ class Leased:
         if self._active_faults or not all(observed.is_undisturbed for observed in self._observed.values()):
             return
         workload = self._workload
-        final_ops = workload.final_ops([(workload.key or HEALED_KEY, workload.value(1))])
+        final_ops = workload.final_ops([(workload.key or RECOVERY_PROBE_KEY, workload.value(1))])
         probe = next((op for op in final_ops if is_read(op.f, op.value)), None)
-        seconds = RECOVERY_SECONDS * max(1.0, self._cluster.adapter.offer.tempo)
+        seconds = RECOVERY_SECONDS * max(1.0, self._cluster.adapter.capabilities.time_scale)
         deadline = time.monotonic() + seconds
         while probe is not None:
             try:
@@ -340,11 +345,13 @@ def _load_workload(text: str) -> str:
     """Returns the name of the workload, after loading its file if it has one. Raises `UsageError`."""
     file, separator, name = text.partition(".py:")
     if separator:
-        return known("workload", name, with_workloads(Plan(), [f"{file}.py"]).workloads)
+        return require_known_name("workload", name, with_workloads(Plan(), [f"{file}.py"]).workloads)
     names = with_workloads(Plan(), [text]).workloads
     if len(names) > 1:
-        raise UsageError(f"{text} has the workloads {joined(names)}: choose one, as in {Path(text).name}:{names[0]}")
-    return known("workload", names[0], WORKLOADS)
+        raise UsageError(
+            f"{text} has the workloads {join_with_and(names)}: choose one, as in {Path(text).name}:{names[0]}"
+        )
+    return require_known_name("workload", names[0], WORKLOADS)
 
 
 def _format_setting(name: str, value: object) -> str:
@@ -355,23 +362,23 @@ def _format_setting(name: str, value: object) -> str:
 
 
 @contextmanager
-def leased(wanted: dict[str, Any], folder: Path, record: Recorder) -> Iterator[Leased]:
+def open_test_cluster(wanted: dict[str, Any], folder: Path, record: Recorder) -> Iterator[ClusterUnderTest]:
     """A cluster that is there for one test, and gone without a trace at its end."""
     try:
         asked = msgspec.convert(wanted, ClusterRequest)
     except msgspec.ValidationError as error:
         raise UsageError(f"{error}; it takes {', '.join(ClusterRequest.__struct_fields__)}") from error
-    known("cluster", asked.cluster, OPENERS)
+    require_known_name("cluster", asked.cluster, CLUSTER_OPENERS)
     validate_node_count(asked.nodes, "nodes")
     workload = _load_workload(asked.workload)
     options = tuple(_format_setting(name, value) for name, value in asked.settings.items())
     facts = {"cluster": asked.cluster, "seed": 1, "node_count": asked.nodes, "limits": {}}
     said: list[str] = []
     try:
-        adapter = make_ready(asked.system, asked.build, facts, said.append, options)
-        opened = OPENERS[asked.cluster](
+        adapter = prepare_adapter(asked.system, asked.build, facts, said.append, options)
+        opened = CLUSTER_OPENERS[asked.cluster](
             node_ids=Plan(nodes=asked.nodes).node_ids,
-            adapter=adapter.told(workloads=[workload]),
+            adapter=adapter.with_settings(workloads=[workload]),
             folder=folder,
             workers=CLIENTS * asked.nodes,
             say=said.append,
@@ -380,11 +387,11 @@ def leased(wanted: dict[str, Any], folder: Path, record: Recorder) -> Iterator[L
     except ClusterError as error:
         error.args = (escape_for_terminal(str(error)),)  # pytest prints it, and it may quote a node
         raise
-    with closing(Leased(opened, workload, record)) as cluster:
-        if adapter.offer.leads:
-            cluster.await_leader(SETTLE_SECONDS * max(1.0, adapter.offer.tempo))
+    with closing(ClusterUnderTest(opened, workload, record)) as cluster:
+        if adapter.capabilities.has_leader:
+            cluster.await_leader(FIRST_LEADER_TIMEOUT_SECONDS * max(1.0, adapter.capabilities.time_scale))
         if asked.crash_points:
-            if refusal := opened.can(CRASH.name):
+            if refusal := opened.check_fault_support(CRASH.name):
                 raise ClusterError(f"crash points do not work here: {refusal.reason}")
             cluster.record_crash_points()
         yield cluster

@@ -11,7 +11,8 @@ import sys
 import docker
 import pytest
 from docker.errors import DockerException
-from share import THOROUGH
+
+from tests.support.sampling import THOROUGH
 
 SLOW_TEST_SECONDS = 5
 MAX_WORKERS = 8  # each worker holds the compiled checker in memory

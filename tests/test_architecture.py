@@ -12,9 +12,9 @@ import tomllib
 from collections.abc import Iterator
 
 import pytest
-from source_tree import BESIDE, PACKAGES, ROOT, Module, imported_modules, kept_files, modules
 
-from splitbrain.harness.adapters.catalog import SYSTEMS
+from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS
+from tests.support.source_tree import BESIDE, PACKAGES, ROOT, Module, imported_modules, kept_files, modules
 
 pytestmark = pytest.mark.xdist_group("source tree")  # which one worker parses for all of them
 
@@ -118,7 +118,9 @@ def test_our_own_node_is_one_store_of_many() -> None:
         for imported, line in imported_modules(module)
         if imported.startswith("raftnode")
     ]
-    adapters = tuple(f"harness.adapters.{each.file.removesuffix('.py').replace('/', '.')}" for each in SYSTEMS.values())
+    adapters = tuple(
+        f"harness.adapters.{each.file.removesuffix('.py').replace('/', '.')}" for each in SHIPPED_ADAPTERS.values()
+    )
     wrong += [
         f"{module.place}:{line} imports {imported}"
         for module in modules("harness/clusters")
@@ -256,7 +258,7 @@ def test_every_module_is_reached_from_something_that_is_run() -> None:
     for name, module in by_name.items():
         started = any(re.search(rf'"splitbrain\.{re.escape(name)}"', text) for other, text in texts if other != name)
         command = name.startswith("harness.commands.") and name.rpartition(".")[2] in commands
-        adapter = module.place.removeprefix("harness/adapters/") in {each.file for each in SYSTEMS.values()}
+        adapter = module.place.removeprefix("harness/adapters/") in {each.file for each in SHIPPED_ADAPTERS.values()}
         loaded = name.startswith("harness.adapters.") and (
             adapter or any(f'"{module.path.name}"' in text for _, text in texts)
         )

@@ -19,9 +19,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from source_tree import ROOT
 
 from splitbrain.harness import bootstrap
+from tests.support.source_tree import ROOT
 
 ECHO = """import json, sys, idna
 print(json.dumps({"arguments": sys.argv[1:], "prefix": sys.prefix, "path": sys.path}))
@@ -184,14 +184,14 @@ class TestChoiceOfPython:
 @pytest.mark.thorough
 @pytest.mark.parametrize("minor", range(LAUNCHER["NEEDED"][1], LAUNCHER["NEWEST_SUPPORTED"][1] + 1))
 def test_every_locked_package_has_a_wheel_for_every_supported_python(minor: int) -> None:
-    installer = next((tool for tool in bootstrap.installers(ROOT) if tool.is_uv), None)
+    installer = next((tool for tool in bootstrap.find_installers(ROOT) if tool.is_uv), None)
     if installer is None:
         pytest.skip("uv is not installed")
     target = ["--python-version", f"3.{minor}", "--python-platform", "x86_64-manylinux_2_28", "--only-binary", ":all:"]
     options = ["--no-deps", "--no-python-downloads", "--python", sys.executable]
     command = [*installer.command, "compile", *options, *target, str(ROOT / "requirements" / "test.lock")]
     done = subprocess.run(command, env=installer.environment, capture_output=True, text=True, check=False)
-    if done.returncode != 0 and bootstrap.UNREACHABLE.search(done.stderr):
+    if done.returncode != 0 and bootstrap.INDEX_UNREACHABLE_PATTERN.search(done.stderr):
         pytest.skip("no package index can be reached from here")
     assert done.returncode == 0, done.stderr
 
@@ -262,7 +262,7 @@ class TestSetUp:
         folder = clone(tmp_path / "clone")
         done = pretending("from harness import bootstrap; bootstrap._pip_wheel = lambda: None", folder)
         assert done.returncode == 0, done.stderr
-        assert (folder / ".venv" / "bin" / "pip").read_text() != bootstrap.PIP
+        assert (folder / ".venv" / "bin" / "pip").read_text() != bootstrap.PIP_WRAPPER_SCRIPT
 
     def test_a_first_run_does_not_wait_for_the_compiled_search(self, tmp_path: Path) -> None:
         done = start(clone(tmp_path / "clone"))
@@ -394,7 +394,7 @@ class TestSelftest:
         subprocess.run([ready / ".venv-selftest" / "bin" / "python", "-c", "import idna"], check=True)
 
 
-@pytest.mark.parametrize("names", bootstrap.IMPORTED)
+@pytest.mark.parametrize("names", bootstrap.PRECOMPILED_IMPORTS)
 def test_what_is_compiled_for_a_run_exists(names: str) -> None:
     """The set-up would not say so."""
     assert all(importlib.import_module(name) for name in names.split(", "))
@@ -406,7 +406,7 @@ class TestInstallers:
     def test_tests_have_no_installer_of_their_own_and_take_those_of_the_first_environment(self) -> None:
         if not (ROOT / ".venv").exists():
             pytest.skip("these tests were not started by ./splitbrain selftest: there is no .venv")
-        uv, pip = bootstrap.installers(ROOT)
+        uv, pip = bootstrap.find_installers(ROOT)
         assert uv.is_uv
         assert uv.command == (str(ROOT / ".venv" / "bin" / "uv"), "pip")
         assert pip.command == (str(ROOT / ".venv" / "bin" / "python"), "-m", "pip")
@@ -420,7 +420,7 @@ class TestInstallers:
         monkeypatch.setenv("PIP_FIND_LINKS", "/first /second")
         for name in ("UV_DEFAULT_INDEX", "UV_FIND_LINKS"):
             monkeypatch.delenv(name, raising=False)
-        uv, pip = bootstrap.installers(ROOT)
+        uv, pip = bootstrap.find_installers(ROOT)
         assert uv.environment["UV_DEFAULT_INDEX"] == "http://127.0.0.1:9/simple"
         assert uv.environment["UV_FIND_LINKS"] == "/first,/second"
         assert pip.environment["PIP_INDEX_URL"] == "http://127.0.0.1:9/simple"
@@ -437,7 +437,7 @@ class TestInstallers:
             tool.chmod(0o755 if tool is python or "uv" in there else 0o644)
         monkeypatch.setattr(sys, "executable", str(python))
         monkeypatch.setenv("PATH", str(elsewhere.parent))
-        found = [tool.command for tool in bootstrap.installers(tmp_path)]
+        found = [tool.command for tool in bootstrap.find_installers(tmp_path)]
         assert found == [
             *([(str(elsewhere), "pip")] if "uv" in there else []),
             *([(str(python), "-m", "pip")] if "pip" in there else []),

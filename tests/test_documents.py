@@ -16,12 +16,12 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from documents import BLOCK, PAGES, Change, Command, File, Shown, anchors, steps
-from source_tree import ROOT, kept_files
 from typer.main import get_command
 
-from splitbrain.harness.__main__ import application, run_command_line
-from splitbrain.harness.adapters.catalog import SYSTEMS, missing
+from splitbrain.harness.__main__ import build_app, run_command_line
+from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_missing_programs
+from tests.support.document_steps import BLOCK, PAGES, Change, Command, File, Shown, anchors, steps
+from tests.support.source_tree import ROOT, kept_files
 
 PATIENCE = 280  # seconds for one command
 BUDGET = 60
@@ -167,7 +167,7 @@ class Reader:
 def is_store_missing(command: str, output: str) -> bool:
     """Believes a message about a missing program, unless the command's store is known to be installed."""
     system = re.search(r"--system ([\w-]+)(?:\s|$)", command)
-    if system and system[1] in SYSTEMS and not missing(system[1]):
+    if system and system[1] in SHIPPED_ADAPTERS and not find_missing_programs(system[1]):
         return False
     return re.search("apt install|No such file|: not found", output) is not None
 
@@ -264,7 +264,7 @@ def test_every_command_is_one_that_the_product_understands(command: str) -> None
         words = shlex.split(part, comments=True)[1:]
         if not part.startswith("./splitbrain ") or words[0] in {"selftest", "--help"}:
             continue
-        group = get_command(application(words))
+        group = get_command(build_app(words))
         context = group.make_context("splitbrain", words)
         name, called, rest = group.resolve_command(context, [*context._protected_args, *context.args])
         called.make_context(name, rest, parent=context)

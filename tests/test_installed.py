@@ -10,9 +10,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from source_tree import PACKAGES, ROOT, kept_files
 
 from splitbrain.harness import bootstrap
+from tests.support.source_tree import PACKAGES, ROOT, kept_files
 
 NEEDED = ("msgspec", "networkx", "numba", "numpy")
 """What `checker/` imports of others."""
@@ -55,13 +55,13 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     run("git", "clone", "-q", ROOT, folder / "sources", cwd=folder)
     assert run(sys.executable, "-m", "venv", "--without-pip", folder / "venv", cwd=folder).returncode == 0
     python = folder / "venv" / "bin" / "python"
-    installer = next(iter(bootstrap.installers(ROOT)), None)
+    installer = next(iter(bootstrap.find_installers(ROOT)), None)
     if installer is None:
         pytest.skip("these tests were not started by ./splitbrain selftest: neither uv nor pip is there")
     into = ["--python", python] if installer.is_uv else ["--prefix", folder / "venv", "--ignore-installed"]
     for words in (["-r", folder / "needed.txt"], ["--no-deps", folder / "sources"]):
         done = installer.install(*map(str, [*into, *words]))
-        if bootstrap.UNREACHABLE.search(done.stdout):
+        if bootstrap.INDEX_UNREACHABLE_PATTERN.search(done.stdout):
             pytest.skip("no package index can be reached")
         assert done.returncode == 0, done.stdout
     return python

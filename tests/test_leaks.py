@@ -13,8 +13,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from leaks import declared_sets, leaks, planted, simulated
-from source_tree import ROOT
+
+from tests.support.nondeterminism import declared_sets, leaks, planted, simulated
+from tests.support.source_tree import ROOT
 
 pytestmark = pytest.mark.xdist_group("source tree")  # as in test_architecture.py
 
@@ -188,7 +189,7 @@ def test_clocks_threads_and_entropy_are_banned_in_what_a_simulation_runs(text: s
 
 
 def test_the_shells_keep_their_clocks() -> None:
-    for place in ("raftnode/server.py", "harness/clusters/local.py", "tests/test_leaks.py"):
+    for place in ("raftnode/server.py", "harness/clusters/local_cluster.py", "tests/test_leaks.py"):
         assert banned(place, "\n".join(CLOCKS_AND_ENTROPY)) == []
 
 

@@ -9,7 +9,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from source_tree import ROOT
+
+from tests.support.source_tree import ROOT
 
 
 def _tool(name: str) -> str:

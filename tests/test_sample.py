@@ -6,11 +6,10 @@ import re
 import shutil
 from pathlib import Path
 
-from source_tree import ROOT
-
-from splitbrain.harness.reports.counterexample import rows
-from splitbrain.harness.reports.loader import read_run
-from splitbrain.harness.reports.report import write_counterexample, write_report
+from splitbrain.harness.reports.counterexample import counterexample_rows
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.run_report import write_counterexample, write_report
+from tests.support.source_tree import ROOT
 
 SAMPLE = ROOT / "results" / "sample"
 
@@ -19,12 +18,12 @@ def test_the_sample_is_of_a_real_run_and_can_be_drawn_anew(tmp_path: Path) -> No
     """The sample that the README shows is from a real run."""
     folder = shutil.copytree(SAMPLE, tmp_path / "sample")
     run = read_run(folder)
-    assert (run.run["outcome"], run.run["build"]["name"]) == ("violation", "bug:read-without-quorum")
+    assert (run.metadata["outcome"], run.metadata["build"]["name"]) == ("violation", "bug:read-without-quorum")
     assert run.warnings == []
-    assert [row.impossible for row in rows(run)].count(True) == 1
+    assert [row.impossible for row in counterexample_rows(run)].count(True) == 1
     assert (folder / "report.png").read_bytes().startswith(b"\x89PNG")
     drawn = write_report(folder).read_text()
-    assert run.run["explanation"].split(",")[0] in drawn
+    assert run.metadata["explanation"].split(",")[0] in drawn
     before = (SAMPLE / "counterexample" / "core.jsonl").read_bytes()
     assert write_counterexample(folder) is not None
     assert (folder / "counterexample" / "core.jsonl").read_bytes() == before

@@ -10,33 +10,39 @@ from collections.abc import Iterable
 
 import msgspec
 
-from splitbrain.harness.adapters.loader import Offer
+from splitbrain.harness.adapters.loader import AdapterCapabilities
 
 
 class AdapterFinding(msgspec.Struct, frozen=True):
     """One thing that is wrong."""
 
     method: str
-    place: str  # "etcd.py:31"; "" where the method has no place of its own
-    says: str  # what is wrong, without its subject
+    location: str = msgspec.field(name="place")  # "etcd.py:31"; "" where the method has no place of its own
+    problem: str = msgspec.field(name="says")  # what is wrong, without its subject
     advice: str
-    store: str = ""  # what is wrong if the adapter is right; "": then nothing could explain it
+    store_explanation: str = msgspec.field(
+        default="", name="store"
+    )  # what is wrong if the adapter is right; "": then nothing could explain it
 
     @property
-    def sentence(self) -> str:
+    def message(self) -> str:
         """The whole of it."""
         if not self.method:  # somebody else's sentence
-            return self.says
-        at = f" ({self.place})" if self.place else ""
-        either = f"Either {self.store}, or the adapter is wrong. In that case: " if self.store else ""
-        return f"{self.method}(){at} {self.says}. {either}{self.advice}"
+            return self.problem
+        at = f" ({self.location})" if self.location else ""
+        either = (
+            f"Either {self.store_explanation}, or the adapter is wrong. In that case: "
+            if self.store_explanation
+            else ""
+        )
+        return f"{self.method}(){at} {self.problem}. {either}{self.advice}"
 
 
 class AdapterFindings:
     """Gathers them: the first about a method tells its cause, and what follows from that is left out."""
 
-    def __init__(self, offer: Offer) -> None:
-        self._places = offer.places
+    def __init__(self, offer: AdapterCapabilities) -> None:
+        self._places = offer.method_locations
         self.found: list[AdapterFinding] = []
         self.notes: list[str] = []  # what is no mistake, but good to know
         self.failover = 0.0  # seconds until another node led; 0: none did, or that was not tried

@@ -12,9 +12,16 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.adapters.loader import AdapterError
-from splitbrain.harness.cluster import NANOSECONDS, Attempt, ClusterError, Completion, NodeEvent, Request
-from splitbrain.harness.clusters.real import LiveCluster
-from splitbrain.harness.net.interface import LossyNetwork, Pair
+from splitbrain.harness.cluster import (
+    NANOSECONDS,
+    ClusterError,
+    Completion,
+    NodeEvent,
+    OperationAttempt,
+    OperationRequest,
+)
+from splitbrain.harness.clusters.real_cluster import RealCluster
+from splitbrain.harness.net.interface import AddressPair, LossyNetwork
 from splitbrain.harness.nodes.node_output import quote_output
 
 CLIENTS = 30  # beside each node: one for each operation that an adapter can have
@@ -47,7 +54,7 @@ class ClientAnswer(msgspec.Struct, frozen=True):
         return self.became == OK
 
 
-class Unclear(Exception):
+class NoResponseError(Exception):
     """An operation was not answered, so that nothing can be said of what was to be tried."""
 
     def __init__(self, method: str, error: str, value: Any = None) -> None:
@@ -59,13 +66,13 @@ class NodeEnded(ClusterError):
     """A node has ended though nobody asked for it."""
 
 
-class Bench:
+class CheckFixture:
     """Asks one operation at a time, or several that go on at once. Waiting raises `ClusterError` if a node or the adapter fails."""
 
-    def __init__(self, cluster: LiveCluster, abandoned: Event) -> None:
+    def __init__(self, cluster: RealCluster, abandoned: Event) -> None:
         """`abandoned`: nobody waits for the result any more."""
         self.cluster, self._abandoned = cluster, abandoned
-        self.offer = cluster.adapter.offer
+        self.offer = cluster.adapter.capabilities
         self.nodes = cluster.node_ids
         # The clients of `home` send most operations, and lose their responses. The clients of `witness` observe what
         # really happened. A cluster of one node has only one client process, which then plays both parts.
@@ -96,7 +103,7 @@ class Bench:
             return frozenset()
         told = {what: self.do("transact", self.key(), [[what, "", 1]], seconds=1.0) for what in ("append", "w")}
         if not any(each.ok for each in told.values()):
-            raise Unclear("transact", told["w"].error)
+            raise NoResponseError("transact", told["w"].error)
         return frozenset(what for what, each in told.items() if each.ok)
 
     def number(self) -> int:
@@ -132,7 +139,9 @@ class Bench:
         op = f"t{worker}-{next(self._numbers)}"
         self._asked[op] = home, worker
         longest = round(seconds * NANOSECONDS)
-        request = Request(worker, op, f, key, value, prefer, longest, longest, key in self._lists, stop_at_refusal)
+        request = OperationRequest(
+            worker, op, f, key, value, prefer, longest, longest, key in self._lists, stop_at_refusal
+        )
         self.cluster.submit(request)
         return op
 
@@ -163,7 +172,7 @@ class Bench:
         """What an operation is answered. Raises `Unclear` if it is not."""
         told = self.end(self.begin(f, key, value, home=home, prefer=prefer))
         if not told.ok:
-            raise Unclear(f, told.error, value)
+            raise NoResponseError(f, told.error, value)
         return told.value
 
     def read_all(self, reads: Sequence[tuple[str, str, Any]]) -> list[Any]:
@@ -218,12 +227,12 @@ class Bench:
 
     def ask(self, node: str, method: str, seconds: float = 1.0) -> Any:
         """What the adapter says about a node. Raises `AdapterError`."""
-        return self.cluster.companions.ask(node, method, seconds=seconds)
+        return self.cluster.client_processes.call_adapter(node, method, seconds=seconds)
 
     def command(self) -> list[str]:
         """The command line that starts a node; [] if the adapter does not give it twice."""
         try:
-            return list(self.cluster.companions.ask(self.home, "command", seconds=PATIENCE))
+            return list(self.cluster.client_processes.call_adapter(self.home, "command", seconds=PATIENCE))
         except AdapterError:
             return []
 
@@ -233,31 +242,31 @@ class Bench:
         network = self.cluster.backend.network
         return network if isinstance(network, LossyNetwork) else None
 
-    def answers_to(self, home: str) -> list[Pair]:
+    def answers_to(self, home: str) -> list[AddressPair]:
         """From each node to the clients beside one, also to those beside itself, which no fault ever cuts off."""
-        return [(node.address, self.cluster.homes[home]) for node in self.cluster.nodes.values()]
+        return [(node.address, self.cluster.client_addresses[home]) for node in self.cluster.nodes.values()]
 
     @contextmanager
     def deaf(self, *homes: str, but_for: int = 0) -> Iterator[LossyNetwork]:
         """For a while the clients beside these nodes are heard by all nodes, and hear no answers, but for the first ones."""
         assert self.network is not None
-        self.network.mute([pair for home in dict.fromkeys(homes) for pair in self.answers_to(home)], but_for)
+        self.network.drop_responses([pair for home in dict.fromkeys(homes) for pair in self.answers_to(home)], but_for)
         try:
             yield self.network
         finally:
-            self.network.unmute()
+            self.network.stop_dropping_responses()
 
     def answering(self, f: str, key: str, value: Any = None, *, home: str, new: bool = False) -> dict[str, int]:
         """How many answers of which nodes an operation takes. Raises `Unclear` if it fails."""
         assert self.network is not None
         pairs = self.answers_to(home)
-        self.network.mute(pairs, EVERYTHING)
+        self.network.drop_responses(pairs, EVERYTHING)
         try:
             told = self.end(self.begin(f, key, value, home=home, new=new, prefer=self._owners.get(key, "")))
         finally:
-            counted = self.network.unmute()
+            counted = self.network.stop_dropping_responses()
         if not told.ok:
-            raise Unclear(f, told.error)
+            raise NoResponseError(f, told.error)
         return {node: count for node, pair in zip(self.nodes, pairs, strict=True) if (count := counted.get(pair, 0))}
 
     def asks_nobody(self, f: str, value: Any = None, *, key: str = "", home: str = "") -> bool:
@@ -265,11 +274,11 @@ class Bench:
         if self.network is None:
             return False
         home = home or self.home
-        self.network.mute([(client, node) for node, client in self.answers_to(home)], EVERYTHING)
+        self.network.drop_responses([(client, node) for node, client in self.answers_to(home)], EVERYTHING)
         try:
             self.end(self.begin(f, key or self.key(), value, home=home, seconds=1.0))
         finally:
-            said = self.network.unmute()
+            said = self.network.stop_dropping_responses()
         return bool(said) and not any(said.values())
 
     @contextmanager
@@ -278,14 +287,14 @@ class Bench:
         assert self.network is not None
         answers = self.answers_to(home)
         pairs = [*answers, *((client, node) for node, client in answers)]
-        self.network.cut(pairs)
+        self.network.install_partition(pairs)
         try:
             yield
         finally:
-            self.network.heal(pairs)
+            self.network.heal_partition(pairs)
 
 
-def _became(attempts: Sequence[Attempt]) -> ClientAnswer:
+def _became(attempts: Sequence[OperationAttempt]) -> ClientAnswer:
     """Combines attempts as `harness/driver/worker.py` does: a response decides, and "not done" needs every attempt to agree."""
     if not attempts:
         return ClientAnswer(NOT_DONE, error="no attempt could be made")

@@ -27,7 +27,9 @@ PROGRAMMING_ERRORS = (
 )
 PERSISTENT_COUNT = 5
 MAX_SUCCESSES_BETWEEN = 10  # errors that are further apart are glitches, not one persistent error
-ADVICE = "Fix the adapter; if an error response of the store causes this, raise OSError for that response"
+PROGRAMMING_ERROR_ADVICE = (
+    "Fix the adapter; if an error response of the store causes this, raise OSError for that response"
+)
 
 
 def is_programming_error(error: BaseException) -> bool:
@@ -49,7 +51,7 @@ def _comes_from_raise_statement(error: BaseException) -> bool:
     return traceback.tb_frame.f_code.co_code[traceback.tb_lasti] == dis.opmap["RAISE_VARARGS"]
 
 
-class ErrorPersistence:
+class PersistentErrorDetector:
     """Decides whether the programming errors of a call, such as an adapter method, are more than a passing glitch."""
 
     def __init__(self, duration_ns: int) -> None:

@@ -17,10 +17,10 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.http_connection import HttpConnection, parsed_headers
+from splitbrain.harness.adapters.http_connection import HttpConnection, ensure_parsed_headers
 
 LINEARIZABLE, SEQUENTIAL, SESSIONS, STALE_READS = "linearizable", "sequential", "sessions", "stale reads"
-PROMISES = (LINEARIZABLE, SEQUENTIAL, SESSIONS, STALE_READS)
+CONSISTENCY_MODELS = (LINEARIZABLE, SEQUENTIAL, SESSIONS, STALE_READS)
 """What a store may promise its clients, the strongest first."""
 
 
@@ -216,18 +216,18 @@ _mine = threading.local()  # of each client: its connections
 _operation: ContextVar[_Sent | None] = ContextVar("operation", default=None)
 
 
-def begins(address: str = "") -> None:
+def begin_operation(address: str = "") -> None:
     """An operation of this thread begins: nothing has been sent for it. `address`: where its connection leads."""
     _operation.set(_Sent(address))
 
 
-def connects(event: str, arguments: tuple[Any, ...]) -> None:
+def record_connect_event(event: str, arguments: tuple[Any, ...]) -> None:
     """An audit hook, which hears where libraries connect to for an operation."""
     if event == "socket.connect" and (sent := _operation.get()) and isinstance(arguments[1], tuple):
         sent.address = "{}:{}".format(*arguments[1])
 
 
-def reached() -> str:
+def last_contacted_address() -> str:
     """The address to which this client's operation went last; "" if it is not known."""
     sent = _operation.get()
     return sent.address if sent else ""
@@ -245,7 +245,7 @@ class Answer:
     @cached_property
     def headers(self) -> Message:
         """The HTTP headers: `headers["Content-Type"]`, however the node spells the name."""
-        return parsed_headers(self._headers)
+        return ensure_parsed_headers(self._headers)
 
     @property
     def status(self) -> int:
@@ -269,7 +269,7 @@ class Answer:
         return json.loads(self.content)
 
 
-def overlooked() -> int:
+def ignored_error_status() -> int:
     """The status of the last answer to this client's operation, if it is an error at which the adapter has not looked; else 0.
 
     Such an operation must not count as done: that would accuse a store that has said the opposite.
@@ -279,13 +279,13 @@ def overlooked() -> int:
     return last.status if last and last.refuses else 0
 
 
-def answered() -> int:
+def last_response_status() -> int:
     """The status of the last answer to this client's operation; 0 if there was none."""
     sent = _operation.get()
     return sent.status if sent else 0
 
 
-def unasked() -> int:
+def unchecked_error_status() -> int:
     """The status of that answer, if it is an error and the adapter has looked at its content alone; else 0."""
     sent = _operation.get()
     return sent.status if sent and sent.last and not sent.last.asked and sent.status >= 300 else 0

@@ -13,7 +13,7 @@ IDLE_SECONDS = 0.1
 
 
 @dataclass(frozen=True)
-class Call:
+class PendingCall:
     run: Callable[[], None]
     overdue_at: float  # by time.monotonic()
     report_hang: Callable[[int], None]  # gets the id of the thread
@@ -24,13 +24,13 @@ class CallThreads:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._idle: list[queue.SimpleQueue[Call]] = []  # the inbox of each idle thread
-        self._running: dict[int, Call] = {}  # by thread id
+        self._idle: list[queue.SimpleQueue[PendingCall]] = []  # the inbox of each idle thread
+        self._running: dict[int, PendingCall] = {}  # by thread id
 
-    def run_in_new_thread(self, call: Call) -> None:
+    def run_in_new_thread(self, call: PendingCall) -> None:
         threading.Thread(target=self._run, args=(call,), daemon=True).start()
 
-    def run_in_reused_thread(self, call: Call) -> None:
+    def run_in_reused_thread(self, call: PendingCall) -> None:
         """Saves a thread and a connection for calls that come in quick succession."""
         with self._lock:
             if self._idle:
@@ -49,7 +49,7 @@ class CallThreads:
             call.report_hang(thread)
         return deadlines
 
-    def _run(self, call: Call) -> None:
+    def _run(self, call: PendingCall) -> None:
         thread = threading.get_ident()
         with self._lock:
             self._running[thread] = call
@@ -59,8 +59,8 @@ class CallThreads:
             with self._lock:
                 self._running.pop(thread, None)
 
-    def _serve(self, call: Call) -> None:
-        inbox: queue.SimpleQueue[Call] = queue.SimpleQueue()
+    def _serve(self, call: PendingCall) -> None:
+        inbox: queue.SimpleQueue[PendingCall] = queue.SimpleQueue()
         while True:
             self._run(call)
             with self._lock:

@@ -14,32 +14,41 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.builtin.builds import commits_of_node, resolve_build
-from splitbrain.harness.adapters.consistency_levels import promise_named
-from splitbrain.harness.adapters.dependencies import Say, libraries_of
-from splitbrain.harness.adapters.fingerprint import programs_of
-from splitbrain.harness.adapters.git_builds import Repository, made
-from splitbrain.harness.adapters.image import id_inside, image_named, image_of, said_inside
-from splitbrain.harness.adapters.loader import MISUSED, AdapterChoice, Offer, Ready, ready
-from splitbrain.harness.adapters.search_path import add_sbin_to_path
+from splitbrain.harness.adapters.builtin.builds import list_node_commits, resolve_build
+from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
+from splitbrain.harness.adapters.container_image import (
+    ensure_system_image,
+    image_name_in_build,
+    run_in_system_image,
+    system_image_id,
+)
+from splitbrain.harness.adapters.dependencies import LogMessage, install_adapter_libraries
+from splitbrain.harness.adapters.git_builds import Repository, build_sources
+from splitbrain.harness.adapters.loader import MISUSED, AdapterCapabilities, AdapterChoice, LoadResult, load_and_prepare
+from splitbrain.harness.adapters.node_programs import find_node_programs
+from splitbrain.harness.adapters.sbin_path import add_sbin_to_path
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.images import Image
-from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.errors import UsageError, require_known_name
 
-FOLDER = Path(__file__).resolve().parent
-OWN = "splitbrain"
-USUAL = "current"  # the build that is meant where none is named
+ADAPTERS_FOLDER = Path(__file__).resolve().parent
+BUILTIN = "splitbrain"
+DEFAULT_BUILD = "current"  # the build that is meant where none is named
 VERSION_SECONDS = 10.0
 
 
-class Shipped(msgspec.Struct, frozen=True):
+class ShippedAdapter(msgspec.Struct, frozen=True):
     """An adapter of ours."""
 
     file: str
-    adapter: str  # the class
-    says: str
-    needs: Mapping[str, str] = {}  # programs and files that it starts nodes with -> the Debian package that brings each
-    takes: str = ""  # what stands behind its name and a colon; the adapter finds its words in `settings` as `arguments`
+    class_name: str  # the class
+    description: str
+    required_packages: Mapping[
+        str, str
+    ] = {}  # programs and files that it starts nodes with -> the Debian package that brings each
+    argument_name: str = (
+        ""  # what stands behind its name and a colon; the adapter finds its words in `settings` as `arguments`
+    )
 
 
 NEEDS = {  # of the adapters in each file: programs and files that nodes start with, and the Debian packages that bring them
@@ -77,59 +86,68 @@ maelstrom            maelstrom/adapter.py       Maelstrom          any program t
 """
 
 
-def _shipped(file: str, adapter: str, says: str) -> Shipped:
+def _shipped(file: str, adapter: str, says: str) -> ShippedAdapter:
     words = NEEDS.get(file, "").split()
     needs = dict(zip(words[::2], words[1::2], strict=True))
-    return Shipped(file, adapter, says, needs, "COMMAND" if adapter == "Maelstrom" else "")
+    return ShippedAdapter(file, adapter, says, needs, "COMMAND" if adapter == "Maelstrom" else "")
 
 
-SYSTEMS = {name: _shipped(*row) for name, *row in (line.split(maxsplit=3) for line in TABLE.strip().splitlines())}
+SHIPPED_ADAPTERS = {
+    name: _shipped(*row) for name, *row in (line.split(maxsplit=3) for line in TABLE.strip().splitlines())
+}
 
 
-class Adapter(msgspec.Struct, frozen=True):
+class PreparedAdapter(msgspec.Struct, frozen=True):
     """An adapter that is ready for a run."""
 
-    text: str  # as the user named it
-    chosen: AdapterChoice
-    offer: Offer
-    version: list[str]  # the command that says which version of the store this is
+    name: str  # as the user named it
+    choice: AdapterChoice
+    capabilities: AdapterCapabilities
+    version_command: list[str]  # the command that says which version of the store this is
     digest: str  # of its file, and of what that imports from the same folder
     image: Image | None = None  # what its nodes run in, if they are containers
-    other: Adapter | None = None  # with another build, to which nodes may change
+    other_build: PreparedAdapter | None = None  # with another build, to which nodes may change
 
     @property
-    def facts(self) -> dict[str, Any]:
+    def metadata(self) -> dict[str, Any]:
         """What is kept with the run: its settings, and what `prepare` wants to be kept."""
-        settings = {"settings": self.offer.settings} if self.offer.settings else {}
-        return {**settings, **self.chosen.settings.get("facts", {})}
+        settings = {"settings": self.capabilities.settings} if self.capabilities.settings else {}
+        return {**settings, **self.choice.settings.get("facts", {})}
 
-    def told(self, **settings: Any) -> Adapter:
+    def with_settings(self, **settings: Any) -> PreparedAdapter:
         """The same, whose companions know more of the run."""
-        chosen = msgspec.structs.replace(self.chosen, settings={**self.chosen.settings, **settings})
-        other = self.other.told(**settings) if self.other else None
-        return msgspec.structs.replace(self, chosen=chosen, other=other)
+        chosen = msgspec.structs.replace(self.choice, settings={**self.choice.settings, **settings})
+        other = self.other_build.with_settings(**settings) if self.other_build else None
+        return msgspec.structs.replace(self, choice=chosen, other_build=other)
 
-    def describe(self) -> dict[str, Any]:
+    def describe_system(self) -> dict[str, Any]:
         """What is kept with a run."""
         return {
-            "name": self.text,
-            "adapter": self.offer.name,
+            "name": self.name,
+            "adapter": self.capabilities.name,
             "digest": self.digest,
-            "promises": self.offer.promises,
+            "promises": self.capabilities.consistency_model,
             "version": self._said_version(),
             **({"image": self.image.id} if self.image else {}),
         }
 
     def _said_version(self) -> str:
         """What the store's own program says, if it is there and answers in time."""
-        if self.version and self.image and not self.image.folders:
-            return next(iter(said_inside(self.image.id, tuple(self.version), VERSION_SECONDS).strip().splitlines()), "")
-        if not self.version or shutil.which(self.version[0]) is None:
+        if self.version_command and self.image and not self.image.folders:
+            return next(
+                iter(
+                    run_in_system_image(self.image.id, tuple(self.version_command), VERSION_SECONDS)
+                    .strip()
+                    .splitlines()
+                ),
+                "",
+            )
+        if not self.version_command or shutil.which(self.version_command[0]) is None:
             return ""
-        environment = {**os.environ, **self.offer.environment}
+        environment = {**os.environ, **self.capabilities.environment}
         try:
             done = subprocess.run(
-                self.version,
+                self.version_command,
                 capture_output=True,
                 text=True,
                 errors="replace",
@@ -142,32 +160,36 @@ class Adapter(msgspec.Struct, frozen=True):
         return next(iter((done.stdout or done.stderr).strip().splitlines()), "")
 
 
-def missing(name: str) -> dict[str, str]:
+def find_missing_programs(name: str) -> dict[str, str]:
     """Maps each program or file that a shipped adapter needs and this machine lacks to its Debian package."""
     add_sbin_to_path()
     return {
         what: package
-        for what, package in SYSTEMS[name].needs.items()
+        for what, package in SHIPPED_ADAPTERS[name].required_packages.items()
         if not (Path(what).exists() if Path(what).is_absolute() else shutil.which(what))
     }
 
 
-def find(text: str) -> AdapterChoice:
+def find_adapter(text: str) -> AdapterChoice:
     """The adapter that a user named: one of ours, perhaps with what it takes, or FILE.py, or FILE.py:Class. Raises `UsageError`."""
     word, _, argument = text.partition(":")
-    shipped = SYSTEMS.get(word)
-    if shipped and bool(shipped.takes) == bool(argument):
-        return AdapterChoice(str(FOLDER / shipped.file), shipped.adapter, settings={"arguments": _words(argument)})
-    if shipped and shipped.takes:
-        raise UsageError(f"--system {word} needs the command that starts a node: {word}:{shipped.takes}")
+    shipped = SHIPPED_ADAPTERS.get(word)
+    if shipped and bool(shipped.argument_name) == bool(argument):
+        return AdapterChoice(
+            str(ADAPTERS_FOLDER / shipped.file), shipped.class_name, settings={"arguments": _words(argument)}
+        )
+    if shipped and shipped.argument_name:
+        raise UsageError(f"--system {word} needs the command that starts a node: {word}:{shipped.argument_name}")
     file, _, name = text.partition(":") if ".py:" in text else (text, "", "")
     if not file.endswith(".py"):
         if Path(f"{file}.py").is_file():
             raise UsageError(f"unknown system {text!r}; did you mean {file}.py?")
-        known("system", text, [*SYSTEMS, "the path of an adapter, which ends in .py"])
+        require_known_name("system", text, [*SHIPPED_ADAPTERS, "the path of an adapter, which ends in .py"])
     path = Path(file)
     if not path.is_file():
-        raise UsageError(f"there is no adapter {file}: a Python file is expected, or one of {', '.join(SYSTEMS)}")
+        raise UsageError(
+            f"there is no adapter {file}: a Python file is expected, or one of {', '.join(SHIPPED_ADAPTERS)}"
+        )
     return AdapterChoice(str(path.resolve()), name)
 
 
@@ -179,44 +201,46 @@ def _words(command: str) -> list[str]:
         raise UsageError(f"{command!r} is not a command: {error}") from error
 
 
-def digest_of(text: str, build: str, cluster: str, say: Say, options: tuple[str, ...] = ()) -> str:
+def compute_store_digest(text: str, build: str, cluster: str, say: LogMessage, options: tuple[str, ...] = ()) -> str:
     """Names the code that a campaign tests: of our own node its modules, else the adapter, what it imports, and the store's programs.
 
     Raises what finding it raises.
     """
-    if text == OWN:
+    if text == BUILTIN:
         return str(resolve_build(build, cluster).facts["digest"])
-    image = id_inside(named) if (named := image_named(build, cluster)) else ""
+    image = system_image_id(named) if (named := image_name_in_build(build, cluster)) else ""
     chosen, found = _loaded(text, build, {"cluster": cluster, "seed": 1}, image, say, options)
     chosen = msgspec.structs.replace(chosen, settings={"run": "digest", "workloads": [], **found.settings})
     if not image:  # what git does not track may be a log that this campaign writes
         image = str(found.settings.get("facts", {}).get("digest", "")).partition("+")[0]
-        found.sources.extend(programs_of(chosen, found.offer.port))
+        found.sources.extend(find_node_programs(chosen, found.capabilities.port))
     return _digest(found.sources, image)
 
 
-def make_ready(
+def prepare_adapter(
     text: str,
     build: str,
     settings: dict[str, Any],
-    say: Say,
+    say: LogMessage,
     options: tuple[str, ...] = (),
     varied_options: tuple[str, ...] | None = (),
-) -> Adapter:
+) -> PreparedAdapter:
     """Finds an adapter, installs its libraries, and lets it prepare the build. `options`: NAME=VALUE for each of its settings that changes.
 
     `varied_options` has the values of varied settings in the same form. With None, they are chosen by the seed.
 
     Raises `ClusterError` with the adapter's words where it fails, or, of our own node, whatever its builds raise.
     """
-    named = "" if text == OWN else image_named(build, settings["cluster"])
+    named = "" if text == BUILTIN else image_name_in_build(build, settings["cluster"])
     chosen, found = _loaded(text, build, settings, named, say, options, varied_options)
-    for note in found.offer.notes:
+    for note in found.capabilities.notes:
         say(note)
     chosen = msgspec.structs.replace(chosen, settings=found.settings)
-    offer = msgspec.structs.replace(found.offer, promises=promise_named(found.offer.promises))
-    image = image_of(chosen, offer, named, say) if settings["cluster"] == "docker" else None
-    return Adapter(text, chosen, offer, found.version, _digest(found.sources), image)
+    offer = msgspec.structs.replace(
+        found.capabilities, consistency_model=parse_consistency_model(found.capabilities.consistency_model)
+    )
+    image = ensure_system_image(chosen, offer, named, say) if settings["cluster"] == "docker" else None
+    return PreparedAdapter(text, chosen, offer, found.version_command, _digest(found.sources), image)
 
 
 def _digest(files: Iterable[str], image: str = "") -> str:
@@ -234,55 +258,59 @@ def _loaded(
     build: str,
     settings: dict[str, Any],
     image: str,
-    say: Say,
+    say: LogMessage,
     options: tuple[str, ...],
     varied_options: tuple[str, ...] | None = (),
-) -> tuple[AdapterChoice, Ready]:
+) -> tuple[AdapterChoice, LoadResult]:
     """An adapter, and what it says of itself once it has prepared its build; `image`: the build is one."""
-    chosen = find(text)
+    chosen = find_adapter(text)
     settings = {**chosen.settings, **settings}
     chosen = msgspec.structs.replace(
         chosen, build=build, settings=settings, options=options, varied_options=varied_options
     )
-    if text == OWN:
-        return chosen, ready(chosen)  # here and now: it is ours
+    if text == BUILTIN:
+        return chosen, load_and_prepare(chosen)  # here and now: it is ours
     add_sbin_to_path()
-    its_own = "" if image or build == USUAL else build
-    chosen = msgspec.structs.replace(chosen, build=its_own, libraries=libraries_of(Path(chosen.file), say))
+    its_own = "" if image or build == DEFAULT_BUILD else build
+    chosen = msgspec.structs.replace(chosen, build=its_own, libraries=install_adapter_libraries(Path(chosen.file), say))
     found = _asked(chosen)
-    looked_at = "self.source" if found.offer.repository and its_own.startswith("git:") else "self.build"
+    looked_at = "self.source" if found.capabilities.repository and its_own.startswith("git:") else "self.build"
     if its_own and not any(looked_at[4:].encode() in Path(source).read_bytes() for source in found.sources):
         raise UsageError(f"the adapter {text} has no build {its_own!r}: it never looks at {looked_at}")
-    if found.offer.repository:
-        sources = made(_sources_of(found.offer, text), its_own, () if image else found.offer.make, say)
+    if found.capabilities.repository:
+        sources = build_sources(
+            _sources_of(found.capabilities, text), its_own, () if image else found.capabilities.make, say
+        )
         chosen = msgspec.structs.replace(chosen, source=str(sources.folder))
         found = _asked(chosen)
-        found.settings["facts"] = {**sources.facts, **found.settings.get("facts", {})}
+        found.settings["facts"] = {**sources.metadata, **found.settings.get("facts", {})}
     return chosen, found
 
 
-def _sources_of(offer: Offer, text: str) -> Repository:
+def _sources_of(offer: AdapterCapabilities, text: str) -> Repository:
     """The repository that an adapter names. Raises `UsageError` if there is no such folder."""
     if not Path(offer.repository).is_dir():
         raise UsageError(f"`repository` of the adapter {text} is {offer.repository}, and there is no such folder")
     return Repository(Path(offer.repository), f"the store of {text}")
 
 
-def commits_between(text: str, good: str, bad: str, say: Say) -> list[tuple[str, str]]:
+def list_store_commits(text: str, good: str, bad: str, say: LogMessage) -> list[tuple[str, str]]:
     """See `Repository.commits`. Raises `UsageError` also if the adapter names no repository."""
-    if text == OWN:
-        return commits_of_node(good, bad)
-    chosen = find(text)
-    offer = _asked(msgspec.structs.replace(chosen, libraries=libraries_of(Path(chosen.file), say))).offer
+    if text == BUILTIN:
+        return list_node_commits(good, bad)
+    chosen = find_adapter(text)
+    offer = _asked(
+        msgspec.structs.replace(chosen, libraries=install_adapter_libraries(Path(chosen.file), say))
+    ).capabilities
     if not offer.repository:
         raise UsageError(
             f"the adapter {text} does not say where the sources of its store are: give it `repository`, and `make` if"
             " they have to be built (docs/systems.md)"
         )
-    return _sources_of(offer, text).commits(good, bad)
+    return _sources_of(offer, text).list_commits(good, bad)
 
 
-def _asked(chosen: AdapterChoice) -> Ready:
+def _asked(chosen: AdapterChoice) -> LoadResult:
     """What a process of its own answers: nobody else's code runs in this one."""
     done = subprocess.run(
         [sys.executable, "-P", "-m", "splitbrain.harness.adapters.loader"],
@@ -292,7 +320,7 @@ def _asked(chosen: AdapterChoice) -> Ready:
     )
     if done.returncode not in {0, MISUSED} or not done.stdout:
         raise ClusterError(f"the adapter {chosen.file} ended the process that loads it (exit {done.returncode})")
-    found = msgspec.json.decode(done.stdout, type=Ready | str)
+    found = msgspec.json.decode(done.stdout, type=LoadResult | str)
     if isinstance(found, str):
         raise (UsageError if done.returncode == MISUSED else ClusterError)(found)
     return found

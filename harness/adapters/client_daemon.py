@@ -29,13 +29,21 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.api import Node, System, connects
-from splitbrain.harness.adapters.call_threads import Call, CallThreads
-from splitbrain.harness.adapters.client_group import GRACE_SECONDS, ClientGroup, copy_node, keep_time
-from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, load, of_build, place_of, where, where_now
-from splitbrain.harness.adapters.message_framing import READ_BYTES, FrameDecoder, frame, read_frames, write_frame
-from splitbrain.harness.adapters.return_values import shown
-from splitbrain.harness.cluster import Completion, Request
+from splitbrain.harness.adapters.api import Node, System, record_connect_event
+from splitbrain.harness.adapters.call_threads import CallThreads, PendingCall
+from splitbrain.harness.adapters.client_group import GRACE_SECONDS, ClientGroup, copy_node, enforce_deadlines
+from splitbrain.harness.adapters.loader import (
+    AdapterChoice,
+    AdapterError,
+    load_adapter,
+    locate_thread,
+    of_build,
+    place_of,
+    where,
+)
+from splitbrain.harness.adapters.message_framing import READ_BYTES, FrameDecoder, encode_frame, read_frames, write_frame
+from splitbrain.harness.adapters.return_values import format_value
+from splitbrain.harness.cluster import Completion, OperationRequest
 
 LOOK_SECONDS = 0.2  # between two questions who leads
 LOOK_PATIENCE = 0.5
@@ -43,7 +51,7 @@ POLLED_METHODS = frozenset({"leads"})  # faults call these many times a second, 
 COMMANDS = frozenset({"command", "join"})  # methods that return a command line
 
 
-class Place(msgspec.Struct, frozen=True):
+class NodeLocation(msgspec.Struct, frozen=True):
     """A node as adapters are told of it."""
 
     name: str
@@ -62,7 +70,7 @@ class ClientStart(msgspec.Struct, tag="start"):
     """Follows the pipes of all workers of this process."""
 
     chosen: AdapterChoice
-    nodes: tuple[Place, ...]
+    nodes: tuple[NodeLocation, ...]
     home: str  # the node beside which this process stands
     other: AdapterChoice | None = None  # the same adapter with another build, to which nodes may change
     prefix: str = ""  # for keys and client names, where earlier runs have used the same store
@@ -99,13 +107,13 @@ class OperationDone(msgspec.Struct, tag="done"):
 class NodeState(msgspec.Struct, tag="seen"):
     """What the node says of itself, at each change. `term` 0: it does not lead."""
 
-    serves: bool
+    is_serving: bool
     term: int
-    at: int  # ns of the machine's monotonic clock
-    trouble: str = ""  # why it does not serve
+    at_ns: int  # ns of the machine's monotonic clock
+    error: str = ""  # why it does not serve
 
 
-class AdapterFault(msgspec.Struct, tag="broken"):
+class ContractViolation(msgspec.Struct, tag="broken"):
     """The adapter did what no adapter may: what clients hear through it says nothing about the store."""
 
     says: str
@@ -119,7 +127,7 @@ def _sorted_if_set(value: Any) -> Any:
     return sorted(value, key=repr) if isinstance(value, set | frozenset) else value
 
 
-class ClientServer:
+class ClientDaemon:
     """One such process."""
 
     def __init__(
@@ -138,22 +146,23 @@ class ClientServer:
             system,
             [Node(at.name, number, at.host, at.port, Path(at.data)) for number, at in enumerate(start.nodes, start=1)],
             start.home,
-            done=lambda completion: self._report(OperationDone(completion)),
-            broken=lambda says: self._report(AdapterFault(says)),
+            on_completion=lambda completion: self._report(OperationDone(completion)),
+            on_contract_violation=lambda says: self._report(ContractViolation(says)),
             prefix=start.prefix,
         )
-        self._beside = self._home.by_name[start.home]
+        self._beside = self._home.nodes_by_name[start.home]
         self._clients = {
-            worker: self._home.client(read_frames(pipe, Request)) for worker, pipe in request_pipes.items()
+            worker: self._home.start_client(read_frames(pipe, OperationRequest))
+            for worker, pipe in request_pipes.items()
         }
         self._calls = CallThreads()
-        threading.Thread(target=keep_time, args=(self._clients, self._home, self._calls), daemon=True).start()
+        threading.Thread(target=enforce_deadlines, args=(self._clients, self._home, self._calls), daemon=True).start()
 
     def tell(self, message: AdapterReply | NodeState) -> None:
         with self._control_lock:
-            self._control.sendall(frame(message))
+            self._control.sendall(encode_frame(message))
 
-    def _report(self, message: OperationDone | AdapterFault) -> None:
+    def _report(self, message: OperationDone | ContractViolation) -> None:
         with self._output_lock, suppress(BrokenPipeError):  # the harness has ended the run
             write_frame(self._output, message)
 
@@ -167,7 +176,7 @@ class ClientServer:
 
     def _start_call(self, message: AdapterCall) -> None:
         overdue_at = time.monotonic() + message.seconds + GRACE_SECONDS
-        call = Call(partial(self._answer, message), overdue_at, partial(self._hangs, message))
+        call = PendingCall(partial(self._answer, message), overdue_at, partial(self._hangs, message))
         if message.method in POLLED_METHODS:
             self._calls.run_in_reused_thread(call)
         else:
@@ -186,7 +195,7 @@ class ClientServer:
             if call.method == "environment":
                 if not isinstance(result, Mapping):
                     raise AdapterError(
-                        f"environment() ({place_of(method)}) returned {shown(result)}; it must return a dict"
+                        f"environment() ({place_of(method)}) returned {format_value(result)}; it must return a dict"
                     )
                 result = {str(name): str(value) for name, value in result.items()}
             if call.method == "local_state" and isinstance(result, Mapping):
@@ -201,7 +210,7 @@ class ClientServer:
 
     def _hangs(self, call: AdapterCall, thread: int) -> None:
         """The first answer counts: one that comes after this is not heard."""
-        at = where_now(thread, self._file)
+        at = locate_thread(thread, self._file)
         self.tell(AdapterReply(call.number, failure=f"{call.method}() did not return in {call.seconds:g} s ({at})"))
 
     def _watch(self) -> None:
@@ -222,7 +231,7 @@ class ClientServer:
 def _words(command: Any, method: str, place: str) -> list[str]:
     """A command line as it can be started. Raises `AdapterError`."""
     if isinstance(command, str | bytes) or not isinstance(command, Sequence) or not command:
-        raise AdapterError(f"{method}() ({place}) returned {shown(command)}; it must return a list of words")
+        raise AdapterError(f"{method}() ({place}) returned {format_value(command)}; it must return a list of words")
     return [os.fspath(word) if isinstance(word, os.PathLike) else str(word) for word in command]
 
 
@@ -242,22 +251,22 @@ def _receive(control: socket.socket, fds: list[int]) -> Iterator[ControlMessage]
 
 def main() -> int:
     """Serves until the harness closes the socket."""
-    sys.addaudithook(connects)
+    sys.addaudithook(record_connect_event)
     faulthandler.enable()  # a library that crashes leaves at least the stacks, in adapter.log
     control, output = socket.socket(fileno=os.dup(0)), FileIO(os.dup(1), "w")
     os.dup2(2, 1)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)  # else a program that the adapter starts reads what is meant for us
     fds: list[int] = []
     request_pipes: dict[int, FileIO] = {}
-    server: ClientServer | None = None
+    server: ClientDaemon | None = None
     for message in _receive(control, fds):
         if isinstance(message, WorkerPipe):
             request_pipes[message.worker] = FileIO(fds.pop(0))
         elif isinstance(message, ClientStart):
             try:
-                server = ClientServer(message, load(message.chosen), control, request_pipes, output)
+                server = ClientDaemon(message, load_adapter(message.chosen), control, request_pipes, output)
             except AdapterError as error:
-                control.sendall(frame(AdapterReply(0, failure=str(error))))
+                control.sendall(encode_frame(AdapterReply(0, failure=str(error))))
                 return 1
             server.tell(AdapterReply(0))
         elif server is not None:

@@ -31,18 +31,23 @@ from splitbrain.harness.adapters.api import (
     NotDone,
     System,
     Unreachable,
-    answered,
-    begins,
-    overlooked,
-    reached,
-    unasked,
+    begin_operation,
+    ignored_error_status,
+    last_contacted_address,
+    last_response_status,
+    unchecked_error_status,
 )
 from splitbrain.harness.adapters.call_threads import CallThreads
-from splitbrain.harness.adapters.loader import place_of, raised_at, where_now
-from splitbrain.harness.adapters.return_values import UNACKNOWLEDGED, complaint, number_of, taken
-from splitbrain.harness.cluster import NANOSECONDS, Attempt, Completion, Request
+from splitbrain.harness.adapters.loader import locate_thread, place_of, raised_at
+from splitbrain.harness.adapters.return_values import (
+    UNACKNOWLEDGED,
+    find_result_error,
+    normalize_result,
+    normalize_value,
+)
+from splitbrain.harness.cluster import NANOSECONDS, Completion, OperationAttempt, OperationRequest
 
-FIRST_PAUSE, LONGEST_PAUSE = 0.04, 0.2  # seconds between two rounds in which no node could do it
+FIRST_BACKOFF_SECONDS, LONGEST_PAUSE = 0.04, 0.2  # seconds between two rounds in which no node could do it
 # While no node serves, all clients wait and would ask the same nodes hundreds of times a second. So the clients of one
 # place share what they learn: for these times, they skip a node that has just refused one of them. An operation's first
 # attempt is never skipped. REFUSAL_SECONDS is short because some bugs show only in a new leader's first milliseconds.
@@ -53,9 +58,9 @@ DISCONNECT_SECONDS = 10.0
 BETWEEN_STACKS = 1.0  # seconds: all clients stand still while it is looked up where one of them hangs
 LONGEST_WORDS = 200
 CACHED_ADDRESSES = 256
-READS = frozenset({"read", "elements", "read_pair", "members", "total", "messages", "contains", "balances"})
+READ_OPERATIONS = frozenset({"read", "elements", "read_pair", "members", "total", "messages", "contains", "balances"})
 RECEIVE = "receive"
-GIVES = READS | {RECEIVE}  # operations that are answered with a value
+GIVES = READ_OPERATIONS | {RECEIVE}  # operations that are answered with a value
 ABSENT = frozenset({404, 410})  # statuses that say that nothing is there
 CALLERS = ("client_group.py:", "client_daemon.py:")  # the modules that call an adapter's methods
 PLAIN_RESULTS = frozenset({type(None), bool, int, str, list})  # certainly not awaitable
@@ -73,8 +78,8 @@ class ClientGroup:
         system: System,
         nodes: Sequence[Node],
         home: str,
-        done: Done,
-        broken: Callable[[str], None] = lambda _says: None,
+        on_completion: Done,
+        on_contract_violation: Callable[[str], None] = lambda _says: None,
         prefix: str = "",
     ) -> None:
         """`broken` is called if the adapter breaks its contract, so that the run can show nothing about the store.
@@ -82,20 +87,26 @@ class ClientGroup:
         `prefix` goes in front of every key and client name that the store sees.
         """
         self.prefix = prefix
-        self.system, self.nodes, self.home, self.done, self.broken = system, tuple(nodes), home, done, broken
+        self.system, self.nodes, self.home, self.done, self.broken = (
+            system,
+            tuple(nodes),
+            home,
+            on_completion,
+            on_contract_violation,
+        )
         self.has_own_connect = getattr(system.connect, "__func__", None) is not System.connect
         self.file = Path(inspect.getfile(type(system)))
-        self.by_name = {node.name: node for node in nodes}
+        self.nodes_by_name = {node.name: node for node in nodes}
         self.leader = ""
-        self._unreachable_until = dict.fromkeys(self.by_name, 0.0)
+        self._unreachable_until = dict.fromkeys(self.nodes_by_name, 0.0)
         # Reads and updates are kept apart, because a node may serve reads while it refuses updates.
-        self._refuses_until = {reads: dict.fromkeys(self.by_name, 0.0) for reads in (False, True)}
+        self._refuses_until = {reads: dict.fromkeys(self.nodes_by_name, 0.0) for reads in (False, True)}
         self.loop: Any = None  # asyncio's event loop, once an `async` method has been called
         self.lock = threading.Lock()
         self._looked = 0.0
         self._logged_places: set[str] = set()
         self._places: dict[tuple[tuple[int, int], ...], str] = {}  # by the lines and instructions of a traceback
-        self.node_at = lru_cache(CACHED_ADDRESSES)(self._find_node)
+        self.resolve_node = lru_cache(CACHED_ADDRESSES)(self._find_node)
 
     def wait(self, result: Any, seconds: float) -> Any:
         """What a method returned, whether it is `async` or not."""
@@ -147,11 +158,11 @@ class ClientGroup:
         if now < self._looked + BETWEEN_STACKS:
             return ""
         self._looked = now
-        return where_now(thread, self.file)
+        return locate_thread(thread, self.file)
 
-    def client(self, requests: Iterator[Request]) -> Client:
+    def start_client(self, requests: Iterator[OperationRequest]) -> AdapterClient:
         """A new client. The adapter of our own node brings a class for them, which needs no method for each operation."""
-        made: Client = getattr(self.system, "_client", Client)(self, requests)
+        made: AdapterClient = getattr(self.system, "_client", AdapterClient)(self, requests)
         return made
 
     def _find_node(self, told: str) -> str:
@@ -162,7 +173,7 @@ class ClientGroup:
         found = exact or [node.name for node in self.nodes if node.host == host]
         return found[0] if len(found) == 1 else ""
 
-    def record_attempt(self, name: str, attempt: Attempt, *, reads: bool) -> None:
+    def record_attempt(self, name: str, attempt: OperationAttempt, *, reads: bool) -> None:
         """Remembers whether a node has refused an attempt."""
         now, is_refused = time.monotonic(), not (attempt.status or attempt.sent)
         self._unreachable_until[name] = now + UNREACHABLE_SECONDS if attempt.error == CONNECT_FAILED else 0.0
@@ -180,27 +191,27 @@ class ClientGroup:
         """
         if not self.system.moves:
             return ""
-        now, names = time.monotonic(), list(self.by_name)
+        now, names = time.monotonic(), list(self.nodes_by_name)
         place = names.index(node) + 1
-        for name in (self.node_at(named), self.leader, *names[place:], *names[:place]):
+        for name in (self.resolve_node(named), self.leader, *names[place:], *names[:place]):
             if name and name not in asked and self._unreachable_until[name] <= now:
                 return name
         return ""
 
 
-class Client:
+class AdapterClient:
     """One worker: a thread that takes operations; one that does not come back in time is given up, and another takes its place."""
 
-    def __init__(self, home: ClientGroup, requests: Iterator[Request]) -> None:
+    def __init__(self, home: ClientGroup, requests: Iterator[OperationRequest]) -> None:
         """`requests` blocks until there is a next one."""
-        self._home = home
+        self._group = home
         self.requests = requests
         self.overdue_at = math.inf  # when the open operation must be given up, by time.monotonic()
         self._connections: dict[str, Any] = {}
         self._reached: dict[str, str] = {}  # the addresses to which these lead: libraries look for a leader, too
-        self._open: Request | None = None
-        self._made: list[Attempt] = []  # of the open operation
-        self._node = ""  # that is being asked
+        self._open: OperationRequest | None = None
+        self._made: list[OperationAttempt] = []  # of the open operation
+        self._current_node = ""  # that is being asked
         self._waited = 0  # ns between attempts
         self._thread = 0
         self._lock = threading.Lock()
@@ -213,8 +224,8 @@ class Client:
             if request is None or now < self.overdue_at:
                 return None
             self._open, self.overdue_at = None, math.inf
-        place = {"method": request.f, "at": self._home.hangs(self._thread)}
-        lost = Attempt(self._node, error="timeout: the client did not return in time", body=place)
+        place = {"method": request.f, "at": self._group.hangs(self._thread)}
+        lost = OperationAttempt(self._current_node, error="timeout: the client did not return in time", body=place)
         return Completion(request.worker, request.op, (*self._made, lost), self._waited)
 
     def _run(self) -> None:
@@ -222,54 +233,54 @@ class Client:
         try:
             self._serve_requests()
         except msgspec.ValidationError as error:
-            self._home.broken(f"a client got a malformed operation from the workload: {error}")
+            self._group.broken(f"a client got a malformed operation from the workload: {error}")
 
     def _serve_requests(self) -> None:
         for request in self.requests:
             with self._lock:
-                self._made, self._node, self._waited = [], request.prefer or self._home.home, 0
+                self._made, self._current_node, self._waited = [], request.preferred_node or self._group.home, 0
                 self._open = request
-                self.overdue_at = time.monotonic() + request.deadline / NANOSECONDS + GRACE_SECONDS
+                self.overdue_at = time.monotonic() + request.deadline_ns / NANOSECONDS + GRACE_SECONDS
             attempts = self._operate_with_prefix(request)
             with self._lock:
                 if self._open is not request:
                     break  # given up: another client has taken this one's place
                 self._open, self.overdue_at = None, math.inf
             try:
-                self._home.done(Completion(request.worker, request.op, tuple(attempts), self._waited))
+                self._group.done(Completion(request.worker, request.op, tuple(attempts), self._waited))
             except (ValueError, OverflowError):  # it cannot cross the pipe, such as an integer of 65 bits
-                unreadable = tuple(Attempt(each.node, error="unreadable") for each in attempts)
-                self._home.done(Completion(request.worker, request.op, unreadable, self._waited))
+                unreadable = tuple(OperationAttempt(each.node, error="unreadable") for each in attempts)
+                self._group.done(Completion(request.worker, request.op, unreadable, self._waited))
         for name in tuple(self._connections):
             self._drop(name)
 
-    def _operate_with_prefix(self, request: Request) -> list[Attempt]:
+    def _operate_with_prefix(self, request: OperationRequest) -> list[OperationAttempt]:
         """Runs an operation under the group's prefix. The store sees the prefix, the history does not."""
-        prefix = self._home.prefix
+        prefix = self._group.prefix
         if not prefix:
-            return self._operate(request)
+            return self._run_attempts(request)
         # The id gets the prefix too, because stores recognize retries and lock holders by the client name in it.
         prefixed = msgspec.structs.replace(request, op=prefix + request.op, key=f"{prefix}{request.key}")
         if request.f != "transact":
-            return self._operate(prefixed)
+            return self._run_attempts(prefixed)
         steps = [[what, f"{prefix}{key}", value] for what, key, value in request.value]
-        attempts = self._operate(msgspec.structs.replace(prefixed, value=steps))
+        attempts = self._run_attempts(msgspec.structs.replace(prefixed, value=steps))
         return [_with_keys_of(request, attempt) for attempt in attempts]
 
-    def _operate(self, request: Request) -> list[Attempt]:
+    def _run_attempts(self, request: OperationRequest) -> list[OperationAttempt]:
         """Attempts until one decides or the time is over. A client pauses only once no node is left to ask."""
-        home, end = self._home, time.monotonic() + request.deadline / NANOSECONDS
-        reads = request.f.replace("-", "_") in READS
-        name = request.prefer or (home.home if reads else home.leader or home.home)
+        home, end = self._group, time.monotonic() + request.deadline_ns / NANOSECONDS
+        reads = request.f.replace("-", "_") in READ_OPERATIONS
+        name = request.preferred_node or (home.home if reads else home.leader or home.home)
         attempts = self._made
-        pause, asked, sought = FIRST_PAUSE, set[str](), False
+        pause, asked, sought = FIRST_BACKOFF_SECONDS, set[str](), False
         while (left := end - time.monotonic()) > 0:
-            self._node = name
-            attempt, named = self._attempt(request, name, min(left, request.attempt_timeout / NANOSECONDS))
+            self._current_node = name
+            attempt, named = self._attempt(request, name, min(left, request.attempt_timeout_ns / NANOSECONDS))
             if attempt.status:
-                address = self._reached[name] = reached()
-                by = home.node_at(address)
-                attempt = attempt if by in {"", name} else msgspec.structs.replace(attempt, by=by)
+                address = self._reached[name] = last_contacted_address()
+                by = home.resolve_node(address)
+                attempt = attempt if by in {"", name} else msgspec.structs.replace(attempt, served_by=by)
             attempts.append(attempt)
             refused = attempt.status == 0 and not attempt.sent
             home.record_attempt(name, attempt, reads=reads)
@@ -287,72 +298,85 @@ class Client:
             asked.add(name)
             following = home.after(name, named, asked)
             while not following and (left := end - time.monotonic()) > 0:
-                self._pause(min(pause, left))
+                self._back_off(min(pause, left))
                 pause = min(pause * 2, LONGEST_PAUSE)
                 asked = home.refusing_nodes(reads=reads)
                 following = home.after(name, named, asked) if home.system.moves else name
             name = following
         return attempts
 
-    def _pause(self, seconds: float) -> None:
+    def _back_off(self, seconds: float) -> None:
         """Lets time pass between attempts."""
         began = time.monotonic_ns()
         time.sleep(seconds)
         self._waited += time.monotonic_ns() - began
 
-    def _attempt(self, request: Request, name: str, seconds: float) -> tuple[Attempt, str]:
+    def _attempt(self, request: OperationRequest, name: str, seconds: float) -> tuple[OperationAttempt, str]:
         """One call of the adapter's method; also who can do it instead, if this node said anything of that."""
-        home = self._home
+        home = self._group
         who, _, number = request.op.rpartition("-")
-        node = copy_node(home.by_name[name], seconds=max(seconds, 0.05), client=who, operation=int(number or 0))
+        node = copy_node(home.nodes_by_name[name], seconds=max(seconds, 0.05), client=who, operation=int(number or 0))
         try:
             client = self._connected(node) if home.has_own_connect else node
         except Exception as error:  # noqa: BLE001 - whatever an adapter raises: nothing was asked yet
             elsewhere, place = _elsewhere(error) or _refused(error, node), home.place(error, "connect")
-            attempt = Attempt(name, error=words_of(error), sent=False, definite=bool(elsewhere), body=place)
+            attempt = OperationAttempt(
+                name, error=describe_error(error), sent=False, definite=bool(elsewhere), body=place
+            )
             return self._blame(attempt, error, "connect"), elsewhere
-        begins(self._reached.get(name, ""))
+        begin_operation(self._reached.get(name, ""))
         try:
             result = home.wait(_call(home.system, request, client), seconds)
         except Differs as error:
-            return Attempt(name, 409, "cas-mismatch", definite=True, body={"actual": number_of(error.found)}), ""
+            return OperationAttempt(
+                name, 409, "cas-mismatch", definite=True, body={"actual": normalize_value(error.found)}
+            ), ""
         except NotDone as error:
             if error.final:
-                return Attempt(name, 409, words_of(error), definite=True, body={"answered": answered()}), ""
+                return OperationAttempt(
+                    name, 409, describe_error(error), definite=True, body={"answered": last_response_status()}
+                ), ""
             self._drop(name)  # whoever says that it may not is asked anew where to go
-            elsewhere, place = _elsewhere(error), {**home.place(error, request.f), "answered": answered()}
-            return Attempt(name, error=words_of(error), sent=False, definite=bool(elsewhere), body=place), elsewhere
+            elsewhere, place = _elsewhere(error), {**home.place(error, request.f), "answered": last_response_status()}
+            return OperationAttempt(
+                name, error=describe_error(error), sent=False, definite=bool(elsewhere), body=place
+            ), elsewhere
         except Doubt as error:
-            return Attempt(name, 409, words_of(error), body={}), ""
+            return OperationAttempt(name, 409, describe_error(error), body={}), ""
         except Exception as error:  # noqa: BLE001 - it may have happened, and its answer may still come over the old connection
             self._drop(name)
-            about = {**home.place(error, request.f), "answered": answered()}
-            return self._blame(Attempt(name, error=words_of(error), body=about), error, request.f), ""
+            about = {**home.place(error, request.f), "answered": last_response_status()}
+            return self._blame(OperationAttempt(name, error=describe_error(error), body=about), error, request.f), ""
         wrong = ""
-        if missed := overlooked():
+        if missed := ignored_error_status():
             wrong = f"did not look at an answer with status {missed}"
-        elif result is None and request.f.replace("-", "_") in GIVES and (status := unasked()) and status not in ABSENT:
+        elif (
+            result is None
+            and request.f.replace("-", "_") in GIVES
+            and (status := unchecked_error_status())
+            and status not in ABSENT
+        ):
             wrong = f"took an answer with status {status} for a value"
         if wrong:
-            return Attempt(name, error=f"{_named(home.system, request)} {wrong}"), ""
-        if wrong := complaint(request.f, result, request.value):
+            return OperationAttempt(name, error=f"{_named(home.system, request)} {wrong}"), ""
+        if wrong := find_result_error(request.f, result, request.value):
             home.broken(f"{_named(home.system, request)} {wrong}")
-            return Attempt(name, error="unreadable"), ""
+            return OperationAttempt(name, error="unreadable"), ""
         if request.f in {"cas", "cas-pair"} and result is False:
-            return Attempt(name, 409, "cas-refused", definite=True, body={}), ""
+            return OperationAttempt(name, 409, "cas-refused", definite=True, body={}), ""
         if request.f == RECEIVE and result is not None:
             result = self._acknowledged(name, (result[0], _leave) if request.value else result, seconds)
-        return Attempt(name, 200, body={"value": taken(request.f, result, request.value)}), ""
+        return OperationAttempt(name, 200, body={"value": normalize_result(request.f, result, request.value)}), ""
 
-    def _blame(self, attempt: Attempt, error: Exception, f: str) -> Attempt:
+    def _blame(self, attempt: OperationAttempt, error: Exception, f: str) -> OperationAttempt:
         """Marks an attempt that failed through a programming error in the adapter.
 
         An adapter that stumbles over an HTTP error response is not blamed: the store has failed first.
         """
-        status = answered()
+        status = last_response_status()
         if status >= 300 and status not in ABSENT:
             return attempt
-        adapter_error = self._home.log_adapter_error(error, f.replace("-", "_"))
+        adapter_error = self._group.log_adapter_error(error, f.replace("-", "_"))
         if adapter_error is None:
             return attempt
         return msgspec.structs.replace(attempt, body={**attempt.body, "adapter_error": adapter_error})
@@ -360,10 +384,10 @@ class Client:
     def _acknowledged(self, name: str, received: tuple[Any, Callable[[], Any]], seconds: float) -> Any:
         """Acknowledges an element that was received; returns what is recorded of it."""
         element, acknowledge = received
-        doubtful = {UNACKNOWLEDGED: number_of(element)}
-        self._made.append(Attempt(name, 200, body={"value": doubtful}))  # all that is known if this hangs
+        doubtful = {UNACKNOWLEDGED: normalize_value(element)}
+        self._made.append(OperationAttempt(name, 200, body={"value": doubtful}))  # all that is known if this hangs
         try:
-            done = self._home.wait(acknowledge(), seconds) is not False and not overlooked()
+            done = self._group.wait(acknowledge(), seconds) is not False and not ignored_error_status()
         except Exception as error:  # noqa: BLE001 - it may have arrived, and the store gives back what a lost client had
             done = False
             if not isinstance(error, Doubt):
@@ -375,10 +399,10 @@ class Client:
         """The connection to a node. Where `connect` gives back a node, that is told how much time this call has."""
         kept = self._connections.get(node.name)
         if kept is None:
-            home = self._home
-            begins()
+            home = self._group
+            begin_operation()
             kept = self._connections[node.name] = home.wait(home.system.connect(node, home.nodes), node.seconds)
-            self._reached[node.name] = reached()
+            self._reached[node.name] = last_contacted_address()
         return copy_node(kept, seconds=node.seconds, operation=node.operation) if isinstance(kept, Node) else kept
 
     def _drop(self, name: str) -> None:
@@ -390,7 +414,7 @@ class Client:
 
     def _disconnect(self, connection: Any) -> None:
         with contextlib.suppress(Exception):  # it may be broken already
-            self._home.wait(self._home.system.disconnect(connection), DISCONNECT_SECONDS)
+            self._group.wait(self._group.system.disconnect(connection), DISCONNECT_SECONDS)
 
 
 def copy_node(node: Node, **changes: Any) -> Node:
@@ -402,7 +426,7 @@ def copy_node(node: Node, **changes: Any) -> Node:
     return copy
 
 
-def _with_keys_of(transaction: Request, attempt: Attempt) -> Attempt:
+def _with_keys_of(transaction: OperationRequest, attempt: OperationAttempt) -> OperationAttempt:
     """Returns the attempt with the transaction's own keys in the steps of its result."""
     if attempt.status != 200:
         return attempt
@@ -426,18 +450,20 @@ def _refused(error: BaseException, node: Node) -> str:
     return ""
 
 
-def _method(system: System, request: Request) -> Callable[..., Any]:
+def _method(system: System, request: OperationRequest) -> Callable[..., Any]:
     """The method that is named as the operation."""
     found: Callable[..., Any] = getattr(system, request.f.replace("-", "_"))
     return found
 
 
-def _call(system: System, request: Request, client: Any) -> Any:
+def _call(system: System, request: OperationRequest, client: Any) -> Any:
     """Calls the method of an operation, with its arguments as strings."""
     method, value = _method(system, request), request.value
     if request.f == "transact":  # its keys stand in its steps
         steps = [[None if each is None else str(each) for each in step] for step in value]
-        return method(client, steps, *([request.lists] if len(inspect.signature(method).parameters) > 2 else []))
+        return method(
+            client, steps, *([request.keys_hold_lists] if len(inspect.signature(method).parameters) > 2 else [])
+        )
     arguments = [] if value is None or request.f == RECEIVE else value if request.f.startswith("cas") else [value]
     if request.f == "transfer":
         arguments = [value["from"], value["to"], value["amount"]]
@@ -449,13 +475,13 @@ def _leave() -> None:
     raise ConnectionError
 
 
-def _named(system: System, request: Request) -> str:
+def _named(system: System, request: OperationRequest) -> str:
     """The method of an operation as its author finds it: "read() (etcd.py:31)"."""
     method = _method(system, request)
     return f"{method.__name__}() ({place_of(method)})"
 
 
-def words_of(error: BaseException) -> str:
+def describe_error(error: BaseException) -> str:
     """An error as a history keeps it: a word, and what else there is to say."""
     if isinstance(error, (NotDone, Doubt)):
         text = str(error) or type(error).__name__
@@ -472,15 +498,15 @@ def words_of(error: BaseException) -> str:
     return text[:LONGEST_WORDS].encode(errors="replace").decode()
 
 
-def replace_overdue(clients: dict[int, Client], home: ClientGroup, now: float) -> None:
+def replace_overdue(clients: dict[int, AdapterClient], home: ClientGroup, now: float) -> None:
     """Replaces each client whose operation is overdue."""
     for worker, client in clients.items():
         if lost := client.given_up(now):
-            clients[worker] = home.client(client.requests)
+            clients[worker] = home.start_client(client.requests)
             home.done(lost)
 
 
-def keep_time(clients: dict[int, Client], home: ClientGroup, calls: CallThreads | None = None) -> None:
+def enforce_deadlines(clients: dict[int, AdapterClient], home: ClientGroup, calls: CallThreads | None = None) -> None:
     """Gives up operations and calls as soon as they are overdue, for as long as this process lives."""
     while True:
         now = time.monotonic()

@@ -19,19 +19,19 @@ from typing import Any, Protocol
 
 from splitbrain.harness.adapters.client_daemon import (
     AdapterCall,
-    AdapterFault,
     AdapterReply,
     ClientStart,
+    ContractViolation,
     ControlMessage,
+    NodeLocation,
     NodeState,
     OperationDone,
-    Place,
     WatchNode,
     WorkerPipe,
 )
 from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, AdapterProgrammingError
-from splitbrain.harness.adapters.message_framing import READ_BYTES, FrameDecoder, frame, write_frame
-from splitbrain.harness.cluster import ClusterError, Completion, Request
+from splitbrain.harness.adapters.message_framing import READ_BYTES, FrameDecoder, encode_frame, write_frame
+from splitbrain.harness.cluster import ClusterError, Completion, OperationRequest
 
 START_SECONDS = 20.0
 END_SECONDS = 1.0
@@ -69,7 +69,7 @@ class ClientProcess:
         self._waiting: dict[int, queue.SimpleQueue[AdapterReply]] = {0: queue.SimpleQueue()}
         self._writing = threading.Lock()
         self._request_pipes: dict[int, FileIO] = {}  # by worker
-        self._output_decoder = FrameDecoder(OperationDone | AdapterFault)
+        self._output_decoder = FrameDecoder(OperationDone | ContractViolation)
         self._control, their_control = socket.socketpair()
         self.output, their_output = _open_pipe()
         try:
@@ -88,14 +88,14 @@ class ClientProcess:
 
     def send(self, message: ControlMessage, fds: Sequence[int] = ()) -> None:
         """Sends a control message. If the process has ended, the thread that reads from it reports that."""
-        data = frame(message)
+        data = encode_frame(message)
         with self._writing, suppress(ConnectionError):
             if self._control.fileno() < 0:
                 return
             sent = socket.send_fds(self._control, [data], fds) if fds else 0
             self._control.sendall(data[sent:])
 
-    def submit(self, request: Request) -> None:
+    def submit(self, request: OperationRequest) -> None:
         """Starts an operation. Raises `ClusterError` if the process is known to be gone."""
         if self.ended.is_set():
             raise self.why_ended()
@@ -133,7 +133,7 @@ class ClientProcess:
 
     def why_ended(self) -> ClusterError:
         """What is known of its end."""
-        died = f"the process that runs the clients of {self.home} died ({how_it_ended(self.process.wait(END_SECONDS))})"
+        died = f"the process that runs the clients of {self.home} died ({describe_exit_status(self.process.wait(END_SECONDS))})"
         return ClusterError(f"{died}; adapter.log in the run's folder has its last words")
 
     def started(self) -> None:
@@ -176,7 +176,7 @@ def _open_pipe() -> tuple[FileIO, FileIO]:
     return FileIO(read_fd, "r"), FileIO(write_fd, "w")
 
 
-def how_it_ended(status: int | None) -> str:
+def describe_exit_status(status: int | None) -> str:
     """An exit status in words: "SIGSEGV", "exit 1". A process that has waited for another one hands its signal 11 on as exit 245."""
     number = -(status or 0) % 256
     return signal.Signals(number).name if signal.SIGHUP < number <= signal.SIGSYS else f"exit {status}"
@@ -187,56 +187,56 @@ class ClientProcesses:
 
     def __init__(
         self,
-        chosen: AdapterChoice,
-        places: Sequence[Place],
-        workers: int,
-        begin: Begin,
+        choice: AdapterChoice,
+        nodes: Sequence[NodeLocation],
+        worker_count: int,
+        spawn: Begin,
         *,
-        other: AdapterChoice | None = None,
+        other_build: AdapterChoice | None = None,
         prefix: str = "",
-        deliver: Callable[[Completion], None],
-        seen: Callable[[str, NodeState], None],
-        broken: Callable[[BaseException], None],
-        watch: Callable[[int, Callable[[], bool]], Callable[[], object]],
+        on_completion: Callable[[Completion], None],
+        on_node_state: Callable[[str, NodeState], None],
+        on_error: Callable[[BaseException], None],
+        watch_fd: Callable[[int, Callable[[], bool]], Callable[[], object]],
     ) -> None:
         """Starts them; `broken` hears of one that ends before `close`, and of an adapter that does what none may.
 
         `watch` is `Reports.watch`: completions are delivered in the thread that polls.
         """
-        self._all = {}
+        self._processes = {}
         self._unwatchers = []
-        for number, place in enumerate(places):
-            start = ClientStart(chosen, tuple(places), place.name, other, prefix)
-            its_workers = range(number, workers, len(places))
-            process = self._all[place.name] = ClientProcess(
-                start, begin, its_workers, partial(seen, place.name), broken
+        for number, place in enumerate(nodes):
+            start = ClientStart(choice, tuple(nodes), place.name, other_build, prefix)
+            its_workers = range(number, worker_count, len(nodes))
+            process = self._processes[place.name] = ClientProcess(
+                start, spawn, its_workers, partial(on_node_state, place.name), on_error
             )
-            self._unwatchers.append(watch(process.output.fileno(), partial(process.read_output, deliver)))
-        self._in_order = list(self._all.values())
+            self._unwatchers.append(watch_fd(process.output.fileno(), partial(process.read_output, on_completion)))
+        self._in_order = list(self._processes.values())
 
-    def started(self) -> None:
+    def await_started(self) -> None:
         """Waits until the adapter is loaded everywhere. Raises `AdapterError`."""
-        for each in self._all.values():
+        for each in self._processes.values():
             each.started()
 
-    def submit(self, request: Request) -> None:
+    def submit(self, request: OperationRequest) -> None:
         """Starts an operation; its completion is delivered later. Raises `ClusterError` if the process is gone."""
         self._in_order[request.worker % len(self._in_order)].submit(request)
 
-    def ask(self, node: str, method: str, *arguments: Any, seconds: float, **more: bool) -> Any:
+    def call_adapter(self, node: str, method: str, *arguments: Any, seconds: float, **more: bool) -> Any:
         """Calls a method of the adapter beside a node, about that node; `more`: see `AdapterCall`. Raises `AdapterError`."""
-        return self._all[node].ask(method, arguments, seconds, **more)
+        return self._processes[node].ask(method, arguments, seconds, **more)
 
-    def watch(self) -> None:
+    def start_polling_nodes(self) -> None:
         """From now on `seen` hears whether nodes serve and lead."""
-        for each in self._all.values():
+        for each in self._processes.values():
             each.send(WatchNode())
 
     def close(self) -> None:
         """Ends them all."""
         for unwatch in self._unwatchers:
             unwatch()
-        for each in self._all.values():
+        for each in self._processes.values():
             each.close()
-        for each in self._all.values():
+        for each in self._processes.values():
             each.process.wait(END_SECONDS)

@@ -18,15 +18,15 @@ import tomllib
 from collections.abc import Callable
 from pathlib import Path
 
-from splitbrain.harness.bootstrap import installers, last_words
+from splitbrain.harness.bootstrap import extract_error_line, find_installers
 from splitbrain.harness.process.orphans import cache_folder
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.files import put_in_place
+from splitbrain.harness.util.files import rename_folder_unless_exists
 
 BLOCK = re.compile(r"(?m)^# /// script$\s(?P<content>(?:^#(?:| .*)$\s)+)^# ///$")
 ROOT = Path(__file__).resolve().parents[2]
 
-Say = Callable[[str], None]
+LogMessage = Callable[[str], None]
 
 
 def wanted(text: str, name: str) -> list[str]:
@@ -46,12 +46,12 @@ def wanted(text: str, name: str) -> list[str]:
     return dependencies
 
 
-def libraries_of(file: Path, say: Say) -> str:
+def install_adapter_libraries(file: Path, say: LogMessage) -> str:
     """The folder with the libraries of an adapter, "" if it names none. Raises `UsageError` if they cannot be installed."""
-    return installed(wanted(file.read_text(encoding="utf-8"), file.name), file.name, say)
+    return install_libraries(wanted(file.read_text(encoding="utf-8"), file.name), file.name, say)
 
 
-def installed(dependencies: list[str], whose: str, say: Say) -> str:
+def install_libraries(dependencies: list[str], whose: str, say: LogMessage) -> str:
     """The folder that has these libraries, "" for none of them. Raises `UsageError` if they cannot be installed."""
     if not dependencies:
         return ""
@@ -62,13 +62,13 @@ def installed(dependencies: list[str], whose: str, say: Say) -> str:
     say(f"installing {', '.join(dependencies)} for {whose}")
     refusal = "neither uv nor pip is installed"
     folder.parent.mkdir(parents=True, exist_ok=True)
-    for tool in installers(ROOT):
+    for tool in find_installers(ROOT):
         python = ["--python", sys.executable] if tool.is_uv else []
         with tempfile.TemporaryDirectory(prefix=".new-", dir=folder.parent) as draft:
             libraries = Path(draft, "libraries")
             done = tool.install("--quiet", *python, "--target", str(libraries), *dependencies)
             if done.returncode == 0:
-                put_in_place(libraries, folder)
+                rename_folder_unless_exists(libraries, folder)
                 return str(folder)
-        refusal = last_words(done.stdout)
+        refusal = extract_error_line(done.stdout)
     raise UsageError(f"the libraries of {whose} cannot be installed: {refusal}")

@@ -34,14 +34,14 @@ PLAIN_HEAD = re.compile(
 )
 
 
-class HttpResponse(NamedTuple):
+class RawResponse(NamedTuple):
     status: int
     headers: Message | bytes  # bytes: not parsed yet, because few adapters read them; see `parsed_headers`
     content: bytes
     will_close: bool
 
 
-def parsed_headers(headers: Message | bytes) -> Message:
+def ensure_parsed_headers(headers: Message | bytes) -> Message:
     if isinstance(headers, bytes):
         return parse_headers(io.BytesIO(headers))
     return headers
@@ -62,7 +62,7 @@ class HttpConnection:
 
     def exchange(
         self, method: str, path: str, body: bytes | None, headers: Mapping[str, str], timeout_seconds: float
-    ) -> HttpResponse:
+    ) -> RawResponse:
         """Sends a request and reads the whole response. The timeout applies to each wait for the server.
 
         Raises `OSError` or `HTTPException`; the connection must be closed then.
@@ -77,7 +77,7 @@ class HttpConnection:
         content, length = received[plain.end() :], int(plain["length"])
         if len(content) != length:
             content = self._read_content(content, length, timeout_seconds)
-        return HttpResponse(int(plain["status"]), plain["headers"], content, will_close=False)
+        return RawResponse(int(plain["status"]), plain["headers"], content, will_close=False)
 
     def _send(self, data: bytes, timeout_seconds: float) -> None:
         try:
@@ -106,11 +106,11 @@ class HttpConnection:
             raise IncompleteRead(content, length - len(content))
         return content
 
-    def _read_any_response(self, method: str, received: bytes, timeout_seconds: float) -> HttpResponse:
+    def _read_any_response(self, method: str, received: bytes, timeout_seconds: float) -> RawResponse:
         stream = _ResponseStream(received, partial(self._receive_more, timeout_seconds))
         with HTTPResponse(cast("socket.socket", stream), method=method) as response:
             response.begin()
-            return HttpResponse(response.status, response.headers, response.read(), response.will_close)
+            return RawResponse(response.status, response.headers, response.read(), response.will_close)
 
     def close(self) -> None:
         self._socket.close()

@@ -25,7 +25,7 @@ import msgspec
 
 from splitbrain.harness.adapters import declarations
 from splitbrain.harness.adapters.api import System
-from splitbrain.harness.adapters.variation import choose_values, option_names
+from splitbrain.harness.adapters.varied_settings import choose_values, option_names
 from splitbrain.harness.util.errors import UsageError
 
 SHIPPED_FOLDERS = frozenset(Path(__file__).resolve().with_name(name) for name in ("builtin", "maelstrom", "stores"))
@@ -33,7 +33,7 @@ MODULE = "splitbrain_adapter"  # the name under which a file is loaded
 LOAD_SECONDS = 20.0
 PREPARE_SECONDS = 600.0  # it may compile a store
 TYPES = {bool: "true or false", int: "a whole number", float: "a number"}  # of settings, beside text
-OLDER = {"add": "append", "members": "elements"}  # methods -> what serves as well where they are missing
+FALLBACK_METHODS = {"add": "append", "members": "elements"}  # methods -> what serves as well where they are missing
 MISUSED = 2  # the exit status if the user asked for what the adapter does not know
 CALL = re.compile(r'File "(.*)", line (\d+) in (.*)')  # of a stack that `faulthandler` wrote
 
@@ -59,13 +59,13 @@ class AdapterChoice(msgspec.Struct, frozen=True):
     varied_options: tuple[str, ...] | None = ()  # NAME=VALUE for varied settings; None: choose them by the seed
 
 
-class Offer(msgspec.Struct, frozen=True):
+class AdapterCapabilities(msgspec.Struct, frozen=True):
     """What an adapter says of itself."""
 
     name: str
     port: int
-    promises: str
-    tempo: float
+    consistency_model: str
+    time_scale: float
     packages: tuple[str, ...]
     image: str
     dockerfile: str
@@ -73,37 +73,37 @@ class Offer(msgspec.Struct, frozen=True):
     durable: bool
     fails_fast: bool
     events: bool
-    leads: bool
+    has_leader: bool
     methods: tuple[str, ...]  # beyond those that every adapter has: operations, and what an operator can do
     repository: str = ""  # the folder itself, wherever the adapter stands
     make: tuple[str, ...] = ()
     settings: dict[str, Any] = {}  # those that `--set` can change, as they are in this run
     workloads: tuple[str, ...] = ()
     run_as: str = ""
-    patience: float = 1.0
-    first_start: bool = False  # whether it looks at `node.first_start`
-    own_environment: bool = False  # whether each node has variables of its own
-    places: dict[str, str] = {}  # where its methods stand: "etcd.py:31"
+    client_timeout_seconds: float = 1.0
+    uses_first_start: bool = False  # whether it looks at `node.first_start`
+    has_per_node_environment: bool = False  # whether each node has variables of its own
+    method_locations: dict[str, str] = {}  # where its methods stand: "etcd.py:31"
     varied: dict[str, tuple[Any, ...]] = {}  # setting -> the values among which chaos chooses
     varied_options: tuple[str, ...] = ()  # NAME=VALUE for the values that were chosen for this run
     maintenance: tuple[str, ...] = ()  # names of methods
     log_errors: tuple[str, ...] = ()  # regular expressions
     log_ignore: tuple[str, ...] = ()
-    local_state: bool = False  # whether it has the method `local_state(node)`
+    has_local_state: bool = False  # whether it has the method `local_state(node)`
     notes: tuple[str, ...] = ()  # for the user, about declarations that are ignored
     survives_power_cuts: bool = True
 
 
-class Ready(msgspec.Struct, frozen=True):
+class LoadResult(msgspec.Struct, frozen=True):
     """An adapter that can begin: what it offers, its settings with what it has prepared, and how to ask for its version."""
 
-    offer: Offer
+    capabilities: AdapterCapabilities
     settings: dict[str, Any]
-    version: list[str]
+    version_command: list[str]
     sources: list[str] = []  # its file, and what it has imported from beside it
 
 
-def load(chosen: AdapterChoice) -> System:
+def load_adapter(chosen: AdapterChoice) -> System:
     """The adapter, made. Raises `AdapterError`."""
     path = Path(chosen.file)
     try:
@@ -139,7 +139,7 @@ def _told(system: System, chosen: AdapterChoice) -> System:
     kind: Any = type(system)
     if {"members", "change_members"} <= set(dir(kind)) and not hasattr(kind, "cluster_members"):
         kind.cluster_members = kind.members  # its first name, which the elements of a set have, too
-    for name, older in OLDER.items():
+    for name, older in FALLBACK_METHODS.items():
         if hasattr(kind, older) and getattr(kind, name, None) in {None, getattr(kind, "cluster_members", None)}:
             setattr(system, name, getattr(system, older))
     system.build = chosen.build
@@ -208,7 +208,7 @@ MUST_BE: dict[str, tuple[Callable[[Any], bool], str]] = {
 """What somebody may write wrongly."""
 
 
-def offer_of(system: System) -> Offer:
+def read_capabilities(system: System) -> AdapterCapabilities:
     """What an adapter offers. Raises `AdapterError` where it says what cannot be."""
     kind, environment = type(system), cast("object", system.environment)
     for name, (fits, expected) in MUST_BE.items():
@@ -219,7 +219,7 @@ def offer_of(system: System) -> Offer:
     if _has_outdated_delete(kind):
         methods.remove("delete")
     without = {f.replace("-", "_") for f in getattr(kind, "_operations", ())}  # operations of our own node's clients
-    told = {name: getattr(system, name) for name in Offer.__struct_fields__ if hasattr(System, name)} | {
+    told = {name: getattr(system, name) for name in AdapterCapabilities.__struct_fields__ if hasattr(System, name)} | {
         "name": kind.__name__,
         "environment": {str(k): str(v) for k, v in environment.items()} if isinstance(environment, Mapping) else {},
         "leads": "leads" in methods,
@@ -233,7 +233,7 @@ def offer_of(system: System) -> Offer:
         **_optional_declarations(system),
     }
     try:
-        return msgspec.convert(msgspec.to_builtins(told, enc_hook=str), Offer, strict=False)
+        return msgspec.convert(msgspec.to_builtins(told, enc_hook=str), AdapterCapabilities, strict=False)
     except msgspec.ValidationError as error:
         raise AdapterError(f"{kind.__name__}: {error}") from error
 
@@ -288,7 +288,7 @@ def raised_at(error: BaseException, path: Path) -> str:
     return _place_among(tuple((frame.f_code.co_filename, line, frame.f_code.co_name) for frame, line in calls), path)
 
 
-def where_now(thread: int, path: Path) -> str:
+def locate_thread(thread: int, path: Path) -> str:
     """Where a thread of this process is at this moment, in the same words; all threads stand still for some milliseconds.
 
     The interpreter writes the stacks down itself. `sys._current_frames` would make objects of them: the garbage collection that this
@@ -313,12 +313,12 @@ def _place_among(calls: tuple[tuple[str, int, str], ...], path: Path) -> str:
     return f"{file.name}:{line}, in {name}" if name else ""
 
 
-def ready(chosen: AdapterChoice) -> Ready:
+def load_and_prepare(chosen: AdapterChoice) -> LoadResult:
     """Loads an adapter and lets it prepare its build. Raises `AdapterError`, or whatever `prepare` raises of ours."""
-    return _prepared(load(chosen), chosen)
+    return _prepared(load_adapter(chosen), chosen)
 
 
-def _prepared(system: System, chosen: AdapterChoice) -> Ready:
+def _prepared(system: System, chosen: AdapterChoice) -> LoadResult:
     """An adapter whose sources are not made yet only says where they are."""
     varied_options = _varied_options(system, chosen)
     # Release 0.2.0 had no fact of this name, so an adapter may have declared it as a setting.
@@ -326,11 +326,11 @@ def _prepared(system: System, chosen: AdapterChoice) -> Ready:
         system.settings = {**system.settings, "node_count": _values(declared["node_count"])[0]}
     system.settings = {**system.settings, **set_by((*varied_options, *chosen.options), system)}
     if system.repository and not chosen.source:
-        return Ready(offer_of(system), dict(chosen.settings), [], _sources(Path(chosen.file)))
+        return LoadResult(read_capabilities(system), dict(chosen.settings), [], _sources(Path(chosen.file)))
     system.settings = {**system.settings, **(system.prepare() or {})}
     version = [os.fspath(word) if isinstance(word, os.PathLike) else str(word) for word in system.version()]
-    offer = msgspec.structs.replace(offer_of(system), varied_options=varied_options)
-    return Ready(offer, dict(system.settings), version, _sources(Path(chosen.file)))
+    offer = msgspec.structs.replace(read_capabilities(system), varied_options=varied_options)
+    return LoadResult(offer, dict(system.settings), version, _sources(Path(chosen.file)))
 
 
 def _varied_options(system: System, chosen: AdapterChoice) -> tuple[str, ...]:
@@ -359,13 +359,13 @@ def main() -> int:
     os.dup2(2, 1)
     chosen = msgspec.json.decode(sys.stdin.buffer.read(), type=AdapterChoice)
     path = Path(chosen.file)
-    said: queue.SimpleQueue[Ready | str] = queue.SimpleQueue()
+    said: queue.SimpleQueue[LoadResult | str] = queue.SimpleQueue()
     status = 0
 
     def make() -> None:
         nonlocal status
         try:
-            system = load(chosen)
+            system = load_adapter(chosen)
             said.put("")
             said.put(_prepared(system, chosen))
         except (AdapterError, UsageError) as error:
@@ -379,7 +379,7 @@ def main() -> int:
     try:
         found = said.get(timeout=LOAD_SECONDS) or said.get(timeout=PREPARE_SECONDS)
     except queue.Empty:
-        found = f"{path} takes too long to load or to prepare ({where_now(making.ident or 0, path)})"
+        found = f"{path} takes too long to load or to prepare ({locate_thread(making.ident or 0, path)})"
     answer.write(msgspec.json.encode(found, enc_hook=str))
     answer.flush()
     os._exit(status)  # whatever it has started

@@ -18,13 +18,13 @@ READ_BYTES = 65_536
 _encoder = msgspec.msgpack.Encoder(enc_hook=str)
 
 
-def frame(message: Any) -> bytes:
+def encode_frame(message: Any) -> bytes:
     payload = _encoder.encode(message)
     return LENGTH.pack(len(payload)) + payload
 
 
 def write_frame(pipe: FileIO, message: Any) -> None:
-    data = frame(message)
+    data = encode_frame(message)
     while data:  # a signal can interrupt a long write
         data = data[pipe.write(data) :]
 

@@ -6,9 +6,9 @@ import threading
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
-from splitbrain.harness.adapters.adapter_errors import ADVICE, ErrorPersistence
-from splitbrain.harness.adapters.admin import Operator
-from splitbrain.harness.adapters.loader import AdapterError, AdapterProgrammingError, Offer
+from splitbrain.harness.adapters.adapter_errors import PROGRAMMING_ERROR_ADVICE, PersistentErrorDetector
+from splitbrain.harness.adapters.cluster_operator import ClusterOperator
+from splitbrain.harness.adapters.loader import AdapterCapabilities, AdapterError, AdapterProgrammingError
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError
 
 PERSISTENT_SECONDS = 2.0
@@ -18,25 +18,29 @@ class OperatorCalls:
     """An operator's calls may fail, because other faults hit the nodes too. Methods may be called from any thread."""
 
     def __init__(
-        self, ask: Callable[..., Any], now: Callable[[], int], stop_run: Callable[[BaseException], None], tempo: float
+        self,
+        call_adapter: Callable[..., Any],
+        now: Callable[[], int],
+        stop_run: Callable[[BaseException], None],
+        time_scale: float,
     ) -> None:
         """`ask` calls a method beside a node. `stop_run` is called if a method keeps raising programming errors."""
-        self._ask, self._now, self._stop_run = ask, now, stop_run
-        self._persistence = ErrorPersistence(round(PERSISTENT_SECONDS * max(1.0, tempo) * NANOSECONDS))
+        self._ask, self._now, self._stop_run = call_adapter, now, stop_run
+        self._persistence = PersistentErrorDetector(round(PERSISTENT_SECONDS * max(1.0, time_scale) * NANOSECONDS))
         self._errors: dict[tuple[str, str], str] = {}  # (method, node) -> how the latest call failed, if it did
         self._lock = threading.Lock()
         self._maintenance_actions: Collection[str] = ()
 
-    def make_operator(self, nodes: Sequence[str], offer: Offer) -> Operator:
+    def make_operator(self, nodes: Sequence[str], offer: AdapterCapabilities) -> ClusterOperator:
         """Returns an operator that reaches the adapter through these calls."""
         self._maintenance_actions = offer.maintenance
-        return Operator(
+        return ClusterOperator(
             nodes,
             offer.methods,
             self.call,
             self.recent_errors,
             maintenance_actions=offer.maintenance,
-            has_local_state=offer.local_state,
+            has_local_state=offer.has_local_state,
         )
 
     def call(self, node: str, method: str, arguments: Sequence[Any], seconds: float) -> Any:
@@ -50,7 +54,9 @@ class OperatorCalls:
                 is_bug = isinstance(error, AdapterProgrammingError)
                 persists = is_bug and self._persistence.record_error((method, node), self._now())
             if persists:
-                self._stop_run(ClusterError(f"the adapter is wrong: {call} keeps raising {error}. {ADVICE}"))
+                self._stop_run(
+                    ClusterError(f"the adapter is wrong: {call} keeps raising {error}. {PROGRAMMING_ERROR_ADVICE}")
+                )
             return None
         with self._lock:
             self._errors.pop((method, node), None)

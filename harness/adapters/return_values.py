@@ -11,7 +11,7 @@ from types import AsyncGeneratorType, GeneratorType
 from typing import Any
 
 ACCOUNTS = tuple(f"account-{number}" for number in range(5))  # of each bank
-OPENING = 100  # what an account holds that nobody has touched; both as in `workloads/bank.py`
+OPENING_BALANCE = 100  # what an account holds that nobody has touched; both as in `workloads/bank.py`
 UNACKNOWLEDGED = "unacknowledged"  # key of an answer of `receive`, as in `checker/models/work_queues.py`
 SHOWN = 80  # characters of a value in a sentence
 
@@ -122,44 +122,46 @@ EXPECTED: dict[str, tuple[Callable[[Any], bool], str]] = {
 """What the method of each operation may return, and what is said where it returns something else."""
 
 
-def complaint(f: str, found: Any, asked: Any) -> str:
+def find_result_error(f: str, found: Any, asked: Any) -> str:
     """What is wrong with what the method of an operation returned; "" if nothing is. `asked`: the value of the operation."""
     if isinstance(found, (GeneratorType, AsyncGeneratorType)):
         return "returned a generator: it must return its result, not yield it"
     fits, expected = EXPECTED.get(f, (lambda _: True, ""))
     if not fits(found):
-        return f"returned {shown(found)}; {expected}"
+        return f"returned {format_value(found)}; {expected}"
     if f == "transact" and [[_text(what), _text(key)] for what, key, _ in found] != [step[:2] for step in asked]:
-        return f"returned {shown(found)}, but was asked for the steps {shown(asked)}"
+        return f"returned {format_value(found)}, but was asked for the steps {format_value(asked)}"
     return ""
 
 
-def taken(f: str, found: Any, asked: Any) -> Any:
+def normalize_result(f: str, found: Any, asked: Any) -> Any:
     """What a method returned, as the harness compares it; `asked`: the value of the operation."""
     match f:
         case "generate":  # identifiers are no numbers
-            return text_of(found)
+            return to_storable_text(found)
         case "total" | "acquire-fenced":
             return int(_text(found))
         case "balances":
             return {_text(account): int(_text(balance)) for account, balance in found.items()}
         case "transact":  # of steps that do not read, what they return says nothing
             pairs = zip(asked, found, strict=True)
-            return [[what, key, number_of(told[2]) if what == "r" else value] for (what, key, value), told in pairs]
-    return number_of(found)
+            return [
+                [what, key, normalize_value(told[2]) if what == "r" else value] for (what, key, value), told in pairs
+            ]
+    return normalize_value(found)
 
 
-def number_of(found: Any) -> Any:
+def normalize_value(found: Any) -> Any:
     """A value as the harness compares it: numbers, which adapters get and give as text; anything else stays as it is."""
     if isinstance(found, list | tuple | set | frozenset):
         if _are_numbers_as_text(found):
             return list(map(int, found))
-        return [number_of(each) for each in found]
-    text = text_of(found)
+        return [normalize_value(each) for each in found]
+    text = to_storable_text(found)
     return int(text) if isinstance(text, str) and NUMBER.fullmatch(text.strip()) else text
 
 
-def text_of(found: Any) -> Any:
+def to_storable_text(found: Any) -> Any:
     """A value as it can be written down: bytes as text, and numbers too large for 64 bits as well."""
     if isinstance(found, bytes):
         return found.decode(errors="replace")
@@ -168,7 +170,7 @@ def text_of(found: Any) -> Any:
     return str(found) if isinstance(found, int) and abs(found) >= 1 << 63 else found
 
 
-def shown(found: Any) -> str:
+def format_value(found: Any) -> str:
     """A value as it stands in a sentence."""
     text = repr(found)
     return text if len(text) <= SHOWN else f"{text[: SHOWN - 3]}..."

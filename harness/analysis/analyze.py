@@ -21,24 +21,29 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import Budget, History, Interrupted, Model, Verdict, check
-from splitbrain.harness.adapters.adapter_errors import ADVICE
-from splitbrain.harness.adapters.catalog import OWN
-from splitbrain.harness.analysis.anomalies import wrong_answers
-from splitbrain.harness.analysis.consistency import STEPS, Check, judge_history, promised
+from splitbrain.harness.adapters.adapter_errors import PROGRAMMING_ERROR_ADVICE
+from splitbrain.harness.adapters.catalog import BUILTIN
+from splitbrain.harness.analysis.consistency import STEP_BUDGET, Check, check_workload_history, promised_consistency
 from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.fault_history import corrupted_nodes, describe_last_crash
-from splitbrain.harness.analysis.findings import OUTCOMES, Finding, causes_first, worst
+from splitbrain.harness.analysis.findings import OUTCOMES, Finding, sort_root_causes_first, worst_outcome
+from splitbrain.harness.analysis.history_findings import findings_from_verdict
 from splitbrain.harness.analysis.node_exits import CORRUPTION_EXCUSE, exit_findings
 from splitbrain.harness.analysis.node_logs import error_of_silent_node, find_logged_errors
-from splitbrain.harness.analysis.pass_criteria import LESS, STALL, Requirement, requirements
-from splitbrain.harness.analysis.raft.disks import NOTHING, ComparedDisks, Logs, compared
-from splitbrain.harness.analysis.raft.invariants import RaftCheck, judge_lines
-from splitbrain.harness.analysis.raft.properties import JUDGED, Promise, diverged, promises
-from splitbrain.harness.analysis.resources import ResourceCheck, judge_sizes, must_stay_small
-from splitbrain.harness.analysis.run_log import RunLog, all_are_back, describe_in, reached
+from splitbrain.harness.analysis.pass_criteria import LESS, STALL, PassCriterion, evaluate_pass_criteria
+from splitbrain.harness.analysis.raft.consensus_properties import (
+    MINORITY_WRITE_RULE,
+    ConsensusProperty,
+    evaluate_consensus_properties,
+    find_minority_write,
+)
+from splitbrain.harness.analysis.raft.disks import NOTHING_COMMITTED, DiskComparison, RaftLogs, compare_disks
+from splitbrain.harness.analysis.raft.invariants import RaftCheck, check_raft_events
+from splitbrain.harness.analysis.resource_growth import ResourceCheck, check_resource_growth, needs_resource_check
+from splitbrain.harness.analysis.run_log import RunLog, describe_fault_as_run, is_membership_restored, started_faults
 from splitbrain.harness.cluster import NANOSECONDS
-from splitbrain.harness.faults.power import UNSYNCED_NAMES
-from splitbrain.harness.util.text import counted, joined
+from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
+from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.workloads.catalog import WORKLOADS
 
 log_of_ours = logging.getLogger("splitbrain")
@@ -46,52 +51,56 @@ log_of_ours = logging.getLogger("splitbrain")
 OUT_OF_CONTRACT = "lie"  # the simulator's control: a disk that lies about its syncs
 
 
-class Judgement(msgspec.Struct):
+class RunAnalysis(msgspec.Struct):
     """What a run came to: `findings` with the deciding ones first, and the checks that they rest on."""
 
     outcome: str
     findings: list[Finding]
     verdicts: dict[str, Verdict]
-    requirements: list[Requirement]
+    criteria: list[PassCriterion]
     raft: RaftCheck
-    disks: ComparedDisks | None = None  # None: they could not be compared, or need not be
-    logs: Logs = []  # that were on them
+    disks: DiskComparison | None = None  # None: they could not be compared, or need not be
+    logs: RaftLogs = []  # that were on them
     resources: ResourceCheck | None = None  # None: the run was too short to show growth
 
     @property
     def explanation(self) -> str | None:
         """Why the worst of the wrong histories is wrong."""
         broken = [each for each in self.findings if each.check == "history" and each.outcome == "violation"]
-        return next((each.evidence for each in causes_first(broken)), None)
+        return next((each.evidence for each in sort_root_causes_first(broken)), None)
 
 
-def judge(log: RunLog, say: Callable[[str], None] = lambda _: None) -> Judgement:
+def analyze_run(log: RunLog, say: Callable[[str], None] = lambda _: None) -> RunAnalysis:
     """The outcome of a run. Ctrl-C leaves what is undecided by then."""
-    seconds = max(log.plan.check_budget, (log.plan.end + log.extended) / NANOSECONDS)
-    budget = STEPS if log.simulated else Budget(seconds=seconds / len(log.plan.workloads))
+    seconds = max(log.plan.check_budget_seconds, (log.plan.end_ns + log.extended_ns) / NANOSECONDS)
+    budget = STEP_BUDGET if log.simulated else Budget(seconds=seconds / len(log.plan.workloads))
 
     def decided(history: History, model: Model) -> Verdict:
-        say(f"checking {counted(len(history), 'operation')} against the model {model.name}")
+        say(f"checking {format_count(len(history), 'operation')} against the model {model.name}")
         return check(history, model, budget)
 
     verdicts = {name: _verdict(log, name, decided) for name in log.plan.workloads}
-    if log.stopped and not any(verdict.verdict != "valid" for verdict in verdicts.values()):
-        log.trouble("the live check stopped the run, but the check of the whole history found no violation")
-    raft = judge_lines(log.lines)
+    if log.stopped_at_violation and not any(verdict.verdict != "valid" for verdict in verdicts.values()):
+        log.add_infrastructure_error(
+            "the live check stopped the run, but the check of the whole history found no violation"
+        )
+    raft = check_raft_events(log.node_events)
     disks, logs = _disks(log, raft)
     log.findings += [*raft.findings, *(disks.findings if disks else ())]
-    if log.plan.system == OWN and (sentence := diverged(log)):
-        log.findings.append(Finding("violation", "invariant", JUDGED, evidence=sentence))
-    log.findings += find_logged_errors(log, [*log.found("assertion"), *exit_findings(log)])
-    resources = judge_sizes(log.sizes, log.plan) if must_stay_small(log.plan) else None
-    asked = [*requirements(log), *(resources.floors if resources else ())]
+    if log.plan.system == BUILTIN and (sentence := find_minority_write(log)):
+        log.findings.append(Finding("violation", "invariant", MINORITY_WRITE_RULE, evidence=sentence))
+    log.findings += find_logged_errors(log, [*log.findings_of_checks("assertion"), *exit_findings(log)])
+    resources = check_resource_growth(log.resource_samples, log.plan) if needs_resource_check(log.plan) else None
+    asked = [*evaluate_pass_criteria(log), *(resources.criteria if resources else ())]
     findings = _findings(log, raft, asked, verdicts)
-    return Judgement(worst(each.outcome for each in findings), findings, verdicts, asked, raft, disks, logs, resources)
+    return RunAnalysis(
+        worst_outcome(each.outcome for each in findings), findings, verdicts, asked, raft, disks, logs, resources
+    )
 
 
-def promises_of(log: RunLog, judgement: Judgement) -> list[Promise]:
+def promises_of(log: RunLog, judgement: RunAnalysis) -> list[ConsensusProperty]:
     """What the run has seen of each promise of consensus."""
-    return promises(log, judgement.raft, by_majority=log.plan.system == OWN)
+    return evaluate_consensus_properties(log, judgement.raft, requires_majority=log.plan.system == BUILTIN)
 
 
 def _verdict(log: RunLog, name: str, decided: Check) -> Verdict:
@@ -100,22 +109,26 @@ def _verdict(log: RunLog, name: str, decided: Check) -> Verdict:
     if log.hurried:
         return undecided
     try:
-        return judge_history(name, log.history, log.plan.promises, decided)
+        return check_workload_history(name, log.history, log.plan.promises, decided)
     except KeyboardInterrupt as cut:
         log.interrupted = log.hurried = True
         return cut.verdict if isinstance(cut, Interrupted) else undecided
     except Exception as error:
         log_of_ours.exception("the check of %s failed", name)
         undecided.reason = f"internal error: {type(error).__name__}: {error}"
-        log.trouble(f"{name} was not judged: {undecided.reason}")
+        log.add_infrastructure_error(f"{name} was not judged: {undecided.reason}")
         return undecided
 
 
-def _disks(log: RunLog, raft: RaftCheck) -> tuple[ComparedDisks | None, Logs]:
+def _disks(log: RunLog, raft: RaftCheck) -> tuple[DiskComparison | None, RaftLogs]:
     """The disks that the nodes have left, unless something broke before; one on which a bit has flipped proves nothing."""
-    if log.data is None or raft.findings or log.found("invariant"):
+    if log.node_data_dir is None or raft.findings or log.findings_of_checks("invariant"):
         return None, []
-    return compared(log.data, raft.committed if all_are_back(log) else NOTHING, sorted(corrupted_nodes(log)))
+    return compare_disks(
+        log.node_data_dir,
+        raft.committed if is_membership_restored(log) else NOTHING_COMMITTED,
+        sorted(corrupted_nodes(log)),
+    )
 
 
 # --- findings ---------------------------------------------------------------------------------------------------------------
@@ -124,40 +137,46 @@ def _disks(log: RunLog, raft: RaftCheck) -> tuple[ComparedDisks | None, Logs]:
 def _has_lost_unsynced_names(log: RunLog) -> bool:
     """Returns whether a power cut with strict POSIX rules has undone a change to a directory."""
     strict_cuts = {fault.id for fault in log.schedule if fault.kind == UNSYNCED_NAMES}
-    steps = [step for step in log.progress if step.fault in strict_cuts and step.phase == "bitten"]
+    steps = [step for step in log.fault_steps if step.fault in strict_cuts and step.phase == "bitten"]
     return any(lost["names"] for step in steps for lost in step.evidence.get("lost", {}).values())
 
 
-def _findings(log: RunLog, raft: RaftCheck, asked: list[Requirement], verdicts: dict[str, Verdict]) -> list[Finding]:
+def _findings(log: RunLog, raft: RaftCheck, asked: list[PassCriterion], verdicts: dict[str, Verdict]) -> list[Finding]:
     """All that counts, the deciding ones first."""
-    trouble, broken, not_live = log.found("trouble"), log.found("assertion", "invariant"), log.found("liveness")
+    trouble, broken, not_live = (
+        log.findings_of_checks("trouble"),
+        log.findings_of_checks("assertion", "invariant"),
+        log.findings_of_checks("liveness"),
+    )
     wrong = sorted(verdicts.items(), key=lambda each: (each[1].first_impossible or {}).get("return_index") or 0)
-    found = [finding for name, verdict in wrong for finding in wrong_answers(log, name, verdict)]
+    found = [finding for name, verdict in wrong for finding in findings_from_verdict(log, name, verdict)]
     found += broken
-    found += [Finding("inconclusive", "events", node=node, evidence=LESS) for node in raft.gaps]
+    found += [Finding("inconclusive", "events", node=node, evidence=LESS) for node in raft.nodes_with_gaps]
     exits = exit_findings(log)
-    found += [*log.found("exit"), *exits, *log.found("replicas", "log"), *trouble]
-    if log.interrupted or log.stopped or not log.ended:
+    found += [*log.findings_of_checks("exit"), *exits, *log.findings_of_checks("replicas", "log"), *trouble]
+    if log.interrupted or log.stopped_at_violation or not log.completed:
         found.append(
-            Finding("inconclusive", "interrupted" if log.interrupted else "stopped" if log.stopped else "ended")
+            Finding(
+                "inconclusive", "interrupted" if log.interrupted else "stopped" if log.stopped_at_violation else "ended"
+            )
         )
     found += _unhealed(log)
     found += [] if trouble or log.interrupted else not_live
     found += _unanswered_final_reads(log, exited={finding.node for finding in exits})
     # Requirements that are missed because the run was cut short say nothing.
-    cut_short = log.found("invariant") or not_live or (trouble and not log.ended)
+    cut_short = log.findings_of_checks("invariant") or not_live or (trouble and not log.completed)
     missed = [] if cut_short else [each for each in asked if not each.met]
     given = {each.advice for each in missed} if found else {""}  # each once, unless something else was the cause
     for each in missed:
         advice = "" if each.advice in given else f"; {each.advice}"
         given.add(each.advice)
-        evidence = f"required {each.asked}, observed {each.seen}{advice}"
+        evidence = f"required {each.required}, observed {each.observed}{advice}"
         found.append(Finding("inconclusive", "requirement", subject=each.name, evidence=evidence))
     if any(each.outcome == "violation" for each in found) and any(f.family == OUT_OF_CONTRACT for f in log.schedule):
         found.insert(0, Finding("violation", "control"))
     if any(finding.outcome == "violation" for finding in found) and _has_lost_unsynced_names(log):
         found.append(Finding("violation", "control", subject=UNSYNCED_NAMES))
-    kept = " and ".join(dict.fromkeys(promised(name, log.plan.promises) for name in log.plan.workloads))
+    kept = " and ".join(dict.fromkeys(promised_consistency(name, log.plan.promises) for name in log.plan.workloads))
     alone = log.plan.workloads[0] if len(log.plan.workloads) == 1 else ""
     found = found or [Finding("pass", "kept", subject=alone, promise=kept, evidence=_shown(log))]
     return [each for outcome in OUTCOMES for each in found if each.outcome == outcome]
@@ -166,7 +185,7 @@ def _findings(log: RunLog, raft: RaftCheck, asked: list[Requirement], verdicts: 
 def _shown(log: RunLog) -> str:
     """What a pass may say of its faults."""
     if log.failed_starts:
-        ended = joined(sorted(log.failed_starts))
+        ended = join_with_and(sorted(log.failed_starts))
         return f"{ended} ended, and started again; {_shown_of_faults(log)}"
     return _shown_of_faults(log)
 
@@ -174,16 +193,19 @@ def _shown(log: RunLog) -> str:
 def _shown_of_faults(log: RunLog) -> str:
     if not log.schedule:
         return "the run had no faults"
-    what = "every fault" if len(reached(log)) == len(log.schedule) else "every fault that started"
-    return f"{what} {'took effect and recovered' if log.calibration_end else 'recovered'}"
+    what = "every fault" if len(started_faults(log)) == len(log.schedule) else "every fault that started"
+    return f"{what} {'took effect and recovered' if log.baseline_end_ns else 'recovered'}"
 
 
 def _unhealed(log: RunLog) -> list[Finding]:
     """Faults that could not be ended: whatever the cluster failed to do then is no fault of its own."""
-    told = {step.fault: step.evidence.get("reason", "") for step in log.progress if step.phase == "heal-failed"}
+    told = {step.fault: step.evidence.get("reason", "") for step in log.fault_steps if step.phase == "heal-failed"}
     return [
         Finding(
-            "infrastructure", "heal", subject=f"{fault.id} ({describe_in(log, fault)})", evidence=str(told[fault.id])
+            "infrastructure",
+            "heal",
+            subject=f"{fault.id} ({describe_fault_as_run(log, fault)})",
+            evidence=str(told[fault.id]),
         )
         for fault in log.schedule
         if fault.id in told
@@ -192,19 +214,19 @@ def _unhealed(log: RunLog) -> list[Finding]:
 
 def _unanswered_final_reads(log: RunLog, exited: set[str]) -> list[Finding]:
     """Returns a liveness violation if the healed cluster did not serve, unless the adapter may be the cause."""
-    if not (log.final_missing or log.final_silent):
+    if not (log.unread_keys or log.unresponsive_nodes):
         return []
     if log.final_adapter_error is not None:
         evidence = (
             f"final reads keep raising {log.final_adapter_error}, so either the adapter is wrong or the store has not"
-            f" recovered. {ADVICE}"
+            f" recovered. {PROGRAMMING_ERROR_ADVICE}"
         )
         return [Finding("infrastructure", "trouble", evidence=evidence)]
-    silent = {node for _, node in log.final_silent}
+    silent = {node for _, node in log.unresponsive_nodes}
     # The simulator never sends final reads to a node whose bit has really flipped.
     corrupted = set() if log.simulated else corrupted_nodes(log)
     # One corrupted node cannot explain keys that the other nodes could not read either.
-    is_more_than_corruption = bool(log.final_missing and silent & corrupted)
+    is_more_than_corruption = bool(log.unread_keys and silent & corrupted)
     if silent and silent <= exited | corrupted and not is_more_than_corruption:
         # The nodes that have exited need no further finding.
         return [
@@ -236,7 +258,7 @@ def _adapter_has_worked(log: RunLog) -> bool:
     if log.simulated:
         return True
     succeeded = {(workload, f) for _, workload, f, type_ in log.completions if type_ == "ok"}
-    for workload in {workload for workload, _ in log.final_silent} or log.plan.workloads:
+    for workload in {workload for workload, _ in log.unresponsive_nodes} or log.plan.workloads:
         final = WORKLOADS[workload].final
         if (workload, final) in succeeded:
             return True
@@ -248,30 +270,30 @@ def _adapter_has_worked(log: RunLog) -> bool:
 
 def _had_its_chance(log: RunLog) -> bool:
     """Whether nothing but the store itself can have kept it from answering once the faults were over."""
-    shown = {step.fault for step in log.progress if step.phase == "heal-shown"}
-    hindered = log.found("trouble") or log.died or log.interrupted
-    healed = all(fault.id in shown for fault in reached(log))
-    return log.ended and healed and not hindered and log.worst_stall < STALL
+    shown = {step.fault for step in log.fault_steps if step.phase == "heal-shown"}
+    hindered = log.findings_of_checks("trouble") or log.has_node_failure or log.interrupted
+    healed = all(fault.id in shown for fault in started_faults(log))
+    return log.completed and healed and not hindered and log.worst_stall_ns < STALL
 
 
 def _unanswered(log: RunLog) -> str:
-    missing = log.final_missing
+    missing = log.unread_keys
     if missing:
-        what = f"{len(missing)} of {counted(log.final_asked, 'key')} could not be read (first: {missing[0]})"
+        what = f"{len(missing)} of {format_count(log.final_read_count, 'key')} could not be read (first: {missing[0]})"
     else:
-        what = " and ".join(f"{node} answered no read of {workload}" for workload, node in log.final_silent)
+        what = " and ".join(f"{node} answered no read of {workload}" for workload, node in log.unresponsive_nodes)
     return f"after all faults had healed, {what}, though this machine itself did not stall"
 
 
 def moments_of(log: RunLog, raft: RaftCheck) -> Iterator[dict[str, Any]]:
     """When invariants broke, as lines for the timeline. What a simulation stops at may only have followed from it."""
-    for finding in log.found("log", "replicas"):
+    for finding in log.findings_of_checks("log", "replicas"):
         sentence = f"{finding.check}: {': '.join(finding.lines[:2])}"
         yield {"t": max(0, finding.at_ns or 0), "node": finding.node, "kind": "invariant-broken", "sentence": sentence}
     seen = {(node, str(term)): at for at, node, term in log.elections}
-    first = raft.election
-    if first is None or (first.node, first.says) not in seen:
+    first = raft.first_election
+    if first is None or (first.node, first.message) not in seen:
         return
-    behind = first.t - seen[first.node, first.says]
-    for moment in raft.moments:
-        yield {"t": moment.t - behind, "node": moment.node, "kind": "invariant-broken", "sentence": moment.says}
+    behind = first.t - seen[first.node, first.message]
+    for moment in raft.violation_events:
+        yield {"t": moment.t - behind, "node": moment.node, "kind": "invariant-broken", "sentence": moment.message}

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from splitbrain.harness.cluster import Attempt, Completion
+from splitbrain.harness.cluster import Completion, OperationAttempt
 
 MOST_FREQUENT = 5
 CAS_REFUSALS = frozenset({"cas-mismatch", "cas-refused"})  # ordinary results of a compare-and-set
@@ -21,7 +21,7 @@ class FailedOperation(msgspec.Struct, frozen=True):
     at_ns: int
     workload: str
     f: str
-    attempts: tuple[Attempt, ...]  # those that failed
+    attempts: tuple[OperationAttempt, ...]  # those that failed
     succeeded_later: bool = False
 
     @property
@@ -48,7 +48,7 @@ def is_failure(completion: Completion) -> bool:
     return not any(attempt.status == 200 or attempt.error in CAS_REFUSALS for attempt in completion.attempts)
 
 
-def most_frequent(failed: Iterable[FailedOperation]) -> list[ClientError]:
+def most_frequent_errors(failed: Iterable[FailedOperation]) -> list[ClientError]:
     """Returns the most frequent errors, and always the most frequent programming error of the adapter.
 
     Messages that differ only in ids count as one, and the first of them is shown.
@@ -72,6 +72,6 @@ def most_frequent(failed: Iterable[FailedOperation]) -> list[ClientError]:
     return shown
 
 
-def worth_showing(errors: Iterable[ClientError], outcome: str) -> list[ClientError]:
+def errors_to_show(errors: Iterable[ClientError], outcome: str) -> list[ClientError]:
     """Returns the errors to show with an outcome. Faults cause errors in every run, so a pass shows only the adapter's."""
     return [error for error in errors if error.in_adapter or outcome != "pass"]

@@ -20,8 +20,12 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import Budget, History, Model, Op, Verdict, check, make_model, rules
-from splitbrain.harness.adapters.api import PROMISES
-from splitbrain.harness.adapters.consistency_levels import AVAILABLE, TRANSACTIONS, promised_by
+from splitbrain.harness.adapters.api import CONSISTENCY_MODELS
+from splitbrain.harness.adapters.consistency_levels import (
+    TOTALLY_AVAILABLE_PREFIX,
+    TRANSACTION_MODELS,
+    consistency_for_workload,
+)
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import is_read
 
@@ -30,23 +34,25 @@ EVENTUAL = "eventually consistent"
 OF_UPDATES = frozenset({"sequential", "stale reads"})
 NEVER_OLD = frozenset({rules.INVENTED, rules.EARLY, rules.REFUSED})
 """What an old answer does not explain, whatever is promised."""
-OF_SESSIONS = frozenset({"sequential", "sessions", "strong-session-serializable", "strong-session-snapshot-isolation"})
+SESSION_CONSISTENCY_LEVELS = frozenset(
+    {"sequential", "sessions", "strong-session-serializable", "strong-session-snapshot-isolation"}
+)
 GLANCE = Budget(steps=5_000, seconds=None)  # for each further object that is broken
 MOST_KEYS = 16  # that are looked at so
 
 
-STEPS = Budget(steps=2_000_000, seconds=None)  # for each workload of a simulated run: the same on every machine
+STEP_BUDGET = Budget(steps=2_000_000, seconds=None)  # for each workload of a simulated run: the same on every machine
 
 
-def check_in_steps(history: History, model: Model) -> Verdict:
+def check_with_step_budget(history: History, model: Model) -> Verdict:
     """Decides a history of a simulated run."""
-    return check(history, model, STEPS)
+    return check(history, model, STEP_BUDGET)
 
 
-def promised(workload: str, by_store: str) -> str:
+def promised_consistency(workload: str, by_store: str) -> str:
     """What the clients of a workload are promised: what its history has to be."""
     asked = WORKLOADS[workload]
-    return EVENTUAL if asked.eventual else asked.promise or promised_by(by_store, asked)
+    return EVENTUAL if asked.eventual else asked.promise or consistency_for_workload(by_store, asked)
 
 
 Events = list[dict[str, Any]]
@@ -54,11 +60,14 @@ Check = Callable[[History, Model], Verdict]
 """Decides whether a history is linearizable, within whatever budget."""
 
 
-def judge_history(workload: str, events: Events, promises: str, check: Check) -> Verdict:
+def check_workload_history(workload: str, events: Events, promises: str, check: Check) -> Verdict:
     """The verdict on what one workload was answered in a run whose store `promises` that; `events` are those of the whole run."""
-    asked, promise = [event for event in events if event.get("workload") == workload], promised(workload, promises)
+    asked, promise = (
+        [event for event in events if event.get("workload") == workload],
+        promised_consistency(workload, promises),
+    )
     if promise == EVENTUAL:
-        asked, promise = without_early_reads(asked), LINEARIZABLE
+        asked, promise = drop_reads_before_heal(asked), LINEARIZABLE
 
     def decided(some: Events, at_level: Model | None = None) -> Verdict:
         history, model = History.from_events(some), at_level or WORKLOADS[workload].judge()
@@ -66,11 +75,11 @@ def judge_history(workload: str, events: Events, promises: str, check: Check) ->
         absurd = next((op for op in history if model.refuses(op)), None)
         return check(history, model) if absurd is None else _absurd(history, model, absurd)
 
-    if promise not in PROMISES:
-        return _at_level(promise, TRANSACTIONS[WORKLOADS[workload].model], asked, decided)
+    if promise not in CONSISTENCY_MODELS:
+        return _at_level(promise, TRANSACTION_MODELS[WORKLOADS[workload].model], asked, decided)
     verdict = decided(asked)
     if promise != LINEARIZABLE and verdict.rule not in NEVER_OLD:
-        for each in of_other_keys(workload, asked, verdict):
+        for each in check_other_invalid_keys(workload, asked, verdict):
             if each.rule in NEVER_OLD:
                 return msgspec.structs.replace(each, operations=verdict.operations, per_key=verdict.per_key)
     return _by_promise(promise, verdict, asked, decided)
@@ -78,15 +87,15 @@ def judge_history(workload: str, events: Events, promises: str, check: Check) ->
 
 def _at_level(level: str, model: str, events: Events, decided: Callable[[Events, Model], Verdict]) -> Verdict:
     """The verdict on transactions at an isolation level. Levels say nothing of what is lost: the last reads must show all that was acknowledged."""
-    verdict = decided(events, make_model(model, consistency=level.removeprefix(AVAILABLE)))
-    available = level.startswith(AVAILABLE)
+    verdict = decided(events, make_model(model, consistency=level.removeprefix(TOTALLY_AVAILABLE_PREFIX)))
+    available = level.startswith(TOTALLY_AVAILABLE_PREFIX)
     if verdict.verdict == "invalid" or (available and model == "list-append"):
         return verdict
     updates = [
         {**event, "value": [step for step in event["value"] if step[0] != "r"]}
         if not is_read(event["f"], event["value"])
         else event
-        for event in without_early_reads(events)
+        for event in drop_reads_before_heal(events)
     ]
     lasting = decided(_without_replaced(updates) if available else updates, make_model(model))
     if lasting.verdict == "invalid":
@@ -113,7 +122,7 @@ def _without_replaced(events: Events) -> Events:
     return [event for event in lasted if event["value"]]
 
 
-def of_other_keys(workload: str, events: Events, verdict: Verdict) -> Iterator[Verdict]:
+def check_other_invalid_keys(workload: str, events: Events, verdict: Verdict) -> Iterator[Verdict]:
     """Verdicts on the other objects of a workload that are broken, of many the first: each may have another cause."""
     rows = [row for row in verdict.per_key if row["verdict"] == "invalid" and row["key"] != verdict.key]
     of_key: dict[Any, Events] = {row["key"]: [] for row in rows[:MOST_KEYS]}
@@ -148,12 +157,12 @@ def _by_promise(promise: str, verdict: Verdict, events: Events, decided: Callabl
     if verdict.rule in NEVER_OLD:
         return verdict
     if promise in OF_UPDATES:
-        updates = decided(without_early_reads(events))
+        updates = decided(drop_reads_before_heal(events))
         if updates.verdict != "valid":
             return updates
     about: dict[str, Any] = {"way": promise}
     about |= {name: getattr(verdict, name) for name in ("model", "operations", "seconds", "promises", "warnings")}
-    if promise in OF_SESSIONS:
+    if promise in SESSION_CONSISTENCY_LEVELS:
         guarantees = verdict.promises.get("guarantees", {})
         broken = [f"not {name}: {told['because']}" for name, told in guarantees.items() if told["holds"] is False]
         if broken:
@@ -180,7 +189,7 @@ def _by_promise(promise: str, verdict: Verdict, events: Events, decided: Callabl
     return Verdict(**{**about, "warnings": [*verdict.warnings, note]}, verdict="valid")
 
 
-def without_early_reads(events: Iterable[dict[str, Any]]) -> Events:
+def drop_reads_before_heal(events: Iterable[dict[str, Any]]) -> Events:
     """The same events, of reads only those that were asked after all had healed."""
     left_out: set[int] = set()  # processes whose open operation is an early read
     kept = []

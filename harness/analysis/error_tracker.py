@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 
-from splitbrain.harness.adapters.adapter_errors import ADVICE, ErrorPersistence
+from splitbrain.harness.adapters.adapter_errors import PROGRAMMING_ERROR_ADVICE, PersistentErrorDetector
 from splitbrain.harness.analysis.client_errors import FailedOperation, is_failure
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Completion
@@ -16,7 +16,7 @@ class ErrorTracker:
 
     def __init__(self, log: RunLog) -> None:
         self._log = log
-        self._persistence = ErrorPersistence(round(log.plan.tempo * NANOSECONDS))
+        self._persistence = PersistentErrorDetector(round(log.plan.time_scale * NANOSECONDS))
         self._final_read_errors: dict[tuple[Hashable, str], str] = {}  # by read and node
 
     def record(self, op: Op, completion: Completion, now_ns: int) -> None:
@@ -31,8 +31,10 @@ class ErrorTracker:
         self._log.failed.append(failed)
         if (error := failed.adapter_error) is None:
             return
-        if self._persistence.record_error(kind, now_ns, healthy=not self._log.progress):
-            raise ClusterError(f"the adapter is wrong: {op.f} operations keep raising {error}. {ADVICE}")
+        if self._persistence.record_error(kind, now_ns, healthy=not self._log.fault_steps):
+            raise ClusterError(
+                f"the adapter is wrong: {op.f} operations keep raising {error}. {PROGRAMMING_ERROR_ADVICE}"
+            )
 
     def record_final_read(self, read: Hashable, completion: Completion) -> None:
         """Remembers whether the latest attempt of a final read at each node ended in a programming error."""

@@ -10,7 +10,7 @@ import msgspec
 
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import NANOSECONDS, Fault
-from splitbrain.harness.faults.catalog import FATAL
+from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES
 from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.pause import PAUSE
 
@@ -22,25 +22,25 @@ SILENCING = {
 BESIDE_EACH_OTHER = NANOSECONDS  # how long the old leader is kept away from the new one, which has clients meanwhile
 
 
-class Absence(msgspec.Struct, frozen=True):
+class LeaderAbsence(msgspec.Struct, frozen=True):
     """A leader that a fault kept from a majority of the others."""
 
-    since: int
-    replaced: int | None  # when another node led, by then or by now; None: nobody did
+    start_ns: int
+    replaced_at_ns: int | None  # when another node led, by then or by now; None: nobody did
 
 
-def silences_leader(fault: Fault) -> bool:
+def isolates_leader(fault: Fault) -> bool:
     """Whether a fault is meant to."""
     return fault.kind in SILENCING.get(fault.family, ()) and "leader" in fault.targets
 
 
-def absence(fault: Fault, log: RunLog) -> Absence | None:
+def leader_absence(fault: Fault, log: RunLog) -> LeaderAbsence | None:
     """What a fault did to the node that led when it took effect; None if it kept no leader away, or nobody was left to replace it."""
-    steps = {step.phase: step for step in log.progress if step.fault == fault.id}
-    if "installed" not in steps or fault.family not in {*SILENCING, *FATAL} or fault.kind == "clients-cut":
+    steps = {step.phase: step for step in log.fault_steps if step.fault == fault.id}
+    if "installed" not in steps or fault.family not in {*SILENCING, *NODE_KILLING_TYPES} or fault.kind == "clients-cut":
         return None
     since, resolved = steps["installed"].at, steps["installed"].resolved
-    term, leader = log.led_before(since)
+    term, leader = log.leader_before(since)
     hit = resolved.get("nodes", ())
     away = {to for source, to in resolved.get("edges", ()) if source == leader}
     others = set(log.plan.node_ids) - set(hit) if leader in hit else away
@@ -49,4 +49,4 @@ def absence(fault: Fault, log: RunLog) -> Absence | None:
     until = steps["healed"].at if "healed" in steps else None
     replaced = (at for at, node, later in log.elections if at >= since and later > term and node != leader)
     first = min(replaced, default=None)
-    return Absence(since, first if first is not None and (until is None or first <= until) else None)
+    return LeaderAbsence(since, first if first is not None and (until is None or first <= until) else None)

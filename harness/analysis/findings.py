@@ -20,8 +20,8 @@ OUTCOMES = ("violation", "infrastructure", "inconclusive", "pass")  # worst firs
 EXIT_STATUS = {"pass": 0, "violation": 1, "inconclusive": 3, "infrastructure": 4}
 # What follows from other mistakes, the nearest first: a rule that a single step of a node breaks says more about the cause.
 CONSEQUENCES = ("leader-completeness", "log-matching", "state-machine-safety", "election-safety", "same-state")
-INTERRUPTED = "interrupted before the end"
-MISSED = "missed-update"  # two transactions that replaced the same version: a lost update, as Elle calls it
+INTERRUPTED_MESSAGE = "interrupted before the end"
+MISSED_UPDATE = "missed-update"  # two transactions that replaced the same version: a lost update, as Elle calls it
 ONE_FACT_PER_LINE = frozenset({"exit", "log", "replicas", "liveness", "silent"})  # checks with such evidence
 IN_THE_NODES = frozenset({"invariant", "assertion", "exit"})
 """Checks that a node itself fails. Its run is over then."""
@@ -71,7 +71,7 @@ class Failure(msgspec.Struct, frozen=True):
         return f"{self.check} {self.kind}".strip()
 
 
-def worst(outcomes: Iterable[str]) -> str:
+def worst_outcome(outcomes: Iterable[str]) -> str:
     """The worst of several outcomes: violation > infrastructure > inconclusive > pass. Of none: inconclusive."""
     return min(outcomes, key=OUTCOMES.index, default="inconclusive")
 
@@ -82,13 +82,13 @@ def format_tally(outcomes: Iterable[str]) -> str:
     return ", ".join(f"{counts[outcome]} {outcome}" for outcome in OUTCOMES if counts[outcome])
 
 
-def failures_of(findings: Iterable[Finding]) -> list[Failure]:
+def extract_failures(findings: Iterable[Finding]) -> list[Failure]:
     """The failures among the findings, in their order."""
     broken = [each for each in findings if each.outcome == "violation" and each.check != "control"]
     return [Failure(each.check, each.subject if each.check == "history" else each.rule) for each in broken]
 
 
-def causes_first(findings: Sequence[Finding]) -> list[Finding]:
+def sort_root_causes_first(findings: Sequence[Finding]) -> list[Finding]:
     """Violations in the order in which they are told of: rules that a node broke, what follows from such mistakes, what clients saw of it, the worst first.
 
     What is no violation stays where it is.
@@ -105,7 +105,7 @@ def causes_first(findings: Sequence[Finding]) -> list[Finding]:
     return [next(ranked) if each.outcome == "violation" else each for each in findings]
 
 
-def promises_broken(findings: Iterable[Finding]) -> set[str]:
+def broken_guarantees(findings: Iterable[Finding]) -> set[str]:
     """Which promises a violation broke: not linearizable, not live, own assertion failed, ...
 
     Coarse on purpose: which workload happens to show a fault first is chance, and two builds are compared by this.

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.findings import INTERRUPTED, MISSED, Finding
+from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
 
 # What clients saw, in words of explanations and of signatures: the first that fits.
 SEEN = (
@@ -91,7 +91,7 @@ BY_CAUSE = {
     "terms-rule",
     "vote-quorum",
 }
-RECOVERY = ("election", "commit", "converge")
+RECOVERY_STEPS = ("election", "commit", "converge")
 ASSERTION = "assertion failed: "
 PROMISE = re.compile(
     r"safety: (\S+) is not (linearizable|eventually consistent|as promised \((.*?)\)): (.*)", re.DOTALL
@@ -104,23 +104,25 @@ DOTS = re.compile(r"[\d\u2026]+")  # an ellipsis stood for what `without_values`
 UNKNOWN_CAUSE = re.compile(r"a node.*: \w", re.DOTALL)  # behind a whole sentence
 
 
-def findings_in(result: Any) -> list[Finding]:
+def load_stored_findings(result: Any) -> list[Finding]:
     """Those of a run's file or result; of an earlier release, what its reasons say."""
     facts = result if isinstance(result, dict) else msgspec.structs.asdict(result)
     if known := facts.get("findings"):
         found = [each if isinstance(each, Finding) else msgspec.convert(each, Finding) for each in known]
         # Of two transactions that replaced the same version: that had the name that lost data has.
         is_missed = [each.rule == rules.LOST and each.evidence.startswith("Not ") for each in found]
-        return [replace(each, rule=MISSED) if missed else each for each, missed in zip(found, is_missed, strict=True)]
-    return findings_of([str(each) for each in facts.get("reasons") or ()], str(facts.get("outcome") or ""))
+        return [
+            replace(each, rule=MISSED_UPDATE) if missed else each for each, missed in zip(found, is_missed, strict=True)
+        ]
+    return parse_legacy_reasons([str(each) for each in facts.get("reasons") or ()], str(facts.get("outcome") or ""))
 
 
 def is_interrupted(result: Any) -> bool:
     """Whether somebody stopped a run before its end."""
-    return any(each.check == "interrupted" for each in findings_in(result))
+    return any(each.check == "interrupted" for each in load_stored_findings(result))
 
 
-def findings_of(reasons: Iterable[str], outcome: str = "inconclusive") -> list[Finding]:
+def parse_legacy_reasons(reasons: Iterable[str], outcome: str = "inconclusive") -> list[Finding]:
     """What the reasons of a run say that had this outcome."""
     return [_finding(each, outcome) for each in reasons]
 
@@ -132,7 +134,7 @@ def _finding(reason: str, outcome: str) -> Finding:
         return Finding("violation", "history", rule, subject=found[1], promise=promise, evidence=found[4])
     if reason.startswith("liveness: "):
         step, colon, rest = reason.removeprefix("liveness: ").partition(": ")
-        known = bool(colon) and step in RECOVERY
+        known = bool(colon) and step in RECOVERY_STEPS
         evidence = rest if known else reason.removeprefix("liveness: ")
         return Finding("violation", "liveness", step if known else "reads", evidence=evidence)
     if reason.startswith("safety: "):
@@ -149,7 +151,7 @@ def _finding(reason: str, outcome: str) -> Finding:
         return Finding("inconclusive", "requirement", subject=subject, evidence=evidence)
     if reason.startswith("expected: "):
         return Finding("violation", "control")
-    if reason == INTERRUPTED:
+    if reason == INTERRUPTED_MESSAGE:
         return Finding("inconclusive", "interrupted")
     if outcome == "pass":
         return Finding(outcome, "kept", promise=reason.partition(";")[0], evidence=reason)
@@ -162,7 +164,7 @@ def _cause(sentence: str) -> str:
     return max(found)[1] if found else ""
 
 
-def signature_now(signature: str) -> str:
+def upgrade_signature(signature: str) -> str:
     """A signature as it is written now. One of an earlier release that named no cause stands for the whole rule, as it did then.
 
     One that named a cause which nobody knows any more stays as it is and matches nothing: it must not hide other causes.
@@ -171,12 +173,12 @@ def signature_now(signature: str) -> str:
     if signature in NAMES:
         return NAMES[signature]
     if rest in NAMES or rest.startswith(("liveness: ", ENDED)):
-        return f"{system}: {signature_now(rest)}"  # of another store than the built-in one
+        return f"{system}: {upgrade_signature(rest)}"  # of another store than the built-in one
     if signature.startswith(ENDED):
         return f"assertion/{DOTS.sub('#', signature.removeprefix(ENDED))}"
     if system == "liveness" and colon:
         step = rest.partition(": ")[0]
-        return f"liveness/{step if step in RECOVERY else 'reads'}"
+        return f"liveness/{step if step in RECOVERY_STEPS else 'reads'}"
     if not (colon and NAME.fullmatch(system) and " " in rest) or rest.startswith(QUOTING_NODES):
         return signature
     if system == "exit":
@@ -187,6 +189,6 @@ def signature_now(signature: str) -> str:
     return signature if unknown else system
 
 
-def signatures_now(signatures: Sequence[str]) -> list[str]:
+def upgrade_signatures(signatures: Sequence[str]) -> list[str]:
     """Several, each once."""
-    return list(dict.fromkeys(map(signature_now, signatures)))
+    return list(dict.fromkeys(map(upgrade_signature, signatures)))

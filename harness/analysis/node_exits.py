@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from splitbrain.harness.adapters.catalog import OWN
+from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.fault_history import (
     corrupted_nodes,
@@ -18,12 +18,12 @@ from splitbrain.harness.analysis.fault_history import (
     is_excused,
 )
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.run_log import NodeExit, RunLog, last_crash_of
+from splitbrain.harness.analysis.run_log import NodeExit, RunLog, last_crash_fault
 from splitbrain.harness.cluster import NANOSECONDS, NodeEvent
-from splitbrain.harness.disk.crash_coverage import Phase
+from splitbrain.harness.disk.crash_coverage import NodePhase
 from splitbrain.harness.faults.describe_crash import FIRST_START_ADVICE
 from splitbrain.harness.nodes.log_patterns import HOST_ERROR, NETWORK_ERROR
-from splitbrain.harness.nodes.node_output import CRASH, quote_output
+from splitbrain.harness.nodes.node_output import CRASH_LINE, quote_output
 
 ASSERTION_STATUS = 70  # the exit status of a built-in node whose assertion has failed
 SIGKILL_STATUSES = frozenset({-9, 128 + 9})  # as Python and as shells report it
@@ -39,7 +39,7 @@ TRUNCATED_COMMITTED = "that is committed: nodes that elected"  # a built-in node
 def record_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
     """Records a `process-exited` event. The exit ends the run, unless the node is restarted."""
     lines, code = event.fields.get("last_lines", []), event.fields.get("code")
-    has_assertion_status = log.plan.system == OWN and code == ASSERTION_STATUS
+    has_assertion_status = log.plan.system == BUILTIN and code == ASSERTION_STATUS
     if has_assertion_status or any(marker in line for line in lines for marker in ASSERTION_MARKERS):
         log.findings.append(_failed_assertion(event))
     elif not event.fields.get("starts_again") or _is_caused_by_host(event):
@@ -56,7 +56,7 @@ def record_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
 
 def exit_findings(log: RunLog) -> list[Finding]:
     """Returns a finding for each node that crashed while it served, or that exited and did not serve again."""
-    silent = {node for _, node in log.final_silent}
+    silent = {node for _, node in log.unresponsive_nodes}
     exits = {node: failed for node, failed in log.failed_starts.items() if node in silent} | log.crashes
     in_order = sorted(exits.items(), key=lambda item: item[1].at_ns)
     return [_exit_finding(log, node, node_exit, stayed_down=node in silent) for node, node_exit in in_order]
@@ -79,8 +79,8 @@ def _exit_finding(log: RunLog, node: str, node_exit: NodeExit, *, stayed_down: b
         lines += describe_lost_data(log, node, node_exit.at_ns)
     if cause is None:
         lines += describe_faults_before(log, node, node_exit.at_ns)
-    crash = last_crash_of(log, node, node_exit.at_ns)
-    if stayed_down and crash is not None and crash.parameters.get("phase") == Phase.FIRST_START:
+    crash = last_crash_fault(log, node, node_exit.at_ns)
+    if stayed_down and crash is not None and crash.parameters.get("phase") == NodePhase.FIRST_START:
         lines.append(FIRST_START_ADVICE)
     if node in corrupted_nodes(log, node_exit.at_ns):
         evidence = "\n".join([*lines, CORRUPTION_EXCUSE])
@@ -93,7 +93,7 @@ def _signature(node_exit: NodeExit) -> str:
     """Returns what the exit has in common with others of the same cause."""
     fields = node_exit.fields
     error, code = fields.get("first_error"), fields.get("code") or 0
-    if error is not None and CRASH.search(error):
+    if error is not None and CRASH_LINE.search(error):
         return error_signature(error, fields.get("error_frame"))
     # A process that a signal has ended had no chance to log why.
     if code < 0 or code in SHELL_SIGNAL_STATUSES:
@@ -112,7 +112,7 @@ def _is_caused_by_host(event: NodeEvent) -> bool:
     if event.fields.get("code") in SIGKILL_STATUSES:
         return True
     lines = event.fields.get("last_lines", [])[-3:]
-    if CRASH.search(first_error := event.fields.get("first_error", "")):
+    if CRASH_LINE.search(first_error := event.fields.get("first_error", "")):
         lines = [first_error, *lines]  # the last lines of a panic are its stack trace
     return any(HOST_ERROR.search(line) for line in lines)
 

@@ -17,14 +17,14 @@ from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
-from splitbrain.harness.adapters.loader import Offer
+from splitbrain.harness.adapters.loader import AdapterCapabilities
 from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.fault_history import describe_faults_before, describe_last_crash, is_excused
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import NodeLogs, RunLog
 from splitbrain.harness.cluster import NANOSECONDS
 from splitbrain.harness.nodes.log_scanner import LogError, scan_log
-from splitbrain.harness.nodes.log_timestamps import LineClock
+from splitbrain.harness.nodes.log_timestamps import LogTimeIndex
 from splitbrain.harness.nodes.node_output import NodeOutput, OutputSpan
 
 MAX_FINDINGS = 10
@@ -40,13 +40,13 @@ class LoggedError(msgspec.Struct, frozen=True):
     error: LogError
 
 
-def capture_logs(log: RunLog, outputs: Mapping[str, NodeOutput], offer: Offer, now_ns: int) -> None:
+def capture_logs(log: RunLog, outputs: Mapping[str, NodeOutput], offer: AdapterCapabilities, now_ns: int) -> None:
     """Notes in `log` what the nodes have written so far. To be called before the cluster is shut down."""
     try:
         spans = {node: output.unexcused_spans() for node, output in outputs.items()}
-        last_errors = {node: output.logged_errors() for node, output in outputs.items() if log.final_silent}
+        last_errors = {node: output.logged_errors() for node, output in outputs.items() if log.unresponsive_nodes}
     except OSError as error:
-        log.trouble(f"the logs of the nodes could not be read: {error}")
+        log.add_infrastructure_error(f"the logs of the nodes could not be read: {error}")
     else:
         log.node_logs = NodeLogs(spans, now_ns, offer.log_errors, offer.log_ignore, offer.fails_fast, last_errors)
 
@@ -55,7 +55,7 @@ def error_of_silent_node(log: RunLog) -> tuple[str, str] | None:
     """Returns a node that runs but does not serve, and its first error that no serving node has logged too."""
     if log.node_logs is None:
         return None
-    silent, errors = {node for _, node in log.final_silent}, log.node_logs.last_errors
+    silent, errors = {node for _, node in log.unresponsive_nodes}, log.node_logs.last_errors
     harmless = {error_signature(error) for node in errors.keys() - silent for error in errors[node]}
     for node in sorted(silent & errors.keys()):
         for error in errors[node]:
@@ -75,7 +75,7 @@ def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> list
         try:
             errors += _errors_of_node(log, log.node_logs, node, spans)
         except OSError as error:
-            log.trouble(f"the log of {node} could not be read: {error}")
+            log.add_infrastructure_error(f"the log of {node} could not be read: {error}")
     occurrences: dict[str, list[LoggedError]] = {}
     for logged in sorted(errors, key=lambda logged: logged.at_ns):
         occurrences.setdefault(error_signature(logged.error.message, logged.error.frame), []).append(logged)
@@ -87,7 +87,7 @@ def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> list
 
 def _errors_of_node(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSpan]) -> Iterator[LoggedError]:
     ignored = [re.compile(pattern) for pattern in logs.ignore_patterns]
-    clock: LineClock | None = None
+    clock: LogTimeIndex | None = None
     for span in spans:
         count = 0
         for error in scan_log(span.path, span.start, span.end, logs.error_patterns):
@@ -95,8 +95,8 @@ def _errors_of_node(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSp
                 continue
             if any(pattern.search(error.message) or pattern.search(error.frame or "") for pattern in ignored):
                 continue
-            clock = clock or LineClock(span.path.parent)
-            at_ns = min(clock.time_of(span.path.name, error.offset) or logs.end_ns, logs.end_ns) - log.start_ns
+            clock = clock or LogTimeIndex(span.path.parent)
+            at_ns = min(clock.time_of_byte(span.path.name, error.offset) or logs.end_ns, logs.end_ns) - log.start_ns
             if is_excused(log, node, at_ns):
                 continue
             yield LoggedError(at_ns, node, span.path.name, error)
@@ -118,11 +118,13 @@ def _finding(log: RunLog, signature: str, occurrences: list[LoggedError]) -> Fin
         nodes = ", ".join(sorted({logged.node for logged in occurrences}))
         lines.append(f"logged {len(occurrences):,} times in this run, by {nodes}")
     lines.append(f"its log: nodes/{first.node}/{first.file}")
-    lines.append(f"if this error is harmless, add {ignore_pattern(first.error)!r} to `log_ignore` in the adapter")
+    lines.append(
+        f"if this error is harmless, add {suggest_ignore_pattern(first.error)!r} to `log_ignore` in the adapter"
+    )
     return Finding("violation", "log", signature, node=first.node, evidence="\n".join(lines), at_ns=first.at_ns)
 
 
-def ignore_pattern(error: LogError) -> str:
+def suggest_ignore_pattern(error: LogError) -> str:
     """Returns a regular expression for `log_ignore` that also matches later occurrences of the error."""
     constant_parts = re.split(r"\S*[\d/]\S*", error.message)
     text = error.frame or max(constant_parts, key=len).strip() or error.message

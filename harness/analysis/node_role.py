@@ -14,19 +14,19 @@ from splitbrain.harness.cluster import NANOSECONDS
 
 LEADER, NEW, DEPOSED, RESTARTED, FOLLOWER = "leader", "new-leader", "deposed-leader", "restarted", "follower"
 HEARD_LATE = NANOSECONDS // 2  # so long after an election other stores may say who was elected
-RECENTLY = 2 * NANOSECONDS  # after a restart, while a node may still be catching up
-COVERED = {"": {RESTARTED}, FOLLOWER: {DEPOSED, RESTARTED, NEW}, RESTARTED: {DEPOSED}, LEADER: {NEW}}
+CATCH_UP_AFTER_RESTART_NS = 2 * NANOSECONDS  # after a restart, while a node may still be catching up
+EXPLAINED_ROLES = {"": {RESTARTED}, FOLLOWER: {DEPOSED, RESTARTED, NEW}, RESTARTED: {DEPOSED}, LEADER: {NEW}}
 """Parts whose stale reads need no cause of their own where those of another part were seen."""
 
 
-class Parts:
+class NodeRoles:
     """Who led, who was deposed and who was down in a run."""
 
     def __init__(self, log: RunLog) -> None:
-        self._led, self._tempo = log.plan.led and bool(log.elections), max(1.0, log.plan.tempo)
+        self._led, self._tempo = log.plan.has_leader and bool(log.elections), max(1.0, log.plan.time_scale)
         self._elections = log.elections
         down = {fault.id for fault in log.schedule if ends_process(fault)}
-        steps = [step for step in log.progress if step.fault in down]
+        steps = [step for step in log.fault_steps if step.fault in down]
         hit = {step.fault: step.resolved.get("nodes", ()) for step in steps if step.phase == "installed"}
         self._deaths = [(step.at, node) for step in steps if step.phase == "installed" for node in hit[step.fault]]
         self._returns = [
@@ -34,15 +34,15 @@ class Parts:
         ]
         self._ends = [*log.resignations, *self._deaths]
 
-    def of(self, node: str, start: int, end: int) -> str:
+    def role_during(self, node: str, start: int, end: int) -> str:
         """What the node was while it answered; "" if nobody knows."""
         if not node:
             return ""
-        if any(each == node and 0 <= end - at <= RECENTLY * self._tempo for at, each in self._returns):
+        if any(each == node and 0 <= end - at <= CATCH_UP_AFTER_RESTART_NS * self._tempo for at, each in self._returns):
             return RESTARTED
         if not self._led:
             return ""
-        if any(is_new(at, start, end, self._tempo) for at, each, _ in self._elections if each == node):
+        if any(is_newly_elected(at, start, end, self._tempo) for at, each, _ in self._elections if each == node):
             return NEW
         own = max(((at, term) for at, each, term in self._elections if each == node and at <= end), default=None)
         if own is None or any(each == node and own[0] < at <= start for at, each in self._ends):
@@ -51,13 +51,13 @@ class Parts:
         return DEPOSED if any(at <= end + HEARD_LATE * self._tempo for at in later) else LEADER
 
 
-def is_new(elected: int, start: int, end: int, tempo: float) -> bool:
+def is_newly_elected(elected: int, start: int, end: int, tempo: float) -> bool:
     """Whether a node was elected at about the time when it answered, and not before the run."""
     return elected > 0 and start - HEARD_LATE * tempo < elected <= end + HEARD_LATE * tempo
 
 
-def causes_among(parts: Iterable[str]) -> list[str]:
+def independent_causes(parts: Iterable[str]) -> list[str]:
     """The parts that need a cause of their own, the one that gave the most wrong answers first."""
     counts = Counter(parts)
-    covered = {other for part in counts for other in COVERED.get(part, ())}
+    covered = {other for part in counts for other in EXPLAINED_ROLES.get(part, ())}
     return [part for part, _ in counts.most_common() if part not in covered]

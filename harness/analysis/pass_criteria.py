@@ -24,16 +24,16 @@ from itertools import count
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.failover import SILENCING, absence, silences_leader
-from splitbrain.harness.analysis.run_log import RunLog, describe_in, phases_of, reached
+from splitbrain.harness.analysis.failover import SILENCING, isolates_leader, leader_absence
+from splitbrain.harness.analysis.run_log import RunLog, describe_fault_as_run, phases_by_fault, started_faults
 from splitbrain.harness.cluster import NANOSECONDS, Fault, Trigger
 from splitbrain.harness.config.plan import CHAOS, Plan
-from splitbrain.harness.faults.catalog import FATAL, family_of
+from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, fault_type_of
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.kill import KILL
-from splitbrain.harness.faults.lifecycle import NOBODY_UP
-from splitbrain.harness.faults.schedule import draw_schedule
-from splitbrain.harness.util.text import joined
+from splitbrain.harness.faults.lifecycle import ALL_TARGETS_DOWN
+from splitbrain.harness.faults.schedule import generate_schedule
+from splitbrain.harness.util.text import join_with_and
 
 SPOILED = {
     "refused": "it was refused",
@@ -55,17 +55,17 @@ LONGER, MORE, LESS = "use a longer --time", "use a higher --rate or a longer --t
 UNAVAILABLE = "the store served too little under these faults: use fewer --faults, or raise `tempo` in its adapter"
 
 
-class Requirement(msgspec.Struct, frozen=True):
+class PassCriterion(msgspec.Struct, frozen=True):
     """One thing that must have been seen."""
 
     name: str
-    asked: str
-    seen: str
+    required: str = msgspec.field(name="asked")
+    observed: str = msgspec.field(name="seen")
     met: bool
     advice: str = ""  # what to change if it was not met
 
 
-def warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
+def plan_warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
     """Why this run will hardly earn a pass, however the store behaves, or will show less than it could; and what to change.
 
     A pass asks for answers of each kind of operation before the faults and again under them, and a run can last twice its
@@ -74,12 +74,12 @@ def warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
     kills = [set(fault.targets) for fault in faults if fault.family == KILL.name]
     kills_leader = any(targets & {"leader", "all"} for targets in kills)
     # Chaos spreads the kinds of kills over many runs, and its coverage lists those that it has not tried.
-    if plan.led and kills and not kills_leader and CHAOS not in plan.faults:
+    if plan.has_leader and kills and not kills_leader and CHAOS not in plan.faults:
         yield "no kill in this run aims at the leader: use a longer --time to have such kills"
     seconds = math.ceil(plan.seconds)
     if missing := _left_out(plan):
         seconds = next(each for each in count(seconds + 1) if not _left_out(replace(plan, seconds=each)))
-        yield f"{plan.seconds:g} s are too short for {joined(missing)} faults: use --time {seconds} or longer"
+        yield f"{plan.seconds:g} s are too short for {join_with_and(missing)} faults: use --time {seconds} or longer"
     needed = 2 * LEAST_CALIBRATED * RAREST * len(plan.workloads)
     if CHAOS in plan.faults or not plan.rate or plan.rate * 2 * plan.seconds >= needed:
         return
@@ -92,85 +92,87 @@ def warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
 
 def _left_out(plan: Plan) -> list[str]:
     """The families that were asked for and get no fault, since there is no time for one."""
-    if plan.planned or CHAOS in plan.faults:
+    if plan.scheduled_faults or CHAOS in plan.faults:
         return []
-    faults = draw_schedule(plan.seed, plan.faults, plan.node_ids, plan.calibration, plan.faults_end, plan.tempo)
-    return sorted({family_of(name) for name in plan.faults} - {fault.family for fault in faults})
+    faults = generate_schedule(
+        plan.seed, plan.faults, plan.node_ids, plan.baseline_ns, plan.faults_end_ns, plan.time_scale
+    )
+    return sorted({fault_type_of(name) for name in plan.faults} - {fault.family for fault in faults})
 
 
-def requirements(log: RunLog) -> list[Requirement]:
+def evaluate_pass_criteria(log: RunLog) -> list[PassCriterion]:
     """Every coverage requirement of a run, met or not."""
-    found = [*_load_requirements(log)] if log.calibration_end else [*_answered_requirements(log)]
+    found = [*_load_requirements(log)] if log.baseline_end_ns else [*_answered_requirements(log)]
     found += _scheduled_requirements(log).values()
-    if log.calibration_end:
+    if log.baseline_end_ns:
         found += _reached_requirements(log).values()
-    phases = phases_of(log)
-    reasons = {step.fault: str(step.evidence["reason"]) for step in log.progress if "reason" in step.evidence}
-    for fault in reached(log):
-        name = f"{fault.id} ({describe_in(log, fault)})"
+    phases = phases_by_fault(log)
+    reasons = {step.fault: str(step.evidence["reason"]) for step in log.fault_steps if "reason" in step.evidence}
+    for fault in started_faults(log):
+        name = f"{fault.id} ({describe_fault_as_run(log, fault)})"
         bite, heal = _fault_requirements(name, phases.get(fault.id, set()), reasons.get(fault.id, ""))
-        if log.calibration_end:
+        if log.baseline_end_ns:
             found += [bite, heal]
-        elif reasons.get(fault.id) != NOBODY_UP:  # in chaos, an overlapping fault may keep this one's nodes down
+        elif reasons.get(fault.id) != ALL_TARGETS_DOWN:  # in chaos, an overlapping fault may keep this one's nodes down
             found.append(heal)
-    if log.calibration_end:
+    if log.baseline_end_ns:
         found += _election_requirements(log)
         found += _succession_requirements(log)
         found += _cut_requirements(log)
     elif log.schedule:
         bitten = sum("bitten" in each for each in phases.values())
         found.append(
-            Requirement(
+            PassCriterion(
                 "faults that took effect", "at least 1", str(bitten), met=bitten > 0, advice="use another --seed"
             )
         )
     return found + _crash_point_requirements(log) + _final_requirements(log)
 
 
-def still_missing(log: RunLog) -> dict[Requirement, str]:
+def unmet_attainable_criteria(log: RunLog) -> dict[PassCriterion, str]:
     """The requirements that are open now and that a longer run can meet, each with the family of faults that it takes.
 
     Empty if another requirement can't be met any more: such a run is inconclusive, however long it goes on.
     """
     spoiled = any(
         phases & SPOILED.keys() or ("heal-shown" in phases and "bitten" not in phases)
-        for phases in phases_of(log).values()
+        for phases in phases_by_fault(log).values()
     )
     too_few = any(share > LEAST_CALIBRATED and not requirement.met for requirement, share in _under_faults(log))
-    if spoiled or too_few or not log.families or uncalibrated(log):
+    if spoiled or too_few or not log.fault_types or unmet_baseline_criteria(log):
         return {}
-    found = dict.fromkeys(_load_requirements(log), log.families[0])
+    found = dict.fromkeys(_load_requirements(log), log.fault_types[0])
     for requirements_of in (_scheduled_requirements, _reached_requirements):
         found |= {requirement: family for family, requirement in requirements_of(log).items()}
-    fatal = next((family for family in log.families if family in FATAL), "kill")
+    fatal = next((family for family in log.fault_types if family in NODE_KILLING_TYPES), "kill")
     found |= dict.fromkeys(_election_requirements(log), fatal)
-    silencing = next((family for family in log.families if family in SILENCING), "")
+    silencing = next((family for family in log.fault_types if family in SILENCING), "")
     found |= dict.fromkeys(_succession_requirements(log), silencing)
     found |= dict.fromkeys(_cut_requirements(log), "partition")
     return {requirement: family for requirement, family in found.items() if not requirement.met}
 
 
-def uncalibrated(log: RunLog) -> list[Requirement]:
+def unmet_baseline_criteria(log: RunLog) -> list[PassCriterion]:
     """The kinds of operations that have been answered too seldom before the first fault."""
     return [requirement for requirement in _calibrated_requirements(log).values() if not requirement.met]
 
 
-def _scheduled_requirements(log: RunLog) -> dict[str, Requirement]:
+def _scheduled_requirements(log: RunLog) -> dict[str, PassCriterion]:
     """Of each family that was asked for there must be a fault; those without one."""
     scheduled = {fault.family for fault in log.schedule}
     return {
-        family: Requirement(
+        family: PassCriterion(
             f"{family} faults", "at least 1", "none, since the run is too short", met=False, advice=LONGER
         )
-        for family in log.families
+        for family in log.fault_types
         if family not in scheduled
     }
 
 
-def _reached_requirements(log: RunLog) -> dict[str, Requirement]:
+def _reached_requirements(log: RunLog) -> dict[str, PassCriterion]:
     """Of each family with faults that were not reached at least one must have been."""
-    found: dict[str, Requirement] = {}
-    met = {fault.id for fault in reached(log)}
+    found: dict[str, PassCriterion] = {}
+    met = {fault.id for fault in started_faults(log)}
     missed: dict[str, list[Fault]] = {}
     for fault in log.schedule:
         if fault.id not in met:
@@ -178,45 +180,45 @@ def _reached_requirements(log: RunLog) -> dict[str, Requirement]:
     for family, faults in missed.items():
         of_family = [fault for fault in log.schedule if fault.family == family]
         count = len(of_family) - len(faults)
-        seen = f"{count} of {len(of_family)}; not reached: {faults[0].id} ({describe_in(log, faults[0])})"
+        seen = f"{count} of {len(of_family)}; not reached: {faults[0].id} ({describe_fault_as_run(log, faults[0])})"
         seen += f" and {len(faults) - 1} more" if len(faults) > 1 else ""
-        found[family] = Requirement(f"{family} faults that started", "at least 1", seen, met=count > 0, advice=LONGER)
+        found[family] = PassCriterion(f"{family} faults that started", "at least 1", seen, met=count > 0, advice=LONGER)
     return found
 
 
-def _crash_point_requirements(log: RunLog) -> list[Requirement]:
+def _crash_point_requirements(log: RunLog) -> list[PassCriterion]:
     """Requires that a crash fault met a crash point. The restarts that lead up to one test no more than a kill."""
-    if CRASH.name not in log.families or log.simulated or CHAOS in log.plan.faults:
+    if CRASH.name not in log.fault_types or log.simulated or CHAOS in log.plan.faults:
         return []
     crashes = {fault.id for fault in log.schedule if fault.family == CRASH.name}
-    count = sum(step.fault in crashes and "point" in step.evidence for step in log.progress)
+    count = sum(step.fault in crashes and "point" in step.evidence for step in log.fault_steps)
     advice = LONGER
     if not any(visit.seen for visit in log.crash_visits):
         advice = "the nodes changed no file in `node.data`; let the store keep its data there"
-    return [Requirement("crashes at crash points", "at least 1", str(count), met=count > 0, advice=advice)]
+    return [PassCriterion("crashes at crash points", "at least 1", str(count), met=count > 0, advice=advice)]
 
 
-def _answered_requirements(log: RunLog) -> Iterator[Requirement]:
+def _answered_requirements(log: RunLog) -> Iterator[PassCriterion]:
     """Without a calibration: that each workload was answered at all."""
     answered = Counter(workload for _, workload, _, type_ in log.completions if type_ == "ok")
-    for workload in dict.fromkeys(workload for workload, _ in log.kinds):
+    for workload in dict.fromkeys(workload for workload, _ in log.operation_kinds):
         count = answered[workload]
-        yield Requirement(f"{workload} operations answered", "at least 1", str(count), met=count > 0)
+        yield PassCriterion(f"{workload} operations answered", "at least 1", str(count), met=count > 0)
 
 
-def _final_requirements(log: RunLog) -> list[Requirement]:
+def _final_requirements(log: RunLog) -> list[PassCriterion]:
     """Every key must have been read from somebody, and from every node at least one key of each workload."""
-    missing, silent = log.final_missing, log.final_silent
-    seen = f"{log.final_asked - len(missing)} answered" + (f"; not {', '.join(missing[:5])}" if missing else "")
+    missing, silent = log.unread_keys, log.unresponsive_nodes
+    seen = f"{log.final_read_count - len(missing)} answered" + (f"; not {', '.join(missing[:5])}" if missing else "")
     nodes = "; ".join(f"{node} answered none of {workload}" for workload, node in silent) or "all answered"
-    nodes, some = nodes if log.final_asked else "none was asked", log.final_asked > 0
-    stalled = f"this machine stalled for {log.worst_stall / NANOSECONDS:.0f} s: run again when it is less busy"
-    advice = stalled if log.worst_stall >= STALL else ""
+    nodes, some = nodes if log.final_read_count else "none was asked", log.final_read_count > 0
+    stalled = f"this machine stalled for {log.worst_stall_ns / NANOSECONDS:.0f} s: run again when it is less busy"
+    advice = stalled if log.worst_stall_ns >= STALL else ""
     return [
-        Requirement(
-            "final reads after healing", f"{max(log.final_asked, 1)} answered", seen, some and not missing, advice
+        PassCriterion(
+            "final reads after healing", f"{max(log.final_read_count, 1)} answered", seen, some and not missing, advice
         ),
-        Requirement(
+        PassCriterion(
             "final reads at every node", "1 of each workload answered by each", nodes, some and not silent, advice
         ),
     ]
@@ -244,41 +246,41 @@ def _advice_on_load(log: RunLog, kind: tuple[str, str], since: int, until: int) 
         return MORE
     # Timeouts show an overload only if there are no faults yet.
     timeouts = sum(op.timed_out for op in failed)
-    if until <= log.calibration_end and 2 * timeouts > len(failed):
+    if until <= log.baseline_end_ns and 2 * timeouts > len(failed):
         return LESS
     return ""
 
 
-def _calibrated_requirements(log: RunLog) -> dict[tuple[str, str], Requirement]:
+def _calibrated_requirements(log: RunLog) -> dict[tuple[str, str], PassCriterion]:
     """Of each kind of operation so many must have been answered before the first fault."""
-    before = _answered(log, -1, log.calibration_end)
+    before = _answered(log, -1, log.baseline_end_ns)
     requirements = {}
-    for kind in log.kinds:
+    for kind in log.operation_kinds:
         name = f"{_kind_name(kind)} operations answered before the faults"
         met = before[kind] >= LEAST_CALIBRATED
-        advice = "" if met else _advice_on_load(log, kind, -1, log.calibration_end)
-        requirements[kind] = Requirement(name, f"at least {LEAST_CALIBRATED}", str(before[kind]), met, advice)
+        advice = "" if met else _advice_on_load(log, kind, -1, log.baseline_end_ns)
+        requirements[kind] = PassCriterion(name, f"at least {LEAST_CALIBRATED}", str(before[kind]), met, advice)
     return requirements
 
 
-def _load_requirements(log: RunLog) -> list[Requirement]:
-    under_faults = [requirement for requirement, _ in _under_faults(log)] if log.families else []
+def _load_requirements(log: RunLog) -> list[PassCriterion]:
+    under_faults = [requirement for requirement, _ in _under_faults(log)] if log.fault_types else []
     return [*_calibrated_requirements(log).values(), *under_faults]
 
 
-def _under_faults(log: RunLog) -> Iterator[tuple[Requirement, int]]:
+def _under_faults(log: RunLog) -> Iterator[tuple[PassCriterion, int]]:
     """For each kind of operation, how many must have been answered under faults, and the share of the calibrated rate.
 
     The share counts under the planned faults alone. A store that refused its clients then can't make up for it afterwards;
     what is rare can.
     """
-    planned_end = log.planned_end or log.faults_end
-    before = _answered(log, -1, log.calibration_end)
-    planned = _answered(log, log.calibration_end, planned_end)
-    during = _answered(log, log.calibration_end, log.faults_end)
-    length = max(0, planned_end - log.calibration_end)
-    for kind in log.kinds:
-        share = round(SHARE_UNDER_FAULTS * before[kind] * length / log.calibration_end)
+    planned_end = log.planned_faults_end_ns or log.faults_end_ns
+    before = _answered(log, -1, log.baseline_end_ns)
+    planned = _answered(log, log.baseline_end_ns, planned_end)
+    during = _answered(log, log.baseline_end_ns, log.faults_end_ns)
+    length = max(0, planned_end - log.baseline_end_ns)
+    for kind in log.operation_kinds:
+        share = round(SHARE_UNDER_FAULTS * before[kind] * length / log.baseline_end_ns)
         share = 0 if log.plan.side else share  # clients of a comparison never rested before
         asked = max(LEAST_CALIBRATED, share)
         count = planned[kind] if share > LEAST_CALIBRATED else during[kind]
@@ -288,14 +290,14 @@ def _under_faults(log: RunLog) -> Iterator[tuple[Requirement, int]]:
         elif share > LEAST_CALIBRATED:  # this requirement grows with the rate, so a higher rate does not help
             advice = UNAVAILABLE
         else:
-            advice = _advice_on_load(log, kind, log.calibration_end, log.faults_end)
-        yield Requirement(name, f"at least {asked}", str(count), count >= asked, advice), share
+            advice = _advice_on_load(log, kind, log.baseline_end_ns, log.faults_end_ns)
+        yield PassCriterion(name, f"at least {asked}", str(count), count >= asked, advice), share
 
 
-def _fault_requirements(name: str, phases: set[str], reason: str) -> tuple[Requirement, Requirement]:
+def _fault_requirements(name: str, phases: set[str], reason: str) -> tuple[PassCriterion, PassCriterion]:
     return (
-        Requirement(f"{name} took effect", "evidence", _seen(phases, "bitten", reason), met="bitten" in phases),
-        Requirement(f"{name} recovered", "evidence", _seen(phases, "heal-shown", reason), met="heal-shown" in phases),
+        PassCriterion(f"{name} took effect", "evidence", _seen(phases, "bitten", reason), met="bitten" in phases),
+        PassCriterion(f"{name} recovered", "evidence", _seen(phases, "heal-shown", reason), met="heal-shown" in phases),
     )
 
 
@@ -311,17 +313,17 @@ def _seen(phases: set[str], wanted: str, reason: str) -> str:
 
 def _can_replace_leader(plan: Plan) -> bool:
     """Returns whether the store has a leader, and the other nodes are a majority without it."""
-    return plan.led and plan.nodes >= 3
+    return plan.has_leader and plan.nodes >= 3
 
 
-def _election_requirements(log: RunLog) -> list[Requirement]:
+def _election_requirements(log: RunLog) -> list[PassCriterion]:
     """Of the kills that hit a node in office, at least half must have been followed by an election in a later term.
 
     Kills whose events did not come are passed over. Those with a time are not: if the machine was too slow for every one of
     them, nobody has seen a leader succeeded, and nothing else shows it.
     """
-    met = {fault.id for fault in reached(log)}
-    kills = [fault for fault in log.schedule if fault.family in FATAL and "leader" in fault.targets]
+    met = {fault.id for fault in started_faults(log)}
+    kills = [fault for fault in log.schedule if fault.family in NODE_KILLING_TYPES and "leader" in fault.targets]
     kills = [fault for fault in kills if fault.id in met or not isinstance(fault.at, Trigger)]
     if not kills or not _can_replace_leader(log.plan):
         return []
@@ -332,55 +334,57 @@ def _election_requirements(log: RunLog) -> list[Requirement]:
     if forced and not sum(forced) and len({node for _, node, _ in log.elections}) == 1:
         advice = "if the leader of this store never changes, remove `leads` from its adapter"
     met_by = sum(forced) >= asked
-    return [Requirement("elections after kills of the leader", f"at least {asked}", seen, met=met_by, advice=advice)]
+    return [PassCriterion("elections after kills of the leader", f"at least {asked}", seen, met=met_by, advice=advice)]
 
 
-def _succession_requirements(log: RunLog) -> list[Requirement]:
+def _succession_requirements(log: RunLog) -> list[PassCriterion]:
     """Where faults silence the leader, another node must have led during one of them: before that, nothing can go wrong."""
-    if not _can_replace_leader(log.plan) or not any(map(silences_leader, log.schedule)):
+    if not _can_replace_leader(log.plan) or not any(map(isolates_leader, log.schedule)):
         return []
-    away = [found for fault in log.schedule if fault.family in SILENCING and (found := absence(fault, log))]
-    count = sum(each.replaced is not None for each in away)
+    away = [found for fault in log.schedule if fault.family in SILENCING and (found := leader_absence(fault, log))]
+    count = sum(each.replaced_at_ns is not None for each in away)
     seen = f"{count} of {len(away)} that were" if away else "none was"
     advice = f"{LONGER} if the store needs more for that; if its leader never changes, remove `leads` from its adapter"
     name = "leaders replaced while they slept or were cut off"
-    return [Requirement(name, "at least 1", seen, met=count > 0, advice=advice if away else LONGER)]
+    return [PassCriterion(name, "at least 1", seen, met=count > 0, advice=advice if away else LONGER)]
 
 
 def _forced_election(fault: Fault, log: RunLog) -> bool | None:
     """Whether the kill of a leader made the others elect another one; None if whoever was killed did not lead."""
-    steps = {step.phase: step for step in log.progress if step.fault == fault.id}
+    steps = {step.phase: step for step in log.fault_steps if step.fault == fault.id}
     if "installed" not in steps:
         return None
     killed = steps["installed"]
-    term, leader = log.led_before(killed.at)
+    term, leader = log.leader_before(killed.at)
     if leader not in killed.resolved.get("nodes", ()):
         return None  # another node stood in for a leader that was down already
-    until = log.faults_end if isinstance(fault.until, Trigger) else fault.until
-    latest = (steps["healed"].at if "healed" in steps else until) + round(SUCCESSION * log.tempo)
+    until = log.faults_end_ns if isinstance(fault.until, Trigger) else fault.until
+    latest = (steps["healed"].at if "healed" in steps else until) + round(SUCCESSION * log.time_scale)
     return any(killed.at <= at <= latest and later > term for at, _, later in log.elections)
 
 
-def _cut_requirements(log: RunLog) -> list[Requirement]:
+def _cut_requirements(log: RunLog) -> list[PassCriterion]:
     windows = _windows(log, "partition")
     if not windows:
         return []
-    reading = {"read"} & {f for _, f in log.kinds} or {f for _, f in log.kinds}  # some workloads never read
+    reading = {"read"} & {f for _, f in log.operation_kinds} or {
+        f for _, f in log.operation_kinds
+    }  # some workloads never read
     reads = sorted(end for end, _, f, type_ in log.completions if f in reading and type_ == "ok")
-    before = bisect_right(reads, log.calibration_end)
+    before = bisect_right(reads, log.baseline_end_ns)
     length = sum(until - since for since, until in windows)
-    asked = max(1, round(SHARE_CUT * before * length / log.calibration_end))
+    asked = max(1, round(SHARE_CUT * before * length / log.baseline_end_ns))
     during = seen_until = 0
     for since, until in sorted(windows):  # two may overlap: a read counts once
         during += max(0, bisect_right(reads, until) - bisect_right(reads, max(since, seen_until)))
         seen_until = max(seen_until, until)
     name, advice = "reads answered while the network was cut", f"{LONGER}, or --faults without partitions"
-    return [Requirement(name, f"at least {asked}", str(during), met=during >= asked, advice=advice)]
+    return [PassCriterion(name, f"at least {asked}", str(during), met=during >= asked, advice=advice)]
 
 
 def _windows(log: RunLog, family: str) -> list[tuple[int, int]]:
     """(installed, healed) of each fault of a family, as far as both were seen."""
     wanted = {fault.id for fault in log.schedule if fault.family == family}
-    starts = {step.fault: step.at for step in log.progress if step.phase == "installed" and step.fault in wanted}
-    ends = {step.fault: step.at for step in log.progress if step.phase == "healed" and step.fault in wanted}
+    starts = {step.fault: step.at for step in log.fault_steps if step.phase == "installed" and step.fault in wanted}
+    ends = {step.fault: step.at for step in log.fault_steps if step.phase == "healed" and step.fault in wanted}
     return [(starts[fault], ends[fault]) for fault in starts if fault in ends]

@@ -11,22 +11,22 @@ import numpy as np
 from scipy.cluster.hierarchy import fcluster, linkage
 from scipy.spatial.distance import pdist
 
-from splitbrain.harness.adapters.catalog import OWN
-from splitbrain.harness.analysis.findings import OUTCOMES, worst
+from splitbrain.harness.adapters.catalog import BUILTIN
+from splitbrain.harness.analysis.findings import OUTCOMES, worst_outcome
 from splitbrain.harness.analysis.node_role import RESTARTED
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import id_of
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.failures.replay import repeat_command
-from splitbrain.harness.runner.results import RunResult
-from splitbrain.harness.util.stats import Estimate, wilson
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.stats import Estimate, wilson_interval
+from splitbrain.harness.util.text import format_count
 
 MOST_REASONS = 20  # why runs were inconclusive or could not be made, of each cell
 APART = 0.7  # between two causes, from 0 (they show in the same ways) to 1 (in no common one): see benchmarks/triage.py
 
 
-class Example(msgspec.Struct, frozen=True):
+class FailureExample(msgspec.Struct, frozen=True):
     """One failing run of a group; `run`: its folder, "" while there is none."""
 
     cell: int
@@ -40,26 +40,26 @@ class Example(msgspec.Struct, frozen=True):
     story: tuple[str, ...] = ()
 
 
-class Strain(msgspec.Struct):
+class FailureBucket(msgspec.Struct):
     """Failures of one cell that look the same."""
 
     signature: str
     cell: int
-    example: Example  # the smallest one
+    example: FailureExample  # the smallest one
     runs: int = 0
-    ways: Counter[str] = msgspec.field(default_factory=Counter)  # in which it shows elsewhere, too
+    variant_signatures: Counter[str] = msgspec.field(default_factory=Counter)  # in which it shows elsewhere, too
 
 
-class Group(msgspec.Struct):
+class FailureGroup(msgspec.Struct):
     """Failures of one cause. It is named by how they look most often."""
 
-    strains: list[Strain]
+    buckets: list[FailureBucket]
 
     @property
     def signatures(self) -> list[str]:
         """The most frequent one first."""
         counts: Counter[str] = Counter()
-        for strain in self.strains:
+        for strain in self.buckets:
             counts[strain.signature] += strain.runs
         return sorted(counts, key=lambda signature: (-counts[signature], signature))
 
@@ -69,30 +69,30 @@ class Group(msgspec.Struct):
 
     @property
     def runs(self) -> int:
-        return sum(strain.runs for strain in self.strains)
+        return sum(strain.runs for strain in self.buckets)
 
     @property
     def cells(self) -> list[int]:
-        return sorted({strain.cell for strain in self.strains})
+        return sorted({strain.cell for strain in self.buckets})
 
     @property
     def builds(self) -> dict[str, int]:
         """In how many runs of each, the most frequent one first."""
         counts: Counter[str] = Counter()
-        for strain in self.strains:
+        for strain in self.buckets:
             counts[strain.example.build] += strain.runs
         return dict(counts.most_common())
 
     @property
-    def shown(self) -> list[tuple[str, str]]:
+    def build_signatures(self) -> list[tuple[str, str]]:
         """Builds with the signatures that each had."""
-        return sorted({(strain.example.build, strain.signature) for strain in self.strains})
+        return sorted({(strain.example.build, strain.signature) for strain in self.buckets})
 
     @property
-    def best(self) -> Strain:
+    def best_bucket(self) -> FailureBucket:
         """The strain with the example to look at: one that has a folder, of the usual look, and small."""
         usual = self.signatures[0]
-        return min(self.strains, key=lambda each: (not each.example.run, each.signature != usual, each.example.size))
+        return min(self.buckets, key=lambda each: (not each.example.run, each.signature != usual, each.example.size))
 
 
 class CellTally(msgspec.Struct):
@@ -104,8 +104,8 @@ class CellTally(msgspec.Struct):
     wall_seconds: float = 0.0
     simulated_seconds: float = 0.0
     violations: Counter[str] = msgspec.field(default_factory=Counter)  # by signature
-    again: int = 0  # runs that were made once more, for lack of infrastructure
-    why: Counter[str] = msgspec.field(default_factory=Counter)  # what proved nothing, by its first reason
+    retries: int = 0  # runs that were made once more, for lack of infrastructure
+    no_result_reasons: Counter[str] = msgspec.field(default_factory=Counter)  # what proved nothing, by its first reason
 
     @property
     def runs(self) -> int:
@@ -119,7 +119,7 @@ class CellTally(msgspec.Struct):
         proved = self.outcomes["pass"] + self.outcomes["violation"]
         if (cell.in_memory or cell.fresh) and self.outcomes["inconclusive"] == self.idle and 2 * proved > self.runs:
             found = [name for name in found if name != "inconclusive"]
-        return worst(found) if found else "pass"
+        return worst_outcome(found) if found else "pass"
 
 
 class CampaignResults:
@@ -129,10 +129,10 @@ class CampaignResults:
         self.cells = cells
         self.folder = folder
         self.tallies = [CellTally() for _ in cells]
-        self.strains: dict[tuple[int, str], Strain] = {}
+        self.buckets: dict[tuple[int, str], FailureBucket] = {}
         self.records: list[RunResult] = []
-        self.of_cell: list[list[RunResult]] = [[] for _ in cells]
-        self.seen: Counter[str] = Counter()  # situations of the simulator
+        self.records_by_cell: list[list[RunResult]] = [[] for _ in cells]
+        self.probe_counts: Counter[str] = Counter()  # situations of the simulator
         self.seconds = 0.0  # that the campaign has spent
 
     @property
@@ -146,21 +146,21 @@ class CampaignResults:
         return sum(tally.outcomes["violation"] for tally in self.tallies)
 
     @property
-    def share(self) -> str:
+    def progress_text(self) -> str:
         """How many runs are done, and of how many, if that is known."""
         asked = 0 if any(cell.unlimited for cell in self.cells) else sum(cell.count for cell in self.cells)
-        return f"{self.runs:,} of {counted(asked, 'run')}" if asked else counted(self.runs, "run")
+        return f"{self.runs:,} of {format_count(asked, 'run')}" if asked else format_count(self.runs, "run")
 
-    def take(self, done: JobResult) -> None:
-        self.seconds = max(self.seconds, done.at)
-        if done.witness:
+    def add_job_result(self, done: JobResult) -> None:
+        self.seconds = max(self.seconds, done.elapsed_seconds)
+        if done.is_rerun:
             self._witnessed(done)
             return
         self.records.append(done.record)
-        self.of_cell[done.cell].append(done.record)
-        self.seen.update(done.seen)
+        self.records_by_cell[done.cell].append(done.record)
+        self.probe_counts.update(done.probe_counts)
         tally = self.tallies[done.cell]
-        tally.again += done.tries - 1
+        tally.retries += done.tries - 1
         tally.wall_seconds += done.record.wall_seconds
         for row in done.rows:
             tally.outcomes[row.outcome] += 1
@@ -171,61 +171,66 @@ class CampaignResults:
                 self._failed(done, row, signature, reason)
             if row.outcome in {"violation", "pass"}:
                 continue
-            if len(tally.why) < MOST_REASONS or row.reasons[0] in tally.why:
-                tally.why[row.reasons[0]] += 1
+            if len(tally.no_result_reasons) < MOST_REASONS or row.reasons[0] in tally.no_result_reasons:
+                tally.no_result_reasons[row.reasons[0]] += 1
 
     def _failed(self, done: JobResult, row: SeedResult, found: str, reason: str) -> None:
         """A run that failed so; it may have failed in other ways, too."""
-        signature = self.signature(done.cell, found)
+        signature = self.qualify_signature(done.cell, found)
         self.tallies[done.cell].violations[signature] += 1
         run = str(self.folder / row.run) if row.run else ""
         command = repeat_command(self.cells[done.cell].plan, Path(run), done.record.command) if run else ""
-        example = Example(done.cell, row.seed, done.record.build, reason, sum(row.operations), command, run)
-        strain = self.strains.setdefault((done.cell, signature), Strain(signature, done.cell, example))
+        example = FailureExample(done.cell, row.seed, done.record.build, reason, sum(row.operations), command, run)
+        strain = self.buckets.setdefault((done.cell, signature), FailureBucket(signature, done.cell, example))
         strain.runs += 1
-        strain.ways.update(done.ways.get(found, {signature: 1}))  # other stores are not simulated, and have none
+        strain.variant_signatures.update(
+            done.variant_signatures.get(found, {signature: 1})
+        )  # other stores are not simulated, and have none
         if run and (not strain.example.run or example.size < strain.example.size):
             strain.example = example
 
-    def signature(self, place: int, found: str) -> str:
+    def qualify_signature(self, place: int, found: str) -> str:
         """That of a failure in a cell. The same one of another store is another failure."""
         system = self.cells[place].plan.system
-        return found if system == OWN else f"{Path(system).stem}: {found}"
+        return found if system == BUILTIN else f"{Path(system).stem}: {found}"
 
     def _witnessed(self, done: JobResult) -> None:
         """A failure that was found in memory has a folder now, and its block shows that."""
-        for records in (self.records, self.of_cell[done.cell]):
+        for records in (self.records, self.records_by_cell[done.cell]):
             for place, record in enumerate(records):
                 same = record.seed == done.number and record.build == done.record.build and not record.run
                 if same and record.outcome == "violation" == done.record.outcome:
                     records[place] = done.record
-        for strain in self.strains.values():
+        for strain in self.buckets.values():
             example = strain.example
             if not example.run and (example.cell, example.seed) == (done.cell, done.number):
                 strain.example = msgspec.structs.replace(example, run=done.record.run, command=done.record.command)
 
-    def groups(self) -> list[Group]:
+    def group_failures(self) -> list[FailureGroup]:
         """Failures by their causes, the most frequent cause first.
 
         What any node does needs no other cause if in some runs only restarted nodes did it.
         """
-        strains = [self.strains[key] for key in sorted(self.strains)]
+        strains = [self.buckets[key] for key in sorted(self.buckets)]
         names = {strain.signature for strain in strains}
         by_any = [each.signature.removesuffix(f"/{RESTARTED}") for each in strains]
         same = [name if name in names else each.signature for each, name in zip(strains, by_any, strict=True)]
-        ways = [each.ways if len(each.ways) > 1 else {name: 1} for each, name in zip(strains, same, strict=True)]
-        by_cause: dict[int, list[Strain]] = {}
-        for strain, cause in zip(strains, causes_of(ways), strict=True):
+        ways = [
+            each.variant_signatures if len(each.variant_signatures) > 1 else {name: 1}
+            for each, name in zip(strains, same, strict=True)
+        ]
+        by_cause: dict[int, list[FailureBucket]] = {}
+        for strain, cause in zip(strains, cluster_by_cause(ways), strict=True):
             by_cause.setdefault(cause, []).append(strain)
-        return sorted(map(Group, by_cause.values()), key=lambda group: (-group.runs, group.id))
+        return sorted(map(FailureGroup, by_cause.values()), key=lambda group: (-group.runs, group.id))
 
-    def rate(self, group: Group) -> Estimate:
+    def estimate_failure_rate(self, group: FailureGroup) -> Estimate:
         """How often a run of the cells in which it was seen fails so."""
         tries = sum(self.tallies[place].runs for place in group.cells)
-        return wilson(min(group.runs, tries), tries)  # one run may show it in two ways
+        return wilson_interval(min(group.runs, tries), tries)  # one run may show it in two ways
 
 
-def causes_of(failures: Sequence[Mapping[str, int]]) -> list[int]:
+def cluster_by_cause(failures: Sequence[Mapping[str, int]]) -> list[int]:
     """For each failure, given by how often it showed in which way, the number of its cause: those that show in the same ways have one.
 
     Hierarchical clustering by average linkage of cosine distances.

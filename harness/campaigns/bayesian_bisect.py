@@ -19,7 +19,7 @@ CHANCE = 1e-9  # that a good commit fails all the same
 LEAST_NEWS = 1e-4  # bits; a run that tells less is not worth making
 
 
-class Suspects:
+class CommitPosterior:
     """Commits by their places, 0 first: a good one, as people believe. That the last one is bad is known."""
 
     def __init__(self, commits: int) -> None:

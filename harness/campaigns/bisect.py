@@ -11,22 +11,22 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.campaigns.bayesian_bisect import Suspects
+from splitbrain.harness.campaigns.bayesian_bisect import CommitPosterior
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.failures.replay import Original, Recurrence, replay_real, replay_worlds
+from splitbrain.harness.failures.replay import ReplaySource, ReplayStatistics, replay_on_real_cluster, replay_with_salts
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import Quiet, Watcher
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
+from splitbrain.harness.util.text import format_count
 
 LEAST = 2  # runs by which a revision is given up
 AT_ONCE = {"sim": 10}  # runs of a revision; a process of the simulator takes as long to start as ten runs
 MOST_AT_FIRST = 60  # times as many of the bad revision until the failure shows once
 
-Replays = Callable[[str, int, int], Recurrence]
+Replays = Callable[[str, int, int], ReplayStatistics]
 """Replays a revision (its id, the first world, how many times)."""
 
 
-class Tested(msgspec.Struct, frozen=True):
+class TestedCommit(msgspec.Struct, frozen=True):
     """A commit, and what its runs came to."""
 
     commit: str
@@ -37,38 +37,38 @@ class Tested(msgspec.Struct, frozen=True):
     skipped: str = ""  # why it could not be tested
 
 
-class Bisection(msgspec.Struct, frozen=True):
+class BisectResult(msgspec.Struct, frozen=True):
     """What was found; `suspects` has the first bad commit with the probability `certainty`, the likeliest one first."""
 
-    sentence: str
-    suspects: list[Tested]
+    message: str = msgspec.field(name="sentence")
+    suspects: list[TestedCommit]
     certainty: float
     runs: int
-    commits: list[Tested]
+    commits: list[TestedCommit]
     interrupted: bool = False
 
 
-def replays_of(original: Original, cluster: str, out: Path, progress: Watcher) -> Replays:
+def make_commit_replayer(original: ReplaySource, cluster: str, out: Path, progress: ProgressReporter) -> Replays:
     """How revisions are tried. On real nodes nobody looks at the report of a run."""
 
-    def replayed(commit: str, first: int, times: int) -> Recurrence:
+    def replayed(commit: str, first: int, times: int) -> ReplayStatistics:
         build = f"git:{commit}"
         if cluster == "sim":
-            return replay_worlds(original, first, times, out, build, Quiet())
-        return replay_real(original, cluster, times, out, build, progress, [], draw=False)
+            return replay_with_salts(original, first, times, out, build, SilentProgress())
+        return replay_on_real_cluster(original, cluster, times, out, build, progress, [], with_reports=False)
 
     return replayed
 
 
-def bisect(
+def bisect_commits(
     good: str,
     commits: list[tuple[str, str]],
     cluster: str,
     replays: Replays,
     error: float,
-    progress: Watcher,
+    progress: ProgressReporter,
     known: tuple[int, int] = (0, 0),
-) -> Bisection:
+) -> BisectResult:
     """The first bad one of the commits after `good`; `error`: how often a wrong one may be named.
 
     `known`: in how many of how many runs the failure came before, as `shrink` has measured it.
@@ -89,12 +89,14 @@ def bisect(
 class _BisectSearch:
     """Of revisions, the good one first and the bad one last."""
 
-    def __init__(self, commits: list[tuple[str, str]], replays: Replays, at_once: int, progress: Watcher) -> None:
+    def __init__(
+        self, commits: list[tuple[str, str]], replays: Replays, at_once: int, progress: ProgressReporter
+    ) -> None:
         self._commits = commits
         self._replays = replays
         self._at_once = at_once
         self._progress = progress
-        self._suspects = Suspects(len(commits))
+        self._suspects = CommitPosterior(len(commits))
         self._skipped: dict[int, str] = {}
         self._runs = 0
 
@@ -108,7 +110,7 @@ class _BisectSearch:
             which = f"the {'bad' if place else 'good'} revision {self._commits[place][0][:12]}"
             raise UsageError(f"{which} cannot be tested: {why}")
         if not self._suspects.fails[last]:
-            runs = f"{counted(self._runs - self._at_once, 'run')} of {self._commits[last][0][:12]}"
+            runs = f"{format_count(self._runs - self._at_once, 'run')} of {self._commits[last][0][:12]}"
             raise UsageError(f"the failure did not occur in {runs}: is that the revision that the run tested?")
         self._suspects.saw(last, known[0], known[1] - known[0])
 
@@ -138,20 +140,20 @@ class _BisectSearch:
             if found.same or found.passed:
                 self._suspects.saw(place, found.same, found.passed)
                 chance = self._suspects.probabilities().max()
-                self._progress.say(
+                self._progress.print_message(
                     f"{commit[:12]} {title}: fails in {found.same} of {self._at_once}; the likeliest commit has a probability of {chance:.0%}"
                 )
                 return
             why = found.runs[0].reasons[0]
         self._skipped[place] = why
         self._suspects.closed.add(place)
-        self._progress.say(f"{commit[:12]} {title}: skipped: {why}")
+        self._progress.print_message(f"{commit[:12]} {title}: skipped: {why}")
 
-    def result(self, error: float, *, interrupted: bool) -> Bisection:
+    def result(self, error: float, *, interrupted: bool) -> BisectResult:
         seen, chances = self._suspects, self._suspects.probabilities().tolist()
         fails, passes = seen.fails.tolist(), seen.passes.tolist()
         tested = [
-            Tested(commit, title, fails[place], passes[place], chances[place], self._skipped.get(place, ""))
+            TestedCommit(commit, title, fails[place], passes[place], chances[place], self._skipped.get(place, ""))
             for place, (commit, title) in enumerate(self._commits)
         ]
         suspects = [tested[place] for place in seen.likely(1 - error) if place]
@@ -164,4 +166,4 @@ class _BisectSearch:
         else:
             others = ", ".join(each.commit[:12] for each in suspects[1:])
             sentence = f"{first.commit[:12]} ({first.title}) introduced the failure, or one of these, which no run can rule out: {others}"
-        return Bisection(sentence, suspects, certainty, self._runs, tested[1:], interrupted)
+        return BisectResult(sentence, suspects, certainty, self._runs, tested[1:], interrupted)

@@ -51,7 +51,7 @@ class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     skip_adapter_check: bool = False
 
 
-class Repeated(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ScenarioEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """One `[[scenario]]`: a file that `shrink` has written, and how often it is run."""
 
     file: str
@@ -70,7 +70,7 @@ class Campaign(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     name: str
     matrix: tuple[Matrix, ...] = ()
-    scenario: tuple[Repeated, ...] = ()
+    scenario: tuple[ScenarioEntry, ...] = ()
     time: str = ""  # the budget, as in "6h"; "": until all is run
     runs: Count = 0  # the same as a number of runs; 0: no limit
     regressions: str = ""  # the file of failures that were kept, which are run first
@@ -81,7 +81,7 @@ class Campaign(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     keep: Retention = Retention()
 
 
-def seconds_of(text: str, option: str) -> float:
+def parse_duration_seconds(text: str, option: str) -> float:
     """A duration such as 90s, 10m, 6h or 1d; 0 for "". Raises `UsageError`."""
     found = DURATION.fullmatch(text.strip())
     if text and not (found and float(found[1])):
@@ -110,7 +110,7 @@ def read_campaign(path: Path) -> Campaign:
     if not NAME.fullmatch(campaign.name):
         raise UsageError(f"{path}: the name {campaign.name!r} must be letters, digits, dots, dashes and underscores")
     for option in ("time", "timeout"):
-        seconds_of(getattr(campaign, option), f"{path}: {option}")
+        parse_duration_seconds(getattr(campaign, option), f"{path}: {option}")
     return campaign
 
 

@@ -12,14 +12,25 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.analysis.findings import Failure
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.util.text import format_count
 
-MEASURED = Path(__file__).with_name("measured.json")
-REAL = ("local", "docker")
-HEAD = ("bug", "found", "seeds", "simulated", "CPU", "found by", "strategy", "minimal scenario", "recurs", *REAL)
+MEASUREMENTS_FILE = Path(__file__).with_name("measured.json")
+REAL_CLUSTERS = ("local", "docker")
+COLUMN_HEADINGS = (
+    "bug",
+    "found",
+    "seeds",
+    "simulated",
+    "CPU",
+    "found by",
+    "strategy",
+    "minimal scenario",
+    "recurs",
+    *REAL_CLUSTERS,
+)
 
 
-class Elsewhere(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class RealClusterReplays(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The story replayed on a real cluster, keyed to events."""
 
     same: int  # runs that came to the same sort of failure
@@ -27,7 +38,7 @@ class Elsewhere(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     by_events: int  # of those: only the nodes' events told, and the clients' histories were linearizable
 
 
-class Story(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ShrunkFailureStats(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """What is left of the recorded failure when everything is taken away that it does not need."""
 
     faults: int
@@ -36,11 +47,15 @@ class Story(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     nodes: int
     lines: int
     minimal: bool
-    asked: tuple[tuple[int, int], ...]  # of how many worlds a candidate had to fail in how many
+    thresholds: tuple[tuple[int, int], ...] = msgspec.field(
+        name="asked"
+    )  # of how many worlds a candidate had to fail in how many
     recurs: tuple[int, int]  # in how many of how many worlds that played no part in the shrinking
-    wall: float  # seconds, on all cores
+    wall_seconds: float = msgspec.field(name="wall")  # seconds, on all cores
     revision: str
-    elsewhere: dict[str, Elsewhere] = {}  # by cluster; none: what the failure needs cannot be done there
+    real_clusters: dict[str, RealClusterReplays] = msgspec.field(
+        default={}, name="elsewhere"
+    )  # by cluster; none: what the failure needs cannot be done there
 
 
 class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -51,12 +66,12 @@ class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     bug: str
-    hunts: int
+    searches: int = msgspec.field(name="hunts")
     found: int
-    limit: float  # CPU seconds for each hunt
+    limit_seconds: float = msgspec.field(name="limit")  # CPU seconds for each hunt
     seeds: float  # tried, median
-    simulated: float  # seconds, median
-    cpu: float  # seconds, median
+    simulated_seconds: float = msgspec.field(name="simulated")  # seconds, median
+    cpu_seconds: float = msgspec.field(name="cpu")  # seconds, median
     failures: dict[str, int]  # by which check -> hunts
     strategies: dict[str, int]  # strategy of the failing seed -> hunts
     seed: int | None
@@ -64,47 +79,47 @@ class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     revision: str
     date: str
     python: str
-    story: Story | None = None
+    shrunk: ShrunkFailureStats | None = msgspec.field(default=None, name="story")
 
 
 def read_detections() -> list[Detection]:
     """The table as it was measured last, in the order of the library."""
-    return msgspec.json.decode(MEASURED.read_bytes(), type=list[Detection])
+    return msgspec.json.decode(MEASUREMENTS_FILE.read_bytes(), type=list[Detection])
 
 
-def cells(row: Detection) -> tuple[str, ...]:
+def format_detection_row(row: Detection) -> tuple[str, ...]:
     """A row for people, under `HEAD`."""
     return (
         row.bug,
-        f"{row.found} of {row.hunts}",
+        f"{row.found} of {row.searches}",
         f"{row.seeds:g}",
-        _seconds(row.simulated),
-        _seconds(row.cpu),
-        _counted(row.failures) or f"not within {row.limit:g} s",
+        _seconds(row.simulated_seconds),
+        _seconds(row.cpu_seconds),
+        _counted(row.failures) or f"not within {row.limit_seconds:g} s",
         _counted(row.strategies),
-        *_story_cells(row.story),
+        *_story_cells(row.shrunk),
     )
 
 
-def _story_cells(story: Story | None) -> tuple[str, ...]:
+def _story_cells(story: ShrunkFailureStats | None) -> tuple[str, ...]:
     if story is None:
-        return ("", "", *("" for _ in REAL))
-    size = f"{counted(story.faults, 'fault')}, {counted(story.operations, 'operation')}, {counted(story.nodes, 'node')}"
+        return ("", "", *("" for _ in REAL_CLUSTERS))
+    size = f"{format_count(story.faults, 'fault')}, {format_count(story.operations, 'operation')}, {format_count(story.nodes, 'node')}"
     recurs = f"{story.recurs[0]} of {story.recurs[1]}"
     return (
         size if story.minimal else f"{size} (time over)",
         recurs,
-        *(_real(story.elsewhere.get(name)) for name in REAL),
+        *(_real(story.real_clusters.get(name)) for name in REAL_CLUSTERS),
     )
 
 
-def _real(found: Elsewhere | None) -> str:
+def _real(found: RealClusterReplays | None) -> str:
     if found is None:
         return "-"
     return f"{found.same} of {found.times}" + (f" ({found.by_events} by events)" if found.by_events else "")
 
 
-def measured_at(rows: Iterable[Detection]) -> str:
+def describe_measurement_dates(rows: Iterable[Detection]) -> str:
     """On which days and with which Python, in words; each row of measured.json also has its revision."""
     days, pythons = sorted({row.date for row in rows}), sorted({row.python for row in rows})
     return f"{' to '.join(dict.fromkeys([days[0], days[-1]]))} with Python {', '.join(pythons)}"

@@ -8,35 +8,35 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.analysis.legacy import signature_now, signatures_now
-from splitbrain.harness.campaigns.known_failures import KnownFailure, status_of
-from splitbrain.harness.reports.format_findings import named
+from splitbrain.harness.analysis.legacy import upgrade_signature, upgrade_signatures
+from splitbrain.harness.campaigns.known_failures import KnownFailure, lookup_known_status
+from splitbrain.harness.reports.format_findings import describe_signature
 from splitbrain.harness.util.stats import Estimate
 
-FACTS = "campaign.json"  # what a campaign is; `journal.py` writes it
-JOURNAL = "runs.jsonl"  # a line for each errand that has come to its end
-SUMMARY = "findings.json"  # what later nights read of this one
-COMPARED = "compared"  # the folder of its comparisons with other builds
+METADATA_FILE = "campaign.json"  # what a campaign is; `journal.py` writes it
+JOURNAL_FILE = "runs.jsonl"  # a line for each errand that has come to its end
+SUMMARY_FILE = "findings.json"  # what later nights read of this one
+COMPARISONS_FOLDER = "compared"  # the folder of its comparisons with other builds
 MOST_NIGHTS = 60  # that are looked back on
 NEW, KNOWN, BACK = "new", "known", "back"
 
 
-class Outline(msgspec.Struct, frozen=True):
+class CampaignOutline(msgspec.Struct, frozen=True):
     """What others read of a campaign's own file. Those of version 1 had none of this: they are over, or begin anew."""
 
     known: str = ""  # the file of known failures
     began: str = ""
-    asked: int = 0
-    seconds: float = 0.0
+    planned_jobs: int = msgspec.field(default=0, name="asked")
+    budget_seconds: float = msgspec.field(default=0.0, name="seconds")
     ended: bool = True
 
 
-def outline(folder: Path) -> Outline:
+def read_campaign_outline(folder: Path) -> CampaignOutline:
     """Raises OSError or msgspec.DecodeError where it cannot be read."""
-    return msgspec.json.decode((folder / FACTS).read_bytes(), type=Outline)
+    return msgspec.json.decode((folder / METADATA_FILE).read_bytes(), type=CampaignOutline)
 
 
-class Found(msgspec.Struct, frozen=True):
+class GroupSummary(msgspec.Struct, frozen=True):
     """A group as the pages, `triage` and later nights see it."""
 
     id: str
@@ -60,45 +60,47 @@ class Found(msgspec.Struct, frozen=True):
     note: str = ""  # what people have written on it in the list of known failures
 
     @property
-    def words(self) -> str:
+    def title(self) -> str:
         """What the failure is called."""
         during = f", during {' and '.join(self.during)}" if self.during else ""
-        return f"{named(self.signature)}{during}"
+        return f"{describe_signature(self.signature)}{during}"
 
 
-class Earlier(msgspec.Struct, frozen=True):
+class CampaignSummary(msgspec.Struct, frozen=True):
     """What is read of a campaign that has ended."""
 
     began: str
     revision: str
     runs: int
-    groups: list[Found]
+    groups: list[GroupSummary]
     folder: str = ""
     without_result: int = 0  # runs that were inconclusive or could not be made, and the first reason for that
     why: str = ""
     worse: list[str] = []  # comparisons with other builds that failed, a line each
 
 
-def read_found(folder: Path) -> Earlier:
+def read_campaign_summary(folder: Path) -> CampaignSummary:
     """What a campaign has found, with signatures as they are written now. Raises OSError or msgspec.DecodeError."""
-    found = msgspec.json.decode((folder / SUMMARY).read_bytes(), type=Earlier)
+    found = msgspec.json.decode((folder / SUMMARY_FILE).read_bytes(), type=CampaignSummary)
     groups = []
     for each in found.groups:
-        signature, *also = signatures_now([each.signature, *each.also])
-        shown = [(build, signature_now(name)) for build, name in each.shown]
+        signature, *also = upgrade_signatures([each.signature, *each.also])
+        shown = [(build, upgrade_signature(name)) for build, name in each.shown]
         groups.append(msgspec.structs.replace(each, signature=signature, also=also, shown=shown))
     return msgspec.structs.replace(found, groups=groups, folder=folder.name)
 
 
 def status_in(known: Sequence[KnownFailure], shown: Sequence[tuple[str, str]]) -> str:
     """Whether a failure that was shown so is new, known or back. One that shows in a new way is new, whatever its cause may be."""
-    said = {status_of(known, signature, build) for build, signature in shown}
+    said = {lookup_known_status(known, signature, build) for build, signature in shown}
     return BACK if "fixed" in said else NEW if None in said else KNOWN
 
 
 def note_on(known: Sequence[KnownFailure], shown: Sequence[tuple[str, str]]) -> str:
     """The notes of the entries that say anything of a failure that was shown so."""
-    found = [each.note for each in known if any(status_of([each], signature, build) for build, signature in shown)]
+    found = [
+        each.note for each in known if any(lookup_known_status([each], signature, build) for build, signature in shown)
+    ]
     return "; ".join(dict.fromkeys(filter(None, found)))
 
 
@@ -114,12 +116,12 @@ def folders_of(results: Path, name: str) -> list[Path]:
     return sorted(found, key=lambda each: [int(part) for part in re.findall(r"\d+", each.name.removeprefix(name))])
 
 
-def earlier(folder: Path, name: str) -> Iterator[Earlier]:
+def earlier(folder: Path, name: str) -> Iterator[CampaignSummary]:
     """Campaigns of this name that ended before the one in `folder` began, the last one first."""
     names = [each.name for each in folders_of(folder.parent, name)]
     for each in names[: names.index(folder.name)][::-1][:MOST_NIGHTS]:
         try:
-            found = read_found(folder.parent / each)
+            found = read_campaign_summary(folder.parent / each)
         except (OSError, msgspec.DecodeError):
             continue  # it was stopped, or is of a version that kept no such file
         yield found

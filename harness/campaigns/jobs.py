@@ -16,25 +16,25 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.analysis import legacy
+from splitbrain.harness.analysis.failure_signature import finding_signature, violation_signatures
 from splitbrain.harness.analysis.findings import Finding, format_tally
-from splitbrain.harness.analysis.legacy import findings_in
-from splitbrain.harness.analysis.signature import signature, signatures_of
+from splitbrain.harness.analysis.legacy import load_stored_findings
 from splitbrain.harness.campaigns.seed_search import is_idle, outcome_of, try_seeds
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.config.plan import Plan, again
-from splitbrain.harness.driver.scenario import Scenario, scenario_of
-from splitbrain.harness.failures.replay import original_of
-from splitbrain.harness.reports.format_findings import reason
-from splitbrain.harness.run_dir import StoreError
-from splitbrain.harness.runner.results import RunResult, result_of
-from splitbrain.harness.runner.run import run, run_scenario
+from splitbrain.harness.config.plan import Plan, format_standalone_command
+from splitbrain.harness.driver.scenario import Scenario, generate_scenario
+from splitbrain.harness.failures.replay import load_replay_source
+from splitbrain.harness.reports.format_findings import format_reason
+from splitbrain.harness.run_dir import ResultsWriteError
+from splitbrain.harness.runner.run import run_plan, run_scenario
+from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.search.memory import SearchMemory
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program import PROGRAM
-from splitbrain.harness.util.progress import Quiet, Watcher
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
+from splitbrain.harness.util.text import format_count
 
 log = logging.getLogger("splitbrain")
 
@@ -53,14 +53,14 @@ class Job(msgspec.Struct, frozen=True):
     number: int  # of this errand in its cell
     plan: Plan  # with the first seed
     seeds: tuple[int, ...]
-    whole: bool = True
-    witness: bool = False  # a seed that has failed in memory, made again with a folder
+    keeps_folder: bool = True
+    is_rerun: bool = False  # a seed that has failed in memory, made again with a folder
     scenario: str = ""  # the file that is run, if not the plan alone says what
     memory: SearchMemory | None = None  # for a worker that cannot read the results folder
 
     @property
     def key(self) -> Key:
-        return self.cell, self.number, self.witness
+        return self.cell, self.number, self.is_rerun
 
 
 class SeedResult(msgspec.Struct, array_like=True, omit_defaults=True):
@@ -79,7 +79,7 @@ class SeedResult(msgspec.Struct, array_like=True, omit_defaults=True):
     @property
     def failures(self) -> dict[str, str]:
         """The signatures with the reason of each, also of a campaign of an earlier release, which kept reasons only."""
-        return dict(zip(self.signatures, self.reasons, strict=False)) or reasons_of(findings_in(self))
+        return dict(zip(self.signatures, self.reasons, strict=False)) or reasons_of(load_stored_findings(self))
 
 
 class JobResult(msgspec.Struct, frozen=True):
@@ -89,46 +89,50 @@ class JobResult(msgspec.Struct, frozen=True):
     number: int
     record: RunResult
     rows: list[SeedResult]
-    seen: dict[str, int] = {}  # situations of the simulator -> in how many runs
-    ways: dict[str, dict[str, int]] = {}  # of simulated failures, by signature: see `ways_of`
+    probe_counts: dict[str, int] = msgspec.field(
+        default={}, name="seen"
+    )  # situations of the simulator -> in how many runs
+    variant_signatures: dict[str, dict[str, int]] = msgspec.field(
+        default={}, name="ways"
+    )  # of simulated failures, by signature: see `ways_of`
     tries: int = 1
-    witness: bool = False
-    at: float = 0.0  # seconds that the campaign had spent by then
+    is_rerun: bool = msgspec.field(default=False, name="witness")
+    elapsed_seconds: float = msgspec.field(default=0.0, name="at")  # seconds that the campaign had spent by then
 
     @property
     def key(self) -> Key:
-        return self.cell, self.number, self.witness
+        return self.cell, self.number, self.is_rerun
 
 
-Runner = Callable[[Plan, Watcher, list[str] | None], RunResult]
+Runner = Callable[[Plan, ProgressReporter, list[str] | None], RunResult]
 
 
-def run_beside(plan: Plan, progress: Watcher, argv: list[str] | None = None) -> RunResult:
+def run_beside(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
     """One run of many: whoever repeats it by its command leaves the folder of the others alone."""
-    return run(plan, progress, argv, again(plan))
+    return run_plan(plan, progress, argv, format_standalone_command(plan))
 
 
-def run_in_pair(plan: Plan, progress: Watcher, argv: list[str] | None = None) -> RunResult:
+def run_in_pair(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
     """Makes one of the two runs of a comparison. Both need the same faults, whatever each build has been through."""
-    return run(plan, progress, argv, again(plan), remember=False)
+    return run_plan(plan, progress, argv, format_standalone_command(plan), use_search_memory=False)
 
 
-def run_again(file: str, plan: Plan, progress: Watcher, argv: list[str] | None = None) -> RunResult:
+def run_again(file: str, plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
     """A run of a scenario file, with its results where the plan says."""
-    scenario = original_of(Path(), file).scenario
+    scenario = load_replay_source(Path(), file).scenario
     own = msgspec.structs.replace(scenario.plan, seed=plan.seed, out=plan.out, name=plan.name)
     command = shlex.join([PROGRAM, "replay", file, "--cluster", own.cluster])
     return run_scenario(msgspec.structs.replace(scenario, plan=own), progress, argv, command)
 
 
-def carry_out(errand: Job, runner: Runner = run_beside) -> JobResult:
+def run_job(errand: Job, runner: Runner = run_beside) -> JobResult:
     """Does it. Raises `StoreError` if results cannot be written; any other failure is what came of it."""
-    if not errand.whole:
+    if not errand.keeps_folder:
         return _in_memory(errand)
     record = _run_one(errand.plan, partial(run_again, errand.scenario) if errand.scenario else runner)
-    rows, drawn = [row_of(record)], errand.plan.cluster == "sim" and not errand.scenario
-    ways = _ways(errand.plan, rows) if drawn and not errand.witness else {}
-    return JobResult(errand.cell, errand.number, record, rows, ways=ways, witness=errand.witness)
+    rows, drawn = [to_seed_result(record)], errand.plan.cluster == "sim" and not errand.scenario
+    ways = _ways(errand.plan, rows) if drawn and not errand.is_rerun else {}
+    return JobResult(errand.cell, errand.number, record, rows, variant_signatures=ways, is_rerun=errand.is_rerun)
 
 
 def _ways(plan: Plan, rows: Sequence[SeedResult]) -> dict[str, dict[str, int]]:
@@ -137,11 +141,13 @@ def _ways(plan: Plan, rows: Sequence[SeedResult]) -> dict[str, dict[str, int]]:
     for row in rows:
         signature = next(iter(row.signatures), "")
         if signature and signature not in found:
-            found[signature] = ways_of(scenario_of(msgspec.structs.replace(plan, seed=row.seed)), signature)
+            found[signature] = count_variant_signatures(
+                generate_scenario(msgspec.structs.replace(plan, seed=row.seed)), signature
+            )
     return found
 
 
-def ways_of(scenario: Scenario, signature: str) -> dict[str, int]:
+def count_variant_signatures(scenario: Scenario, signature: str) -> dict[str, int]:
     """The signatures of a failing run, here and with other delays, disks and clocks, and how often each came.
 
     A wrong rule can show in several ways, and what breaks first is chance. `causes_of` in `aggregate.py` puts together what turns into one another.
@@ -155,18 +161,18 @@ def _signatures_in(scenario: Scenario, salt: int) -> tuple[str, ...]:
         done = simulate(msgspec.structs.replace(scenario, salt=salt))
     except Exception:  # noqa: BLE001 - such a world says nothing
         return ()
-    return signatures_of(done.judgement.findings)
+    return violation_signatures(done.judgement.findings)
 
 
 def reasons_of(findings: Sequence[Finding]) -> dict[str, str]:
     """The signatures of a violation, the most telling first, with the sentence on the first finding of each."""
-    said = {signature(each): reason(each) for each in reversed(findings)}
-    return {each: said[each] for each in signatures_of(findings)}
+    said = {finding_signature(each): format_reason(each) for each in reversed(findings)}
+    return {each: said[each] for each in violation_signatures(findings)}
 
 
-def row_of(record: RunResult) -> SeedResult:
+def to_seed_result(record: RunResult) -> SeedResult:
     """A run with a folder, as a row."""
-    operations, own = record.operations, reasons_of(findings_in(record))
+    operations, own = record.operations, reasons_of(load_stored_findings(record))
     others = [each for each in record.reasons if each not in own.values()]
     return SeedResult(
         seed=record.seed,
@@ -184,19 +190,19 @@ def row_of(record: RunResult) -> SeedResult:
 def _run_one(plan: Plan, runner: Runner) -> RunResult:
     """One run; a failure of our own is infrastructure, and the campaign goes on."""
     try:
-        return runner(plan, Quiet(), None)
-    except (StoreError, KeyboardInterrupt):
+        return runner(plan, SilentProgress(), None)
+    except (ResultsWriteError, KeyboardInterrupt):
         raise
     except Exception as error:
         expected = isinstance(error, ClusterError | UsageError)
         if not expected:
-            log.exception("a run of the campaign failed: %s, seed %s", plan.tested, plan.seed)
-        return failed(plan, str(error) if expected else f"internal error: {type(error).__name__}: {error}")
+            log.exception("a run of the campaign failed: %s, seed %s", plan.target_name, plan.seed)
+        return make_empty_result(plan, str(error) if expected else f"internal error: {type(error).__name__}: {error}")
 
 
-def failed(plan: Plan, reason: str, outcome: str = "infrastructure") -> RunResult:
+def make_empty_result(plan: Plan, reason: str, outcome: str = "infrastructure") -> RunResult:
     """The record of a run that came to nothing."""
-    return result_of(plan, outcome, [reason])
+    return make_run_result(plan, outcome, [reason])
 
 
 def _in_memory(errand: Job) -> JobResult:
@@ -204,22 +210,22 @@ def _in_memory(errand: Job) -> JobResult:
     begun, coverage = time.monotonic(), Coverage()
     plan = msgspec.structs.replace(errand.plan, block=1)
     records = try_seeds(plan, errand.seeds, coverage, stop_at_violation=False)
-    rows = [row_of(each) for each in records]
+    rows = [to_seed_result(each) for each in records]
     for row in rows:
         row.reasons = row.reasons[: max(MOST_REASONS, len(row.signatures))]
-    whole = result_of(errand.plan, outcome_of([(row.outcome, row.idle) for row in rows]), [])
+    whole = make_run_result(errand.plan, outcome_of([(row.outcome, row.idle) for row in rows]), [])
     tally = format_tally(row.outcome for row in rows)
     violation = next((each for each in records if each.outcome == "violation"), None)
-    whole.reasons = violation.reasons if violation else [f"{counted(len(rows), 'seed')} ({tally})"]
+    whole.reasons = violation.reasons if violation else [f"{format_count(len(rows), 'seed')} ({tally})"]
     whole.seed = violation.seed if violation else errand.plan.seed
     whole.operations = {
         name: sum(row.operations[place] for row in rows) for place, name in enumerate(("ok", "fail", "info"))
     }
     whole.simulated_seconds = sum(row.simulated_seconds for row in rows)
     whole.wall_seconds = round(time.monotonic() - begun, 3)
-    whole.command = again(msgspec.structs.replace(errand.plan, block=len(rows)))
+    whole.command = format_standalone_command(msgspec.structs.replace(errand.plan, block=len(rows)))
     whole.failure, whole.findings = (violation.failure, violation.findings) if violation else (None, [])
-    return JobResult(errand.cell, errand.number, whole, rows, coverage.seen, _ways(plan, rows))
+    return JobResult(errand.cell, errand.number, whole, rows, coverage.runs_by_probe, _ways(plan, rows))
 
 
 def is_interrupted(record: RunResult) -> bool:

@@ -12,26 +12,26 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.analysis.analyze import judge
+from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.findings import OUTCOMES, Finding
-from splitbrain.harness.analysis.run_log import new_log
-from splitbrain.harness.campaigns.failure_groups import FACTS, JOURNAL
-from splitbrain.harness.campaigns.jobs import Job, JobResult, Key, is_interrupted, row_of
+from splitbrain.harness.analysis.run_log import create_run_log
+from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE, METADATA_FILE
+from splitbrain.harness.campaigns.jobs import Job, JobResult, Key, is_interrupted, to_seed_result
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.scheduler import errand_of, witness_of
 from splitbrain.harness.cluster import Fault, FaultProgress
-from splitbrain.harness.config.plan import Plan, again
-from splitbrain.harness.driver.recorder import recorded_events
-from splitbrain.harness.reports.format_findings import reasons
-from splitbrain.harness.reports.loader import elections, read_run
-from splitbrain.harness.runner.results import RunResult, result_of
-from splitbrain.harness.util.files import write_whole
-from splitbrain.harness.util.progress import Watcher
+from splitbrain.harness.config.plan import Plan, format_standalone_command
+from splitbrain.harness.driver.recorder import read_json_lines
+from splitbrain.harness.reports.format_findings import format_reasons
+from splitbrain.harness.reports.run_loader import list_elections, read_run
+from splitbrain.harness.runner.run_result import RunResult, make_run_result
+from splitbrain.harness.util.files import write_atomically
+from splitbrain.harness.util.progress import ProgressReporter
 
 VERSION = 2
 
 
-class Facts(msgspec.Struct, frozen=True):
+class CampaignMetadata(msgspec.Struct, frozen=True):
     """What a campaign is. `began`: in UTC, as in its folder's name."""
 
     version: int
@@ -40,30 +40,30 @@ class Facts(msgspec.Struct, frozen=True):
     digest: str
     began: str
     cells: tuple[Cell, ...]
-    asked: int  # errands of cells that are not unlimited
+    planned_jobs: int = msgspec.field(name="asked")  # errands of cells that are not unlimited
     revision: str = ""  # of Splitbrain, and whether the tree had changes
     dirty: bool = False
     known: str = ""  # the file of known failures
-    seconds: float = 0.0  # the budget; 0: none
+    budget_seconds: float = msgspec.field(default=0.0, name="seconds")  # the budget; 0: none
     ended: bool = False
 
 
-def read_facts(folder: Path) -> Facts | None:
+def read_campaign_metadata(folder: Path) -> CampaignMetadata | None:
     """What a folder's campaign is; None if it has none, or one that cannot be gone on with."""
     try:
-        facts = msgspec.json.decode((folder / FACTS).read_bytes(), type=Facts)
+        facts = msgspec.json.decode((folder / METADATA_FILE).read_bytes(), type=CampaignMetadata)
     except (OSError, msgspec.DecodeError, RecursionError):
         return None
     return facts if facts.version == VERSION else None
 
 
-def write_facts(folder: Path, facts: Facts) -> None:
-    write_whole(folder / FACTS, msgspec.json.format(msgspec.json.encode(facts), indent=1).decode() + "\n")
+def write_facts(folder: Path, facts: CampaignMetadata) -> None:
+    write_atomically(folder / METADATA_FILE, msgspec.json.format(msgspec.json.encode(facts), indent=1).decode() + "\n")
 
 
 def read_journal(folder: Path) -> Iterator[JobResult]:
     """What has come to its end, in that order; a line that a kill has torn is none. The folder may have been moved since."""
-    with contextlib.suppress(FileNotFoundError), (folder / JOURNAL).open("rb") as file:
+    with contextlib.suppress(FileNotFoundError), (folder / JOURNAL_FILE).open("rb") as file:
         for line in file:
             with contextlib.suppress(msgspec.DecodeError):  # torn by a kill or a power cut: it is run again
                 done = msgspec.json.decode(line, type=JobResult)
@@ -76,7 +76,7 @@ class Journal:
     """Appends to the journal of a folder."""
 
     def __init__(self, folder: Path) -> None:
-        path = folder / JOURNAL
+        path = folder / JOURNAL_FILE
         if path.exists():
             whole, newline, _torn = path.read_bytes().rpartition(b"\n")
             with path.open("r+b") as file:
@@ -109,11 +109,16 @@ class KeptRun(msgspec.Struct):
 
     def record(self, folder: Path) -> RunResult:
         known = {name: getattr(self, name) for name in self.__struct_fields__ if name != "plan"}
-        return msgspec.structs.replace(result_of(self.plan, "", []), run=str(folder), **known)
+        return msgspec.structs.replace(make_run_result(self.plan, "", []), run=str(folder), **known)
 
 
-def left_over(
-    folder: Path, cells: tuple[Cell, ...], progress: Watcher, *, known: Collection[Key] = (), only: Key | None = None
+def recover_unjournaled_runs(
+    folder: Path,
+    cells: tuple[Cell, ...],
+    progress: ProgressReporter,
+    *,
+    known: Collection[Key] = (),
+    only: Key | None = None,
 ) -> Iterator[JobResult]:
     """Runs that were judged, and those whose history shows a violation all the same: but for `known` errands, or of one `only`."""
     for path in sorted(folder.glob("*/run.json")):
@@ -124,8 +129,8 @@ def left_over(
         judged = left.outcome in OUTCOMES and left.reasons
         record = left.record(path.parent) if judged else _convicted(path.parent, left, progress)
         if record is not None and not is_interrupted(record) and record.outcome != "infrastructure":
-            progress.say(f"{path.parent.name} was interrupted: {record.outcome}: {record.reasons[0]}")
-            yield JobResult(errand.cell, errand.number, record, [row_of(record)], witness=errand.witness)
+            progress.print_message(f"{path.parent.name} was interrupted: {record.outcome}: {record.reasons[0]}")
+            yield JobResult(errand.cell, errand.number, record, [to_seed_result(record)], is_rerun=errand.is_rerun)
 
 
 def read_kept(path: Path) -> KeptRun | None:
@@ -140,7 +145,7 @@ def _errand(cells: tuple[Cell, ...], left: KeptRun) -> Job | None:
     plan = left.plan
     for place, cell in enumerate(cells):
         asked = cell.with_seed(plan.seed)
-        if asked.as_asked() != plan.as_asked() and again(asked) != left.command:
+        if asked.as_requested() != plan.as_requested() and format_standalone_command(asked) != left.command:
             continue
         if cell.in_memory:
             return witness_of(place, cell, plan.seed, "", "")
@@ -149,30 +154,30 @@ def _errand(cells: tuple[Cell, ...], left: KeptRun) -> Job | None:
     return None
 
 
-def _convicted(folder: Path, left: KeptRun, progress: Watcher) -> RunResult | None:
+def _convicted(folder: Path, left: KeptRun, progress: ProgressReporter) -> RunResult | None:
     """The violation that the history of a run which was broken off shows by itself; None if it shows none."""
-    progress.say(f"{folder.name} was interrupted before it was evaluated: checking its history so far")
+    progress.print_message(f"{folder.name} was interrupted before it was evaluated: checking its history so far")
     try:
-        events, run, planned = recorded_events(folder / "history.jsonl"), read_run(folder), folder / "schedule.json"
+        events, run, planned = read_json_lines(folder / "history.jsonl"), read_run(folder), folder / "schedule.json"
         faults = msgspec.json.decode(planned.read_bytes(), type=tuple[Fault, ...]) if planned.exists() else ()
     except msgspec.DecodeError as error:
-        progress.say(f"its history is damaged ({error}): running it again")
+        progress.print_message(f"its history is damaged ({error}): running it again")
         return None
-    log = new_log(left.plan, faults)
+    log = create_run_log(left.plan, faults)
     log.history = events
     # Who led and who was down tells the causes of wrong answers apart.
-    log.elections = [(each.start, each.node, each.term) for each in elections(run)]
-    log.resignations = [(line["t"], line["node"]) for line in run.cluster if line.get("kind") == "resigned"]
-    log.progress = [
-        FaultProgress(fault.id, step.phase, step.t, fault.resolved, step.evidence)
-        for fault in (*run.faults, *run.not_reached)
-        for step in fault.steps
+    log.elections = [(each.start_ns, each.node, each.term) for each in list_elections(run)]
+    log.resignations = [(line["t"], line["node"]) for line in run.cluster_events if line.get("kind") == "resigned"]
+    log.fault_steps = [
+        FaultProgress(fault.id, step.phase, step.at_ns, fault.resolved, step.evidence)
+        for fault in (*run.faults, *run.unreached_faults)
+        for step in fault.phases
     ]
-    judgement = judge(log)
+    judgement = analyze_run(log)
     if judgement.outcome != "violation":
         return None
     # What the run still lacked for a pass it may have had no time for.
     found = [each for each in judgement.findings if each.check != "requirement"]
     left.outcome, left.explanation = judgement.outcome, judgement.explanation
-    left.findings, left.reasons = found, reasons(found)
+    left.findings, left.reasons = found, format_reasons(found)
     return left.record(folder)

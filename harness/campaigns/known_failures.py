@@ -15,13 +15,13 @@ from typing import Literal
 
 import msgspec
 
-from splitbrain.harness.analysis.legacy import RECOVERY, signatures_now
-from splitbrain.harness.analysis.signature import covers
+from splitbrain.harness.analysis.failure_signature import signature_matches
+from splitbrain.harness.analysis.legacy import RECOVERY_STEPS, upgrade_signatures
 from splitbrain.harness.reports import format_findings
-from splitbrain.harness.reports.rules import RULES
+from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.files import write_whole
-from splitbrain.harness.util.text import toml
+from splitbrain.harness.util.files import write_atomically
+from splitbrain.harness.util.text import format_toml_value
 
 HEAD = """# Failures that are known, written by `splitbrain triage`. A campaign that finds only these does not fail.
 # status = "fixed": it fails if one comes back. Remove an entry, and it is new again.
@@ -44,7 +44,7 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     @property
     def signatures(self) -> set[str]:
         """All by which it is known, as they are written now."""
-        return {*signatures_now([self.signature, *self.also])}
+        return {*upgrade_signatures([self.signature, *self.also])}
 
     def replaces(self, other: KnownFailure) -> bool:
         """Whether both are about the same: a failure of a planted bug says nothing about that of other builds."""
@@ -68,16 +68,16 @@ def id_of(signature: str) -> str:
     return blake2b(signature.encode(), digest_size=3).hexdigest()
 
 
-def status_of(known: Sequence[KnownFailure], signature: str, build: str) -> Status | None:
+def lookup_known_status(known: Sequence[KnownFailure], signature: str, build: str) -> Status | None:
     """What people have said of a failure of this build; None: nothing. All that a known planted bug does is known."""
     if any(each.status == "known" and build in each.planted for each in known):
         return "known"
     mine = [each for each in known if not each.planted or build in each.planted]
-    said = {each.status for each in mine if any(covers(entry, signature) for entry in each.signatures)}
+    said = {each.status for each in mine if any(signature_matches(entry, signature) for entry in each.signatures)}
     return "fixed" if "fixed" in said else "known" if said else None
 
 
-def read_known(path: Path) -> tuple[KnownFailure, ...]:
+def read_known_failures(path: Path) -> tuple[KnownFailure, ...]:
     """The entries; none if there is no such file. Raises `UsageError`."""
     try:
         found = msgspec.toml.decode(path.read_text(encoding="utf-8-sig"), type=_File)
@@ -92,22 +92,26 @@ def read_known(path: Path) -> tuple[KnownFailure, ...]:
 
 def misspelt(known: Sequence[KnownFailure]) -> Iterator[str]:
     """What was perhaps meant by signatures that no failure has."""
-    rules = {*format_findings.RULES, *RULES}
+    rules = {*format_findings.RULE_PHRASES, *RULE_DESCRIPTIONS}
     for each in sorted({signature for entry in known for signature in entry.signatures}):
         rule, _, part = each.rpartition(": ")[2].partition("/")
-        name, names = (part, {*format_findings.PARTS, *RECOVERY}) if rule in format_findings.RULES else (rule, rules)
+        name, names = (
+            (part, {*format_findings.NODE_ROLE_PHRASES, *RECOVERY_STEPS})
+            if rule in format_findings.RULE_PHRASES
+            else (rule, rules)
+        )
         near = get_close_matches(name, names, 1, 0.8) if name not in names else ()
         if near:
             yield f"no failure has the signature {each!r} in the list of known ones: did you mean {near[0]}?"
 
 
-def write_known(path: Path, failures: Sequence[KnownFailure]) -> None:
+def write_known_failures(path: Path, failures: Sequence[KnownFailure]) -> None:
     """Adds entries at the end, and puts others in the place of those that they had; all else stays as people wrote it.
 
     Raises:
         UsageError: the file cannot be written.
     """
-    read_known(path)
+    read_known_failures(path)
     text = path.read_text(encoding="utf-8-sig") if path.exists() else HEAD
     for failure in failures:
         places = _places_of(text, failure)
@@ -125,7 +129,7 @@ def write_known(path: Path, failures: Sequence[KnownFailure]) -> None:
         ) from error
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        write_whole(path, text)
+        write_atomically(path, text)
     except OSError as error:
         raise UsageError(f"cannot write the list of known failures {path}: {error.strerror}") from error
 
@@ -146,12 +150,14 @@ def _places_of(text: str, failure: KnownFailure) -> list[tuple[int, int, KnownFa
 
 
 def _entry(failure: KnownFailure) -> str:
-    lines = ["[[failure]]", f"signature = {toml(failure.signature)}"]
+    lines = ["[[failure]]", f"signature = {format_toml_value(failure.signature)}"]
     for name in ("also", "planted"):
         if values := getattr(failure, name):
-            lines.append(f"{name} = {toml(values)}")
-    lines.append(f"status = {toml(failure.status)}")
+            lines.append(f"{name} = {format_toml_value(values)}")
+    lines.append(f"status = {format_toml_value(failure.status)}")
     if failure.since is not None:
         lines.append(f"since = {failure.since.isoformat()}")
-    lines += [f"{name} = {toml(value)}" for name in ("note", "example") if (value := getattr(failure, name))]
+    lines += [
+        f"{name} = {format_toml_value(value)}" for name in ("note", "example") if (value := getattr(failure, name))
+    ]
     return "\n".join(lines) + "\n"

@@ -15,21 +15,21 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.catalog import OWN
+from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.campaigns.config import Campaign, Matrix, read_campaign
 from splitbrain.harness.config.plan import (
-    DRAWN_BY_CHAOS,
+    FIELDS_DRAWN_BY_CHAOS,
     Plan,
-    checked,
-    mark_as_given,
-    seeds_of,
-    unusual,
+    describe_non_default_fields,
+    mark_explicit_fields,
+    parse_seed_range,
+    validate_plan,
     with_workloads,
 )
-from splitbrain.harness.failures.replay import original_of, renamed
-from splitbrain.harness.faults.catalog import full_name
-from splitbrain.harness.run_dir import from_here
-from splitbrain.harness.runner.other_revision import is_elsewhere
+from splitbrain.harness.failures.replay import load_replay_source, rebase_file_paths
+from splitbrain.harness.faults.catalog import qualify_fault_name
+from splitbrain.harness.run_dir import relative_to_cwd
+from splitbrain.harness.runner.other_revision import is_other_revision
 from splitbrain.harness.util.errors import UsageError
 
 MOST_RUNS = 100_000  # that leave a folder
@@ -48,8 +48,8 @@ class Cell(msgspec.Struct, frozen=True):
     fresh: bool = False
     unlimited: bool = False  # as many seeds as the budget gives
     weight: float = 1.0
-    least: int = 1
-    enough: int = 0
+    min_runs: int = msgspec.field(default=1, name="least")
+    max_violations: int = msgspec.field(default=0, name="enough")
     regression: bool = False  # something that failed once
     scenario: str = ""  # the file that is run again, whatever the seed
     against: str = ""  # the build that this one is compared with at the end
@@ -59,7 +59,7 @@ class Cell(msgspec.Struct, frozen=True):
     def in_memory(self) -> bool:
         """Whether seeds leave a folder only where they fail; not with a node that is in another process."""
         many = self.fresh or self.plan.block > 1
-        return self.plan.cluster == "sim" and many and not is_elsewhere(self.plan.build)
+        return self.plan.cluster == "sim" and many and not is_other_revision(self.plan.build)
 
     @property
     def at_once(self) -> int:
@@ -83,7 +83,7 @@ class Cell(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self.plan, seed=seed, block=1, out=out or self.plan.out, name=folder)
 
 
-def cells_of(campaign: Campaign, file: Path, folder: str) -> tuple[Cell, ...]:
+def expand_campaign(campaign: Campaign, file: Path, folder: str) -> tuple[Cell, ...]:
     """All cells, those of kept regressions first.
 
     Raises:
@@ -93,7 +93,7 @@ def cells_of(campaign: Campaign, file: Path, folder: str) -> tuple[Cell, ...]:
     try:
         for cell in cells:
             if not cell.scenario:  # else it may be shorter than what people ask for
-                checked(cell.plan)
+                validate_plan(cell.plan)
     except UsageError as error:
         raise UsageError(f"the campaign {campaign.name}: {error}") from error
     if not sum(cell.count for cell in cells):
@@ -113,27 +113,29 @@ def _must_differ(name: str, cells: Iterable[Cell]) -> None:
     for cell in cells:
         if cell.regression or cell.scenario:
             continue
-        of_this = seen.setdefault(msgspec.structs.replace(cell.plan, seed=0, given=()), set())
+        of_this = seen.setdefault(msgspec.structs.replace(cell.plan, seed=0, explicit_fields=()), set())
         for seed in (-1,) if cell.fresh else cell.all_seeds:
             if seed in of_this:
                 runs, which = ("runs", "fresh seeds") if cell.fresh else ("run", f"seed {seed}")
-                raise UsageError(f"the campaign {name} has the same {runs} twice: {label(cell.plan)}, {which}")
+                raise UsageError(
+                    f"the campaign {name} has the same {runs} twice: {format_cell_label(cell.plan)}, {which}"
+                )
             of_this.add(seed)
 
 
 def _regressions(campaign: Campaign, file: Path) -> list[Cell]:
     path = file.parent / campaign.regressions
     kept = _of(read_campaign(path), campaign.name, path) if campaign.regressions and path.exists() else ()
-    return [msgspec.structs.replace(cell, regression=True, least=cell.count, enough=1) for cell in kept]
+    return [msgspec.structs.replace(cell, regression=True, min_runs=cell.count, max_violations=1) for cell in kept]
 
 
 def _of(campaign: Campaign, folder: str, file: Path) -> Iterator[Cell]:
     """The cells of a campaign's file. Paths start beside it; where nothing is there, in the folder where the user is."""
     for each in campaign.scenario:
-        path = from_here(file.parent / each.file)
+        path = relative_to_cwd(file.parent / each.file)
         if not Path(path).is_file():
             raise UsageError(f"{file} names the scenario {path}, and there is no such file")
-        plan = original_of(Path(), path).scenario.plan
+        plan = load_replay_source(Path(), path).scenario.plan
         yield Cell(msgspec.structs.replace(plan, out="", block=1), each.times, scenario=path)
     for matrix in campaign.matrix:
         for plan in _expand_matrix(matrix, file.parent):
@@ -151,16 +153,16 @@ def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
         "faults": matrix.faults,
     }
     named = {field: value for field, value in values.items() if value is not msgspec.UNSET}
-    numbers = {field: named[field] for field in DRAWN_BY_CHAOS if field in named}
+    numbers = {field: named[field] for field in FIELDS_DRAWN_BY_CHAOS if field in named}
     all_workloads = named.get("workloads", [",".join(Plan().workloads)])
     all_faults = named.get("faults", [",".join(Plan().faults)])
     for system, build, options, cluster, workloads, faults in itertools.product(
         matrix.systems, matrix.builds, matrix.settings, matrix.clusters, all_workloads, all_faults
     ):
         plan = Plan(
-            system=renamed(system, base, Path()),
+            system=rebase_file_paths(system, base, Path()),
             cluster=cluster,
-            faults=tuple(map(full_name, _names(faults))),
+            faults=tuple(map(qualify_fault_name, _names(faults))),
             block=matrix.block,
             build=build,
             options=tuple(filter(None, SETTINGS.split(options))),
@@ -168,7 +170,7 @@ def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
             out="",
             **numbers,
         )
-        yield mark_as_given(with_workloads(plan, _names(renamed(workloads, base, Path()))), named)
+        yield mark_explicit_fields(with_workloads(plan, _names(rebase_file_paths(workloads, base, Path()))), named)
 
 
 def _cell(matrix: Matrix, plan: Plan, folder: str) -> Cell:
@@ -186,7 +188,7 @@ def _cell(matrix: Matrix, plan: Plan, folder: str) -> Cell:
         more = {"fresh": True, "unlimited": fresh[1] is None}
     else:
         try:
-            seeds = seeds_of(matrix.seeds, "seeds")
+            seeds = parse_seed_range(matrix.seeds, "seeds")
         except UsageError as error:
             others = 'or a list such as [1, 5], or others each time: "fresh 20", or "fresh"'
             raise UsageError(f"{error}; {others}") from error
@@ -196,7 +198,7 @@ def _cell(matrix: Matrix, plan: Plan, folder: str) -> Cell:
 
 def drawn(folder: str, plan: Plan) -> int:
     """The first of a cell's fresh seeds: a number of twelve digits, from the campaign's folder and the cell."""
-    text = f"{folder} {label(plan)}"
+    text = f"{folder} {format_cell_label(plan)}"
     return int.from_bytes(hashlib.blake2b(text.encode(), digest_size=8).digest()) % 900_000 * MOST_SEEDS + MOST_SEEDS
 
 
@@ -204,8 +206,8 @@ def _names(text: str) -> tuple[str, ...]:
     return tuple(word.strip() for word in text.split(",") if word.strip() not in {"", "none"})
 
 
-def label(plan: Plan) -> str:
+def format_cell_label(plan: Plan) -> str:
     """The cell that a run belongs to, in a few words. Workloads that nobody named are those that fit the store."""
-    fitted = plan.system != OWN and plan.workloads == Plan().workloads and "workloads" not in plan.given
-    parts = [f"{plan.tested} on {plan.cluster}", *([] if fitted else ["+".join(plan.workloads)])]
-    return ", ".join([*parts, "+".join(plan.faults) or "no faults"]) + unusual(plan)
+    fitted = plan.system != BUILTIN and plan.workloads == Plan().workloads and "workloads" not in plan.explicit_fields
+    parts = [f"{plan.target_name} on {plan.cluster}", *([] if fitted else ["+".join(plan.workloads)])]
+    return ", ".join([*parts, "+".join(plan.faults) or "no faults"]) + describe_non_default_fields(plan)

@@ -10,16 +10,21 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker.printable import escape_single_line
-from splitbrain.harness.analysis.legacy import findings_in
-from splitbrain.harness.analysis.signature import signatures_of
-from splitbrain.harness.campaigns.config import Campaign, Matrix, Repeated, read_campaign
-from splitbrain.harness.campaigns.journal import KeptRun, read_facts
-from splitbrain.harness.failures.replay import SCENARIO, as_file, original_of, renamed
-from splitbrain.harness.search.kinds import is_search
+from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.analysis.legacy import load_stored_findings
+from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry, read_campaign
+from splitbrain.harness.campaigns.journal import KeptRun, read_campaign_metadata
+from splitbrain.harness.failures.replay import (
+    SCENARIO_FILE,
+    encode_portable_scenario,
+    load_replay_source,
+    rebase_file_paths,
+)
+from splitbrain.harness.search.fault_kinds import uses_search_memory
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.files import write_whole
-from splitbrain.harness.util.stats import UNMEASURED, runs_to_show
-from splitbrain.harness.util.text import toml
+from splitbrain.harness.util.files import write_atomically
+from splitbrain.harness.util.stats import DEFAULT_RUNS_TO_REPRODUCE, runs_needed_to_reproduce
+from splitbrain.harness.util.text import format_toml_value
 
 FILE = "regressions.toml"
 HEAD = """# Failures that `splitbrain keep` has added, to be tried again first of all. A campaign with `regressions = "regressions.toml"` runs them before
@@ -30,17 +35,17 @@ name = "regressions"
 # What a matrix calls the options of `run`; the others cannot be said in a campaign's file.
 LISTS = {f"--{name}": f"{name}s" for name in ("build", "cluster", "workload", "system")} | {"--faults": "faults"}
 NUMBERS = {"--time": "time", "--nodes": "nodes", "--rate": "rate", "--concurrency": "concurrency"}
-TABLES = {"matrix": Matrix, "scenario": Repeated}
+TABLES = {"matrix": Matrix, "scenario": ScenarioEntry}
 IGNORED = {"--out", "--name"}  # where its results were kept
 
 
-def file_for(run: Path) -> Path:
+def choose_regressions_file(run: Path) -> Path:
     """Where a run is kept: beside the file of its campaign; without one, in the folder `campaigns` if there is one, else here."""
-    facts, campaigns = read_facts(run.parent), Path("campaigns")
+    facts, campaigns = read_campaign_metadata(run.parent), Path("campaigns")
     return Path(facts.known).with_name(FILE) if facts else (campaigns if campaigns.is_dir() else Path()) / FILE
 
 
-def keep(run: Path, file: Path) -> str:
+def add_regression(run: Path, file: Path) -> str:
     """Adds a failure to the file, unless it has it; returns what was added, "" if nothing. `run`: the folder of a run or of `shrink`, or a scenario.
 
     Raises:
@@ -53,13 +58,13 @@ def keep(run: Path, file: Path) -> str:
         if (run / "run.json").is_file():
             table, values, said = _of_run(run, file)
         else:
-            table, values, said = _of_scenario(run / SCENARIO if run.is_dir() else run, file)
+            table, values, said = _of_scenario(run / SCENARIO_FILE if run.is_dir() else run, file)
         if msgspec.convert(values, TABLES[table]) in getattr(known, table):
             return ""
         # A signature may quote a node, and TOML allows no control characters in comments.
         heading = f"[[{table}]] # {escape_single_line(said)}"
-        entry = "\n".join([heading, *(f"{name} = {toml(value)}" for name, value in values.items()), ""])
-        write_whole(file, f"{text.rstrip()}\n\n{entry}")
+        entry = "\n".join([heading, *(f"{name} = {format_toml_value(value)}" for name, value in values.items()), ""])
+        write_atomically(file, f"{text.rstrip()}\n\n{entry}")
     except OSError as error:
         raise UsageError(f"cannot write {file}: {error.strerror}") from error
     return entry
@@ -74,20 +79,20 @@ def _of_run(run: Path, file: Path) -> tuple[str, dict[str, Any], str]:
     if kept.outcome != "violation":
         raise UsageError(f"{run.name} did not fail ({kept.outcome or 'it was never judged'}): there is nothing to keep")
     # A search chooses its faults by what earlier runs have tried, so the same seed would give another run.
-    if not is_search(kept.plan) and (matrix := _matrix(shlex.split(kept.command))):
+    if not uses_search_memory(kept.plan) and (matrix := _matrix(shlex.split(kept.command))):
         for name in {"systems", "workloads"} & matrix.keys():
-            matrix[name] = [renamed(value, Path(), file.parent) for value in matrix[name]]
-        return "matrix", matrix, " ".join(signatures_of(findings_in(kept)))
-    scenario, place = original_of(Path(), str(run)).scenario, file.with_name(f"{run.name}.json")
-    write_whole(place, as_file(scenario, file.parent).decode())
+            matrix[name] = [rebase_file_paths(value, Path(), file.parent) for value in matrix[name]]
+        return "matrix", matrix, " ".join(violation_signatures(load_stored_findings(kept)))
+    scenario, place = load_replay_source(Path(), str(run)).scenario, file.with_name(f"{run.name}.json")
+    write_atomically(place, encode_portable_scenario(scenario, file.parent).decode())
     return _of_scenario(place, file)
 
 
 def _of_scenario(path: Path, file: Path) -> tuple[str, dict[str, Any], str]:
     """The entry of a scenario, with so many runs that it will probably fail in one of them if nothing was repaired."""
-    scenario = original_of(Path(), str(path)).scenario
-    unknown = 1 if scenario.plan.cluster == "sim" else UNMEASURED
-    times = runs_to_show(*scenario.recurs) if scenario.recurs[0] else unknown
+    scenario = load_replay_source(Path(), str(path)).scenario
+    unknown = 1 if scenario.plan.cluster == "sim" else DEFAULT_RUNS_TO_REPRODUCE
+    times = runs_needed_to_reproduce(*scenario.recurrence) if scenario.recurrence[0] else unknown
     return "scenario", {"file": os.path.relpath(path, file.parent), "times": times}, str(scenario.failure)
 
 

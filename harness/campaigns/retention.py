@@ -13,16 +13,16 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.analysis.legacy import findings_in
-from splitbrain.harness.analysis.signature import signatures_of
+from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.analysis.legacy import load_stored_findings
 from splitbrain.harness.campaigns.config import Retention
-from splitbrain.harness.campaigns.failure_groups import COMPARED, folders_of
+from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER, folders_of
 from splitbrain.harness.campaigns.journal import read_kept
 from splitbrain.harness.campaigns.report import CampaignReport
-from splitbrain.harness.reports.index import NAME_OF_TIME
-from splitbrain.harness.util.files import locked
-from splitbrain.harness.util.progress import Watcher
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.reports.run_index import FOLDER_TIME_FORMAT
+from splitbrain.harness.util.files import lock_folder
+from splitbrain.harness.util.progress import ProgressReporter
+from splitbrain.harness.util.text import format_count
 
 GIGABYTE = 10**9
 
@@ -34,7 +34,7 @@ class _Folder(msgspec.Struct, frozen=True):
     signature: str  # "": it passed, or proved nothing
 
 
-def thin_out(night: CampaignReport, keep: Retention, progress: Watcher) -> None:
+def thin_out(night: CampaignReport, keep: Retention, progress: ProgressReporter) -> None:
     """Removes what the campaign's file says is not kept, from all campaigns of its name."""
     if not keep.days and not keep.gigabytes:
         return
@@ -55,21 +55,21 @@ def thin_out(night: CampaignReport, keep: Retention, progress: Watcher) -> None:
     for run in gone:
         shutil.rmtree(run.path, ignore_errors=True)
     if gone:
-        progress.say(
-            f"removed the folders of {counted(len(gone), 'run')} ({sum(run.size for run in gone) / GIGABYTE:.2g} GB), as the campaign's file says"
+        progress.print_message(
+            f"removed the folders of {format_count(len(gone), 'run')} ({sum(run.size for run in gone) / GIGABYTE:.2g} GB), as the campaign's file says"
         )
 
 
 def _runs(night: CampaignReport) -> list[_Folder]:
     """The runs of all campaigns of this name, but for those that go on now and what this one shows as examples."""
-    shown = {strain.example.run for strain in night.findings.strains.values()}
+    shown = {strain.example.run for strain in night.results.buckets.values()}
     found = []
-    for campaign in folders_of(night.folder.parent, night.facts.campaign):
+    for campaign in folders_of(night.folder.parent, night.metadata.campaign):
         if not (campaign / "campaign.json").exists():
             continue
-        with locked(campaign, wait=False) as alone:
+        with lock_folder(campaign, wait=False) as alone:
             if alone:
-                paths = [*campaign.glob("*/run.json"), *campaign.glob(f"{COMPARED}/*/*/run.json")]
+                paths = [*campaign.glob("*/run.json"), *campaign.glob(f"{COMPARISONS_FOLDER}/*/*/run.json")]
                 found += [run for path in paths if str(path.parent) not in shown and (run := _read(path))]
     return found
 
@@ -79,9 +79,13 @@ def _read(path: Path) -> _Folder | None:
     if run is None or not run.outcome:
         return None  # what cannot be read may be all that there is of a failure
     try:
-        began = dt.datetime.strptime(path.parent.name.split("-", 1)[0], NAME_OF_TIME).replace(tzinfo=dt.UTC)
+        began = dt.datetime.strptime(path.parent.name.split("-", 1)[0], FOLDER_TIME_FORMAT).replace(tzinfo=dt.UTC)
         size = sum(each.stat().st_size for each in path.parent.rglob("*") if each.is_file())
     except (OSError, ValueError):
         return None
-    signature = f"{run.plan.system}: {'; '.join(signatures_of(findings_in(run)))}" if run.outcome == "violation" else ""
+    signature = (
+        f"{run.plan.system}: {'; '.join(violation_signatures(load_stored_findings(run)))}"
+        if run.outcome == "violation"
+        else ""
+    )
     return _Folder(path.parent, began, size, signature)

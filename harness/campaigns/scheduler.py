@@ -28,7 +28,7 @@ class Scheduler:
 
     def take(self, done: JobResult) -> None:
         """What came of an errand, be it one of an earlier attempt."""
-        if done.witness:
+        if done.is_rerun:
             return
         self._given[done.cell].add(done.number)
         self._spent[done.cell] += done.record.wall_seconds
@@ -63,12 +63,12 @@ class Scheduler:
         cell, given = self._cells[place], self._given[place]
         while self._next[place] in given:
             self._next[place] += 1
-        enough = cell.enough and self._violations[place] >= cell.enough
+        enough = cell.max_violations and self._violations[place] >= cell.max_violations
         return self._next[place] < cell.errands and not enough
 
     def _rank(self, place: int) -> tuple[float, ...]:
         cell, given = self._cells[place], len(self._given[place])
-        if cell.regression or not self._by_time or given * cell.at_once < cell.least:
+        if cell.regression or not self._by_time or given * cell.at_once < cell.min_runs:
             return not cell.regression, 0, given, place
         ended = self._ended[place]
         under_way = (given - ended) * self._spent[place] / ended if ended else 0.0
@@ -87,9 +87,9 @@ def errand_of(place: int, cell: Cell, number: int, out: str, folder: str) -> Job
     """One errand of a cell."""
     seeds = tuple(cell.seeds(number))
     plan = cell.with_seed(seeds[0], out, folder)
-    return Job(place, number, plan, seeds, whole=not cell.in_memory, scenario=cell.scenario)
+    return Job(place, number, plan, seeds, keeps_folder=not cell.in_memory, scenario=cell.scenario)
 
 
 def witness_of(place: int, cell: Cell, seed: int, out: str, folder: str) -> Job:
     """A seed that has failed in memory, to be made again with a folder: in the simulator it fails again."""
-    return Job(place, seed, cell.with_seed(seed, out, folder), (seed,), witness=True)
+    return Job(place, seed, cell.with_seed(seed, out, folder), (seed,), is_rerun=True)

@@ -20,16 +20,16 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import INTERRUPTED, Finding, format_tally, worst
-from splitbrain.harness.analysis.legacy import findings_in
-from splitbrain.harness.config.plan import Plan, command_of
-from splitbrain.harness.driver.scenario import scenario_of
+from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Finding, format_tally, worst_outcome
+from splitbrain.harness.analysis.legacy import load_stored_findings
+from splitbrain.harness.config.plan import Plan, format_run_command
+from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.worker_pool import create_worker_pool
-from splitbrain.harness.runner.results import RunResult, judged_result, result_of
+from splitbrain.harness.runner.run_result import RunResult, make_run_result, result_from_analysis
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.run import simulate
-from splitbrain.harness.util.progress import Watcher
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.util.progress import ProgressReporter
+from splitbrain.harness.util.text import format_count
 
 # What a worker process gets at once: so long, as far as is known, and so many seeds.
 CHUNK_SECONDS, LARGEST_CHUNK = 1.0, 64
@@ -40,14 +40,14 @@ Tried = tuple[list[RunResult], Coverage]
 """What a chunk of seeds came to."""
 
 
-class Hunt(msgspec.Struct):
+class SeedSearchResult(msgspec.Struct):
     """What a hunt came to. `runs` are in the order of seeds, up to the first violation; none of them has a folder."""
 
     runs: list[RunResult]
     coverage: Coverage
     wall_seconds: float = 0.0
     interrupted: bool = False
-    trouble: str = ""  # what of our own ended it early
+    infrastructure_error: str = ""  # what of our own ended it early
     wanted: int = 0  # seeds
 
     @property
@@ -57,8 +57,8 @@ class Hunt(msgspec.Struct):
     @property
     def outcome(self) -> str:
         """That of all seeds. What ended the hunt early hides it, but never a violation."""
-        if self.violation is None and (self.trouble or self.interrupted):
-            return "infrastructure" if self.trouble else "inconclusive"
+        if self.violation is None and (self.infrastructure_error or self.interrupted):
+            return "infrastructure" if self.infrastructure_error else "inconclusive"
         return outcome_of([(record.outcome, is_idle(record)) for record in self.runs])
 
     @property
@@ -71,15 +71,15 @@ class Hunt(msgspec.Struct):
         self.coverage.merge(coverage)
 
     @property
-    def sentence(self) -> str:
+    def summary(self) -> str:
         """The result in words."""
         tally = format_tally(record.outcome for record in self.runs)
         speed = self.simulated_seconds / self.wall_seconds if self.wall_seconds else 0.0
         return (
-            f"{counted(len(self.runs), 'seed')} in {self.wall_seconds:.1f} s ({tally}):"
-            f" {counted(round(self.simulated_seconds), 'simulated second')}, {speed:.0f} per second"
-            + (f"; {INTERRUPTED}" if self.interrupted else "")
-            + (f"; {self.trouble}" if self.trouble else "")
+            f"{format_count(len(self.runs), 'seed')} in {self.wall_seconds:.1f} s ({tally}):"
+            f" {format_count(round(self.simulated_seconds), 'simulated second')}, {speed:.0f} per second"
+            + (f"; {INTERRUPTED_MESSAGE}" if self.interrupted else "")
+            + (f"; {self.infrastructure_error}" if self.infrastructure_error else "")
         )
 
 
@@ -89,15 +89,17 @@ def outcome_of(seeds: Sequence[tuple[str, bool]]) -> str:
     A storm waits for moments that may not come, a swarm may cut everybody off: such a seed is inconclusive by itself.
     """
     proved = sum(outcome in {"pass", "violation"} for outcome, _ in seeds)
-    return worst(outcome for outcome, idle in seeds if 2 * proved <= len(seeds) or not idle)
+    return worst_outcome(outcome for outcome, idle in seeds if 2 * proved <= len(seeds) or not idle)
 
 
 def is_idle(result: RunResult) -> bool:
     """Whether a seed was inconclusive for nothing but that too little came to pass in it."""
-    return result.outcome == "inconclusive" and all(each.check == "requirement" for each in findings_in(result))
+    return result.outcome == "inconclusive" and all(
+        each.check == "requirement" for each in load_stored_findings(result)
+    )
 
 
-def kept(found: RunResult, again: RunResult) -> RunResult:
+def reconcile_rerun(found: RunResult, again: RunResult) -> RunResult:
     """The run of a seed that failed in a hunt, made again with a folder: whatever that came to, what was found stands."""
     if again.outcome == "violation":
         return again
@@ -114,12 +116,12 @@ def kept(found: RunResult, again: RunResult) -> RunResult:
     )
 
 
-def try_seed(plan: Plan, coverage: Coverage | None = None) -> RunResult:
+def simulate_seed(plan: Plan, coverage: Coverage | None = None) -> RunResult:
     """Runs the plan of one seed in memory; `coverage` counts what it gets to see."""
     begun = time.perf_counter()
-    scenario = scenario_of(plan)
+    scenario = generate_scenario(plan)
     done = simulate(scenario, coverage=coverage)
-    result = judged_result(scenario, done.log, done.judgement, command_of(plan))
+    result = result_from_analysis(scenario, done.log, done.judgement, format_run_command(plan))
     result.reasons, result.findings = result.reasons[:MOST_REASONS], result.findings[:MOST_REASONS]
     result.wall_seconds = round(time.perf_counter() - begun, 4)
     return result
@@ -128,11 +130,11 @@ def try_seed(plan: Plan, coverage: Coverage | None = None) -> RunResult:
 def _tried(plan: Plan, coverage: Coverage) -> RunResult:
     """One seed; a mistake of our own costs that seed and no other."""
     try:
-        return try_seed(plan, coverage)
+        return simulate_seed(plan, coverage)
     except Exception as error:  # noqa: BLE001 - whatever it is, it is told with the seed that shows it
         place = traceback.extract_tb(error.__traceback__)[-1]
         reason = f"{type(error).__name__}: {error} ({Path(place.filename).name}, line {place.lineno})"
-        return result_of(plan, "infrastructure", [reason], command_of(plan))
+        return make_run_result(plan, "infrastructure", [reason], format_run_command(plan))
 
 
 def try_seeds(plan: Plan, seeds: Iterable[int], coverage: Coverage, *, stop_at_violation: bool) -> list[RunResult]:
@@ -145,22 +147,24 @@ def try_seeds(plan: Plan, seeds: Iterable[int], coverage: Coverage, *, stop_at_v
     return tried
 
 
-def _search(plan: Plan, seeds: list[int]) -> Tried:
+def _simulate_chunk(plan: Plan, seeds: list[int]) -> Tried:
     """What a worker process does."""
     coverage = Coverage()
     return try_seeds(plan, seeds, coverage, stop_at_violation=True), coverage
 
 
-def hunt(plan: Plan, seeds: Sequence[int], budget: float | None, progress: Watcher, processes: int = 0) -> Hunt:
+def search_seeds(
+    plan: Plan, seeds: Sequence[int], budget: float | None, progress: ProgressReporter, processes: int = 0
+) -> SeedSearchResult:
     """Tries seeds until the first violation, or until `budget` seconds of wall clock are over; `processes` 0: one a core."""
     begun = time.monotonic()
-    found = Hunt([], Coverage(), wanted=len(seeds))
+    found = SeedSearchResult([], Coverage(), wanted=len(seeds))
     try:
         _fill(found, plan, seeds, budget, processes or os.cpu_count() or 1, progress)
     except KeyboardInterrupt:
         found.interrupted = True
     except BrokenProcessPool:
-        found.trouble = (
+        found.infrastructure_error = (
             "a worker process was killed, perhaps for lack of memory: the results of its last seeds are lost"
         )
     found.wall_seconds = time.monotonic() - begun
@@ -168,7 +172,12 @@ def hunt(plan: Plan, seeds: Sequence[int], budget: float | None, progress: Watch
 
 
 def _fill(
-    found: Hunt, plan: Plan, seeds: Iterable[int], budget: float | None, processes: int, progress: Watcher
+    found: SeedSearchResult,
+    plan: Plan,
+    seeds: Iterable[int],
+    budget: float | None,
+    processes: int,
+    progress: ProgressReporter,
 ) -> None:
     """Hands out chunks of seeds and takes what they come to in the order of their seeds, whichever ends first.
 
@@ -180,7 +189,7 @@ def _fill(
             while found.violation is None:
                 if budget is None or time.monotonic() - begun < budget:
                     for chunk in islice(chunks, AHEAD * processes - len(under_way)):
-                        under_way.append(pool.submit(_search, plan, chunk))
+                        under_way.append(pool.submit(_simulate_chunk, plan, chunk))
                 else:
                     while under_way and under_way[-1].cancel():  # what has not begun need not
                         under_way.pop()
@@ -189,7 +198,7 @@ def _fill(
                 if wait([under_way[0]], timeout=0.5).done:
                     found.take(*under_way[0].result())
                     under_way.popleft()
-                _tell(progress, found, time.monotonic() - begun, budget)
+                _report_search_progress(progress, found, time.monotonic() - begun, budget)
         except KeyboardInterrupt:
             for worker in active_children():  # the pool would wait for the seeds that they are at
                 worker.kill()
@@ -202,7 +211,7 @@ def _fill(
             future.cancel()
 
 
-def _chunks(seeds: Iterable[int], found: Hunt) -> Iterator[list[int]]:
+def _chunks(seeds: Iterable[int], found: SeedSearchResult) -> Iterator[list[int]]:
     """Few seeds at once while nothing is known of them or where each takes long: nobody waits for much more than a seed."""
     source = iter(seeds)
     while True:
@@ -214,8 +223,13 @@ def _chunks(seeds: Iterable[int], found: Hunt) -> Iterator[list[int]]:
         yield chunk
 
 
-def _tell(progress: Watcher, found: Hunt, seconds: float, budget: float | None) -> None:
-    seeds, simulated = counted(len(found.runs), "seed"), counted(round(found.simulated_seconds), "simulated second")
-    state = f"{seeds}, {simulated}, {counted(int(found.violation is not None), 'violation')}"
+def _report_search_progress(
+    progress: ProgressReporter, found: SeedSearchResult, seconds: float, budget: float | None
+) -> None:
+    seeds, simulated = (
+        format_count(len(found.runs), "seed"),
+        format_count(round(found.simulated_seconds), "simulated second"),
+    )
+    state = f"{seeds}, {simulated}, {format_count(int(found.violation is not None), 'violation')}"
     whole = seconds * found.wanted / max(1, len(found.runs))
-    progress.clock(seconds, min(whole, budget or whole), state)
+    progress.update_progress(seconds, min(whole, budget or whole), state)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
-from splitbrain.harness.adapters.dependencies import Say
-from splitbrain.harness.campaigns.executors.dask import load
-from splitbrain.harness.run_dir import StoreError
+from splitbrain.harness.adapters.dependencies import LogMessage
+from splitbrain.harness.campaigns.executors.dask import install_and_import
+from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.util.errors import UsageError
 
 FSSPEC = "fsspec==2026.9.0"
@@ -23,12 +23,12 @@ LIBRARIES = {**OBJECT_STORE_LIBRARIES, "sftp": "paramiko"}
 class Destination:
     """A folder or key prefix that receives results. Its methods raise whatever the scheme's library raises."""
 
-    def __init__(self, address: str, say: Say) -> None:
+    def __init__(self, address: str, say: LogMessage) -> None:
         scheme = _scheme_of(address)
         libraries = [FSSPEC]
         if scheme in LIBRARIES:
             libraries.append(LIBRARIES[scheme])
-        self._filesystem, self._root = load("fsspec.core", say, libraries).url_to_fs(address)
+        self._filesystem, self._root = install_and_import("fsspec.core", say, libraries).url_to_fs(address)
         self._has_directories = scheme not in OBJECT_STORE_LIBRARIES
 
     def is_file(self) -> bool:
@@ -48,7 +48,7 @@ class Destination:
         return f"{self._root.rstrip('/')}/{name}"
 
 
-def check_writable(address: str, say: Say) -> None:
+def check_writable(address: str, say: LogMessage) -> None:
     """Writes and removes a small file, so that a wrong address or wrong credentials show before the campaign starts.
 
     Only a write proves anything: fsspec's `isfile` and `exists` turn every error into False. Raises `UsageError`.
@@ -74,7 +74,7 @@ def check_writable(address: str, say: Say) -> None:
         say(f"the test file {probe.name} stays in {address}, because it cannot be removed: {_describe(error)}")
 
 
-def copy(folder: Path, address: str, say: Say) -> str:
+def upload_campaign(folder: Path, address: str, say: LogMessage) -> str:
     """Copies a campaign's folder to `address`, and returns the address of the copy. Raises `StoreError`."""
     say(f"copying {folder.name} to {address}")
     try:
@@ -83,7 +83,9 @@ def copy(folder: Path, address: str, say: Say) -> str:
             if path.is_file() and not path.is_symlink():
                 destination.upload(path, f"{folder.name}/{path.relative_to(folder)}")
     except Exception as error:
-        raise StoreError(f"cannot copy the results to {address}: {_describe(error)}; they are in {folder}") from error
+        raise ResultsWriteError(
+            f"cannot copy the results to {address}: {_describe(error)}; they are in {folder}"
+        ) from error
     return f"{address.rstrip('/')}/{folder.name}"
 
 

@@ -1,7 +1,7 @@
 """Nodes as containers: made, started, killed and started again, with what they print kept in files all the while.
 
 A container keeps its address and its data through a restart. What it prints is read through streams attached before each
-start, so that nothing is missed or seen twice. Not here: which node is up (`harness/nodes/node.py`), and what is made of what they write.
+start, so that nothing is missed or seen twice. Not here: which node is up (`harness/nodes/cluster_node.py`), and what is made of what they write.
 """
 
 from __future__ import annotations
@@ -20,16 +20,23 @@ from docker.errors import APIError
 from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.process_node import end_line
-from splitbrain.harness.containers.client import PREFIX, DockerNetwork, Engine, labels_of, remove_container, words_of
+from splitbrain.harness.clusters.process_node import terminate_last_line
+from splitbrain.harness.containers.docker_engine import (
+    NAME_PREFIX,
+    DockerNetwork,
+    Engine,
+    format_engine_error,
+    labels_for_run,
+    remove_container,
+)
 from splitbrain.harness.containers.images import Image
-from splitbrain.harness.disk.client import INSIDE
-from splitbrain.harness.nodes.node import Program
+from splitbrain.harness.disk.daemon_client import CONTAINER_LAUNCHER_FOLDER
+from splitbrain.harness.nodes.cluster_node import NodeProgram
 from splitbrain.harness.nodes.node_output import STDERR
 from splitbrain.harness.process import tree
 from splitbrain.harness.util.errors import HostError
 
-STDOUT = 1
+STREAM_STDOUT = 1
 NOT_LOADED = 127  # the exit status of a shell without the program, and of a program without a library
 MAY_LACK = "the image {} lacks what is named above: add its Debian package to `packages` of the adapter, or name another image\n"
 OUT_OF_MEMORY = b"the kernel killed it for lack of memory\n"
@@ -44,14 +51,14 @@ Move = Callable[[str, int], None]
 class ContainerSpec(msgspec.Struct, frozen=True):
     """All that a node's container is made from."""
 
-    run: str
+    run_id: str
     image: Image
     network: DockerNetwork
-    program: Program
-    syncs: Path | None = None  # what it finds as `INSIDE` of `harness/disk/client.py`
+    program: NodeProgram
+    disk_socket_folder: Path | None = None  # what it finds as `INSIDE` of `harness/disk/daemon_client.py`
 
 
-class Container:
+class ContainerMachine:
     """One node's container. See `Machine`; methods block for as long as the engine takes."""
 
     def __init__(
@@ -61,45 +68,47 @@ class Container:
         self.spec = spec
         self.node, self.address = spec.program.name, spec.program.address
         self.pid = 0  # on the engine's machine; 0: none yet
-        self._process: NodeProcess | None = None  # None: not running, or out of this machine's sight
+        self._process: ContainerProcess | None = None  # None: not running, or out of this machine's sight
         self._engine, self._broken, self._moved = engine, broken, moved
         self._read = threading.Event()  # all that its last process printed is
         self._read.set()
         self._code: int | None = None
         self._id = ""
 
-    def becomes(self, program: Program) -> None:
+    def set_program(self, program: NodeProgram) -> None:
         """Another container takes its place, with the same data. Raises `ClusterError`."""
         if program == self.spec.program:
             return
-        self.remove()
+        self.remove_container()
         self.spec = msgspec.structs.replace(self.spec, program=program, image=program.image or self.spec.image)
 
-    def create(self) -> None:
+    def create_container(self) -> None:
         """Raises `APIError`."""
         self._id = _made(self._engine, self.spec)
 
     @property
-    def in_sight(self) -> bool:
+    def is_pid_visible(self) -> bool:
         return self._process is not None
 
     def start(self) -> None:
         """Raises `APIError` or `ClusterError`."""
         if not self._id:
-            self.create()
+            self.create_container()
         self._let_go()
-        end_line(self.spec.program.folder / self.spec.program.output)
+        terminate_last_line(self.spec.program.folder / self.spec.program.output)
         self._code, self._read = None, threading.Event()
-        printed = attach(self._engine, self._id)
+        printed = attach_to_container(self._engine, self._id)
         threading.Thread(target=self._keep, args=(printed, self._read), name=f"log-{self.node}", daemon=True).start()
         try:
             self._engine.api.start(self._id)
         except APIError as error:
-            raise ClusterError(f"{self.node} could not be started: {_refusal(words_of(error), self.spec)}") from error
+            raise ClusterError(
+                f"{self.node} could not be started: {_refusal(format_engine_error(error), self.spec)}"
+            ) from error
         self.pid = int(self._engine.api.inspect_container(self._id)["State"]["Pid"])
         if self.pid:
             with suppress(HostError):
-                self._process = NodeProcess(self.pid, self._id)
+                self._process = ContainerProcess(self.pid, self._id)
             self._moved(self.address, self.pid)
 
     def _let_go(self) -> None:
@@ -112,8 +121,8 @@ class Container:
         folder = self.spec.program.folder
         try:
             with (folder / self.spec.program.output).open("ab", 0) as output, (folder / STDERR).open("ab", 0) as errors:
-                for kind, content in frames(printed):
-                    (output if kind == STDOUT else errors).write(content)
+                for kind, content in read_stream_frames(printed):
+                    (output if kind == STREAM_STDOUT else errors).write(content)
             self._note_end()
             read.set()
         except OSError as error:
@@ -140,15 +149,15 @@ class Container:
         with (self.spec.program.folder / STDERR).open("ab") as errors:
             errors.write(words)
 
-    def send(self, number: signal.Signals) -> None:
+    def send_signal(self, number: signal.Signals) -> None:
         """Raises `APIError`."""
         if not self._id or self._code is not None:
             return
         if self._process:
             try:
-                self._process.send(number)
+                self._process.send_signal(number)
                 if number in {signal.SIGSTOP, signal.SIGCONT}:
-                    tree.send(self.pid, number)  # all that it has started, which dies with it by itself
+                    tree.signal_tree(self.pid, number)  # all that it has started, which dies with it by itself
             except (HostError, PermissionError):
                 self._let_go()  # this user may not: the engine can
             else:
@@ -158,7 +167,7 @@ class Container:
         try:
             if by_engine is None:
                 api.kill(self._id, number.name)
-            elif number is signal.SIGSTOP or self.stopped():
+            elif number is signal.SIGSTOP or self.is_stopped():
                 by_engine(self._id)
         except APIError as error:
             # The container may have just exited. Docker and Podman word that differently for a kill, but both answer
@@ -167,37 +176,39 @@ class Container:
             if not kill_conflict and "is not running" not in str(error):
                 raise
 
-    def stopped(self) -> bool:
+    def is_stopped(self) -> bool:
         """By the kernel's word, or the engine's where this machine cannot see the process. Raises `APIError`."""
         if self._process:
-            return tree.stopped(self.pid)
+            return tree.is_tree_stopped(self.pid)
         return bool(self._engine.api.inspect_container(self._id)["State"]["Paused"])
 
-    def processes(self) -> set[int]:
+    def process_ids(self) -> set[int]:
         if not self._process or self._code is not None:
             return set()
-        return tree.below(self.pid) or {self.pid}  # an image without Python has no first process of ours
+        return tree.descendant_pids(self.pid) or {self.pid}  # an image without Python has no first process of ours
 
-    def ended(self) -> int | None:
+    def exit_status(self) -> int | None:
         return self._code
 
     def await_exit(self, seconds: float) -> int | None:
         """All that it printed is read before it may print again."""
         return self._code if self._read.wait(seconds) else None
 
-    def remove(self) -> None:
+    def remove_container(self) -> None:
         """Kills and removes it. May be called twice, and before it was made."""
         if self._id:
             try:
                 remove_container(self._engine, self._id)
             except RequestException as error:
-                raise ClusterError(f"{self.node}'s container could not be removed: {words_of(error)}") from error
+                raise ClusterError(
+                    f"{self.node}'s container could not be removed: {format_engine_error(error)}"
+                ) from error
             finally:
                 self._let_go()
             self._id = ""
 
     @property
-    def made(self) -> bool:
+    def is_created(self) -> bool:
         """Whether the engine has it."""
         return bool(self._id)
 
@@ -208,7 +219,11 @@ def _made(engine: Engine, spec: ContainerSpec) -> str:
     data = str((program.folder / "data").absolute())
     # Under the paths that they have here, so that a command line means the same here and there.
     binds = {folder: {"bind": folder, "mode": "ro"} for folder in spec.image.folders}
-    reports = {str(spec.syncs): {"bind": INSIDE, "mode": "rw,z"}} if spec.syncs else {}
+    reports = (
+        {str(spec.disk_socket_folder): {"bind": CONTAINER_LAUNCHER_FOLDER, "mode": "rw,z"}}
+        if spec.disk_socket_folder
+        else {}
+    )
     api = engine.api
     made = api.create_container(
         image=spec.image.id,
@@ -216,10 +231,10 @@ def _made(engine: Engine, spec: ContainerSpec) -> str:
         command=list(program.command[1:]),
         environment=dict(program.environment),
         working_dir=data,
-        name=f"{PREFIX}{spec.run}-{program.name}",
+        name=f"{NAME_PREFIX}{spec.run_id}-{program.name}",
         hostname=program.name,
         user=f"{os.getuid()}:{os.getgid()}",  # what a node writes belongs to whoever runs the harness
-        labels=labels_of(spec.run),
+        labels=labels_for_run(spec.run_id),
         host_config=api.create_host_config(
             network_mode=spec.network.name,
             binds={**binds, **reports, data: {"bind": data, "mode": "rw,z"}},
@@ -257,7 +272,7 @@ def _status(code: int) -> int:
     return 128 - code if 128 < code <= 128 + signal.NSIG else code
 
 
-def attach(engine: Engine, container: str, *, stdin: bool = False) -> int:
+def attach_to_container(engine: Engine, container: str, *, stdin: bool = False) -> int:
     """A file descriptor from which what a container prints can be read, and with `stdin` it can be written to."""
     parameters = {"stdin": int(stdin), "stdout": 1, "stderr": 1, "stream": 1, "logs": 0}
     attached = engine.api.attach_socket(container, params=parameters)
@@ -271,7 +286,7 @@ def attach(engine: Engine, container: str, *, stdin: bool = False) -> int:
     return file
 
 
-def frames(file: int) -> Iterator[tuple[int, bytes]]:
+def read_stream_frames(file: int) -> Iterator[tuple[int, bytes]]:
     """What an attached container prints until it ends: the engine's frames (one byte of kind, three of nothing, four of length)."""
     with suppress(OSError), open(file, "rb") as stream:
         while len(head := stream.read(8)) == 8:
@@ -279,7 +294,7 @@ def frames(file: int) -> Iterator[tuple[int, bytes]]:
             yield kind, stream.read(length)
 
 
-class NodeProcess:
+class ContainerProcess:
     """The process of a running container, as this machine sees it.
 
     It is held by a pidfd, which can never refer to another process. Its control group proves that it is the container's: an
@@ -297,7 +312,7 @@ class NodeProcess:
             self.close()
             raise HostError(f"process {pid} of this machine is not known to be that of container {container[:12]}")
 
-    def send(self, number: signal.Signals) -> None:
+    def send_signal(self, number: signal.Signals) -> None:
         """Sends a signal. Raises `HostError` if the kernel refuses; a process that has ended is no error."""
         try:
             signal.pidfd_send_signal(self._handle, number)

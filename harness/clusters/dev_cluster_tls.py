@@ -12,7 +12,7 @@ DAYS = "30"
 KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
 
 
-def make_authority(folder: Path, name: str = "authority") -> Path:
+def create_certificate_authority(folder: Path, name: str = "authority") -> Path:
     """A new authority; its certificate in PEM. Raises UsageError where there is no openssl command."""
     certificate = folder / f"{name}.pem"
     _openssl(
@@ -22,7 +22,7 @@ def make_authority(folder: Path, name: str = "authority") -> Path:
     return certificate
 
 
-def certify(folder: Path, node: str, authority: str = "authority") -> tuple[Path, Path]:
+def issue_node_certificate(folder: Path, node: str, authority: str = "authority") -> tuple[Path, Path]:
     """A certificate that names a node and this machine, and its key; signed by an authority made in the same folder."""
     request, certificate, key = (folder / f"{node}.{kind}" for kind in ("csr", "pem", "key"))
     extensions = folder / f"{node}.ext"

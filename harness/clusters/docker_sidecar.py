@@ -15,18 +15,24 @@ from pathlib import Path
 from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.container_node import STDOUT, attach, frames
-from splitbrain.harness.containers.client import PREFIX, Engine, labels_of, remove_container, words_of
-from splitbrain.harness.net.remote import RemoteNetwork
+from splitbrain.harness.clusters.container_node import STREAM_STDOUT, attach_to_container, read_stream_frames
+from splitbrain.harness.containers.docker_engine import (
+    NAME_PREFIX,
+    Engine,
+    format_engine_error,
+    labels_for_run,
+    remove_container,
+)
+from splitbrain.harness.net.remote_network import RemoteNetwork
 from splitbrain.harness.process.rpc_client import RpcClient
-from splitbrain.harness.process.rpc_server import RpcCall, RpcReply, from_line, to_line
+from splitbrain.harness.process.rpc_server import RpcCall, RpcReply, decode_line, encode_line
 from splitbrain.harness.util.errors import HostError
 
 PACKAGE = Path(__file__).resolve().parents[1]
 CAPABILITIES = ["NET_ADMIN", "NET_RAW", "SYS_ADMIN", "SYS_PTRACE"]
 
 
-class HelpedNetwork(RemoteNetwork):
+class SidecarNetwork(RemoteNetwork):
     """See `HostNetwork`."""
 
     def __init__(
@@ -49,11 +55,11 @@ class HelpedNetwork(RemoteNetwork):
         self._sending = threading.Lock()
         self._channel = open(os.devnull, "wb")  # noqa: SIM115 - replaced by the attached one
         try:
-            self._start(image, run, [f"{PREFIX}{run}", interface, *addresses])
-            self.mechanism = f"{self.calls.result_of(self.calls.started)}, by a helper container"
+            self._start(image, run, [f"{NAME_PREFIX}{run}", interface, *addresses])
+            self.mechanism = f"{self.rpc.await_reply(self.rpc.startup_reply)}, by a helper container"
         except RequestException as error:
             self.close()
-            raise HostError(f"no helper container could be started: {words_of(error)}") from error
+            raise HostError(f"no helper container could be started: {format_engine_error(error)}") from error
         except HostError:
             self.close()
             raise
@@ -64,8 +70,8 @@ class HelpedNetwork(RemoteNetwork):
             image=image,
             entrypoint=["python3", "-m", "splitbrain.harness.net.netns.sidecar"],
             command=arguments,
-            name=f"{PREFIX}{run}-helper",
-            labels=labels_of(run),
+            name=f"{NAME_PREFIX}{run}-helper",
+            labels=labels_for_run(run),
             user="0:0",
             stdin_open=True,
             environment={"PYTHONPATH": "/splitbrain/libraries:/splitbrain/beside"},
@@ -81,7 +87,7 @@ class HelpedNetwork(RemoteNetwork):
             ),
         )
         self._id = made["Id"]
-        channel = attach(self._engine, self._id, stdin=True)
+        channel = attach_to_container(self._engine, self._id, stdin=True)
         threading.Thread(target=self._read, args=(os.dup(channel),), name="network-helper", daemon=True).start()
         self._channel.close()
         self._channel = open(channel, "wb")  # noqa: SIM115 - closed with the helper
@@ -90,21 +96,21 @@ class HelpedNetwork(RemoteNetwork):
     def _read(self, printed: int) -> None:
         """Hands on answers until the helper ends; then whoever waits, or asks later, is told so."""
         said, rest = "it wrote nothing", b""
-        for kind, content in frames(printed):
-            if kind != STDOUT:
+        for kind, content in read_stream_frames(printed):
+            if kind != STREAM_STDOUT:
                 said = content.decode(errors="replace").strip().splitlines()[-1]
                 continue
             *lines, rest = (rest + content).split(b"\n")
             for line in lines:
-                self.calls.answered(from_line(line, RpcReply))
+                self.rpc.deliver_reply(decode_line(line, RpcReply))
         words = f"the helper container has ended: {said}"
         if self.mechanism and self._id:  # it had begun, and nobody has closed it
             self._broken(ClusterError(words))
-        self.calls.end(words)
+        self.rpc.fail_all_calls(words)
 
     def _send(self, call: RpcCall) -> None:
         with self._sending:
-            self._channel.write(to_line(call))
+            self._channel.write(encode_line(call))
             self._channel.flush()
 
     def close(self) -> None:
@@ -114,7 +120,7 @@ class HelpedNetwork(RemoteNetwork):
             try:
                 remove_container(self._engine, container_id)
             except RequestException as error:
-                raise HostError(f"the helper container could not be removed: {words_of(error)}") from error
+                raise HostError(f"the helper container could not be removed: {format_engine_error(error)}") from error
             finally:
                 with suppress(OSError):  # it did not read all
                     self._channel.close()

@@ -16,9 +16,9 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import NodeEvent
-from splitbrain.harness.clusters.event_queue import Reports
-from splitbrain.harness.nodes.log_timestamps import NOTES_BEGIN, LogTimes
-from splitbrain.harness.nodes.node import ClusterNode
+from splitbrain.harness.clusters.report_queue import ReportQueue
+from splitbrain.harness.nodes.cluster_node import ClusterNode
+from splitbrain.harness.nodes.log_timestamps import LOG_TIMES_START_EVENT, LogSizeRecorder
 
 TAIL_SECONDS = 0.001  # between two looks at what nodes have written: triggers of faults act on it
 CHECK_SECONDS = 0.05  # between two checks for logs that have grown, and for nodes that were started
@@ -27,7 +27,7 @@ READ_BYTES = 1 << 18
 UNTOLD = b'"kind":"appended"'  # there are as many of these as of all others together, and hardly anybody listens
 
 
-class EventTail:
+class LogTailer:
     """A thread that looks up to a thousand times a second. For each node, another thread wakes it at an exit."""
 
     def __init__(
@@ -36,18 +36,18 @@ class EventTail:
         written: Mapping[str, Path],
         deliver: Callable[[list[tuple[str, dict[str, Any]]]], None],
         died: Callable[[ClusterNode], None],
-        reports: Reports,
+        reports: ReportQueue,
     ) -> None:
         """`written`: the files of those that write events.
 
         `died` is called once for each end that nobody asked for, after the events before it.
         """
         self._nodes = list(nodes)
-        self._deliver, self._died, self._broken = deliver, died, reports.broken
+        self._deliver, self._died, self._broken = deliver, died, reports.report_error
         # What nodes that write events keep with their data are no logs for people.
-        self._logs = LogTimes([each.folder for each in self._nodes], reports.now, with_data=not written)
+        self._logs = LogSizeRecorder([each.folder for each in self._nodes], reports.now, with_data=not written)
         # By which pages know the clock of these notes from that of the run, which begins later.
-        reports.add(NodeEvent(node="", kind=NOTES_BEGIN, at=(at := reports.now()), fields={"clock": at}))
+        reports.add(NodeEvent(node="", kind=LOG_TIMES_START_EVENT, at=(at := reports.now()), fields={"clock": at}))
         self._decoder = msgspec.json.Decoder(dict[str, Any])
         self._rest = dict.fromkeys(written, b"")
         self._files = {node: os.open(path, os.O_RDONLY | os.O_CREAT, 0o644) for node, path in written.items()}
@@ -57,9 +57,9 @@ class EventTail:
         self._thread = threading.Thread(target=self._run, name="node-events", daemon=True)
         self._thread.start()
         for node in self._nodes:
-            threading.Thread(target=self._await_exits, args=(node,), name=f"exits-{node.node}", daemon=True).start()
+            threading.Thread(target=self._await_exits, args=(node,), name=f"exits-{node.name}", daemon=True).start()
 
-    def tell_all(self) -> None:
+    def include_append_events(self) -> None:
         """From now on the events that nobody listens to otherwise are told as well."""
         self._untold = b""
 
@@ -74,7 +74,7 @@ class EventTail:
                     exited = None
                 if exited is not None or time.monotonic() >= next_check:
                     next_check = time.monotonic() + CHECK_SECONDS
-                    self._logs.look()
+                    self._logs.record_sizes()
                 self._look()
                 if exited is not None and exited.claim_unexpected_exit():
                     self._died(exited)
@@ -84,7 +84,7 @@ class EventTail:
     def _await_exits(self, node: ClusterNode) -> None:
         try:
             while not self._closing.is_set():
-                if not node.down and node.machine.await_exit(EXIT_WAIT_SECONDS) is not None and not node.down:
+                if not node.is_down and node.runtime.await_exit(EXIT_WAIT_SECONDS) is not None and not node.is_down:
                     self._exits.put(node)
                 self._closing.wait(CHECK_SECONDS)
         except BaseException as error:  # noqa: BLE001 - as above
@@ -115,7 +115,7 @@ class EventTail:
         self._closing.set()
         self._exits.put(None)
         self._thread.join()
-        self._logs.look()
+        self._logs.record_sizes()
         for file in self._files.values():
             os.close(file)
         self._files.clear()

@@ -9,38 +9,38 @@ from contextlib import contextmanager
 from functools import partial
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.real import READY_SECONDS, LiveCluster
-from splitbrain.harness.disk.crash_coverage import WRITE
-from splitbrain.harness.disk.file_syscalls import SIGNATURES, pattern_of
-from splitbrain.harness.disk.interface import Disks, Trap, TrapMode
+from splitbrain.harness.clusters.real_cluster import READY_SECONDS, RealCluster
+from splitbrain.harness.disk.crash_coverage import WRITE_CALL
+from splitbrain.harness.disk.file_syscalls import SYSCALL_SIGNATURES, generalize_path
+from splitbrain.harness.disk.interface import Disks, TrapMode, TrapSpec
 from splitbrain.harness.nodes.node_output import quote_output
-from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import escape_for_terminal
 
 POLL_SECONDS = 0.01
 POINT_SECONDS = 20.0  # the default wait for a crash point
 # An open counts as create or truncate. Plain writes are not intercepted, because that slows down every request.
-KINDS = {signature.kind for signature in SIGNATURES.values()} - {"open", WRITE}
-RECORD_ONLY = Trap(TrapMode.BEFORE, only="")  # no point has this name
+KINDS = {signature.kind for signature in SYSCALL_SIGNATURES.values()} - {"open", WRITE_CALL}
+RECORD_ONLY = TrapSpec(TrapMode.BEFORE, only="")  # no point has this name
 FAILED_CALL = "a call that the test has failed"  # the reason why a node may exit
 
 
 class ObservedNode:
     """A node with its trap, which records crash points all the time and fires only during a hold."""
 
-    def __init__(self, cluster: LiveCluster, name: str, raise_if_broken: Callable[[], None]) -> None:
+    def __init__(self, cluster: RealCluster, name: str, raise_if_broken: Callable[[], None]) -> None:
         """`raise_if_broken` raises `ClusterError` once any node has exited by itself."""
         self.name, self.process = name, cluster.nodes[name]
-        self.tempo = max(1.0, cluster.adapter.offer.tempo)
+        self.tempo = max(1.0, cluster.adapter.capabilities.time_scale)
         self.raise_if_broken = raise_if_broken
         self._context = cluster.context
-        self._trap: Trap | None = None  # from the start of a hold until the node is released or killed
+        self._trap: TrapSpec | None = None  # from the start of a hold until the node is released or killed
         self._has_hold = False  # until the end of the hold's block
         self._seen: dict[str, None] = {}  # an ordered set
 
     @property
     def disks(self) -> Disks:
-        if self._context.disk_keeper is None:
+        if self._context.optional_disks is None:
             raise UsageError("crash points and power cuts need @pytest.mark.splitbrain(..., crash_points=True)")
         return self._context.disks
 
@@ -51,11 +51,11 @@ class ObservedNode:
 
     @property
     def is_undisturbed(self) -> bool:
-        return self.process.up and not self.is_trapped and not self.process.may_exit
+        return self.process.is_up and not self.is_trapped and not self.process.may_exit
 
     def start_recording(self) -> None:
         """Records syncs from now on, and crash points unless a hold does so already."""
-        self.disks.expect_cut(self.name)
+        self.disks.prepare_power_cut(self.name)
         if not self._has_hold:
             self._arm(RECORD_ONLY)
 
@@ -64,7 +64,7 @@ class ObservedNode:
         return list(self._seen)
 
     @contextmanager
-    def trapped_by(self, trap: Trap) -> Iterator[None]:
+    def trapped_by(self, trap: TrapSpec) -> Iterator[None]:
         if self._has_hold:
             raise UsageError(f"{self.name} has a hold already; a node can have only one at a time")
         self._arm(trap)
@@ -86,12 +86,12 @@ class ObservedNode:
         has_fired = self.disks.close_trap(self.name) is not None
         self.disks.release_trap(self.name)
         if has_fired and trap.mode is TrapMode.AFTER:
-            self.process.machine.send(signal.SIGCONT)
+            self.process.runtime.send_signal(signal.SIGCONT)
 
     def kill(self) -> None:
         self.raise_if_broken()
-        if self.process.kill_running() or self.process.may_exit:
-            self.process.go_down()
+        if self.process.kill_if_running() or self.process.may_exit:
+            self.process.mark_down()
         if self.process.await_exit() is None:
             raise ClusterError(f"{self.name} did not exit after SIGKILL")
         self.process.forbid_exit(FAILED_CALL)  # a failed call does not excuse a crash during the recovery
@@ -101,8 +101,8 @@ class ObservedNode:
     def cut_power(self, seed: int) -> None:
         disks = self.disks
         self.kill()
-        self.process.while_down(partial(disks.cut, self.name, seed))
-        disks.expect_cut(self.name)
+        self.process.call_while_down(partial(disks.cut_power, self.name, seed))
+        disks.prepare_power_cut(self.name)
 
     def wait_until(self, condition: Callable[[], bool], seconds: float) -> bool:
         """Polls until the condition holds, and returns whether it does."""
@@ -115,7 +115,7 @@ class ObservedNode:
                 return is_met
             time.sleep(POLL_SECONDS)
 
-    def _arm(self, trap: Trap) -> None:
+    def _arm(self, trap: TrapSpec) -> None:
         self.collect_points()  # a new trap forgets what the last one has seen
         self.disks.arm_trap(self.name, trap)
 
@@ -146,7 +146,7 @@ class NodeControl:
         node, process = self._node, self._node.process
         process.start()
         seconds = READY_SECONDS * node.tempo
-        if not node.wait_until(lambda: process.serving or node.is_held(), seconds):
+        if not node.wait_until(lambda: process.is_serving or node.is_held(), seconds):
             output = quote_output(process.output.exit_details()) or "it wrote nothing"
             raise ClusterError(escape_for_terminal(f"{self.name} did not serve within {seconds:g} s; {output}"))
         self._await_recovery(self.name)
@@ -178,7 +178,7 @@ class NodeControl:
 class Hold:
     """A node's stop at a crash point. Every method first waits until the node is there."""
 
-    def __init__(self, node: ObservedNode, trap: Trap) -> None:
+    def __init__(self, node: ObservedNode, trap: TrapSpec) -> None:
         self._node, self._trap = node, trap
         self._point: str | None = None
 
@@ -190,7 +190,7 @@ class Hold:
         node = self._node
         if seconds is None:
             seconds = POINT_SECONDS * node.tempo
-        node.wait_until(lambda: node.is_held() or node.process.down, seconds)
+        node.wait_until(lambda: node.is_held() or node.process.is_down, seconds)
         state = node.disks.trap_state(node.name)
         if state.fired_at is None:
             raise AssertionError(self._explain_miss(state.seen, seconds))
@@ -232,7 +232,7 @@ class Hold:
 
     def _explain_miss(self, seen: tuple[str, ...], seconds: float) -> str:
         name, pattern = self._node.name, self._trap.pattern
-        if self._node.process.down:
+        if self._node.process.is_down:
             lines = [f"{name} is down, so it cannot reach `{pattern}`: call start() inside the hold"]
         else:
             lines = [f"{name} did not reach `{pattern}` within {seconds:g} s"]
@@ -245,7 +245,7 @@ class Hold:
         return "\n".join(map(escape_for_terminal, lines))
 
 
-def _trap_for(before: str | None, after: str | None) -> Trap:
+def _trap_for(before: str | None, after: str | None) -> TrapSpec:
     """Returns the trap for the arguments of `hold`. Raises `UsageError`."""
     point = before or after
     if not isinstance(point, str) or (before and after):
@@ -253,7 +253,7 @@ def _trap_for(before: str | None, after: str | None) -> Trap:
     kind, _, path = point.partition(" ")
     if not path or path.startswith("/"):
         raise UsageError(f"a crash point is a call and a path in the data folder, like 'sync wal/*.wal', not {point!r}")
-    known("kind of call", kind, KINDS)
+    require_known_name("kind of call", kind, KINDS)
     mode = TrapMode.BEFORE if before else TrapMode.AFTER
     # Points have `*` in place of numbers, so a name that was copied from the data folder needs the same change.
-    return Trap(mode, pattern=f"{kind} {pattern_of(path)}")
+    return TrapSpec(mode, pattern=f"{kind} {generalize_path(path)}")

@@ -1,6 +1,6 @@
 """Measures from outside, once a second, what each node takes: memory, disk and processor time.
 
-Not here: how much is too much (`harness/analysis/resources.py`).
+Not here: how much is too much (`harness/analysis/resource_growth.py`).
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from splitbrain.harness.nodes.node import ClusterNode
-from splitbrain.harness.process.memory import resident
+from splitbrain.harness.nodes.cluster_node import ClusterNode
+from splitbrain.harness.process.memory_limits import resident_bytes
 
 EVERY_SECONDS = 1.0
 
 
-class Meter:
+class ResourceMonitor:
     """A thread that tells (node, {rss_bytes, data_bytes, cpu_seconds, written_bytes}) of every node that runs, and that this machine can see."""
 
     def __init__(self, nodes: Mapping[str, ClusterNode], tell: Callable[[str, dict[str, Any]], None]) -> None:
@@ -30,10 +30,15 @@ class Meter:
     def _run(self) -> None:
         while not self._closing.wait(EVERY_SECONDS):
             for name, node in self._nodes.items():
-                processes = node.machine.processes()
-                if memory := sum(map(resident, processes)):
-                    taken = {"cpu_seconds": sum(map(worked, processes)), "written_bytes": sum(map(written, processes))}
-                    self._tell(name, {"rss_bytes": memory, "data_bytes": size_of(node.folder / "data"), **taken})
+                processes = node.runtime.process_ids()
+                if memory := sum(map(resident_bytes, processes)):
+                    taken = {
+                        "cpu_seconds": sum(map(read_cpu_seconds, processes)),
+                        "written_bytes": sum(map(read_written_bytes, processes)),
+                    }
+                    self._tell(
+                        name, {"rss_bytes": memory, "data_bytes": folder_size_bytes(node.folder / "data"), **taken}
+                    )
 
     def close(self) -> None:
         """Stops measuring. May be called twice."""
@@ -41,7 +46,7 @@ class Meter:
         self._thread.join()
 
 
-def worked(pid: int) -> float:
+def read_cpu_seconds(pid: int) -> float:
     """The seconds of processor time that a process has taken so far; 0 if it is gone."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         fields = _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()
@@ -49,7 +54,7 @@ def worked(pid: int) -> float:
     return 0.0
 
 
-def written(pid: int) -> int:
+def read_written_bytes(pid: int) -> int:
     """The bytes that it has sent to the disk so far; 0 if it is gone, or belongs to somebody else."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
         return int(_read(f"/proc/{pid}/io").partition(b"\nwrite_bytes:")[2].split()[0])
@@ -61,13 +66,13 @@ def _read(path: str) -> bytes:
         return file.read()
 
 
-def size_of(folder: Path | str) -> int:
+def folder_size_bytes(folder: Path | str) -> int:
     """The bytes of all files below a folder; they may come and go meanwhile."""
     total = 0
     with contextlib.suppress(OSError), os.scandir(folder) as entries:
         for entry in entries:
             if entry.is_dir(follow_symlinks=False):
-                total += size_of(entry.path)
+                total += folder_size_bytes(entry.path)
                 continue
             with contextlib.suppress(FileNotFoundError):
                 total += entry.stat(follow_symlinks=False).st_size

@@ -8,15 +8,15 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.adapters.catalog import commits_between
-from splitbrain.harness.campaigns.bisect import bisect, replays_of
+from splitbrain.harness.adapters.catalog import list_store_commits
+from splitbrain.harness.campaigns.bisect import bisect_commits, make_commit_replayer
 from splitbrain.harness.commands.output import Json, Results, as_json, console
-from splitbrain.harness.config.plan import CLUSTERS
-from splitbrain.harness.failures.replay import original_of
-from splitbrain.harness.failures.validate_scenario import require_ours
-from splitbrain.harness.util.errors import UsageError, known
-from splitbrain.harness.util.progress import watcher
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.config.plan import CLUSTER_TYPES
+from splitbrain.harness.failures.replay import load_replay_source
+from splitbrain.harness.failures.validate_scenario import require_builtin_store
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.progress import make_progress_reporter
+from splitbrain.harness.util.text import format_count
 
 HELP = """Find the commit that introduced a failure, even an intermittent one.
 
@@ -50,24 +50,26 @@ def command(
 ) -> None:
     if not 0 < error < 0.5:
         raise UsageError(f"--error must be between 0 and 0.5, not {error:g}")
-    original = original_of(Path(out), run)
+    original = load_replay_source(Path(out), run)
     plan = original.scenario.plan
     if original.scenario.failure is None:
         raise UsageError(f"{run} did not fail: name a run that ended as a violation")
-    cluster = known("cluster", cluster or plan.cluster, CLUSTERS)
+    cluster = require_known_name("cluster", cluster or plan.cluster, CLUSTER_TYPES)
     if cluster == "sim":
-        require_ours(original.scenario, run)
-    replays = replays_of(original, cluster, Path(out).absolute(), watcher())
-    commits = commits_between(plan.system, good, bad, watcher().say)
+        require_builtin_store(original.scenario, run)
+    replays = make_commit_replayer(original, cluster, Path(out).absolute(), make_progress_reporter())
+    commits = list_store_commits(plan.system, good, bad, make_progress_reporter().print_message)
     if not commits:
         raise UsageError(f"no commit between {good} and {bad} changes the store of {run}")
-    found = bisect(good, commits, cluster, replays, error, watcher(), original.scenario.recurs)
+    found = bisect_commits(
+        good, commits, cluster, replays, error, make_progress_reporter(), original.scenario.recurrence
+    )
     if json:
         as_json(found)
     else:
         screen = console()
-        screen.print(escape(found.sentence))
+        screen.print(escape(found.message))
         skipped = sum(bool(each.skipped) for each in found.commits)
         untested = f", {skipped} of which could not be tested" if skipped else ""
-        screen.print(f"{counted(found.runs, 'run')} of {counted(len(found.commits), 'commit')}{untested}")
+        screen.print(f"{format_count(found.runs, 'run')} of {format_count(len(found.commits), 'commit')}{untested}")
     raise typer.Exit(INTERRUPTED if found.interrupted else 0)

@@ -11,21 +11,21 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.analysis.findings import EXIT_STATUS, worst
+from splitbrain.harness.analysis.findings import EXIT_STATUS, worst_outcome
 from splitbrain.harness.campaigns.campaign import run_campaign
-from splitbrain.harness.campaigns.config import read_campaign, seconds_of
+from splitbrain.harness.campaigns.config import parse_duration_seconds, read_campaign
 from splitbrain.harness.campaigns.coverage import coverage_by_store
-from splitbrain.harness.campaigns.executors.dask import Workers
-from splitbrain.harness.campaigns.failure_groups import KNOWN, Found
-from splitbrain.harness.campaigns.output.markdown import github_lines
-from splitbrain.harness.campaigns.report import CampaignReport, found_in
-from splitbrain.harness.campaigns.upload import check_writable, copy
+from splitbrain.harness.campaigns.executors.dask import DaskPool
+from splitbrain.harness.campaigns.failure_groups import KNOWN, GroupSummary
+from splitbrain.harness.campaigns.output.markdown import format_github_annotations
+from splitbrain.harness.campaigns.report import CampaignReport, summarize_groups
+from splitbrain.harness.campaigns.upload import check_writable, upload_campaign
 from splitbrain.harness.commands.output import COLOURS, Json, Results, as_json, console, print_coverage
-from splitbrain.harness.reports.coverage import coverage_headline
-from splitbrain.harness.run_dir import StoreError, from_here
+from splitbrain.harness.reports.coverage_text import coverage_headline
+from splitbrain.harness.run_dir import ResultsWriteError, relative_to_cwd
 from splitbrain.harness.util.program import PROGRAM
-from splitbrain.harness.util.progress import watcher
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.util.progress import make_progress_reporter
+from splitbrain.harness.util.text import format_count
 
 HELP = """Run many combinations of builds, clusters, workloads, faults and seeds, as a TOML file lists them.
 
@@ -72,22 +72,22 @@ def command(
     ] = False,
     json: Json = False,
 ) -> None:
-    campaign, place, screen = read_campaign(file), Path(out).absolute(), watcher()
+    campaign, place, screen = read_campaign(file), Path(out).absolute(), make_progress_reporter()
     if store:
-        check_writable(store, screen.say)
-    timeout = seconds_of(campaign.timeout, "timeout")
-    elsewhere = closing(Workers(workers, place, screen.say, timeout)) if workers else nullcontext()
+        check_writable(store, screen.print_message)
+    timeout = parse_duration_seconds(campaign.timeout, "timeout")
+    elsewhere = closing(DaskPool(workers, place, screen.print_message, timeout)) if workers else nullcontext()
     with elsewhere as crew:
-        night = run_campaign(campaign, file, place, screen, fresh=fresh, crew=crew)
-    found = found_in(night)
+        night = run_campaign(campaign, file, place, screen, fresh=fresh, pool=crew)
+    found = summarize_groups(night)
     # Ctrl-C: 1 if something new was proved, else 3, whatever else there was.
     outcome = night.outcome if night.ended or night.outcome == "violation" else "inconclusive"
     copied = ""
     try:
-        copied = copy(night.folder, store, screen.say) if store else ""
-    except StoreError as error:  # the campaign's findings still count
-        screen.say(str(error))
-        outcome = worst([outcome, "infrastructure"])
+        copied = upload_campaign(night.folder, store, screen.print_message) if store else ""
+    except ResultsWriteError as error:  # the campaign's findings still count
+        screen.print_message(str(error))
+        outcome = worst_outcome([outcome, "infrastructure"])
     if github:
         _annotate(night, found)
     if json:
@@ -96,10 +96,10 @@ def command(
                 "outcome": outcome,
                 "campaign": str(night.folder),
                 "ended": night.ended,
-                "asked": night.facts.asked or len(night.findings.records),
+                "asked": night.metadata.planned_jobs or len(night.results.records),
                 "groups": found,
-                "seeds": night.findings.runs,
-                "runs": night.findings.records,
+                "seeds": night.results.runs,
+                "runs": night.results.records,
                 "compared": night.compared,
                 "store": copied,
             }
@@ -109,17 +109,17 @@ def command(
     raise typer.Exit(EXIT_STATUS[outcome])
 
 
-def _tell(night: CampaignReport, found: list[Found], outcome: str) -> None:
+def _tell(night: CampaignReport, found: list[GroupSummary], outcome: str) -> None:
     screen = console()
-    screen.print(f"[{COLOURS[outcome]}]{outcome}[/]  {night.findings.share} done")
+    screen.print(f"[{COLOURS[outcome]}]{outcome}[/]  {night.results.progress_text} done")
     for each in found:
-        screen.print(f"{each.status:<11} {each.id}  {escape(each.words)}  ({counted(each.runs, 'run')})")
+        screen.print(f"{each.status:<11} {each.id}  {escape(each.title)}  ({format_count(each.runs, 'run')})")
     for compared in night.comparisons:
         screen.print(f"compared    {escape(compared.line)}")
-    stores = coverage_by_store(night.findings)
+    stores = coverage_by_store(night.results)
     print_coverage(f"{store}: {coverage_headline(coverage)}" for store, coverage in stores.items())
     if night.ended and any(each.status != KNOWN for each in found):
-        screen.print(f"triage      {PROGRAM} triage {escape(from_here(night.folder))}")
+        screen.print(f"triage      {PROGRAM} triage {escape(relative_to_cwd(night.folder))}")
     if not night.ended:
         screen.print("to go on    type the same command again")
     screen.print(f"page        {escape(str(night.folder / 'index.html'))}")
@@ -127,9 +127,9 @@ def _tell(night: CampaignReport, found: list[Found], outcome: str) -> None:
     screen.print(f"all runs    {escape(str(night.folder.parent / 'index.html'))}")
 
 
-def _annotate(night: CampaignReport, found: list[Found]) -> None:
+def _annotate(night: CampaignReport, found: list[GroupSummary]) -> None:
     """Annotations go to standard error: GitHub reads both, and standard output may be one JSON object."""
-    for line in github_lines(night, found):
+    for line in format_github_annotations(night, found):
         sys.stderr.write(f"{line}\n")
     if place := os.environ.get("GITHUB_STEP_SUMMARY"):
         with Path(place).open("a", encoding="utf-8") as file:

@@ -36,18 +36,18 @@ from splitbrain.checker.formats.folders import ignored_files
 from splitbrain.checker.printable import escape_single_line
 from splitbrain.checker.tail import FollowOptions, FollowProgress, follow_file
 from splitbrain.checker.user_models import is_file_reference
-from splitbrain.harness.analysis.consistency import LINEARIZABLE, judge_history, promised
+from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_workload_history, promised_consistency
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.legacy import findings_in
+from splitbrain.harness.analysis.legacy import load_stored_findings
 from splitbrain.harness.commands.output import COLOURS, Json, as_json, console, say
-from splitbrain.harness.config.user_workloads import OwnWorkloadError, adopt
-from splitbrain.harness.reports.format_findings import reason
-from splitbrain.harness.run_dir import FULL, StoreError
-from splitbrain.harness.util.errors import UsageError, known
-from splitbrain.harness.util.files import as_text
+from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file
+from splitbrain.harness.reports.format_findings import format_reason
+from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.files import path_to_text
 from splitbrain.harness.util.program import PROGRAM
-from splitbrain.harness.util.progress import Bar, Screen
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.util.progress import EscapingConsole, ProgressBar
+from splitbrain.harness.util.text import format_count
 from splitbrain.workloads.catalog import WORKLOADS
 
 HELP = """Decide whether a recorded history is linearizable, or its transactions are consistent.
@@ -120,18 +120,18 @@ class Shown:
         self._begun = time.monotonic()
         self._next = self._begun + (0.3 if console.is_terminal else 5.0)
         # Without a thread: the checker forks, which is safe only in a process of one thread.
-        self._bar = Bar(console, "{task.completed:,.0f} {task.description}", threaded=False)
+        self._bar = ProgressBar(console, "{task.completed:,.0f} {task.description}", threaded=False)
 
     def checked(self, progress: Checked) -> None:
         """So many keys and operations are done."""
         keys = f", {progress.keys_done} of {progress.keys} keys" if progress.keys > 1 else ""
         self._show(
-            progress.operations_done, progress.operations, f"of {counted(progress.operations, 'operation')}{keys}"
+            progress.operations_done, progress.operations, f"of {format_count(progress.operations, 'operation')}{keys}"
         )
 
     def followed(self, followed: FollowProgress) -> None:
         """So many operations were read."""
-        waiting = counted(followed.lag, "event waits", "events wait")
+        waiting = format_count(followed.lag, "event waits", "events wait")
         self._show(followed.operations, None, f"operations, {waiting} for older operations to end")
 
     def stop(self) -> None:
@@ -148,7 +148,7 @@ class Shown:
             self._console.print(text, markup=False, highlight=False, soft_wrap=True)
             return
         self._next = now + 0.1
-        self._bar.clock(done, whole, state)
+        self._bar.update_progress(done, whole, state)
 
 
 # The first option of a group names it.
@@ -310,7 +310,7 @@ def _require_sense(options: Options, files: list[Path]) -> None:
         ("order", options.order, ORDERS),
     ):
         if value is not None:
-            known(name, value, table)
+            require_known_name(name, value, table)
     if options.pages is not None and options.idle is not None:
         raise UsageError("--report draws a whole history: leave --follow out, or check again when the file has its end")
     initial = options.initial()
@@ -354,8 +354,8 @@ def _parts(file: Path, options: Options) -> list[tuple[Path, str | None]]:
     if options.workload is not None or not (file / "run.json").is_file():
         return [(history, options.workload)]
     for own in run.plan.own_workloads:
-        with suppress(OwnWorkloadError):  # the file has moved: its history is judged by the models that fit
-            adopt(own)
+        with suppress(UserWorkloadError):  # the file has moved: its history is judged by the models that fit
+            register_workload_file(own)
     named = _workloads_in(history)
     fitting = [name for name in WORKLOADS if name in named and options.model in {None, WORKLOADS[name].model}]
     return [(history, name) for name in fitting] or [(history, None)]
@@ -411,7 +411,7 @@ def _drawn(file: Path, options: Options, out: Path) -> tuple[Verdict, bool, str]
     promises, promise = _promises(file, options), LINEARIZABLE
     try:
         if promises is not None and options.workload is not None:
-            promise = promised(options.workload, promises)
+            promise = promised_consistency(options.workload, promises)
             verdict, interrupted = _verdict_on(file, options)
         else:
             verdict, interrupted = _verdict_on(copy, msgspec.structs.replace(options, format=copy.suffix[1:]), file)
@@ -440,7 +440,7 @@ def _answer_all(asked: list[tuple[Path, str | None]], options: Options, *, json:
     words: list[str] = []
     interrupted = False
     for file, workload in asked:
-        what = {"file": as_text(file)} if workload is None else {"file": as_text(file), "workload": workload}
+        what = {"file": path_to_text(file)} if workload is None else {"file": path_to_text(file), "workload": workload}
         try:
             verdict, interrupted = _verdict_on(file, msgspec.structs.replace(options, workload=workload))
         except UsageError as error:
@@ -464,7 +464,7 @@ def _answer_all(asked: list[tuple[Path, str | None]], options: Options, *, json:
 def _verdict_on(history: Path, options: Options, file: Path | None = None) -> tuple[Verdict, bool]:
     """The verdict on one history, and whether Ctrl-C cut it short; what there is to say besides is said, and names `file`."""
     file = file or history
-    shown = Shown(Screen(stderr=True), str(file))
+    shown = Shown(EscapingConsole(stderr=True), str(file))
     interrupted = False
     try:
         with _refusing(file, options):
@@ -499,7 +499,7 @@ def _refusing(file: Path, options: Options) -> Iterator[None]:
             if written
             else f"read {escape_single_line(file)}"
         )
-        failure = StoreError if error.errno in FULL else UsageError
+        failure = ResultsWriteError if error.errno in DISK_FULL_ERRNOS else UsageError
         raise failure(f"cannot {what}: {error.strerror}") from error
     except (HistoryError, ModelError, msgspec.DecodeError) as error:
         other = _other_violation(file)
@@ -533,12 +533,12 @@ def _run_of(history: Path) -> _RecordedRun | None:
 def _other_violation(history: Path) -> str:
     """Why the run of this history was a violation if its history was not the reason; else ""."""
     run = _run_of(history)
-    broken = [each for each in findings_in(run) if each.outcome == "violation"] if run else []
+    broken = [each for each in load_stored_findings(run) if each.outcome == "violation"] if run else []
     if not broken or any(each.check == "history" for each in broken):
         return ""
     page = history.with_name("report.html")
     place = escape_single_line(page if page.is_file() else history.parent)
-    return f"the run was a violation for another reason than its history: {reason(broken[0])} (see {place})"
+    return f"the run was a violation for another reason than its history: {format_reason(broken[0])} (see {place})"
 
 
 def _promises(file: Path, options: Options) -> str | None:
@@ -571,7 +571,7 @@ def _as_in_the_run(file: Path, options: Options, shown: Shown) -> Verdict | None
     def decided(history: History, model: Model) -> Verdict:
         return check(history, model, options.budget, workers=options.workers, progress=shown.checked)
 
-    verdict = judge_history(options.workload, events, promises, decided)
+    verdict = check_workload_history(options.workload, events, promises, decided)
     verdict.warnings = [*read.warnings, *verdict.warnings]
     return verdict
 
@@ -617,10 +617,10 @@ def _tell(verdict: Verdict, file: str) -> None:
             keys = [str(row["key"]) for row in verdict.per_key if row["verdict"] == word]
             if len(verdict.per_key) > 1 and keys:
                 more = f" and {len(keys) - 8} more" if len(keys) > 8 else ""
-                are = counted(len(keys), "key is", "keys are")
+                are = format_count(len(keys), "key is", "keys are")
                 screen.print(f"    {are} {word}: {escape(', '.join(keys[:8]))}{more}")
     for ignored in verdict.ignored_lines():
         screen.print(f"ignored  {escape(escape_single_line(ignored))}", soft_wrap=True)
     model = f", model {verdict.model}" if verdict.model else ""
     way = f", algorithm {verdict.way}" if verdict.way else ""
-    screen.print(f"{counted(verdict.operations, 'operation')}{model}{way}, {verdict.took()}")
+    screen.print(f"{format_count(verdict.operations, 'operation')}{model}{way}, {verdict.took()}")

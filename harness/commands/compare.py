@@ -11,8 +11,16 @@ from rich.markup import escape
 from rich.table import Column, Table
 
 from splitbrain.harness.analysis.findings import EXIT_STATUS
-from splitbrain.harness.campaigns.compare.result import KEYS, Comparison, table_of
-from splitbrain.harness.campaigns.compare.run import PERCENT, SEE, SEEDS, Question, compare, limits_of, takes_turns
+from splitbrain.harness.campaigns.compare.result import METRIC_KEYS, Comparison, format_comparison_table
+from splitbrain.harness.campaigns.compare.run import (
+    DEFAULT_SEEDS,
+    DEFAULT_TARGET_DIFFERENCE,
+    PERCENT,
+    ComparisonSpec,
+    compare_builds,
+    parse_limits,
+    takes_turns,
+)
 from splitbrain.harness.commands import run
 from splitbrain.harness.commands.output import COLOURS, Json, Results, as_json, console, say, split
 from splitbrain.harness.commands.run import (
@@ -25,10 +33,16 @@ from splitbrain.harness.commands.run import (
     Workloads,
     named_fields,
 )
-from splitbrain.harness.config.plan import CHECK_SKIPPED, Plan, mark_as_given, seeds_of, with_workloads
-from splitbrain.harness.faults.catalog import full_name
+from splitbrain.harness.config.plan import (
+    ADAPTER_CHECK_SKIPPED_WARNING,
+    Plan,
+    mark_explicit_fields,
+    parse_seed_range,
+    with_workloads,
+)
+from splitbrain.harness.faults.catalog import qualify_fault_name
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import watcher
+from splitbrain.harness.util.progress import make_progress_reporter
 
 HELP = """Compare two builds of a store under the same load and faults.
 
@@ -51,7 +65,7 @@ Limit = Annotated[
     str,
     typer.Option(
         metavar="P%|FIGURE=P%,...",
-        help=f"Exit with 1 if B is worse than A by more than this, in any figure or in the named ones: {', '.join(KEYS)}.",
+        help=f"Exit with 1 if B is worse than A by more than this, in any figure or in the named ones: {', '.join(METRIC_KEYS)}.",
     ),
 ]
 
@@ -99,27 +113,27 @@ def command(
         options=tuple(options),
         cluster=cluster,
         nodes=nodes,
-        faults=tuple(map(full_name, split(faults))),
+        faults=tuple(map(qualify_fault_name, split(faults))),
         seconds=seconds,
         concurrency=concurrency,
         out=str(Path(out).absolute()),
         skip_adapter_check=skip_adapter_check,
     )
-    plan = mark_as_given(with_workloads(plan, split(workload)), named_fields(context))
+    plan = mark_explicit_fields(with_workloads(plan, split(workload)), named_fields(context))
     usual_rate = 0.0 if takes_turns(plan) else DEFAULTS.rate
-    question = Question(
+    question = ComparisonSpec(
         plan=replace(plan, rate=usual_rate if rate is None else rate),
         a=a,
         b=b,
-        seeds=SEEDS if seeds is None else _chosen(seeds),
-        limits=limits_of(limit),
-        see=SEE if see is None else _size(see),
-        early=seeds is None or see is not None or until_clear,
+        seeds=DEFAULT_SEEDS if seeds is None else _chosen(seeds),
+        limits=parse_limits(limit),
+        target_difference=DEFAULT_TARGET_DIFFERENCE if see is None else _size(see),
+        stop_early=seeds is None or see is not None or until_clear,
     )
-    result = compare(question, watcher())
+    result = compare_builds(question, make_progress_reporter())
     as_json(result) if json else _tell(result)
     if skip_adapter_check:
-        say(CHECK_SKIPPED)
+        say(ADAPTER_CHECK_SKIPPED_WARNING)
     # Ctrl-C: 1 if B was already shown to be worse, else 3.
     outcome = "inconclusive" if result.interrupted and result.outcome != "violation" else result.outcome
     raise typer.Exit(EXIT_STATUS[outcome])
@@ -134,21 +148,21 @@ def _size(text: str) -> float:
 
 def _chosen(text: str) -> range:
     if ".." in text:
-        return seeds_of(text)
+        return parse_seed_range(text)
     if not text.isdecimal() or int(text) < 1:
         raise UsageError(f"--seeds must be a number (1 or more) or a range A..B, not {text!r}")
-    return seeds_of(f"1..{text}")
+    return parse_seed_range(f"1..{text}")
 
 
 def _tell(result: Comparison) -> None:
     screen = console()
-    (_, a, b, *head), *rows = table_of(result, brief=True)
+    (_, a, b, *head), *rows = format_comparison_table(result, brief=True)
     screen.print(escape(f"{a}\n{b}"))
     table = Table("", *(Column(word, no_wrap=True) for word in ("A", "B", *head)), box=None, pad_edge=False)
     for row in rows:
         table.add_row(*(escape(word) for word in row))
     screen.print(table)
-    screen.print(f"[{COLOURS[result.outcome]}]{result.outcome}[/]  {escape(result.sentence)}")
+    screen.print(f"[{COLOURS[result.outcome]}]{result.outcome}[/]  {escape(result.message)}")
     if not result.same_schedules:
         screen.print("in some pairs the two builds did not get the same faults")
     screen.print(f"report      {escape(result.folder)}/compare.html")

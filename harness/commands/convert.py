@@ -14,10 +14,10 @@ from splitbrain.checker.formats.convert import convert, writable_formats
 from splitbrain.checker.formats.files import FORMATS
 from splitbrain.checker.printable import escape_single_line
 from splitbrain.harness.commands.output import Json, as_json, console, say
-from splitbrain.harness.run_dir import FULL, StoreError
-from splitbrain.harness.util.errors import UsageError, known
-from splitbrain.harness.util.files import as_text
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.files import path_to_text
+from splitbrain.harness.util.text import format_count
 
 READ_ONLY = {True: ", read only", False: ""}
 HELP = f"""Convert a recorded history into another format.
@@ -57,11 +57,11 @@ def command(
 ) -> None:
     for name, formats in ((from_, FORMATS), (to, writable_formats())):
         if name is not None:
-            known("format", name, formats)
+            require_known_name("format", name, formats)
     try:
         done = convert(source, target, from_, to, allow_torn_tail=allow_torn_tail)
     except OSError as error:
-        failure = StoreError if error.errno in FULL else UsageError
+        failure = ResultsWriteError if error.errno in DISK_FULL_ERRNOS else UsageError
         what = f"cannot convert {escape_single_line(source)} to {escape_single_line(target)}"
         raise failure(f"{what}: {escape_single_line(error.filename or target)}: {error.strerror}") from error
     except HistoryError as error:
@@ -69,10 +69,17 @@ def command(
     for warning in (*done.warnings, *done.lost):
         say(f"{escape_single_line(source)}: {warning}")
     if json:
-        files = [as_text(file) for file in done.files]
-        as_json({"source": as_text(source), "target": as_text(target), **msgspec.structs.asdict(done), "files": files})
+        files = [path_to_text(file) for file in done.files]
+        as_json(
+            {
+                "source": path_to_text(source),
+                "target": path_to_text(target),
+                **msgspec.structs.asdict(done),
+                "files": files,
+            }
+        )
     else:
-        operations, where = counted(done.operations, "operation"), escape_single_line(target)
+        operations, where = format_count(done.operations, "operation"), escape_single_line(target)
         if len(done.files) != 1:
             where = f"{len(done.files):,} files, one per key, as {where}"
         console().print(f"{operations} from {done.source_format} to {done.target_format}: {escape(where)}")

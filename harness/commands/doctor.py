@@ -14,16 +14,16 @@ import typer
 from rich.markup import escape
 from rich.table import Table
 
-from splitbrain.harness.adapters.catalog import OWN, SYSTEMS, make_ready, missing
+from splitbrain.harness.adapters.catalog import BUILTIN, SHIPPED_ADAPTERS, find_missing_programs, prepare_adapter
 from splitbrain.harness.cluster import Cluster, ClusterError
 from splitbrain.harness.commands.output import Json, as_json, console
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.faults.catalog import SCHEDULED
-from splitbrain.harness.process.orphans import scratch
-from splitbrain.harness.runner.setup import OPENERS
+from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
+from splitbrain.harness.process.orphans import temp_folder_prefix
+from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
 from splitbrain.harness.util.program import PROGRAM
-from splitbrain.harness.util.progress import Quiet, watcher
-from splitbrain.harness.util.signals import held_back
+from splitbrain.harness.util.progress import SilentProgress, make_progress_reporter
+from splitbrain.harness.util.signals import defer_interrupts
 
 HELP = """Show which clusters and faults work on this machine.
 
@@ -44,21 +44,26 @@ class DoctorCheck(msgspec.Struct, frozen=True):
 
     what: str
     works: bool
-    says: str
+    message: str = msgspec.field(name="says")
     cluster: str = ""  # of a family of faults there
     family: str = ""
 
 
 def command(json: Json = False) -> None:
-    say = (Quiet() if json else watcher()).say
+    say = (SilentProgress() if json else make_progress_reporter()).print_message
     findings = [
-        DoctorCheck("python", works=True, says=f"{platform.python_version()}, {os.cpu_count()} processors"),
+        DoctorCheck("python", works=True, message=f"{platform.python_version()}, {os.cpu_count()} processors"),
         _program("git", "needed for --build git:REVISION"),
         _program("chromium", "needed only for Splitbrain's own tests"),
-        *(DoctorCheck(f"sim {family}", works=True, says="works", cluster="sim", family=family) for family in SCHEDULED),
-        *(finding for name in OPENERS for finding in _cluster(name, say)),
+        *(
+            DoctorCheck(f"sim {family}", works=True, message="works", cluster="sim", family=family)
+            for family in SCHEDULABLE_TYPES
+        ),
+        *(finding for name in CLUSTER_OPENERS for finding in _cluster(name, say)),
     ]
-    stores = {each.file: name for name, each in reversed(SYSTEMS.items()) if each.needs}  # one for each file
+    stores = {
+        each.file: name for name, each in reversed(SHIPPED_ADAPTERS.items()) if each.required_packages
+    }  # one for each file
     findings += [_store(name) for name in reversed(stores.values())]
     works = _can_run_with_defaults(findings)
     if json:
@@ -67,7 +72,7 @@ def command(json: Json = False) -> None:
         table = Table(box=None, pad_edge=False, show_header=False, padding=(0, 3, 0, 0))
         for finding in findings:
             if not finding.family:
-                table.add_row(finding.what, _word(works=finding.works), escape(finding.says))
+                table.add_row(finding.what, _word(works=finding.works), escape(finding.message))
         console().print(table)
         _print_faults([finding for finding in findings if finding.family])
         works_not = "does not work on this machine: the lines for local that say `no` have the reason"
@@ -91,51 +96,51 @@ def _print_faults(findings: Sequence[DoctorCheck]) -> None:
     cells = {(finding.family, finding.cluster): _word(works=finding.works) for finding in findings}
     clusters = list(dict.fromkeys(finding.cluster for finding in findings))
     table = Table("faults", *clusters, box=None, pad_edge=False, padding=(0, 3, 0, 0))
-    for family in SCHEDULED:
+    for family in SCHEDULABLE_TYPES:
         table.add_row(family, *(cells.get((family, cluster), "") for cluster in clusters))
     console().print()
     console().print(table)
     for finding in findings:
         if not finding.works:
-            console().print(f"{finding.family} on {finding.cluster}: {escape(finding.says)}", soft_wrap=True)
+            console().print(f"{finding.family} on {finding.cluster}: {escape(finding.message)}", soft_wrap=True)
 
 
 def _program(name: str, purpose: str) -> DoctorCheck:
     found = shutil.which(name)
-    return DoctorCheck(name, works=found is not None, says=f"{purpose}: {found or 'not on PATH'}")
+    return DoctorCheck(name, works=found is not None, message=f"{purpose}: {found or 'not on PATH'}")
 
 
 def _store(name: str) -> DoctorCheck:
     """Whether nodes of another store can be started as processes."""
-    lacking = missing(name)
-    says = f"installed: {', '.join(SYSTEMS[name].needs)}"
+    lacking = find_missing_programs(name)
+    says = f"installed: {', '.join(SHIPPED_ADAPTERS[name].required_packages)}"
     if lacking:
         says = f"{', '.join(lacking)} missing: on Debian and Ubuntu, type `apt install {' '.join(lacking.values())}`"
-    return DoctorCheck(f"--system {name}", works=not lacking, says=says)
+    return DoctorCheck(f"--system {name}", works=not lacking, message=says)
 
 
 def _cluster(name: str, say: Callable[[str], None]) -> Iterator[DoctorCheck]:
     """Starts a small cluster and asks it for each family of faults."""
     cluster: Cluster | None = None
-    with tempfile.TemporaryDirectory(prefix=scratch()) as folder:
+    with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as folder:
         try:
-            adapter = make_ready(OWN, "current", {"cluster": name, "seed": 1}, say)
-            cluster = OPENERS[name](
+            adapter = prepare_adapter(BUILTIN, "current", {"cluster": name, "seed": 1}, say)
+            cluster = CLUSTER_OPENERS[name](
                 node_ids=("n1", "n2", "n3"),
-                adapter=msgspec.structs.replace(adapter, other=adapter),
+                adapter=msgspec.structs.replace(adapter, other_build=adapter),
                 folder=Path(folder),
                 workers=3,
                 say=say,
-                families=SCHEDULED,
+                families=SCHEDULABLE_TYPES,
             )
-            yield DoctorCheck(f"{name} cluster", works=True, says="three nodes answered")
-            for family in SCHEDULED:
-                refusal = cluster.can(family)
+            yield DoctorCheck(f"{name} cluster", works=True, message="three nodes answered")
+            for family in SCHEDULABLE_TYPES:
+                refusal = cluster.check_fault_support(family)
                 says = refusal.reason if refusal else "works"
                 yield DoctorCheck(f"{name} {family}", refusal is None, says, cluster=name, family=family)
         except ClusterError as error:
-            yield DoctorCheck(f"{name} cluster", works=False, says=str(error))
+            yield DoctorCheck(f"{name} cluster", works=False, message=str(error))
         finally:
             if cluster is not None:
-                with held_back():
+                with defer_interrupts():
                     cluster.close()

@@ -12,13 +12,13 @@ from rich.markup import escape
 
 from splitbrain.harness.commands.output import Json, Results, as_json, console
 from splitbrain.harness.commands.shrink import pack
-from splitbrain.harness.driver.scenario import as_text
-from splitbrain.harness.failures.export import START, Exported, export
-from splitbrain.harness.failures.replay import original_of
-from splitbrain.harness.failures.validate_scenario import require_ours
-from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.driver.scenario import encode_scenario
+from splitbrain.harness.failures.export_scenario import NODE_START_NS, ExportResult, export_scenario
+from splitbrain.harness.failures.replay import load_replay_source
+from splitbrain.harness.failures.validate_scenario import require_builtin_store
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program import PROGRAM
-from splitbrain.harness.util.progress import watcher
+from splitbrain.harness.util.progress import make_progress_reporter
 
 HELP = """Write down a failing run so that others can repeat it on real nodes.
 
@@ -60,35 +60,35 @@ def command(
     json: Json = False,
 ) -> None:
     chosen = {cluster, "docker" if docker else "", "local" if local else ""} - {""}
-    original = original_of(Path(out), run)
+    original = load_replay_source(Path(out), run)
     if (plan := original.scenario.plan).cluster != "sim" and chosen <= {plan.cluster}:
         pack(original, SECONDS, Path(out), file, json=json, as_it_is=True)
     if len(chosen) != 1:
         raise UsageError("choose a cluster: --cluster local or --cluster docker")
-    cluster = known("cluster", chosen.pop(), START)
-    require_ours(original.scenario, run)
-    target = Path(file) if file else original.place.with_name(f"{original.place.stem}-{cluster}.json")
+    cluster = require_known_name("cluster", chosen.pop(), NODE_START_NS)
+    require_builtin_store(original.scenario, run)
+    target = Path(file) if file else original.scenario_path.with_name(f"{original.scenario_path.stem}-{cluster}.json")
     if not target.absolute().parent.is_dir():
         raise UsageError(f"{target} cannot be written: there is no folder {target.absolute().parent}")
-    found = export(original.scenario, cluster, watcher())
-    target.write_bytes(as_text(found.scenario))
+    found = export_scenario(original.scenario, cluster, make_progress_reporter())
+    target.write_bytes(encode_scenario(found.scenario))
     facts = {**msgspec.to_builtins(found), "scenario": str(target)}
     as_json(facts) if json else _tell(found, target, cluster)
-    raise typer.Exit(0 if found.fails else NO_LONGER)
+    raise typer.Exit(0 if found.is_reproduced else NO_LONGER)
 
 
-def _tell(found: Exported, target: Path, cluster: str) -> None:
+def _tell(found: ExportResult, target: Path, cluster: str) -> None:
     screen = console()
-    for sentence in found.keyed:
+    for sentence in found.fault_timings:
         screen.print(escape(sentence))
     for sentence in found.changed:
         screen.print(f"changed: {escape(sentence)}")
     for sentence in found.left_out:
         screen.print(f"left out: {escape(sentence)}")
-    if not found.fails:
+    if not found.is_reproduced:
         screen.print(f"the failure did not occur in any simulation like {cluster}: try another run")
     screen.print(
-        f"in worlds like {cluster}, by what can be judged there: in {found.chance}, at its times in {found.before}"
+        f"in worlds like {cluster}, by what can be judged there: in {found.rate_with_triggers}, at its times in {found.rate_with_fixed_times}"
     )
     screen.print(f"scenario    {escape(str(target))}")
     again = shlex.join([PROGRAM, "replay", str(target), "--cluster", cluster, "--times", "10"])

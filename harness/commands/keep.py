@@ -8,10 +8,10 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.campaigns.regressions import file_for, keep
+from splitbrain.harness.campaigns.regressions import add_regression, choose_regressions_file
 from splitbrain.harness.commands.output import Json, Results, as_json, console
-from splitbrain.harness.failures.replay import SCENARIO
-from splitbrain.harness.run_dir import find_run, from_here
+from splitbrain.harness.failures.replay import SCENARIO_FILE
+from splitbrain.harness.run_dir import find_run_folder, relative_to_cwd
 
 HELP = """Keep a failure as a regression test.
 
@@ -44,15 +44,17 @@ def command(
     results: Results = "results",
     json: Json = False,
 ) -> None:
-    written = (place := Path(run)).is_file() or ((place / SCENARIO).is_file() and not (place / "run.json").is_file())
-    found = place if written else find_run(Path(results), run)
-    to = to or file_for(found)
-    entry = keep(found, to)
+    written = (place := Path(run)).is_file() or (
+        (place / SCENARIO_FILE).is_file() and not (place / "run.json").is_file()
+    )
+    found = place if written else find_run_folder(Path(results), run)
+    to = to or choose_regressions_file(found)
+    entry = add_regression(found, to)
     if json:
         as_json({"file": str(to), "added": entry})
         return
     screen = console()
-    shown = from_here(to)
+    shown = relative_to_cwd(to)
     screen.print(escape(f"added to {shown}:\n\n{entry}" if entry else f"{shown} has it already"))
     line = f'regressions = "{to.name}"'
     screen.print(escape(f"campaigns in the same folder run it first if their file has this line: {line}"))

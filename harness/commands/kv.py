@@ -12,9 +12,9 @@ import typer
 from rich.markup import escape
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.dev_cluster import Access, known_access
+from splitbrain.harness.clusters.dev_cluster import DevClusterAccess, read_dev_cluster_access
 from splitbrain.harness.commands.output import Json, as_json, console
-from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.raftnode.access import read_token
 from splitbrain.raftnode.bodies import PAGE_ITEMS, BatchBody, ChangeBody, Status, TxnBody
 from splitbrain.raftnode.client import Attempt, CasMismatchError, Client, KvError, NodeBody, Step
@@ -94,7 +94,7 @@ def command(
     ] = False,
     json: Json = False,
 ) -> None:
-    known("kv command", what, COMMANDS)
+    require_known_name("kv command", what, COMMANDS)
     arguments = words or []
     if len(arguments) != len(COMMANDS[what][0].split()):
         wanted, given = COMMANDS[what][0] or "nothing", " ".join(arguments) or "nothing"
@@ -102,10 +102,10 @@ def command(
     _require_text(*arguments, after)
     if not 0 < seconds < math.inf:
         raise UsageError(f"--timeout must be a number of seconds above 0, not {seconds:g}")
-    found = known_access()
+    found = read_dev_cluster_access()
     urls = _parse(endpoints) if endpoints else found.urls
     if endpoints:
-        found = Access(urls, _token(token_file), authority)
+        found = DevClusterAccess(urls, _token(token_file), authority)
     if not urls:
         raise UsageError("no cluster runs here; start one with `splitbrain node`, or give --endpoints")
     attempts: list[Attempt] = []
@@ -162,7 +162,7 @@ def _do(
     client: Client, what: str, words: list[str], nodes: list[str], *, stale: bool, after: str, limit: int
 ) -> dict[str, Any]:
     if what in {"members", "snapshot", "join", "log"}:
-        known("node", words[0], nodes)
+        require_known_name("node", words[0], nodes)
     match what:
         case "get":
             found = client.get(words[0], stale=stale)

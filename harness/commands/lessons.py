@@ -12,16 +12,24 @@ import msgspec
 from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.commands.output import Json, Results, as_json, console
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.demos.bank import ACCOUNT, BANK, KEY, LEADS, MISTAKE, WANTED, withdrawals
-from splitbrain.harness.driver.scenario import Scenario, scenario_of
-from splitbrain.harness.reports.highlights import Chapter, Play, played
-from splitbrain.harness.reports.loader import read_run
-from splitbrain.harness.reports.visualiser import drawn
-from splitbrain.harness.run_dir import must_be_writable
+from splitbrain.harness.demos.bank import (
+    BANK_KEY,
+    BANK_WORKLOAD,
+    BUGGY_BANK_BUILD,
+    REQUIRED_LEADER,
+    SHARED_ACCOUNT,
+    WITHDRAWALS,
+    build_withdrawal_scenario,
+)
+from splitbrain.harness.driver.scenario import Scenario, generate_scenario
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.visualiser import render_visualiser
+from splitbrain.harness.reports.visualiser_chapters import Chapter, Walkthrough, build_walkthrough
+from splitbrain.harness.run_dir import require_writable_results_dir
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.sim.env.config import MILLISECOND, Conditions, NetworkConditions
-from splitbrain.harness.util.files import write_whole
-from splitbrain.harness.util.progress import Quiet, watcher
+from splitbrain.harness.util.files import write_atomically
+from splitbrain.harness.util.progress import SilentProgress, make_progress_reporter
 from splitbrain.workloads.scripted import PlannedOp
 
 HELP = """Write a page that shows how Raft works, in eight short lessons.
@@ -35,7 +43,7 @@ Examples:
   splitbrain lessons --out my-results
 """
 
-NAME = "lessons.html"
+PAGE_NAME = "lessons.html"
 STALE_READS = "bug:read-without-quorum"
 MOST_SEEDS = 50  # tried until what a lesson is about happens
 FAR_APART = Conditions(network=NetworkConditions(floor=40 * MILLISECOND))  # so that others stand before a vote has come
@@ -56,16 +64,21 @@ def _world(
     seed: int, *, faults: tuple[str, ...] = (), nodes: int = 3, rate: int = 30, conditions: Conditions | None = None
 ) -> Scenario:
     plan = Plan(cluster="sim", nodes=nodes, concurrency=4, seconds=10, rate=rate, faults=faults, seed=seed)
-    scenario = scenario_of(plan)
+    scenario = generate_scenario(plan)
     return msgspec.structs.replace(scenario, conditions=conditions) if conditions else scenario
 
 
 def _bank(seed: int, *, build: str) -> Scenario:
     """Two withdrawals at once, after a transfer of 0 that writes the balance to the log, so that its entries name it."""
     begin = PlannedOp(
-        NANOSECONDS // 2, len(WANTED), BANK, "transfer", KEY, {"from": ACCOUNT, "to": ACCOUNT, "amount": 0}
+        NANOSECONDS // 2,
+        len(WITHDRAWALS),
+        BANK_WORKLOAD,
+        "transfer",
+        BANK_KEY,
+        {"from": SHARED_ACCOUNT, "to": SHARED_ACCOUNT, "amount": 0},
     )
-    scenario = withdrawals(build, seed)
+    scenario = build_withdrawal_scenario(build, seed)
     return msgspec.structs.replace(scenario, operations=(*(scenario.operations or ()), begin))
 
 
@@ -78,7 +91,7 @@ def _stale_read(seed: int) -> Scenario:
         PlannedOp(2 * NANOSECONDS, 1, "register", "write", "X", 90),
         PlannedOp(3 * NANOSECONDS, 0, "register", "read", "X"),
     )
-    return Scenario(plan, Conditions(), (cut,), asked, by_lines=True)
+    return Scenario(plan, Conditions(), (cut,), asked, black_box=True)
 
 
 LESSONS = (
@@ -117,15 +130,15 @@ LESSONS = (
         "An account holds 100. Two clients withdraw 70 and 50 at the same time, at two nodes. Both get a place in the log, with the condition that the balance is still 100. When the second one is carried out, this is no longer true, so it changes nothing.",
         "All updates",
         partial(_bank, build="current"),
-        leads=LEADS,
+        leads=REQUIRED_LEADER,
         since=NANOSECONDS,
     ),
     Lesson(
         "7. The same with a planted bug",
         "The balance is checked before the write has its place in the log, and the write has no condition. Both clients are paid: 120 out of 100.",
         "All updates",
-        partial(_bank, build=MISTAKE),
-        leads=LEADS,
+        partial(_bank, build=BUGGY_BANK_BUILD),
+        leads=REQUIRED_LEADER,
         since=NANOSECONDS,
     ),
     Lesson(
@@ -140,29 +153,31 @@ LESSONS = (
 
 
 def command(out: Results = "results", json: Json = False) -> None:
-    place, progress = Path(out), watcher()
-    must_be_writable(place)
+    place, progress = Path(out), make_progress_reporter()
+    require_writable_results_dir(place)
     shown = []
     for lesson in LESSONS:
-        progress.say(lesson.title)
-        shown.append(taught(lesson))
+        progress.print_message(lesson.title)
+        shown.append(record_lesson(lesson))
     place.mkdir(parents=True, exist_ok=True)
-    page = write_whole(place / NAME, drawn(Play(shown), "Raft in eight lessons", "", "pass", by_itself=True))
+    page = write_atomically(
+        place / PAGE_NAME, render_visualiser(Walkthrough(shown), "Raft in eight lessons", "", "pass", autoplay=True)
+    )
     as_json({"page": str(page), "lessons": [each.title for each in shown]}) if json else console().print(
         str(page), markup=False
     )
 
 
-def taught(lesson: Lesson) -> Chapter:
+def record_lesson(lesson: Lesson) -> Chapter:
     """The lesson, from the first simulation in which it happens."""
     for seed in range(1, MOST_SEEDS):
         with TemporaryDirectory(prefix="splitbrain-") as folder:
             world = lesson.world(seed)
             plan = msgspec.structs.replace(world.plan, out=folder)
-            record = run_scenario(msgspec.structs.replace(world, plan=plan), Quiet())
-            chapters = played(read_run(Path(record.run))).chapters
+            record = run_scenario(msgspec.structs.replace(world, plan=plan), SilentProgress())
+            chapters = build_walkthrough(read_run(Path(record.run))).chapters
         found = next((each for each in chapters if lesson.chapter in each.title), None)
         if found and any(f"lection of {lesson.leads}" in each.title for each in chapters):
-            scenes = [each for each in found.scenes if lesson.since is None or each.t >= lesson.since]
+            scenes = [each for each in found.steps if lesson.since is None or each.at_ns >= lesson.since]
             return Chapter(lesson.title, lesson.says, scenes)
     raise RuntimeError(f"{lesson.title}: this did not happen in {MOST_SEEDS} runs")

@@ -10,14 +10,19 @@ from rich.markup import escape
 from rich.table import Column, Table
 
 from splitbrain.checker import MODELS
-from splitbrain.harness.adapters.builtin.builds import planted
-from splitbrain.harness.adapters.catalog import SYSTEMS
-from splitbrain.harness.campaigns.detection_table import HEAD, cells, measured_at, read_detections
+from splitbrain.harness.adapters.builtin.builds import planted_bugs
+from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS
+from splitbrain.harness.campaigns.detection_table import (
+    COLUMN_HEADINGS,
+    describe_measurement_dates,
+    format_detection_row,
+    read_detections,
+)
 from splitbrain.harness.commands.output import Json, as_json, console
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.plan import CHAOS
-from splitbrain.harness.faults.catalog import FAMILIES, SCHEDULED, nameable_cards_of
-from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES, all_variants_of
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program import PROGRAM
 from splitbrain.workloads.catalog import WORKLOADS
 
@@ -53,7 +58,7 @@ def command(
     if measured:
         _detections(json=json)
         return
-    rows = TABLES[known("list", what, TABLES)]()
+    rows = TABLES[require_known_name("list", what, TABLES)]()
     if json:
         as_json({what: rows})
         return
@@ -76,27 +81,29 @@ def _detections(*, json: bool) -> None:
         as_json({"bugs": rows})
         return
     screen = console()
-    table = Table(*HEAD, box=None, pad_edge=False, padding=(0, 2, 0, 0))
+    table = Table(*COLUMN_HEADINGS, box=None, pad_edge=False, padding=(0, 2, 0, 0))
     table.columns[0].no_wrap = True
     for row in rows:
-        table.add_row(*(escape(cell) for cell in cells(row)))
+        table.add_row(*(escape(cell) for cell in format_detection_row(row)))
     screen.print(table)
     how = "medians of several searches in the simulator, each on one core"
-    screen.print(f"Measured {measured_at(rows)}; {how}.", style="dim")
+    screen.print(f"Measured {describe_measurement_dates(rows)}; {how}.", style="dim")
 
 
 def _faults() -> list[dict[str, Any]]:
     """Those that can be asked for by name, `chaos`, and what it alone has."""
-    families = sorted(FAMILIES.values(), key=lambda family: family.deck is None)
+    families = sorted(FAULT_TYPES.values(), key=lambda family: family.schedule_policy is None)
     rows = [
         {
             "name": family.name,
-            "says": family.says if family.deck else f"only with --cluster sim --faults chaos: {family.says}",
-            "kinds": list(nameable_cards_of(family.name) or [family.name]),
+            "says": family.description
+            if family.schedule_policy
+            else f"only with --cluster sim --faults chaos: {family.description}",
+            "kinds": list(all_variants_of(family.name) or [family.name]),
         }
         for family in families
     ]
-    rows.insert(len(SCHEDULED), {"name": CHAOS, "says": CHAOS_SAYS, "kinds": list(STRATEGIES)})
+    rows.insert(len(SCHEDULABLE_TYPES), {"name": CHAOS, "says": CHAOS_SAYS, "kinds": list(STRATEGIES)})
     return rows
 
 
@@ -113,12 +120,14 @@ def _bugs() -> list[dict[str, Any]]:
             else "the simulator, or a run that is made for it",
             "command": bug.command.replace("./splitbrain", PROGRAM),
         }
-        for bug in sorted(planted(), key=lambda bug: not bug.bare)
+        for bug in sorted(planted_bugs(), key=lambda bug: not bug.bare)
     ]
 
 
 TABLES: dict[str, Callable[[], list[dict[str, Any]]]] = {
-    "systems": lambda: [{"name": name, "says": each.says, "adapter": each.file} for name, each in SYSTEMS.items()],
+    "systems": lambda: [
+        {"name": name, "says": each.description, "adapter": each.file} for name, each in SHIPPED_ADAPTERS.items()
+    ],
     "workloads": lambda: [{"name": each.name, "says": each.says, "model": each.model} for each in WORKLOADS.values()],
     "faults": _faults,
     "bugs": _bugs,

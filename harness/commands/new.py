@@ -10,9 +10,9 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.adapters.catalog import FOLDER
+from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER
 from splitbrain.harness.commands.output import console
-from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program import PROGRAM
 
 HELP = """Write an adapter for your own store, to start from.
@@ -32,7 +32,7 @@ def command(
     what: Annotated[str, typer.Argument(metavar="system", help="What to write: the adapter of a system.")],
     name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the file, without .py.")],
 ) -> None:
-    known("kind of file", what, KINDS)
+    require_known_name("kind of file", what, KINDS)
     path = Path(name if name.endswith(".py") else f"{name}.py")
     if not re.fullmatch(r"[A-Za-z_]\w*", path.stem):
         must = "must have the name of a Python module (letters, digits and _)"
@@ -41,7 +41,9 @@ def command(
     if there := next((each for each in (path, server) if each.exists()), None):
         raise UsageError(f"{there} exists already: choose another name")
     name_of_class = "".join(part.title() for part in path.stem.split("_") if part) or "MyStore"
-    adapter, store = ((FOLDER / "skeleton" / file).read_text(encoding="utf-8") for file in ("adapter.py", "store.py"))
+    adapter, store = (
+        (ADAPTERS_FOLDER / "skeleton" / file).read_text(encoding="utf-8") for file in ("adapter.py", "store.py")
+    )
     adapter = adapter.replace('"store.py"', f'"{server.name}"').replace("MyStore", name_of_class)
     adapter = adapter.replace("splitbrain try FILE ", f"{PROGRAM} try {path.name} ")
     adapter = adapter.replace("splitbrain run --system FILE ", f"{PROGRAM} run --system {path.name} ")

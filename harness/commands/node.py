@@ -13,12 +13,12 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.adapters.builtin.builds import Build, resolve_build
-from splitbrain.harness.clusters.dev_cluster import Access, Seat, newcomers, playground
+from splitbrain.harness.adapters.builtin.builds import NodeBuild, resolve_build
+from splitbrain.harness.clusters.dev_cluster import DevClusterAccess, DevNodeConfig, find_joining_nodes, run_dev_cluster
 from splitbrain.harness.commands.output import console
-from splitbrain.harness.config.plan import MOST_NODES
-from splitbrain.harness.nodes.node import ClusterNode
-from splitbrain.harness.process.orphans import scratch
+from splitbrain.harness.config.plan import MAX_NODES
+from splitbrain.harness.nodes.cluster_node import ClusterNode
+from splitbrain.harness.process.orphans import temp_folder_prefix
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program import PROGRAM
 from splitbrain.raftnode.client import Client, KvError
@@ -54,16 +54,16 @@ def command(
     ] = False,
     port: Annotated[int, typer.Option(help="The port of the first node; ports in use are skipped.")] = 7600,
 ) -> None:
-    if not 1 <= nodes <= MOST_NODES:
-        raise UsageError(f"--nodes or --cluster must be between 1 and {MOST_NODES}, not {nodes}")
+    if not 1 <= nodes <= MAX_NODES:
+        raise UsageError(f"--nodes or --cluster must be between 1 and {MAX_NODES}, not {nodes}")
     if not 1 <= port <= 65535:
         raise UsageError(f"--port must be between 1 and 65535, not {port}")
     resolved = resolve_build(build, "local")
-    with tempfile.TemporaryDirectory(prefix=scratch()) as temporary:
+    with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as temporary:
         folder = (data or Path(temporary)).absolute()
-        joining = newcomers(folder, nodes)
+        joining = find_joining_nodes(folder, nodes)
         screen = console()
-        cluster = our_nodes(nodes, resolved, folder, port, secure=secure)
+        cluster = start_builtin_cluster(nodes, resolved, folder, port, secure=secure)
         with cluster as (access, running), contextlib.suppress(KeyboardInterrupt):
             for node, url in access.urls.items():
                 screen.print(f"{node}  {url}")
@@ -77,38 +77,38 @@ def command(
             screen.print("Ctrl-C stops the cluster")
             while True:
                 time.sleep(LOOK_SECONDS)
-                ended = [each for each in running if each.machine.ended() is not None]
+                ended = [each for each in running if each.runtime.exit_status() is not None]
                 running = [each for each in running if each not in ended]
                 for each in ended:
-                    status = each.machine.ended() or 0
-                    screen.print(f"{each.node} ended ({f'signal {-status}' if status < 0 else f'status {status}'})")
+                    status = each.runtime.exit_status() or 0
+                    screen.print(f"{each.name} ended ({f'signal {-status}' if status < 0 else f'status {status}'})")
         screen.print("stopped")
 
 
-def our_nodes(
-    nodes: int, build: Build, folder: Path, port: int, *, secure: bool = False
-) -> AbstractContextManager[tuple[Access, list[ClusterNode]]]:
+def start_builtin_cluster(
+    nodes: int, build: NodeBuild, folder: Path, port: int, *, secure: bool = False
+) -> AbstractContextManager[tuple[DevClusterAccess, list[ClusterNode]]]:
     """A cluster of our own nodes. Raises what `playground` raises."""
-    return playground(nodes, partial(_words, build), build.env, folder, port, secure=secure)
+    return run_dev_cluster(nodes, partial(_words, build), build.env, folder, port, secure=secure)
 
 
-def _words(build: Build, seat: Seat) -> list[str]:
+def _words(build: NodeBuild, seat: DevNodeConfig) -> list[str]:
     """The command line of a node."""
     options = {
         "--id": seat.node,
-        "--data": str(seat.data),
-        "--client": seat.client,
-        "--peer": seat.peer,
-        "--peers": ",".join(f"{node}={address}" for node, address in seat.peers.items()),
+        "--data": str(seat.data_folder),
+        "--client": seat.client_address,
+        "--peer": seat.peer_address,
+        "--peers": ",".join(f"{node}={address}" for node, address in seat.peer_addresses.items()),
         "--clients": ",".join(f"{node}={url}" for node, url in seat.urls.items()),
         "--cluster": "playground",
     }
-    options |= {SECRETS[what]: str(file) for what, file in seat.secrets.items()}
+    options |= {SECRETS[what]: str(file) for what, file in seat.secret_files.items()}
     begins = ("--members", ",".join(seat.founders)) if seat.founders else ("--join",)
     return [*build.argv, *(word for option in options.items() for word in option), *begins]
 
 
-def _who_leads(access: Access, members: list[str]) -> str:
+def _who_leads(access: DevClusterAccess, members: list[str]) -> str:
     """Waits until every member can serve, but not for ever: a planted bug may keep them from it."""
     end = time.monotonic() + READY_SECONDS
     with Client(access.urls, token=access.token, authority=access.authority) as client:

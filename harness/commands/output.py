@@ -12,10 +12,10 @@ from rich.console import Console
 from rich.markup import escape
 
 from splitbrain.checker import printable
-from splitbrain.harness.analysis.client_errors import ClientError, worth_showing
+from splitbrain.harness.analysis.client_errors import ClientError, errors_to_show
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import Screen
-from splitbrain.harness.util.signals import write_to_nobody
+from splitbrain.harness.util.progress import EscapingConsole
+from splitbrain.harness.util.signals import redirect_to_devnull
 from splitbrain.harness.util.text import escape_for_terminal
 
 NONE = "none"
@@ -33,7 +33,7 @@ def as_json(value: Any) -> None:
         text = printable.escape_json_controls(text).replace("##[", "#\\u0023[")  # else a command for GitHub Actions
         sys.stdout.write(f"{text}\n")
     except BrokenPipeError:  # whoever read it has seen enough; the exit status still counts
-        write_to_nobody(1)
+        redirect_to_devnull(1)
 
 
 def say(sentence: str) -> None:
@@ -43,7 +43,7 @@ def say(sentence: str) -> None:
 
 def console() -> Console:
     """Where prose goes: standard output, in colour on a terminal."""
-    return Screen(soft_wrap=True, highlight=False)
+    return EscapingConsole(soft_wrap=True, highlight=False)
 
 
 def tell_causes(found: Iterable[str]) -> None:
@@ -54,7 +54,7 @@ def tell_causes(found: Iterable[str]) -> None:
 
 def print_client_errors(errors: Iterable[ClientError], outcome: str) -> None:
     """Prints the most frequent errors of a run's clients, one per line."""
-    for index, error in enumerate(worth_showing(errors, outcome)):
+    for index, error in enumerate(errors_to_show(errors, outcome)):
         label = "errors" if index == 0 else ""
         source = "adapter bug: " if error.in_adapter else ""
         operations = ", ".join(error.operations)

@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
-from splitbrain.harness.demos.play_app import table
-from splitbrain.harness.web.server import listen
+from splitbrain.harness.demos.play_app import create_play_app
+from splitbrain.harness.web.server import serve_until_interrupted
 
 HELP = """Play with a simulated cluster in the browser.
 
@@ -29,4 +29,4 @@ def command(
     nodes: Annotated[int, typer.Option(min=1, max=9, help="Number of nodes.")] = 5,
     port: Annotated[int, typer.Option(min=0, max=65535, help="The port on this machine.")] = 8801,
 ) -> None:
-    listen(table(build, nodes), "127.0.0.1", port, "open {} in a browser (Ctrl-C ends it)")
+    serve_until_interrupted(create_play_app(build, nodes), "127.0.0.1", port, "open {} in a browser (Ctrl-C ends it)")

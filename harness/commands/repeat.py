@@ -19,15 +19,15 @@ from rich.markup import escape
 from splitbrain.harness.analysis.findings import EXIT_STATUS
 from splitbrain.harness.commands.output import Json, Results, as_json, console
 from splitbrain.harness.commands.run import Seeds, Set, Where
-from splitbrain.harness.config.plan import seeds_of
+from splitbrain.harness.config.plan import parse_seed_range
 from splitbrain.harness.process import pdeathsig
-from splitbrain.harness.run_dir import from_here
-from splitbrain.harness.runner.results import RunResult
-from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.run_dir import relative_to_cwd
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program import PROGRAM
-from splitbrain.harness.util.progress import watcher
-from splitbrain.harness.util.signals import held_back
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.util.progress import make_progress_reporter
+from splitbrain.harness.util.signals import defer_interrupts
+from splitbrain.harness.util.text import format_count
 
 HELP = """Try what a published report claims of a store: on your version, with your settings.
 
@@ -100,19 +100,21 @@ def command(
         for name, path in reports.items():
             console().print(f"{name:<32} {escape(read_report(path).title)}")
         return
-    path = Path(report) if report.endswith(".toml") else reports[known("report", report, reports)]
+    path = Path(report) if report.endswith(".toml") else reports[require_known_name("report", report, reports)]
     published, answers = read_report(path), []
     if not json:
         console().print(f"[bold]{escape(published.title)}[/], {published.published}: {escape(published.url)}")
     common = [f"--out={out}", *([f"--cluster={cluster}"] if cluster else [])]
     try:
         for number, claim in enumerate(published.claim, 1):
-            watcher().say(f"claim {number} of {len(published.claim)}: {claim.says}")
+            make_progress_reporter().print_message(f"claim {number} of {len(published.claim)}: {claim.says}")
             if reason := _reason_to_skip(claim, options):
                 answers.append(Answer(claim.says, NOT_TRIED, reason))
             else:
                 run_options = [*_build_run_options(claim, path.parent, options), *common]
-                answers.append(_try_claim(claim, run_options, seeds_of(seeds) if seeds else range(1, claim.runs + 1)))
+                answers.append(
+                    _try_claim(claim, run_options, parse_seed_range(seeds) if seeds else range(1, claim.runs + 1))
+                )
             if not json:
                 _tell(answers[-1])
     finally:  # after Ctrl-C, what was found so far
@@ -187,7 +189,7 @@ def _run(options: list[str]) -> RunResult:
     """One run in a process of its own. Raises `typer.Exit` if it could not be made, which it has explained, and KeyboardInterrupt after Ctrl-C."""
     words = [sys.executable, "-P", "-m", "splitbrain", "run", *options, "--json"]
     words = [sys.executable, "-I", "-S", pdeathsig.__file__, str(os.getpid()), *words]  # ends if we are killed
-    with held_back():  # the run hears Ctrl-C as well, and ends its cluster
+    with defer_interrupts():  # the run hears Ctrl-C as well, and ends its cluster
         done = subprocess.run(words, stdout=subprocess.PIPE, check=False)
     if not done.stdout:
         raise typer.Exit(done.returncode)
@@ -198,9 +200,9 @@ def _tell(answer: Answer) -> None:
     """The result, and below the claim how it was seen, or why not."""
     if answer.result == SEEN:
         details = [f"after {answer.seconds:.0f} s, in run {answer.runs}: {answer.command}"]
-        details += [f"report: {from_here(Path(answer.run) / 'report.html')}"]
+        details += [f"report: {relative_to_cwd(Path(answer.run) / 'report.html')}"]
     elif answer.result == NOT_SEEN:
-        details = [f"in {counted(answer.runs, 'run')}: {answer.command}"]
+        details = [f"in {format_count(answer.runs, 'run')}: {answer.command}"]
         details += [f"one run ended so: {answer.why}"] if answer.why else []
     else:
         details = [f"because {answer.why}", *([answer.command] if answer.command else [])]

@@ -10,26 +10,26 @@ import msgspec
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.adapters.catalog import OWN
+from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.findings import EXIT_STATUS
 from splitbrain.harness.commands.output import Json, Results, as_json, console
-from splitbrain.harness.commands.run import SkipAdapterCheck, exit_status, tell
-from splitbrain.harness.config.plan import CLUSTERS
-from splitbrain.harness.failures.exclusive_faults import has_scripts
+from splitbrain.harness.commands.run import SkipAdapterCheck, exit_status, print_run_result
+from splitbrain.harness.config.plan import CLUSTER_TYPES
+from splitbrain.harness.failures.exclusive_faults import has_exclusive_faults
 from splitbrain.harness.failures.replay import (
-    Recurrence,
-    Replay,
-    happened,
-    original_of,
-    replay_real,
+    ReplayStatistics,
+    SimulatedReplay,
+    format_run_timeline,
+    load_replay_source,
+    replay_on_real_cluster,
     replay_simulated,
-    replay_worlds,
+    replay_with_salts,
 )
-from splitbrain.harness.failures.shrink_passes import replaced
-from splitbrain.harness.failures.validate_scenario import require_ours
-from splitbrain.harness.util.errors import UsageError, known
-from splitbrain.harness.util.progress import watcher
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
+from splitbrain.harness.failures.validate_scenario import require_builtin_store
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.progress import make_progress_reporter
+from splitbrain.harness.util.text import format_count
 
 HELP = """Repeat a run, or a scenario file, once or many times.
 
@@ -71,39 +71,46 @@ def command(
     json: Json = False,
 ) -> None:
     if cluster:
-        known("cluster", cluster, CLUSTERS)
+        require_known_name("cluster", cluster, CLUSTER_TYPES)
     if times < 1:
         raise UsageError(f"--times must be 1 or more, not {times}")
-    original = original_of(Path(out), run)
+    original = load_replay_source(Path(out), run)
     if skip_adapter_check:
-        original = msgspec.structs.replace(original, scenario=replaced(original.scenario, skip_adapter_check=True))
+        original = msgspec.structs.replace(
+            original, scenario=replace_scenario_fields(original.scenario, skip_adapter_check=True)
+        )
     plan = original.scenario.plan
     if not cluster:
         # Simulated nodes have no crash points, and other scripts run differently there.
-        cluster = "sim" if plan.system == OWN and not has_scripts(original.scenario) else plan.cluster
+        cluster = "sim" if plan.system == BUILTIN and not has_exclusive_faults(original.scenario) else plan.cluster
     folder = Path(out).absolute()
     if cluster == "sim":
-        require_ours(original.scenario, run)
+        require_builtin_store(original.scenario, run)
         if times > 1 or world:
-            _conclude(replay_worlds(original, world or 1, times, folder, build, watcher()), json=json)
-        _finish(replay_simulated(original, folder, build, watcher(), sys.argv[1:]), json=json)
-    _conclude(replay_real(original, cluster, times, folder, build, watcher(), sys.argv[1:]), json=json)
+            _conclude(
+                replay_with_salts(original, world or 1, times, folder, build, make_progress_reporter()), json=json
+            )
+        _finish(replay_simulated(original, folder, build, make_progress_reporter(), sys.argv[1:]), json=json)
+    _conclude(
+        replay_on_real_cluster(original, cluster, times, folder, build, make_progress_reporter(), sys.argv[1:]),
+        json=json,
+    )
 
 
-def _finish(replay: Replay, *, json: bool) -> None:
+def _finish(replay: SimulatedReplay, *, json: bool) -> None:
     if json:
         as_json({**msgspec.to_builtins(replay), "nondeterministic": replay.nondeterministic})
     else:
         screen = console()
-        for line in happened(Path(replay.run.run)):
+        for line in format_run_timeline(Path(replay.run.run)):
             screen.print(escape(line))
-        tell(replay.run)
+        print_run_result(replay.run)
         for sentence in _sentences(replay):
             screen.print(escape(sentence))
     raise typer.Exit(EXIT_STATUS["infrastructure" if replay.nondeterministic else replay.outcome])
 
 
-def _sentences(replay: Replay) -> list[str]:
+def _sentences(replay: SimulatedReplay) -> list[str]:
     """What a replay says about the run that it repeats."""
     told = []
     if replay.outcome == "infrastructure" and replay.run.failure is None:
@@ -113,7 +120,7 @@ def _sentences(replay: Replay) -> list[str]:
         told.append(
             f"the same failure: {got}" if replay.same_failure else f"{got}, and not {replay.expected} as before"
         )
-    told += [f"different: {sentence}" for sentence in replay.differs]
+    told += [f"different: {sentence}" for sentence in replay.differences]
     if replay.same_trace:
         told.append("every event was identical")
     elif replay.nondeterministic:
@@ -126,18 +133,18 @@ def _sentences(replay: Replay) -> list[str]:
     return told
 
 
-def _conclude(found: Recurrence, *, json: bool) -> None:
+def _conclude(found: ReplayStatistics, *, json: bool) -> None:
     if json:
         as_json(found)
     else:
         screen = console()
         for record in found.runs if found.cluster != "sim" else ():
             screen.print(f"{record.outcome:14}  {escape(record.reasons[0])}\n                {escape(record.run)}")
-        screen.print(escape(_rate(found)))
+        screen.print(escape(_format_recurrence(found)))
     raise typer.Exit(exit_status(found.runs))
 
 
-def _rate(found: Recurrence) -> str:
+def _format_recurrence(found: ReplayStatistics) -> str:
     """How often the failure came, in a sentence."""
     expected = found.expected or "a failure"
     rate = found.rate
@@ -147,7 +154,7 @@ def _rate(found: Recurrence) -> str:
     vague = [record.reasons[0] for record in found.runs if record.outcome == "inconclusive"]
     told = f" ({len(vague)} of them inconclusive: {vague[0]})" if vague else ""
     return (
-        f"{expected}: the same in {found.same} of {counted(found.times, 'run')} on {found.cluster}"
+        f"{expected}: the same in {found.same} of {format_count(found.times, 'run')} on {found.cluster}"
         f" (95 %: {rate.low:.0%} to {rate.high:.0%}), another failure in {found.another}, none in {found.passed}{told};"
         f" {found.could_not_run} could not run{f'; {kinds}' if kinds else ''}"
     )

@@ -8,12 +8,12 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.commands.output import AnyRun, Json, Results, as_json, console
-from splitbrain.harness.reports.index import write_index
-from splitbrain.harness.reports.report import write_counterexample, write_report
+from splitbrain.harness.reports.run_index import write_index
+from splitbrain.harness.reports.run_report import write_counterexample, write_report
 from splitbrain.harness.reports.tables import write_tables
-from splitbrain.harness.run_dir import find_run
+from splitbrain.harness.run_dir import find_run_folder
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.files import DAMAGED
+from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
 HELP = """Draw the report of a run again from its files.
 
@@ -26,14 +26,14 @@ Examples:
 
 
 def command(run: AnyRun = "latest", out: Results = "results", json: Json = False) -> None:
-    folder = find_run(Path(out), run)
+    folder = find_run_folder(Path(out), run)
     if not (folder / "history.jsonl").exists() and (folder / "report.html").exists():
         stays = "its report.html stays as it is, since a new one would show less"
         raise UsageError(f"the history of {folder.name} was deleted: {stays}")
     try:
         facts = msgspec.json.decode((folder / "run.json").read_bytes(), type=dict[str, Any])
         write_tables(folder)
-    except DAMAGED as error:
+    except JSON_DECODE_ERRORS as error:
         raise UsageError(f"{folder / 'run.json'} is damaged, so no report can be drawn: {error}") from error
     outcome = facts.get("outcome", "inconclusive")
     if outcome == "violation":

@@ -14,12 +14,12 @@ import typer
 from rich.markup import escape
 from rich.table import Table
 
-from splitbrain.harness.adapters.consistency_levels import promise_named
-from splitbrain.harness.adapters.return_values import OPENING
-from splitbrain.harness.analysis.findings import EXIT_STATUS, causes_first, format_tally, worst
-from splitbrain.harness.analysis.legacy import findings_in, is_interrupted
-from splitbrain.harness.campaigns.seed_search import hunt, kept
-from splitbrain.harness.commands.budget import budget_seconds
+from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
+from splitbrain.harness.adapters.return_values import OPENING_BALANCE
+from splitbrain.harness.analysis.findings import EXIT_STATUS, format_tally, sort_root_causes_first, worst_outcome
+from splitbrain.harness.analysis.legacy import is_interrupted, load_stored_findings
+from splitbrain.harness.campaigns.seed_search import reconcile_rerun, search_seeds
+from splitbrain.harness.commands.budget import parse_budget_seconds
 from splitbrain.harness.commands.output import (
     COLOURS,
     Json,
@@ -34,33 +34,33 @@ from splitbrain.harness.commands.output import (
 from splitbrain.harness.commands.run_series import group_violations, run_series
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.plan import (
-    CHECK_SKIPPED,
-    DRAWN_BY_CHAOS,
-    MOST_SEEDS,
+    ADAPTER_CHECK_SKIPPED_WARNING,
+    FIELDS_DRAWN_BY_CHAOS,
+    MAX_SEEDS,
     Plan,
-    checked,
-    mark_as_given,
-    seeds_of,
+    mark_explicit_fields,
+    parse_seed_range,
+    validate_plan,
     with_workloads,
 )
-from splitbrain.harness.demos.bank import BANK, MISTAKE, WANTED, scene
-from splitbrain.harness.failures.replay import scheduled
-from splitbrain.harness.faults.catalog import full_name
-from splitbrain.harness.reports.causes import causes
-from splitbrain.harness.reports.coverage import coverage_lines
-from splitbrain.harness.reports.format_findings import named, verdict_lines
-from splitbrain.harness.reports.loader import read_run
-from splitbrain.harness.reports.report import STEPS
-from splitbrain.harness.reports.rules import rule_of
-from splitbrain.harness.run_dir import StoreError, from_here, must_be_writable
-from splitbrain.harness.runner.other_revision import hand_over, is_elsewhere
-from splitbrain.harness.runner.results import RunResult
-from splitbrain.harness.runner.run import run
-from splitbrain.harness.sim.coverage.counters import Coverage, table
+from splitbrain.harness.demos.bank import BANK_WORKLOAD, BUGGY_BANK_BUILD, WITHDRAWALS, run_bank_demo
+from splitbrain.harness.failures.replay import plan_with_schedule_file
+from splitbrain.harness.faults.catalog import qualify_fault_name
+from splitbrain.harness.reports.coverage_text import coverage_lines
+from splitbrain.harness.reports.format_findings import describe_signature, verdict_lines
+from splitbrain.harness.reports.rule_descriptions import find_violated_rule
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.run_report import VISUALISER_FILE
+from splitbrain.harness.reports.violation_causes import explain_violation_causes
+from splitbrain.harness.run_dir import ResultsWriteError, relative_to_cwd, require_writable_results_dir
+from splitbrain.harness.runner.other_revision import delegate_to_revision, is_other_revision
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.sim.coverage.counters import Coverage, coverage_rows
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program import PROGRAM
-from splitbrain.harness.util.progress import watcher
-from splitbrain.harness.util.text import KEPT, counted, joined
+from splitbrain.harness.util.progress import make_progress_reporter
+from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count, join_with_and
 
 HELP = """Test a store under load and faults, and decide whether it stayed linearizable.
 
@@ -246,7 +246,7 @@ def command(
     if story:
         _tell_story(_given(context, list(context.params)), workload, json=json)
     _check_combination(_given(context, list(context.params)), cluster, schedule)
-    budget_s = budget_seconds(budget)
+    budget_s = parse_budget_seconds(budget)
     first = secrets.randbelow(2**31) if seed is None else seed
     plan = with_workloads(
         Plan(
@@ -255,7 +255,7 @@ def command(
             nodes=len(split(at)) or nodes,
             at=split(at),
             i_own=split(i_own),
-            faults=tuple(map(full_name, split(faults))),
+            faults=tuple(map(qualify_fault_name, split(faults))),
             seconds=seconds,
             rate=rate,
             concurrency=concurrency,
@@ -266,17 +266,17 @@ def command(
             out=out,
             name=name,
             strategy=strategy,
-            promises=promise_named(consistency) if consistency else DEFAULTS.promises,
+            promises=parse_consistency_model(consistency) if consistency else DEFAULTS.promises,
             stop_at_violation=stop_at_violation,
             skip_adapter_check=skip_adapter_check,
         ),
         split(workload),
     )
-    plan = mark_as_given(plan, named_fields(context))
-    plan = checked(scheduled(plan, schedule) if schedule else plan)
+    plan = mark_explicit_fields(plan, named_fields(context))
+    plan = validate_plan(plan_with_schedule_file(plan, schedule) if schedule else plan)
     if seeds is None and budget is None:
         _once(plan, json=json, with_promises=promises)
-    chosen = range(first, MOST_SEEDS) if seeds is None else seeds_of(seeds)
+    chosen = range(first, MAX_SEEDS) if seeds is None else parse_seed_range(seeds)
     if plan.cluster == "sim":
         _hunt(plan, chosen, budget_s, json=json, situations=situations)
     _several(plan, chosen, budget_s, json=json, keep_going=keep_going)
@@ -295,25 +295,25 @@ def _check_combination(given: Collection[str], cluster: str, schedule: str) -> N
 
 
 def _once(plan: Plan, *, json: bool, with_promises: bool) -> NoReturn:
-    record = run(plan, watcher(), sys.argv[1:])
-    as_json(record) if json else tell(record, with_promises=with_promises)
+    record = run_plan(plan, make_progress_reporter(), sys.argv[1:])
+    as_json(record) if json else print_run_result(record, with_promises=with_promises)
     raise typer.Exit(exit_status([record]))
 
 
 def _tell_story(given: Collection[str], workload: str, *, json: bool) -> NoReturn:
     """The banking problem on the correct build and on a planted bug."""
-    if workload != BANK or not STORY.issuperset(given):
+    if workload != BANK_WORKLOAD or not STORY.issuperset(given):
         raise UsageError(
             f"--story works only with --workload bank, and with no other option: {PROGRAM} run --workload bank --story"
         )
-    scenes = [scene(build) for build in (DEFAULTS.build, MISTAKE)]
+    scenes = [run_bank_demo(build) for build in (DEFAULTS.build, BUGGY_BANK_BUILD)]
     if json:
         as_json({"scenes": scenes})
         raise typer.Exit
     screen = console()
-    wanted = joined([str(amount) for _, amount in WANTED.values()])
+    wanted = join_with_and([str(amount) for _, amount in WITHDRAWALS.values()])
     screen.print(
-        f"An account holds {OPENING}. Two clients withdraw {wanted} at the same time, each at another replica."
+        f"An account holds {OPENING_BALANCE}. Two clients withdraw {wanted} at the same time, each at another replica."
     )
     for each in scenes:
         screen.print(f"\n[bold]{escape(each.build)}[/]")
@@ -321,21 +321,21 @@ def _tell_story(given: Collection[str], workload: str, *, json: bool) -> NoRetur
             screen.print(f"  {number:2}  {escape(step)}")
         right = each.verdict == "valid"
         says = "the answers are linearizable" if right else "money from nothing"
-        screen.print(f"[{COLOURS[each.verdict]}]{each.verdict}[/]  {each.paid} of {OPENING} are paid: {says}")
+        screen.print(f"[{COLOURS[each.verdict]}]{each.verdict}[/]  {each.paid} of {OPENING_BALANCE} are paid: {says}")
     raise typer.Exit
 
 
 def _several(plan: Plan, chosen: range, budget: float | None, *, json: bool, keep_going: bool) -> NoReturn:
     """Runs one seed after the other on real nodes, and exits."""
     records = run_series(plan, chosen, budget, keep_going=keep_going)
-    outcome = worst(record.outcome for record in records)
+    outcome = worst_outcome(record.outcome for record in records)
     if json:
         as_json({"outcome": outcome, "runs": records})
     elif (budget is not None or keep_going) and len(records) > 1:
         _print_series(records)
     else:
         for record in records:
-            tell(record)
+            print_run_result(record)
     if outcome == "violation" and budget is not None and not (keep_going or json):
         console().print("To look for further bugs after a violation, add --keep-going.")
     raise typer.Exit(exit_status(records))
@@ -349,7 +349,7 @@ def _given(context: typer.Context, names: Sequence[str]) -> tuple[str, ...]:
 
 def named_fields(context: typer.Context) -> set[str]:
     """Returns the fields of a plan for which the command line has an option."""
-    fields = set(_given(context, (*DRAWN_BY_CHAOS, "faults")))
+    fields = set(_given(context, (*FIELDS_DRAWN_BY_CHAOS, "faults")))
     if _given(context, ("workload",)):
         fields.add("workloads")
     if context.params.get("consistency"):
@@ -359,7 +359,7 @@ def named_fields(context: typer.Context) -> set[str]:
 
 def exit_status(records: list[RunResult]) -> int:
     """That of the worst outcome; after Ctrl-C 1 if a violation was proved, else 3."""
-    outcome = worst(record.outcome for record in records)
+    outcome = worst_outcome(record.outcome for record in records)
     interrupted = any(map(is_interrupted, records))
     return EXIT_STATUS["inconclusive" if interrupted and outcome != "violation" else outcome]
 
@@ -381,30 +381,34 @@ def _print_series(records: Sequence[RunResult]) -> None:
         if number in repeats and not is_last:
             screen.print(f"[{COLOURS['violation']}]violation[/]  as in an earlier run; results in {escape(record.run)}")
         else:
-            tell(record, with_coverage=is_last)
+            print_run_result(record, with_coverage=is_last)
         screen.print()
     outcomes = [record.outcome for record in records]
-    outcome = worst(outcomes)
-    screen.print(f"[{COLOURS[outcome]}]{outcome}[/]  {counted(len(records), 'run')}: {format_tally(outcomes)}")
+    outcome = worst_outcome(outcomes)
+    screen.print(f"[{COLOURS[outcome]}]{outcome}[/]  {format_count(len(records), 'run')}: {format_tally(outcomes)}")
     for signature, numbers in groups.items():
         runs = "run" if len(numbers) == 1 else "runs"
-        screen.print(f"    {runs} {joined([str(number) for number in numbers])}: {escape(named(signature))}")
-        screen.print(f"        {escape(from_here(Path(records[numbers[0] - 1].run)))}")
+        screen.print(
+            f"    {runs} {join_with_and([str(number) for number in numbers])}: {escape(describe_signature(signature))}"
+        )
+        screen.print(f"        {escape(relative_to_cwd(Path(records[numbers[0] - 1].run)))}")
 
 
 def _hunt(plan: Plan, seeds: range, budget: float | None, *, json: bool, situations: bool) -> NoReturn:
     """Many seeds in the simulator; the one that fails is run again with everything kept."""
-    if is_elsewhere(plan.build):
-        raise typer.Exit(hand_over(plan.build, sys.argv[1:]))
-    must_be_writable(Path(plan.out))
-    found = hunt(plan, seeds, budget, watcher())
+    if is_other_revision(plan.build):
+        raise typer.Exit(delegate_to_revision(plan.build, sys.argv[1:]))
+    require_writable_results_dir(Path(plan.out))
+    found = search_seeds(plan, seeds, budget, make_progress_reporter())
     bad = found.violation
     record = None
     if bad is not None:
         try:
-            record = kept(bad, run(msgspec.structs.replace(plan, seed=bad.seed), watcher(), sys.argv[1:]))
-        except StoreError as error:  # what was found stands
-            watcher().say(f"seed {bad.seed} fails, but its run could not be saved: {error}")
+            record = reconcile_rerun(
+                bad, run_plan(msgspec.structs.replace(plan, seed=bad.seed), make_progress_reporter(), sys.argv[1:])
+            )
+        except ResultsWriteError as error:  # what was found stands
+            make_progress_reporter().print_message(f"seed {bad.seed} fails, but its run could not be saved: {error}")
             record = bad
     runs = [*(each for each in found.runs if each is not bad), *([record] if record else [])]
     if json:
@@ -416,23 +420,23 @@ def _hunt(plan: Plan, seeds: range, budget: float | None, *, json: bool, situati
                 "simulated_seconds": found.simulated_seconds,
                 "wall_seconds": found.wall_seconds,
                 "interrupted": found.interrupted,
-                "trouble": found.trouble,
+                "trouble": found.infrastructure_error,
                 "coverage": found.coverage.as_dict(),
             }
         )
     else:
-        console().print(f"[{COLOURS[found.outcome]}]{found.outcome}[/]  {escape(found.sentence)}")
+        console().print(f"[{COLOURS[found.outcome]}]{found.outcome}[/]  {escape(found.summary)}")
         if record is not None:
-            tell(record)
+            print_run_result(record)
         _show(found.coverage, each=situations)
     raise typer.Exit(EXIT_STATUS[found.outcome])
 
 
 def _show(coverage: Coverage, *, each: bool) -> None:
     """How many situations the runs reached; `each`: which ones, and which none of them did."""
-    rows = table(coverage)
+    rows = coverage_rows(coverage)
     screen = console()
-    never = [row for row in rows if not row.times]
+    never = [row for row in rows if not row.hits]
     more = "" if each else "; --situations lists them"
     screen.print(f"coverage    {len(rows) - len(never)} of {len(rows)} situations of the protocol were reached{more}")
     if not each:
@@ -441,33 +445,33 @@ def _show(coverage: Coverage, *, each: bool) -> None:
     for heading in ("situation", "runs", "times", ""):
         shown.add_column(heading, justify="right" if heading in {"runs", "times"} else "left")
     for row in rows:
-        if row.times:
-            shown.add_row(row.name, str(row.runs), str(row.times), f"[dim]{escape(row.says)}[/]")
+        if row.hits:
+            shown.add_row(row.name, str(row.runs), str(row.hits), f"[dim]{escape(row.description)}[/]")
     for row in never:
-        shown.add_row(f"[yellow]{row.name}[/]", "", "[yellow]never reached[/]", f"[dim]{escape(row.says)}[/]")
+        shown.add_row(f"[yellow]{row.name}[/]", "", "[yellow]never reached[/]", f"[dim]{escape(row.description)}[/]")
     screen.print(shown)
     states, transitions = len(coverage.states), len(coverage.transitions)
-    screen.print(f"{counted(states, 'abstract state')}, {counted(transitions, 'transition')} between them")
+    screen.print(f"{format_count(states, 'abstract state')}, {format_count(transitions, 'transition')} between them")
 
 
-def tell(record: RunResult, *, with_promises: bool = False, with_coverage: bool = True) -> None:
+def print_run_result(record: RunResult, *, with_promises: bool = False, with_coverage: bool = True) -> None:
     """A run's outcome for a person."""
     screen = console()
     colour = COLOURS[record.outcome]
-    (headline, *facts), *more = map(verdict_lines, causes_first(findings_in(record)))
+    (headline, *facts), *more = map(verdict_lines, sort_root_causes_first(load_stored_findings(record)))
     screen.print(f"[{colour}]{record.outcome}[/]  {escape(headline)}")
     for fact in facts:
         screen.print(f"        {escape(fact)}")
     for lines in more[:5]:
         screen.print("    " + escape("\n        ".join(lines)))
     if len(record.reasons) > 6:
-        screen.print(f"    and {counted(len(record.reasons) - 6, 'more reason')}, in run.json")
+        screen.print(f"    and {format_count(len(record.reasons) - 6, 'more reason')}, in run.json")
     known = record.outcome == "violation" and record.run and Path(record.run, "run.json").is_file()
-    tell_causes(causes(read_run(Path(record.run))) if known else ())
-    if record.outcome == "violation" and (rule := rule_of(findings_in(record))):
-        screen.print(f"the rule    {escape(rule.says)} ({escape(rule.source)})")
+    tell_causes(explain_violation_causes(read_run(Path(record.run))) if known else ())
+    if record.outcome == "violation" and (rule := find_violated_rule(load_stored_findings(record))):
+        screen.print(f"the rule    {escape(rule.statement)} ({escape(rule.source)})")
     if record.adapter_check_skipped:
-        screen.print(f"[yellow]caution[/]     {CHECK_SKIPPED}")
+        screen.print(f"[yellow]caution[/]     {ADAPTER_CHECK_SKIPPED_WARNING}")
     for warning in record.adapter_warnings:
         screen.print(f"[yellow]caution[/]     the adapter may be wrong: {escape(warning)}")
     counts = ", ".join(f"{count} {type_}" for type_, count in record.operations.items())
@@ -476,14 +480,14 @@ def tell(record: RunResult, *, with_promises: bool = False, with_coverage: bool 
     if record.coverage and with_coverage:
         print_coverage(coverage_lines(record.coverage, record.crash_points))
     for promise in record.promises if with_promises else ():
-        screen.print(f"{KEPT[promise.holds]:<9}   {promise.name}: {escape(promise.seen)}")
+        screen.print(f"{PROPERTY_STATUS_LABELS[promise.holds]:<9}   {promise.name}: {escape(promise.evidence)}")
     page = Path(record.run, "report.html")
     shown = f"{page}" if page.is_file() else f"not drawn; try {shlex.join([PROGRAM, 'report', record.run])}"
     screen.print(f"report      {escape(shown)}")
-    if (steps := page.with_name(STEPS)).is_file():
+    if (steps := page.with_name(VISUALISER_FILE)).is_file():
         screen.print(f"visualiser  {escape(str(steps))}")
     screen.print(f"again       {escape(record.command)}")
     # The same command would continue a search with other faults.
     if (record.cluster == "sim" or record.coverage) and record.outcome == "violation" and record.run:
-        replay = shlex.join([PROGRAM, "replay", from_here(Path(record.run))])
+        replay = shlex.join([PROGRAM, "replay", relative_to_cwd(Path(record.run))])
         screen.print(f"replay      {escape(replay)}")

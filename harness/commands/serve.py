@@ -10,8 +10,8 @@ import typer
 
 from splitbrain.harness.commands.output import Results
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.web.app import site
-from splitbrain.harness.web.server import listen
+from splitbrain.harness.web.app import create_results_app
+from splitbrain.harness.web.server import serve_until_interrupted
 
 HELP = """Show all runs in the browser, live: filters, kinds of violations, builds over time, comparisons, and what runs at the moment.
 
@@ -37,7 +37,7 @@ def command(
         raise UsageError(f"there is no folder {out}: make a run first, or name another folder with --out")
     if not token and not _is_loopback(host):
         raise UsageError(f"{host} can be reached from other machines: give a --token, the password for them")
-    listen(site(place, token, host), host, port, "all runs: {} (Ctrl-C ends it)")
+    serve_until_interrupted(create_results_app(place, token, host), host, port, "all runs: {} (Ctrl-C ends it)")
 
 
 def _is_loopback(host: str) -> bool:

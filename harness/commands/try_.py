@@ -7,17 +7,17 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.adapter_check.cache import check_and_cache
-from splitbrain.harness.adapter_check.check import DEFAULT_NODE_COUNT
-from splitbrain.harness.adapters.catalog import make_ready
+from splitbrain.harness.adapter_check.result_cache import check_and_cache
+from splitbrain.harness.adapter_check.run_checks import DEFAULT_NODE_COUNT
+from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.output import Json, as_json, console
 from splitbrain.harness.commands.run import Nodes, Set
 from splitbrain.harness.config.plan import validate_node_count
-from splitbrain.harness.runner.setup import OPENERS
-from splitbrain.harness.util.errors import known
-from splitbrain.harness.util.progress import watcher
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
+from splitbrain.harness.util.errors import require_known_name
+from splitbrain.harness.util.progress import make_progress_reporter
+from splitbrain.harness.util.text import format_count
 
 HELP = """Check an adapter: would it blame a correct store?
 
@@ -50,11 +50,14 @@ def command(
     json: Json = False,
 ) -> None:
     validate_node_count(nodes)
-    say, opened = watcher().say, OPENERS[known("cluster", cluster, OPENERS)]
+    say, opened = (
+        make_progress_reporter().print_message,
+        CLUSTER_OPENERS[require_known_name("cluster", cluster, CLUSTER_OPENERS)],
+    )
     # The workload is for programs of Maelstrom, which know one at a time; other adapters do not ask for it.
-    adapter = make_ready(system, build, {"cluster": cluster, "seed": 1, "node_count": nodes}, say, tuple(options))
+    adapter = prepare_adapter(system, build, {"cluster": cluster, "seed": 1, "node_count": nodes}, say, tuple(options))
     try:
-        trial = check_and_cache(adapter.told(workloads=["register"]), opened, say, nodes)
+        trial = check_and_cache(adapter.with_settings(workloads=["register"]), opened, say, nodes)
     except ClusterError:
         say(OTHER_NODE_COUNT)
         raise
@@ -62,21 +65,23 @@ def command(
         say(OTHER_NODE_COUNT)
     right = not trial.findings and not trial.warnings
     if json:
-        as_json({"right": right, "system": adapter.describe(), "trial": trial})
+        as_json({"right": right, "system": adapter.describe_system(), "trial": trial})
     else:
         screen = console()
         for finding in trial.findings:
-            screen.print(f"[red]wrong[/]    {escape(finding.sentence)}")
+            screen.print(f"[red]wrong[/]    {escape(finding.message)}")
         for warning in trial.warnings:
-            screen.print(f"[yellow]unclear[/]  {escape(warning.sentence)}")
+            screen.print(f"[yellow]unclear[/]  {escape(warning.message)}")
         for note in trial.notes:
             screen.print(f"[yellow]note[/]     {escape(note)}")
-        if trial.failover:
+        if trial.failover_seconds:
             how = "runs measure this, too, unless the adapter has a `tempo`"
-            screen.print(f"tempo    {max(1.0, trial.failover):g}: a new leader took {trial.failover:g} s ({how})")
+            screen.print(
+                f"tempo    {max(1.0, trial.failover_seconds):g}: a new leader took {trial.failover_seconds:g} s ({how})"
+            )
         if right:
-            passed = f"passed {counted(len(trial.tried), 'check')} in {trial.seconds:g} s"
-            screen.print(f"[green]right[/]    {escape(adapter.text)} ({adapter.offer.name}) {passed}")
+            passed = f"passed {format_count(len(trial.steps_run), 'check')} in {trial.seconds:g} s"
+            screen.print(f"[green]right[/]    {escape(adapter.name)} ({adapter.capabilities.name}) {passed}")
         else:
-            screen.print(f"logs     {escape(trial.logs)}")
+            screen.print(f"logs     {escape(trial.log_folder)}")
     raise typer.Exit(WRONG if trial.findings else 0)

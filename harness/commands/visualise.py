@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 from splitbrain.harness.commands.output import AnyRun, Json, Results, as_json, console, say
-from splitbrain.harness.reports.report import STEPS
+from splitbrain.harness.reports.run_report import VISUALISER_FILE
 from splitbrain.harness.reports.visualiser import write_visualiser
-from splitbrain.harness.run_dir import find_run
+from splitbrain.harness.run_dir import find_run_folder
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.files import DAMAGED
+from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
 HELP = """Write a page that plays a run step by step, forward and back.
 
@@ -24,13 +24,13 @@ Examples:
 
 
 def command(run: AnyRun = "latest", out: Results = "results", json: Json = False) -> None:
-    folder = find_run(Path(out), run)
-    page = folder / STEPS
+    folder = find_run_folder(Path(out), run)
+    page = folder / VISUALISER_FILE
     try:
         if any(folder.glob("nodes/*/*")) or not page.is_file():
             page = write_visualiser(folder)
         else:  # a new one would show less
             say(f"the files of the nodes were deleted, so {page.name} stays as it is")
-    except DAMAGED as error:
+    except JSON_DECODE_ERRORS as error:
         raise UsageError(f"{folder / 'run.json'} is damaged, so nothing can be played: {error}") from error
     as_json({"run": str(folder), "page": str(page)}) if json else console().print(str(page), markup=False)

@@ -9,10 +9,10 @@ from typing import Annotated
 
 import typer
 
-from splitbrain.harness.campaigns.executors.dask import load
+from splitbrain.harness.campaigns.executors.dask import install_and_import
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.output import say
-from splitbrain.harness.containers.client import connect
+from splitbrain.harness.containers.docker_engine import connect_to_engine
 from splitbrain.harness.util.errors import UsageError
 
 HELP = """Run campaigns of other machines on this one.
@@ -43,7 +43,7 @@ def command(
 ) -> None:
     if scheduler == bool(address):
         raise UsageError("give either the address of a scheduler, or --scheduler to start one")
-    module = load("distributed", say)
+    module = install_and_import("distributed", say)
     libraries = str(Path(module.__file__).parents[1])
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join([libraries, os.environ.get("PYTHONPATH", "")])}
     if scheduler:
@@ -59,7 +59,7 @@ def command(
 def _clusters() -> list[str]:
     """Which real clusters this machine can run, and how many at once."""
     try:
-        connect().close()
+        connect_to_engine().close()
     except ClusterError:
         return ["local=1"]
     return ["local=1", "docker=1"]

@@ -13,45 +13,51 @@ import msgspec
 
 from splitbrain.checker import ModelError
 from splitbrain.harness.adapters.api import LINEARIZABLE, STALE_READS
-from splitbrain.harness.adapters.builtin.builds import require_simulated
+from splitbrain.harness.adapters.builtin.builds import require_simulator_build
 from splitbrain.harness.adapters.builtin.requests import OPERATIONS
-from splitbrain.harness.adapters.catalog import OWN, USUAL, find
-from splitbrain.harness.adapters.consistency_levels import promised_by, unjudged
-from splitbrain.harness.adapters.loader import OLDER, Offer
+from splitbrain.harness.adapters.catalog import BUILTIN, DEFAULT_BUILD, find_adapter
+from splitbrain.harness.adapters.consistency_levels import consistency_for_workload, workload_unsupported_reason
+from splitbrain.harness.adapters.loader import FALLBACK_METHODS, AdapterCapabilities
 from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
-from splitbrain.harness.config.user_workloads import OwnWorkloadError, adopt, origin
+from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file, workload_source_file
 from splitbrain.harness.faults.catalog import (
-    FAMILIES,
-    FATAL,
-    IN_CHAOS,
-    ON_REQUEST,
-    SCHEDULED,
-    TIMED,
-    family_of,
-    nameable_cards_of,
+    FAULT_TYPES,
+    NODE_KILLING_TYPES,
+    OPT_IN_VARIANTS,
+    SCHEDULABLE_TYPES,
+    SIM_CHAOS_TYPES,
+    TIMED_SIM_CHAOS_TYPES,
+    all_variants_of,
+    fault_type_of,
 )
-from splitbrain.harness.faults.cluster_size import fits_cluster, min_nodes
-from splitbrain.harness.faults.compound.catalog import expand_to_possible_moves, moves_that_need_a_leader
+from splitbrain.harness.faults.cluster_size import fault_fits_cluster, min_nodes_for_fault
+from splitbrain.harness.faults.compound.catalog import (
+    compound_faults_needing_leader,
+    expand_to_possible_compound_faults,
+)
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.faults.disk import DISK
-from splitbrain.harness.faults.maintenance import MAINTENANCE, NO_ACTIONS
-from splitbrain.harness.faults.power import POWER
-from splitbrain.harness.faults.version import VERSION
-from splitbrain.harness.util.errors import UsageError, known
+from splitbrain.harness.faults.disk_errors import DISK
+from splitbrain.harness.faults.maintenance import MAINTENANCE, NO_MAINTENANCE_ACTIONS
+from splitbrain.harness.faults.power_cut import POWER
+from splitbrain.harness.faults.version_change import VERSION
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program import PROGRAM
-from splitbrain.harness.util.text import joined
+from splitbrain.harness.util.text import join_with_and
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 
-CLUSTERS = ("local", "docker", "sim", "elsewhere")
-MOST_SEEDS = 2**63 - 1  # as many as a range can have
+CLUSTER_TYPES = ("local", "docker", "sim", "elsewhere")
+MAX_SEEDS = 2**63 - 1  # as many as a range can have
 CHAOS = "chaos"  # in place of families of faults: whatever the simulator can do, drawn from the seed
-SHORTEST_SECONDS = 10.0
-SIDES = ("a", "b")  # of a comparison
-TURNS_MS = (20, 50, 100)  # short, since the speed of a busy machine changes within a tenth of a second
-CALM, MOST_CALM = 0.6, 9.0  # the share of a comparison's run that has no faults, and its seconds at most
-MOST_NODES = 25
+MIN_RUN_SECONDS = 10.0
+COMPARISON_SIDES = ("a", "b")  # of a comparison
+COMPARISON_TURNS_MS = (20, 50, 100)  # short, since the speed of a busy machine changes within a tenth of a second
+COMPARISON_BASELINE_SHARE, MAX_COMPARISON_BASELINE_SECONDS = (
+    0.6,
+    9.0,
+)  # the share of a comparison's run that has no faults, and its seconds at most
+MAX_NODES = 25
 PREFERRED = (
     *(
         ("register", "read-write"),
@@ -66,9 +72,11 @@ PREFERRED = (
 """For a store of one's own: of each kind of object, the first workload that its adapter has methods for."""
 WITH_DELETES = ("kv", "strings")  # the first that fits joins the workloads of PREFERRED
 SPARING = ("partition", "pause")  # faults, for a store whose nodes lose what they have when they are killed
-MOST_CONCURRENCY = 500
-DRAWN_BY_CHAOS = ("nodes", "seconds", "rate", "concurrency")  # unless the user names them
-CHECK_SKIPPED = "the adapter check was skipped on request: a mistake in the adapter can make this verdict wrong"
+MAX_CONCURRENCY = 500
+FIELDS_DRAWN_BY_CHAOS = ("nodes", "seconds", "rate", "concurrency")  # unless the user names them
+ADAPTER_CHECK_SKIPPED_WARNING = (
+    "the adapter check was skipped on request: a mistake in the adapter can make this verdict wrong"
+)
 ALWAYS_NAMED = frozenset(
     {"build", "system", "options", "promises", "tempo", "led", "asked", "asked_faults", "own_workloads", "planned"}
     | {"operation_timeout_ms", "attempt_timeout_ms", "given", "varied_options"}
@@ -80,13 +88,13 @@ NAMED = (
 )
 """What the command that repeats a run says of it, in this order."""
 OPTIONS = {"promises": "consistency", "workloads": "workload", "seconds": "time"}  # that are called otherwise
-CARDS = {
-    card: [f"{family}:{card}" for family in SCHEDULED if card in nameable_cards_of(family)]
-    for each in SCHEDULED
-    for card in nameable_cards_of(each)
+FAULT_NAMES_BY_KIND = {
+    card: [f"{family}:{card}" for family in SCHEDULABLE_TYPES if card in all_variants_of(family)]
+    for each in SCHEDULABLE_TYPES
+    for card in all_variants_of(each)
 }
 """Kinds of faults that can be asked for, and by which names."""
-NAME = re.compile(r"[^/.\x00-\x1f\ud800-\udfff][^/\x00-\x1f\ud800-\udfff]{0,199}")
+FOLDER_NAME_PATTERN = re.compile(r"[^/.\x00-\x1f\ud800-\udfff][^/\x00-\x1f\ud800-\udfff]{0,199}")
 
 
 class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -100,7 +108,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     rate: float = 600.0  # operations a second asked of the cluster (open loop); 0: as fast as the workers come back
     concurrency: int = 40
     seed: int = 1
-    build: str = USUAL
+    build: str = DEFAULT_BUILD
     options: tuple[str, ...] = ()  # NAME=VALUE for each of the adapter's settings that is not the default
     other_build: str = ""  # to which nodes change by version faults
     system: str = (
@@ -113,24 +121,32 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     recovery_seconds: float = 20.0  # how long the healed cluster may take to elect a leader and to answer
     check_seconds: float = 120.0  # the checker's budget; a longer run may be checked for as long as it lasted
     block: int = 1  # of chaos: how many seeds, from `seed` on, are one run
-    given: tuple[str, ...] = ()  # what was asked for by name, be it the default: it is neither drawn nor fitted
+    explicit_fields: tuple[str, ...] = msgspec.field(
+        default=(), name="given"
+    )  # what was asked for by name, be it the default: it is neither drawn nor fitted
     strategy: str = ""  # of chaos: one of `harness/config/sim_chaos.py`; "": drawn
     stop_at_violation: bool = False  # the history is checked while it is written, and the first violation ends the run
     skip_adapter_check: bool = False
 
     side: str = ""  # of a comparison: which of SIDES; both runs with a seed take place at the same time
-    turn_ms: int = TURNS_MS[0]  # of a comparison: how long a build asks alone
+    turn_ms: int = COMPARISON_TURNS_MS[0]  # of a comparison: how long a build asks alone
     at: tuple[str, ...] = ()  # of a cluster elsewhere: HOST:PORT of each node, which runs already
     i_own: tuple[str, ...] = ()  # each host of `at` once more
     # Of a store that is not ours, as its adapter says; see `harness/adapters/api.py`.
     promises: str = "linearizable"
-    tempo: float = 1.0
-    led: bool = True  # whether it has leaders
-    asked: tuple[str, ...] = ()  # the workloads that were asked for, where others fit its adapter
-    asked_faults: tuple[str, ...] = ()  # likewise
-    own_workloads: tuple[str, ...] = ()  # files that bring some of `workloads`
+    time_scale: float = msgspec.field(default=1.0, name="tempo")
+    has_leader: bool = msgspec.field(default=True, name="led")  # whether it has leaders
+    requested_workloads: tuple[str, ...] = msgspec.field(
+        default=(), name="asked"
+    )  # the workloads that were asked for, where others fit its adapter
+    requested_faults: tuple[str, ...] = msgspec.field(default=(), name="asked_faults")  # likewise
+    workload_files: tuple[str, ...] = msgspec.field(
+        default=(), name="own_workloads"
+    )  # files that bring some of `workloads`
     schedule: str = ""  # the file that `planned` came from
-    planned: tuple[Fault, ...] = ()  # faults that were given, and are not drawn
+    scheduled_faults: tuple[Fault, ...] = msgspec.field(
+        default=(), name="planned"
+    )  # faults that were given, and are not drawn
     # NAME=VALUE for the adapter's settings that chaos has chosen. Unlike `options`, they are not part of `tested`.
     varied_options: tuple[str, ...] = ()
 
@@ -139,18 +155,22 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return tuple(f"n{number + 1}" for number in range(self.nodes))
 
     @property
-    def tested(self) -> str:
+    def target_name(self) -> str:
         """What is under test, in a word or two: the build of our own node, or the store with its build and settings."""
-        if self.system == OWN:
+        if self.system == BUILTIN:
             return self.build
         store = self.system.partition(".py")[0].rpartition("/")[2]
-        return " ".join([store, *([] if self.build == USUAL else [self.build]), *self.options])
+        return " ".join([store, *([] if self.build == DEFAULT_BUILD else [self.build]), *self.options])
 
-    def as_asked(self) -> Plan:
+    def as_requested(self) -> Plan:
         """The same plan before it was fitted to an adapter, wherever its results are kept."""
-        workloads, faults, plain = self.asked or self.workloads, self.asked_faults or self.faults, Plan()
+        workloads, faults, plain = (
+            self.requested_workloads or self.workloads,
+            self.requested_faults or self.faults,
+            Plan(),
+        )
         fitted = ("promises", "tempo", "led", "asked", "asked_faults", "operation_timeout_ms", "attempt_timeout_ms")
-        changed = {name: getattr(plain, name) for name in fitted if name not in self.given}
+        changed = {name: getattr(plain, name) for name in fitted if name not in self.explicit_fields}
         changed["varied_options"] = ()
         return msgspec.structs.replace(self, out="", name="", workloads=workloads, faults=faults, **changed)
 
@@ -160,70 +180,74 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return CHAOS in self.faults and self.cluster != "sim" and not self.schedule
 
     @property
-    def calibration(self) -> int:
+    def baseline_ns(self) -> int:
         """Nanoseconds at the start without faults, which the floors of a pass are relative to; chaos begins at once."""
         if CHAOS in self.faults:
             return 0
         if self.side:
-            return round(min(CALM * self.seconds, MOST_CALM) * NANOSECONDS) if self.faults else self.end
+            return (
+                round(min(COMPARISON_BASELINE_SHARE * self.seconds, MAX_COMPARISON_BASELINE_SECONDS) * NANOSECONDS)
+                if self.faults
+                else self.end_ns
+            )
         return round(min(3.0, max(1.5, 0.1 * self.seconds)) * NANOSECONDS)
 
     @property
-    def faults_end(self) -> int:
+    def faults_end_ns(self) -> int:
         """When the last fault must have ended, in nanoseconds; the load goes on until `seconds`."""
         return round((self.seconds - min(2.0, 0.1 * self.seconds)) * NANOSECONDS)
 
     @property
-    def check_budget(self) -> float:
+    def check_budget_seconds(self) -> float:
         """Seconds that all checks together may take."""
         return max(self.check_seconds, self.seconds)
 
     @property
-    def end(self) -> int:
+    def end_ns(self) -> int:
         return round(self.seconds * NANOSECONDS)
 
 
-def checked(plan: Plan) -> Plan:
+def validate_plan(plan: Plan) -> Plan:
     """The plan itself, if it makes sense.
 
     Raises:
         UsageError: an unknown name (with the nearest known ones) or a value out of range.
     """
-    known("cluster", plan.cluster, CLUSTERS)
-    adopted(plan)
+    require_known_name("cluster", plan.cluster, CLUSTER_TYPES)
+    register_user_workloads(plan)
     for workload in plan.workloads:
-        known("workload", workload, WORKLOADS)
+        require_known_name("workload", workload, WORKLOADS)
         _workload(WORKLOADS[workload])
-        if plan.system == OWN:
+        if plan.system == BUILTIN:
             _requests(WORKLOADS[workload])
-            if why := unjudged(WORKLOADS[workload], plan.promises):
+            if why := workload_unsupported_reason(WORKLOADS[workload], plan.promises):
                 raise UsageError(f"workload {workload!r} {why}")
     _faults(plan)
-    find(plan.system)
+    find_adapter(plan.system)
     _options(plan)
     _elsewhere(plan)
     if plan.cluster == "sim":
-        if plan.system != OWN:
+        if plan.system != BUILTIN:
             raise UsageError(
                 f"only the built-in Raft store runs in simulated time: test {plan.system} with --cluster local or docker"
             )
-        require_simulated(plan.build)
-        require_simulated(plan.other_build or plan.build)
+        require_simulator_build(plan.build)
+        require_simulator_build(plan.other_build or plan.build)
         if plan.other_build and "git" in {build.partition(":")[0] for build in (plan.build, plan.other_build)}:
             raise UsageError("a simulated run has only one revision: use --cluster local to change between revisions")
     if not plan.workloads:
         raise UsageError("no workload was given; `splitbrain list workloads` shows them")
-    if not NAME.fullmatch(plan.name):
+    if not FOLDER_NAME_PATTERN.fullmatch(plan.name):
         raise UsageError(
             f"--name must be the name of a folder below --out, without slashes and without a dot in front, not {plan.name!r}"
         )
     _unique("workload", plan.workloads)
     _unique("fault", plan.faults)
     validate_node_count(plan.nodes)
-    _within("--time", plan.seconds, SHORTEST_SECONDS, 86400)
+    _within("--time", plan.seconds, MIN_RUN_SECONDS, 86400)
     _within("--rate", plan.rate, 0, 100_000)
-    _within("--concurrency", plan.concurrency, 1, MOST_CONCURRENCY)
-    _within("--seed", plan.seed, 0, MOST_SEEDS)
+    _within("--concurrency", plan.concurrency, 1, MAX_CONCURRENCY)
+    _within("--seed", plan.seed, 0, MAX_SEEDS)
     if CHAOS not in plan.faults:
         _validate_cluster_size(plan)
     return plan
@@ -231,22 +255,22 @@ def checked(plan: Plan) -> Plan:
 
 def _validate_cluster_size(plan: Plan) -> None:
     for name in plan.faults:
-        if not fits_cluster(name, plan.nodes):
-            possible = [family for family in SCHEDULED if fits_cluster(family, plan.nodes)]
+        if not fault_fits_cluster(name, plan.nodes):
+            possible = [family for family in SCHEDULABLE_TYPES if fault_fits_cluster(family, plan.nodes)]
             raise UsageError(
-                f"{name} faults need at least {min_nodes(name)} nodes, --nodes is {plan.nodes};"
+                f"{name} faults need at least {min_nodes_for_fault(name)} nodes, --nodes is {plan.nodes};"
                 f" use --faults with {CHAOS}, none, or any of {', '.join(possible)}"
             )
 
 
 def validate_node_count(count: int, option: str = "--nodes") -> None:
     """Raises `UsageError` unless a cluster can have this many nodes."""
-    _within(option, count, 1, MOST_NODES)
+    _within(option, count, 1, MAX_NODES)
 
 
 def _options(plan: Plan) -> None:
     """Whether the adapter has such settings shows when it is loaded."""
-    if plan.options and plan.system == OWN:
+    if plan.options and plan.system == BUILTIN:
         raise UsageError("--set changes settings that an adapter declares, and the built-in Raft store has none")
     for option in plan.options:
         if not re.match(r"[^=]+=", option):
@@ -254,39 +278,39 @@ def _options(plan: Plan) -> None:
     _unique("setting", [option.partition("=")[0] for option in plan.options])
 
 
-def adopted(plan: Plan) -> Plan:
+def register_user_workloads(plan: Plan) -> Plan:
     """The plan itself, once the workloads of its files are known. Raises `UsageError`."""
-    for file in plan.own_workloads:
+    for file in plan.workload_files:
         _adopt(file)
     return plan
 
 
 def _adopt(file: str) -> tuple[str, ...]:
     try:
-        return adopt(file)
-    except OwnWorkloadError as error:
+        return register_workload_file(file)
+    except UserWorkloadError as error:
         raise UsageError(str(error)) from error
 
 
 def with_workloads(plan: Plan, names: Sequence[str]) -> Plan:
     """The plan with these workloads, each by its name or by the file that has it. Raises `UsageError`."""
     found = [each for name in names for each in (_adopt(name) if name.endswith(".py") else (name,))]
-    files = dict.fromkeys(origin(name) for name in found if origin(name))
-    return msgspec.structs.replace(plan, workloads=tuple(found), own_workloads=tuple(files))
+    files = dict.fromkeys(workload_source_file(name) for name in found if workload_source_file(name))
+    return msgspec.structs.replace(plan, workloads=tuple(found), workload_files=tuple(files))
 
 
-def mark_as_given(plan: Plan, named: Collection[str]) -> Plan:
+def mark_explicit_fields(plan: Plan, named: Collection[str]) -> Plan:
     """Records which fields the user has named, so that they stay as they are even if they equal their defaults.
 
     Otherwise chaos draws the number of nodes and the load, and workloads and faults are fitted to the adapter.
     """
-    changeable = list(DRAWN_BY_CHAOS) if CHAOS in plan.faults else []
-    if plan.system != OWN and CHAOS not in plan.faults:
+    changeable = list(FIELDS_DRAWN_BY_CHAOS) if CHAOS in plan.faults else []
+    if plan.system != BUILTIN and CHAOS not in plan.faults:
         changeable.append("faults")
     changeable.append("promises")
-    if plan.system != OWN or CHAOS in plan.faults:
+    if plan.system != BUILTIN or CHAOS in plan.faults:
         changeable.append("workloads")
-    return msgspec.structs.replace(plan, given=tuple(name for name in changeable if name in named))
+    return msgspec.structs.replace(plan, explicit_fields=tuple(name for name in changeable if name in named))
 
 
 def _workload(workload: Workload) -> None:
@@ -314,64 +338,71 @@ def _requests(workload: Workload) -> None:
             )
 
 
-def fit(plan: Plan, offer: Offer, say: Callable[[str], None] = lambda _: None) -> Plan:
+def fit_plan_to_adapter(
+    plan: Plan, capabilities: AdapterCapabilities, log_message: Callable[[str], None] = lambda _: None
+) -> Plan:
     """The plan for a store that can do what its adapter offers; the workloads are those that fit, if none were asked for.
 
     Raises `UsageError` where none fits, or one that was asked for does not.
     """
-    promises = plan.promises if "promises" in plan.given else offer.promises
-    why_not = {name: _missing(workload, offer) or unjudged(workload, promises) for name, workload in WORKLOADS.items()}
-    chosen, by_methods = plan.workloads, plan.workloads == Plan().workloads and "workloads" not in plan.given
+    promises = plan.promises if "promises" in plan.explicit_fields else capabilities.consistency_model
+    why_not = {
+        name: _missing(workload, capabilities) or workload_unsupported_reason(workload, promises)
+        for name, workload in WORKLOADS.items()
+    }
+    chosen, by_methods = plan.workloads, plan.workloads == Plan().workloads and "workloads" not in plan.explicit_fields
     if by_methods:
         fitting = [name for name, why in why_not.items() if not why]
-        chosen = tuple(offer.workloads) or _default_workloads(fitting, promises)
+        chosen = tuple(capabilities.workloads) or _default_workloads(fitting, promises)
     if not chosen:
         raise UsageError(
-            f"no workload fits {plan.system}: its adapter has {_listed(offer.methods) or 'no methods for operations'};"
+            f"no workload fits {plan.system}: its adapter has {_listed(capabilities.methods) or 'no methods for operations'};"
             " it needs at least read and write, or append and elements"
         )
     for name in chosen:
-        if why := why_not[known("workload", name, WORKLOADS)]:
+        if why := why_not[require_known_name("workload", name, WORKLOADS)]:
             raise UsageError(f"workload {name!r} {why}")
-    spared = not offer.durable and plan.faults == Plan().faults and "faults" not in plan.given
+    spared = not capabilities.durable and plan.faults == Plan().faults and "faults" not in plan.explicit_fields
     faults = SPARING if spared else plan.faults
     if CHAOS in faults:
-        beyond = [f"-{family}" for family in SCHEDULED if _is_beyond(family, plan.cluster, offer)]
+        beyond = [f"-{family}" for family in SCHEDULABLE_TYPES if _is_beyond(family, plan.cluster, capabilities)]
         faults = (*faults, *[name for name in beyond if name not in faults])
-        faults = _without_power_cuts(faults, offer, say)
-    named_faults, faults = faults, _fit_moves(plan, faults, offer)
+        faults = _without_power_cuts(faults, capabilities, log_message)
+    named_faults, faults = faults, _fit_moves(plan, faults, capabilities)
     for name in () if CHAOS in faults else faults:
-        if lacking := _needed(family_of(name), plan.cluster) - set(offer.methods):
+        if lacking := _needed(fault_type_of(name), plan.cluster) - set(capabilities.methods):
             raise UsageError(f"the adapter of {plan.system} has no methods for {name} faults ({_listed(lacking)})")
-        if family_of(name) == MAINTENANCE.name and not offer.maintenance:
-            raise UsageError(f"{plan.system} cannot have {name} faults: {NO_ACTIONS} (docs/systems.md)")
+        if fault_type_of(name) == MAINTENANCE.name and not capabilities.maintenance:
+            raise UsageError(f"{plan.system} cannot have {name} faults: {NO_MAINTENANCE_ACTIONS} (docs/systems.md)")
     if by_methods:
-        what = f"the workload is {chosen[0]}" if len(chosen) == 1 else f"the workloads are {joined(chosen)}"
-        say(f"{what}, by the methods of {plan.system}; --workload names others")
+        what = f"the workload is {chosen[0]}" if len(chosen) == 1 else f"the workloads are {join_with_and(chosen)}"
+        log_message(f"{what}, by the methods of {plan.system}; --workload names others")
     if spared:
-        say(f"the faults are {' and '.join(faults)}, since killed nodes of this store lose their data")
+        log_message(f"the faults are {' and '.join(faults)}, since killed nodes of this store lose their data")
     return msgspec.structs.replace(
         plan,
         workloads=chosen,
-        asked=plan.workloads if chosen != plan.workloads else (),
+        requested_workloads=plan.workloads if chosen != plan.workloads else (),
         faults=faults,
-        asked_faults=plan.faults if spared or faults != named_faults else (),
+        requested_faults=plan.faults if spared or faults != named_faults else (),
         promises=promises,
-        operation_timeout_ms=round(plan.operation_timeout_ms * offer.patience),
-        attempt_timeout_ms=round(plan.attempt_timeout_ms * offer.patience),
-        tempo=offer.tempo,
-        led=offer.leads,
-        varied_options=offer.varied_options,
+        operation_timeout_ms=round(plan.operation_timeout_ms * capabilities.client_timeout_seconds),
+        attempt_timeout_ms=round(plan.attempt_timeout_ms * capabilities.client_timeout_seconds),
+        time_scale=capabilities.time_scale,
+        has_leader=capabilities.has_leader,
+        varied_options=capabilities.varied_options,
     )
 
 
-def _without_power_cuts(faults: tuple[str, ...], offer: Offer, say: Callable[[str], None]) -> tuple[str, ...]:
+def _without_power_cuts(
+    faults: tuple[str, ...], offer: AdapterCapabilities, say: Callable[[str], None]
+) -> tuple[str, ...]:
     """Keeps chaos from losing unsynced data if the store does not promise to survive that, unless the user asks for it."""
     if offer.survives_power_cuts:
         return faults
     # A node whose disk has failed restarts as after a power cut.
     descriptions = {POWER.name: "power cuts", DISK.name: "failing disks"}
-    named = {family_of(name.removeprefix("-")) for name in faults}
+    named = {fault_type_of(name.removeprefix("-")) for name in faults}
     excluded = [family for family in descriptions if family not in named]
     if excluded:
         left_out = " and ".join(descriptions[family] for family in excluded)
@@ -383,40 +414,42 @@ def _default_workloads(fitting: Sequence[str], promise: str) -> tuple[str, ...]:
     """Returns one workload for each kind of object that the adapter supports, and one that deletes keys."""
     groups = list(PREFERRED)
     # Session guarantees can be decided only if each read names the update that it saw, and all deletes look the same.
-    if promised_by(promise, WORKLOADS[WITH_DELETES[0]]) in {LINEARIZABLE, STALE_READS}:
+    if consistency_for_workload(promise, WORKLOADS[WITH_DELETES[0]]) in {LINEARIZABLE, STALE_READS}:
         groups.append(WITH_DELETES)
     candidates = [[name for name in group if name in fitting] for group in groups]
     return tuple(names[0] for names in candidates if names) or tuple(fitting[:1])
 
 
-def _fit_moves(plan: Plan, faults: tuple[str, ...], offer: Offer) -> tuple[str, ...]:
+def _fit_moves(plan: Plan, faults: tuple[str, ...], offer: AdapterCapabilities) -> tuple[str, ...]:
     """Narrows `compound` to the moves that suit the store. Raises `UsageError` if a named move needs a leader in vain."""
-    if not offer.leads and (names := moves_that_need_a_leader(faults)):
-        raise UsageError(f"the adapter of {plan.system} has no method `leads`, which {joined(names)} faults need")
-    beyond = [family for family in SCHEDULED if _is_beyond(family, plan.cluster, offer)]
-    return expand_to_possible_moves(faults, beyond, node_count=plan.nodes, has_leader=offer.leads)
+    if not offer.has_leader and (names := compound_faults_needing_leader(faults)):
+        raise UsageError(
+            f"the adapter of {plan.system} has no method `leads`, which {join_with_and(names)} faults need"
+        )
+    beyond = [family for family in SCHEDULABLE_TYPES if _is_beyond(family, plan.cluster, offer)]
+    return expand_to_possible_compound_faults(faults, beyond, node_count=plan.nodes, has_leader=offer.has_leader)
 
 
-def _is_beyond(family: str, cluster: str, offer: Offer) -> bool:
+def _is_beyond(family: str, cluster: str, offer: AdapterCapabilities) -> bool:
     """Whether chaos must do without a family: the adapter lacks methods, or a store would rightly lose what it has."""
     if family == MAINTENANCE.name:
         return not offer.maintenance
-    fatal = family in {*FATAL, DISK.name} and not offer.durable
+    fatal = family in {*NODE_KILLING_TYPES, DISK.name} and not offer.durable
     return fatal or not _needed(family, cluster) <= set(offer.methods)
 
 
 def _needed(family: str, cluster: str) -> frozenset[str]:
     """Which methods of the adapter a family of faults takes."""
-    on_nodes = FAMILIES[family].on_nodes
+    on_nodes = FAULT_TYPES[family].real
     if on_nodes is None:
         return frozenset()
-    return on_nodes.elsewhere if cluster == "elsewhere" else on_nodes.methods
+    return on_nodes.external_methods if cluster == "elsewhere" else on_nodes.adapter_methods
 
 
-def _missing(workload: Workload, offer: Offer) -> str:
+def _missing(workload: Workload, offer: AdapterCapabilities) -> str:
     """Which methods clients of a workload call that the adapter does not have; "" if it has them all."""
     asked = [workload.asked(kind).replace("-", "_") for kind in workload.kinds]
-    missing = [method for method in asked if not {method, OLDER.get(method)} & set(offer.methods)]
+    missing = [method for method in asked if not {method, FALLBACK_METHODS.get(method)} & set(offer.methods)]
     return f"needs methods that the adapter lacks: {_listed(missing)}" if missing else ""
 
 
@@ -426,7 +459,7 @@ def _elsewhere(plan: Plan) -> None:
         if plan.at or plan.i_own:
             raise UsageError("--at and --i-own name nodes that run already: add --cluster elsewhere")
         return
-    if plan.system == OWN:
+    if plan.system == BUILTIN:
         raise UsageError("--cluster elsewhere needs --system, the adapter of the store that runs there")
     for address in plan.at:
         if not re.fullmatch(r"[^:\s]+:\d{1,5}", address):
@@ -449,12 +482,22 @@ def _faults(plan: Plan) -> None:
     if CHAOS not in plan.faults:
         for name in plan.faults:
             family, colon, card = name.partition(":")
-            families = (*SCHEDULED, CHAOS)
-            if not colon and known("fault", family, (*families, *CARDS), families) not in SCHEDULED:
-                raise UsageError(f"several fault families have the kind {name!r}; choose {' or '.join(CARDS[name])}")
+            families = (*SCHEDULABLE_TYPES, CHAOS)
+            if (
+                not colon
+                and require_known_name("fault", family, (*families, *FAULT_NAMES_BY_KIND), families)
+                not in SCHEDULABLE_TYPES
+            ):
+                raise UsageError(
+                    f"several fault families have the kind {name!r}; choose {' or '.join(FAULT_NAMES_BY_KIND[name])}"
+                )
             if colon:
-                known(f"kind of {known('fault', family, SCHEDULED)} fault", card, nameable_cards_of(family))
-        if VERSION.name in map(family_of, plan.faults) and not plan.other_build:
+                require_known_name(
+                    f"kind of {require_known_name('fault', family, SCHEDULABLE_TYPES)} fault",
+                    card,
+                    all_variants_of(family),
+                )
+        if VERSION.name in map(fault_type_of, plan.faults) and not plan.other_build:
             raise UsageError(
                 f"{VERSION.name} faults change nodes to another build: name it, as in --other-build git:HEAD~1"
             )
@@ -465,14 +508,16 @@ def _faults(plan: Plan) -> None:
         return
     if plan.cluster == "elsewhere":
         raise UsageError(f"--faults {CHAOS} needs nodes that Splitbrain starts; name faults that your adapter can do")
-    drawn, timed = (IN_CHAOS, TIMED) if plan.cluster == "sim" else (SCHEDULED, SCHEDULED)
+    drawn, timed = (
+        (SIM_CHAOS_TYPES, TIMED_SIM_CHAOS_TYPES) if plan.cluster == "sim" else (SCHEDULABLE_TYPES, SCHEDULABLE_TYPES)
+    )
     if plan.cluster != "sim" and (plan.strategy or plan.block != 1):
         option = "--strategy" if plan.strategy else "`block`"
         raise UsageError(f"{option} works in simulated time only: add --cluster sim, or leave it out")
     for name in plan.faults:
-        if name in ON_REQUEST and f"-{family_of(name)}" in plan.faults:
-            raise UsageError(f"{name} faults were asked for, but {family_of(name)} faults are left out")
-        if name not in {CHAOS, *ON_REQUEST} and not (name.startswith("-") and name[1:] in drawn):
+        if name in OPT_IN_VARIANTS and f"-{fault_type_of(name)}" in plan.faults:
+            raise UsageError(f"{name} faults were asked for, but {fault_type_of(name)} faults are left out")
+        if name not in {CHAOS, *OPT_IN_VARIANTS} and not (name.startswith("-") and name[1:] in drawn):
             raise UsageError(
                 f"with {CHAOS}, name only families that it leaves out, as in chaos,-kill, and not {name!r}; "
                 f"it draws {', '.join(drawn)}"
@@ -480,17 +525,17 @@ def _faults(plan: Plan) -> None:
     if {name[1:] for name in plan.faults if name != CHAOS} >= set(timed) - {CRASH.name}:
         raise UsageError("this leaves chaos no faults to draw; use --faults none to run without faults")
     if plan.strategy:
-        known("strategy", plan.strategy, STRATEGIES)
+        require_known_name("strategy", plan.strategy, STRATEGIES)
     _within("block", plan.block, 1, 1_000_000)
 
 
-def seeds_of(text: str, option: str = "--seeds") -> range:
+def parse_seed_range(text: str, option: str = "--seeds") -> range:
     """`A..B`, both included, or one seed. Raises UsageError for anything else, naming the option."""
     first, dots, last = text.partition("..")
     last = last if dots else first
-    if not (first.isdecimal() and last.isdecimal() and int(first) <= int(last) < MOST_SEEDS):
+    if not (first.isdecimal() and last.isdecimal() and int(first) <= int(last) < MAX_SEEDS):
         raise UsageError(
-            f"{option} must be A..B with A <= B < {MOST_SEEDS}, for example 1..20, or one seed, not {text!r}"
+            f"{option} must be A..B with A <= B < {MAX_SEEDS}, for example 1..20, or one seed, not {text!r}"
         )
     return range(int(first), int(last) + 1)
 
@@ -506,18 +551,23 @@ def _within(option: str, value: float, least: float, most: float) -> None:
         raise UsageError(f"{option} must be between {least:g} and {most:g}, not {value:g}")
 
 
-def command_of(plan: Plan) -> str:
+def format_run_command(plan: Plan) -> str:
     """The exact command that makes this run again."""
     words = [PROGRAM, "run"]
     defaults = Plan()
     for attribute in NAMED:
         option = f"--{OPTIONS.get(attribute, attribute).replace('_', '-')}"
         value = getattr(plan, attribute)
-        if (attribute == "faults" and plan.schedule) or (attribute == "promises" and attribute not in plan.given):
+        if (attribute == "faults" and plan.schedule) or (
+            attribute == "promises" and attribute not in plan.explicit_fields
+        ):
             continue
-        if attribute == "workloads" and plan.own_workloads:
-            value = (*[name for name in value if origin(name) not in plan.own_workloads], *plan.own_workloads)
-        if value != getattr(defaults, attribute) or attribute in plan.given:
+        if attribute == "workloads" and plan.workload_files:
+            value = (
+                *[name for name in value if workload_source_file(name) not in plan.workload_files],
+                *plan.workload_files,
+            )
+        if value != getattr(defaults, attribute) or attribute in plan.explicit_fields:
             words += [option, _as_option(value)]
     pinned = plan.options
     if not plan.varies_settings:  # otherwise the seed chooses the same values again
@@ -533,12 +583,12 @@ def command_of(plan: Plan) -> str:
     return shlex.join([*words, "--seed", str(plan.seed)])
 
 
-def again(plan: Plan) -> str:
+def format_standalone_command(plan: Plan) -> str:
     """The same command for a run of a campaign or a comparison, in whose folder it must not write."""
-    return command_of(msgspec.structs.replace(plan, out=Plan().out, name=Plan().name))
+    return format_run_command(msgspec.structs.replace(plan, out=Plan().out, name=Plan().name))
 
 
-def unusual(plan: Plan) -> str:
+def describe_non_default_fields(plan: Plan) -> str:
     """What differs from the defaults, beside what the name of a run always has: ", nodes 3, seconds 60"; "" if nothing does."""
     defaults = Plan()
     text = ""

@@ -22,13 +22,13 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.cluster import NANOSECONDS, Fault, Moment, Trigger
-from splitbrain.harness.config.chaos_strategies import CONTROL, SHARES
-from splitbrain.harness.faults.catalog import FAMILIES, TIMED
-from splitbrain.harness.faults.family import shuffled
-from splitbrain.harness.faults.lying_fsync import LIE
-from splitbrain.harness.faults.members import MEMBERS
-from splitbrain.harness.faults.triggers import awaited
+from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultTime, Trigger
+from splitbrain.harness.config.chaos_strategies import CONTROL_STRATEGY, STRATEGY_WEIGHTS
+from splitbrain.harness.faults.catalog import FAULT_TYPES, TIMED_SIM_CHAOS_TYPES
+from splitbrain.harness.faults.fault_type import shuffled_copy
+from splitbrain.harness.faults.lying_fsync import LYING_FSYNC
+from splitbrain.harness.faults.membership import MEMBERS
+from splitbrain.harness.faults.triggers import awaited_fault_ids
 from splitbrain.harness.sim.env.config import (
     MICROSECOND,
     MILLISECOND,
@@ -40,7 +40,7 @@ from splitbrain.harness.sim.env.config import (
 from splitbrain.raftnode.messages import Limits
 
 # Moments of the protocol that a storm keys its faults to, with how often they come: (events between two faults, at most).
-MOMENTS = {
+TRIGGER_EVENT_STRIDES = {
     "leader-elected": 1,
     "vote-granted": 2,
     "appended": 12,
@@ -83,7 +83,7 @@ LEASES = {0: 0.8, 110_000: 0.1, 600_000: 0.1}  # bounds on clocks, for reads by 
 WITHIN = {110_000: (-50_000, 50_000), 600_000: (-500_000, -500_000, -50_000, 50_000)}
 
 
-class Chaos(msgspec.Struct, frozen=True):
+class ChaosConfig(msgspec.Struct, frozen=True):
     """Everything about one run of chaos that the seed decides, but the operations, which its generators draw."""
 
     strategy: str
@@ -96,22 +96,22 @@ class Chaos(msgspec.Struct, frozen=True):
     workloads: tuple[str, ...] = ("register", "append")
 
 
-def draw_chaos(seed: int, strategy: str = "", wanted: Mapping[str, Any] | None = None) -> Chaos:
+def draw_chaos(seed: int, strategy: str = "", overrides: Mapping[str, Any] | None = None) -> ChaosConfig:
     """The run of chaos of a seed; `strategy` "": drawn by `SHARES`. What is `wanted` (nodes, seconds, ...) is not drawn."""
-    draw, wanted = _stream(seed, "chaos"), wanted or {}
-    strategy = strategy or draw.choices(list(SHARES), list(SHARES.values()))[0]
-    chaos, moving = _DRAWERS[strategy](draw, wanted), strategy in MOVING
+    draw, overrides = _stream(seed, "chaos"), overrides or {}
+    strategy = strategy or draw.choices(list(STRATEGY_WEIGHTS), list(STRATEGY_WEIGHTS.values()))[0]
+    chaos, moving = _DRAWERS[strategy](draw, overrides), strategy in MOVING
     # Each from a stream of its own: a run without changes of the membership is what it is without them.
     members, steps, unlike = (_stream(seed, name) for name in ("members", "steps", "unlike"))
     if moving and chaos.nodes > 1 and members.random() < MOVES:
         chaos = _with_moves(members, chaos)
-    if moving and chaos.nodes > 1 and (wanted.get("compacts") or _compacts(chaos.conditions.limits)):
+    if moving and chaos.nodes > 1 and (overrides.get("compacts") or _compacts(chaos.conditions.limits)):
         chaos = _with_snapshots(_stream(seed, "snapshots"), chaos)
     if moving and steps.random() < SMALL_STEPS:
         chaos = _with_limits(chaos, apply_entries=steps.choice((1, 3)))
     if _stream(seed, "workloads").random() < TRANSACTIONS:
         chaos = replace(chaos, workloads=("pair", "append"))
-    if bound := wanted.get("lease_drift", chaos.conditions.limits.lease_drift):
+    if bound := overrides.get("lease_drift", chaos.conditions.limits.lease_drift):
         chaos = _within(_stream(seed, "leases"), chaos, bound)
     return _with_own_limits(seed, unlike, chaos) if moving and unlike.random() < ODD else chaos
 
@@ -120,16 +120,16 @@ def _stream(seed: int, name: str) -> Random:
     return Random(f"{seed}/{name}")  # noqa: S311 - a schedule, not a secret
 
 
-def _with_limits(chaos: Chaos, **limits: Any) -> Chaos:
+def _with_limits(chaos: ChaosConfig, **limits: Any) -> ChaosConfig:
     return _under(chaos, limits=replace(chaos.conditions.limits, **limits))
 
 
-def _under(chaos: Chaos, **conditions: Any) -> Chaos:
+def _under(chaos: ChaosConfig, **conditions: Any) -> ChaosConfig:
     """The same run under other conditions."""
     return replace(chaos, conditions=replace(chaos.conditions, **conditions))
 
 
-def _with_own_limits(seed: int, draw: Random, chaos: Chaos) -> Chaos:
+def _with_own_limits(seed: int, draw: Random, chaos: ChaosConfig) -> ChaosConfig:
     """The same run on nodes that were not all started with the same options, and perhaps with a disaster at its end."""
     shared, moving = chaos.conditions.limits, any(fault.family == MEMBERS.name for fault in chaos.faults)
     own = [_own_limits(_stream(seed, f"limits/{node}"), shared, moving=moving) for node in _ids(chaos.nodes)]
@@ -163,7 +163,7 @@ def _compacts(limits: Limits) -> bool:
     return limits.snapshot_entries < Limits().snapshot_entries
 
 
-def _with_snapshots(draw: Random, chaos: Chaos) -> Chaos:
+def _with_snapshots(draw: Random, chaos: ChaosConfig) -> ChaosConfig:
     """The same run with faults that come and go with snapshots."""
     faults = list(chaos.faults)
     if draw.random() < BEHIND:
@@ -173,22 +173,22 @@ def _with_snapshots(draw: Random, chaos: Chaos) -> Chaos:
     return replace(chaos, faults=tuple(faults))
 
 
-def _left_behind(draw: Random, chaos: Chaos) -> list[Fault]:
+def _left_behind(draw: Random, chaos: ChaosConfig) -> list[Fault]:
     """Nodes that are gone until somebody takes a snapshot: what they lack then is in no log any more (paper section 7)."""
     ids, family = _ids(chaos.nodes), draw.choice(("partition", "partition", "partition", "kill"))
     kind, target = "isolate" if family == "partition" else "kill", draw.choice(("leader", "leader", "one"))
     hold, after, soon = _holds(draw), draw.choice(AFTER), draw.choice(LASTS)
     faults = []
-    at: Moment = round(draw.uniform(0.2, 0.5) * NANOSECONDS)
+    at: FaultTime = round(draw.uniform(0.2, 0.5) * NANOSECONDS)
     for number in range(1, REPEATS + 1):
         until = Trigger(on="snapshot-taken", after=_played(draw, after, 0.3))
-        parameters = {"order": shuffled(draw, ids), "hold": hold}
+        parameters = {"order": shuffled_copy(draw, ids), "hold": hold}
         faults.append(Fault(f"behind-{number}", family, kind, (target,), parameters, at, until))
         at = Trigger(on=f"behind-{number}:healed", after=_played(draw, soon, 0.3))
     return faults
 
 
-def _within(draw: Random, chaos: Chaos, bound: int) -> Chaos:
+def _within(draw: Random, chaos: ChaosConfig, bound: int) -> ChaosConfig:
     """Clocks as leases need them: none jumps or stands still, and some run at another rate, within the bound.
 
     Leases fail where a leader is replaced soon after it was heard last, so there are more of the faults that bring that about.
@@ -209,12 +209,12 @@ def _within(draw: Random, chaos: Chaos, bound: int) -> Chaos:
 # --- strategies ---------------------------------------------------------------------------------------------------------
 
 
-def _storm(draw: Random, wanted: Mapping[str, Any]) -> Chaos:
+def _storm(draw: Random, wanted: Mapping[str, Any]) -> ChaosConfig:
     nodes = wanted.get("nodes", draw.choice((3, 3, 3, 4, 5, 5)))
     seconds = wanted.get("seconds", draw.uniform(3.0, 10.0))
     ids = _ids(nodes)
     faults = _rough(draw, ids, seconds)
-    moments = [moment for moment in MOMENTS if moment not in {"configured", *OF_SNAPSHOTS}]
+    moments = [moment for moment in TRIGGER_EVENT_STRIDES if moment not in {"configured", *OF_SNAPSHOTS}]
     if draw.random() < TRANSFERS and nodes > 1:
         faults += _timed(draw, ids, seconds, ("transfer",), draw.uniform(0.5, 3.0))
         moments += [OF_TRANSFERS] * 3  # one in four, where they come
@@ -225,7 +225,7 @@ def _storm(draw: Random, wanted: Mapping[str, Any]) -> Chaos:
     if draw.random() < 0.6:
         kinds = ("partition", "kill", "pause", "rot") if draw.random() < 0.2 else ("partition", "kill", "pause")
         faults += _timed(draw, ids, seconds, kinds, draw.uniform(0.3, 1.0))
-    return Chaos(
+    return ChaosConfig(
         strategy="storm",
         nodes=nodes,
         seconds=seconds,
@@ -236,12 +236,16 @@ def _storm(draw: Random, wanted: Mapping[str, Any]) -> Chaos:
     )
 
 
-def _swarm(draw: Random, wanted: Mapping[str, Any]) -> Chaos:
+def _swarm(draw: Random, wanted: Mapping[str, Any]) -> ChaosConfig:
     nodes = wanted.get("nodes", draw.choice((1, 2, 3, 3, 3, 4, 5, 5, 5, 6, 7, 9)))
     seconds = wanted.get("seconds", draw.uniform(6.0, 15.0))
     ids = _ids(nodes)
-    kinds = [kind for kind in TIMED if draw.random() < 0.4 and (nodes > 1 or not FAMILIES[kind].alone)] or ["kill"]
-    return Chaos(
+    kinds = [
+        kind
+        for kind in TIMED_SIM_CHAOS_TYPES
+        if draw.random() < 0.4 and (nodes > 1 or not FAULT_TYPES[kind].single_node_unsupported_reason)
+    ] or ["kill"]
+    return ChaosConfig(
         strategy="swarm",
         nodes=nodes,
         seconds=seconds,
@@ -252,37 +256,39 @@ def _swarm(draw: Random, wanted: Mapping[str, Any]) -> Chaos:
     )
 
 
-def _uniform(draw: Random, wanted: Mapping[str, Any]) -> Chaos:
+def _uniform(draw: Random, wanted: Mapping[str, Any]) -> ChaosConfig:
     seconds, nodes = wanted.get("seconds", 15.0), wanted.get("nodes", 5)
-    return Chaos(
+    return ChaosConfig(
         strategy="uniform",
         nodes=nodes,
         seconds=seconds,
         rate=wanted.get("rate", 100),
         concurrency=wanted.get("concurrency", 8),
         conditions=Conditions(network=NetworkConditions(stream=False)),
-        faults=tuple(_timed(draw, _ids(nodes), seconds, TIMED, 1.0)),
+        faults=tuple(_timed(draw, _ids(nodes), seconds, TIMED_SIM_CHAOS_TYPES, 1.0)),
     )
 
 
-def _lying_disk(draw: Random, wanted: Mapping[str, Any]) -> Chaos:
+def _lying_disk(draw: Random, wanted: Mapping[str, Any]) -> ChaosConfig:
     """One disk says that its syncs are done, and is not; power goes where something was just acknowledged."""
     chaos = _storm(draw, wanted)
     ids = _ids(chaos.nodes)
     end = _end(chaos.seconds)
-    faults = [Fault("lie", LIE.name, LIE.name, (draw.choice(ids),), {"order": ids}, 0, end)]
+    faults = [Fault("lie", LYING_FSYNC.name, LYING_FSYNC.name, (draw.choice(ids),), {"order": ids}, 0, end)]
     for number in range(1, REPEATS + 1):
         at = Trigger(on="op-ok", nth=3 * number, within=end)
         until = Trigger(on="installed", after=200 * MILLISECOND)
-        faults.append(Fault(f"power-{number}", "power", "power", ("all",), {"order": shuffled(draw, ids)}, at, until))
-    return replace(chaos, strategy=CONTROL, faults=tuple(faults))
+        faults.append(
+            Fault(f"power-{number}", "power", "power", ("all",), {"order": shuffled_copy(draw, ids)}, at, until)
+        )
+    return replace(chaos, strategy=CONTROL_STRATEGY, faults=tuple(faults))
 
 
-_DRAWERS: dict[str, Callable[[Random, Mapping[str, Any]], Chaos]] = {
+_DRAWERS: dict[str, Callable[[Random, Mapping[str, Any]], ChaosConfig]] = {
     "storm": _storm,
     "swarm": _swarm,
     "uniform": _uniform,
-    CONTROL: _lying_disk,
+    CONTROL_STRATEGY: _lying_disk,
 }
 
 
@@ -298,7 +304,7 @@ def _end(seconds: float) -> int:
 # --- members that come and go ---------------------------------------------------------------------------------------------
 
 
-def _with_moves(draw: Random, chaos: Chaos) -> Chaos:
+def _with_moves(draw: Random, chaos: ChaosConfig) -> ChaosConfig:
     """The same run with changes of the membership: at random, and faults that follow each new configuration.
 
     Who has left is not stopped, so pre-votes are needed, and votes are withheld: else it would disturb for ever (thesis
@@ -310,12 +316,12 @@ def _with_moves(draw: Random, chaos: Chaos) -> Chaos:
     if draw.random() < 0.5:
         faults += _rule(draw, "moved", ids, chaos.seconds, ("configured",))
     if draw.random() < 0.3:
-        faults += _rule(draw, "moving", ids, chaos.seconds, list(MOMENTS), MEMBERS.name)
+        faults += _rule(draw, "moving", ids, chaos.seconds, list(TRIGGER_EVENT_STRIDES), MEMBERS.name)
     chaos = _with_limits(chaos, pre_vote=True, sticky=True)
     founders = draw.choice((0, draw.randint(1, chaos.nodes)))
     chaos = _under(chaos, founders=founders, host=replace(chaos.conditions.host, incarnations=True))
     left = {fault.id for fault in faults}
-    return replace(chaos, faults=tuple(fault for fault in faults if awaited(fault.at) <= left))
+    return replace(chaos, faults=tuple(fault for fault in faults if awaited_fault_ids(fault.at) <= left))
 
 
 # --- the world ----------------------------------------------------------------------------------------------------------
@@ -398,7 +404,7 @@ def _rule(
     if draw.random() < CRASHES and not only:
         # The process dies while it writes, and the power goes soon after it is back.
         moment, does, again = draw.choice(WRITES), "kill", "power"
-    stride = draw.randint(1, MOMENTS[moment])
+    stride = draw.randint(1, TRIGGER_EVENT_STRIDES[moment])
     nth = draw.randint(1, stride)
     after, lasts = draw.choice(AFTER), draw.choice(LASTS)
     play = draw.choice((0.0, 0.3, 1.0))
@@ -423,10 +429,10 @@ def _played(draw: Random, time: int, play: float) -> int:
     return round(time * (1.0 + play * draw.uniform(-1.0, 1.0)))
 
 
-def _fault(draw: Random, name: str, act: Act, ids: tuple[str, ...], at: Moment, until: Moment) -> Fault:
+def _fault(draw: Random, name: str, act: Act, ids: tuple[str, ...], at: FaultTime, until: FaultTime) -> Fault:
     family, kind, targets, parameters = act(draw, ids)
     if "order" not in parameters:
-        parameters = {"order": shuffled(draw, ids), **parameters}
+        parameters = {"order": shuffled_copy(draw, ids), **parameters}
     return Fault(name, family, kind or family, targets, parameters, at, until)
 
 
@@ -436,13 +442,13 @@ def _holds(draw: Random) -> bool:
 
 
 def _of_family(family: str, draw: Random, ids: tuple[str, ...]) -> Drawn:
-    drawn = FAMILIES[family].at_random
+    drawn = FAULT_TYPES[family].sample_for_chaos
     assert drawn is not None, f"chaos has no {family} faults"
     return family, *drawn(draw, ids)
 
 
 Drawn = tuple[str, str, tuple[str, ...], dict[str, Any]]
-"""A family, and what is drawn of its fault, as in `harness/faults/family.py`."""
+"""A family, and what is drawn of its fault, as in `harness/faults/fault_type.py`."""
 
 Act = Callable[[Random, tuple[str, ...]], Drawn]
 """Given all nodes."""
@@ -454,7 +460,12 @@ ACTS: dict[str, Act] = {
     "power": lambda _draw, _ids: ("power", "", ACTOR, {}),
     "cut-short": lambda draw, _ids: (draw.choice(ENDS), "", ACTOR, {"effects": draw.randint(1, 6)}),
     "kill-another": lambda draw, _ids: (draw.choice(ENDS), "", (draw.choice(OTHERS),), {}),
-    "isolate": lambda draw, ids: ("partition", "isolate", ACTOR, {"order": shuffled(draw, ids), "hold": _holds(draw)}),
+    "isolate": lambda draw, ids: (
+        "partition",
+        "isolate",
+        ACTOR,
+        {"order": shuffled_copy(draw, ids), "hold": _holds(draw)},
+    ),
     "isolate-pair": lambda draw, _ids: ("partition", "isolate", (*ACTOR, "one"), {"hold": _holds(draw)}),
     "one-way": lambda draw, _ids: ("partition", "one-way", ACTOR, {"direction": draw.choice(("deaf", "mute"))}),
     "pause": lambda _draw, _ids: ("pause", "", ACTOR, {}),

@@ -21,15 +21,15 @@ from splitbrain.workloads.workload import Workload
 _adopted: dict[str, str] = {}  # name -> the file that it came from
 
 
-class OwnWorkloadError(Exception):
+class UserWorkloadError(Exception):
     """The file is none, or has no workload; the sentence says what is expected."""
 
 
-def adopt(file: str) -> tuple[str, ...]:
+def register_workload_file(file: str) -> tuple[str, ...]:
     """Adds the workloads of a file to the catalog, and returns their names. Raises `OwnWorkloadError`."""
     path = Path(file).resolve()
     if not path.is_file():
-        raise OwnWorkloadError(
+        raise UserWorkloadError(
             f"there is no file {file}: --workload takes the name of a workload, or a Python file with one"
         )
     module = _loaded(path, file)
@@ -37,15 +37,17 @@ def adopt(file: str) -> tuple[str, ...]:
         each for each in vars(module).values() if isinstance(each, Workload) and WORKLOADS.get(each.name) is not each
     ]
     if not found:
-        raise OwnWorkloadError(
+        raise UserWorkloadError(
             f"{file} has no workload: expected NAME = Workload(...), from splitbrain.workloads.workload"
         )
     for each in found:
         if each.name in WORKLOADS and _adopted.get(each.name) != str(path):
-            raise OwnWorkloadError(f"{file} has a workload {each.name!r}, but that name is taken: choose another one")
+            raise UserWorkloadError(f"{file} has a workload {each.name!r}, but that name is taken: choose another one")
         if odd := _first_asked(each) - {*each.kinds}:
             kinds = ", ".join(each.kinds)
-            raise OwnWorkloadError(f"{file}: the workload {each.name!r} asks {min(odd)!r}, but its `kinds` are {kinds}")
+            raise UserWorkloadError(
+                f"{file}: the workload {each.name!r} asks {min(odd)!r}, but its `kinds` are {kinds}"
+            )
         model = str(path.parent / each.model) if is_file_reference(each.model) else each.model
         if isinstance(vars(module).get(model), type):  # a class of the same file
             model = f"{path}:{model}"
@@ -62,13 +64,13 @@ def _first_asked(workload: Workload) -> set[str]:
     return set()
 
 
-def mistake_in(files: Collection[str], error: BaseException) -> str:
+def locate_error_in_files(files: Collection[str], error: BaseException) -> str:
     """Where in a user's own files an error came up; "" if it did elsewhere."""
     places = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename in files]
     return f"{places[-1].filename}, line {places[-1].lineno}, in {places[-1].name}" if places else ""
 
 
-def origin(name: str) -> str:
+def workload_source_file(name: str) -> str:
     """The file that a workload came from; "" for one that ships."""
     return _adopted.get(name, "")
 
@@ -77,6 +79,6 @@ def _loaded(path: Path, file: str) -> ModuleType:
     try:
         return load_user_module(path)
     except SystemExit:
-        raise OwnWorkloadError(f"{file} {EXITED_WHILE_LOADING}") from None
+        raise UserWorkloadError(f"{file} {EXITED_WHILE_LOADING}") from None
     except Exception as error:
-        raise OwnWorkloadError(f"{file} cannot be loaded: {type(error).__name__}: {error}") from error
+        raise UserWorkloadError(f"{file} cannot be loaded: {type(error).__name__}: {error}") from error

@@ -48,14 +48,14 @@ RECIPE = f"debian 2 {SHELL} {NEEDLESS} {DROPPED.pattern} {JAVAS.pattern} {APPLET
 """Names what this module makes of given packages: an image in the engine that was made otherwise is not used."""
 
 
-class Files(msgspec.Struct, frozen=True):
+class RootFilesystem(msgspec.Struct, frozen=True):
     """A file system as a tar, and the packages that it was made of ("name_version_arch")."""
 
     tar: Path
     packages: tuple[str, ...]
 
 
-def files_of(roots: Sequence[str], folder: Path, progress: Callable[[str], None]) -> Files:
+def build_rootfs(roots: Sequence[str], folder: Path, progress: Callable[[str], None]) -> RootFilesystem:
     """Fetches packages, with all that they depend on, and packs them; both into `folder`.
 
     Raises `ClusterError` where this machine has no apt, or it fails.
@@ -67,7 +67,7 @@ def files_of(roots: Sequence[str], folder: Path, progress: Callable[[str], None]
     names = tuple(archive.stem for archive in archives)
     tar = folder / "files.tar"
     _pack(archives, names, tar)
-    return Files(tar, names)
+    return RootFilesystem(tar, names)
 
 
 def _fetch(roots: Sequence[str], folder: Path, progress: Callable[[str], None]) -> list[Path]:

@@ -16,8 +16,8 @@ from docker.errors import ImageNotFound
 from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.containers.client import Engine, labels_of, remove_container, words_of
-from splitbrain.harness.containers.debian_rootfs import RECIPE, files_of
+from splitbrain.harness.containers.debian_rootfs import RECIPE, build_rootfs
+from splitbrain.harness.containers.docker_engine import Engine, format_engine_error, labels_for_run, remove_container
 
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 PLATFORMS = {"amd64": "x86_64", "arm64": "aarch64"}
@@ -45,17 +45,19 @@ def has_image(engine: Engine, tag: str) -> bool:
     return True
 
 
-def id_of_image(engine: Engine, name: str) -> str:
+def resolve_image_id(engine: Engine, name: str) -> str:
     """The id of the image that has this name now. Raises `ClusterError` if there is none."""
     try:
         return str(engine.images.get(name).id)
     except ImageNotFound as error:
         raise ClusterError(f"the Docker engine has no image {name}: pull or build it first") from error
     except RequestException as error:
-        raise ClusterError(f"the Docker engine does not say what image {name} is: {words_of(error)}") from error
+        raise ClusterError(
+            f"the Docker engine does not say what image {name} is: {format_engine_error(error)}"
+        ) from error
 
 
-def said_by_image(engine: Engine, image: str, words: Sequence[str], seconds: float, program: str = "") -> str:
+def run_in_image(engine: Engine, image: str, words: Sequence[str], seconds: float, program: str = "") -> str:
     """What an image's program prints when it is started alone, with these words behind it.
 
     `program` is another one than its own. Raises what the engine raises.
@@ -63,7 +65,7 @@ def said_by_image(engine: Engine, image: str, words: Sequence[str], seconds: flo
     container = engine.containers.create(
         image,
         list(words),
-        labels=labels_of(f"ask-{secrets.token_hex(4)}"),
+        labels=labels_for_run(f"ask-{secrets.token_hex(4)}"),
         network_mode="none",
         cap_drop=["ALL"],
         **({"entrypoint": [program]} if program else {}),
@@ -81,14 +83,14 @@ def architecture(engine: Engine) -> str:
     return str(engine.version()["Arch"])
 
 
-def tag_of_packages(repository: str, packages: Sequence[str]) -> str:
+def package_image_tag(repository: str, packages: Sequence[str]) -> str:
     """The tag of the image that `image_of_packages` makes."""
     return f"{repository}:{hashlib.sha256(f'{RECIPE} {sorted(packages)}'.encode()).hexdigest()[:12]}"
 
 
-def image_of_packages(engine: Engine, repository: str, packages: Sequence[str], say: Say) -> str:
+def ensure_package_image(engine: Engine, repository: str, packages: Sequence[str], say: Say) -> str:
     """The tag of an image with these Debian packages and what they need, made if the engine lacks it. Raises `ClusterError`."""
-    tag = tag_of_packages(repository, packages)
+    tag = package_image_tag(repository, packages)
     if has_image(engine, tag):
         return tag
     here, there = platform.machine(), PLATFORMS.get(architecture(engine), "unknown")
@@ -96,7 +98,7 @@ def image_of_packages(engine: Engine, repository: str, packages: Sequence[str], 
         raise ClusterError(f"the packages of this machine ({here}) do not run on the Docker engine's ({there})")
     say(f"building a container image of the Debian packages {', '.join(packages)}")
     with tempfile.TemporaryDirectory(prefix="splitbrain-packages-") as name:
-        files = files_of(packages, Path(name), say)
+        files = build_rootfs(packages, Path(name), say)
         if (size := files.tar.stat().st_size // 1_000_000) > MUCH:
             say(f"with their dependencies these are {len(files.packages)} packages, {size} MB: this takes a moment")
         changes = [f'LABEL {LABEL_PACKAGES}="{" ".join(files.packages)}"', f"ENV PATH={PATH}", 'CMD ["sh"]']
@@ -111,7 +113,7 @@ def import_files(engine: Engine, tar: Path, tag: str, changes: Sequence[str]) ->
         with tar.open("rb") as files:
             engine.api.import_image_from_data(files, repository=repository, tag=version, changes=list(changes))
     except RequestException as error:
-        raise ClusterError(f"the Docker engine did not accept the image {tag}: {words_of(error)}") from error
+        raise ClusterError(f"the Docker engine did not accept the image {tag}: {format_engine_error(error)}") from error
 
 
 def build_image(engine: Engine, tag: str, **recipe: Any) -> None:
@@ -123,7 +125,7 @@ def build_image(engine: Engine, tag: str, **recipe: Any) -> None:
             said += COLOUR.sub("", str(line.get("stream", ""))).splitlines()
             errors += str(line.get("error", "")).splitlines()
     except RequestException as error:
-        raise ClusterError(f"the image {tag} could not be built: {words_of(error)}") from error
+        raise ClusterError(f"the image {tag} could not be built: {format_engine_error(error)}") from error
     if errors:
         words = [line.strip() for line in said if line.strip() and not line.startswith((" --->", "Step ", "Removing "))]
         before = f"; before that: {' / '.join(words[-2:])}" if words else ""

@@ -20,19 +20,19 @@ from docker.client import DockerClient
 from docker.errors import APIError
 from requests.exceptions import RequestException
 
-from splitbrain.harness.bootstrap import installers, last_words
+from splitbrain.harness.bootstrap import extract_error_line, find_installers
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.containers.client import Engine, connect, words_of
 from splitbrain.harness.containers.debian_rootfs import RECIPE, FixedTar
+from splitbrain.harness.containers.docker_engine import Engine, connect_to_engine, format_engine_error
 from splitbrain.harness.containers.images import (
     LABEL_PACKAGES,
     PLATFORMS,
     Say,
     architecture,
     build_image,
+    ensure_package_image,
     has_image,
-    image_of_packages,
-    tag_of_packages,
+    package_image_tag,
 )
 
 REGISTRY_BASE = "python:3.11-slim-bookworm"
@@ -42,18 +42,18 @@ BASE_REPOSITORY = "splitbrain-base"
 PYTHON = ("python3-minimal", "libpython3-stdlib")
 NODE_LIBRARIES = ("crc32c", "httptools", "msgspec", "uvloop")
 LOCK = Path("requirements/run.lock")
-ROOT = Path(__file__).resolve().parents[2]
-DOCKERFILE = ROOT / "docker" / "Dockerfile"
+PROJECT_ROOT = Path(__file__).resolve().parents[2]
+DOCKERFILE = PROJECT_ROOT / "docker" / "Dockerfile"
 
 
-def ensure_image(source: Path, say: Say, engine: Engine) -> str:
+def ensure_node_image(source: Path, say: Say, engine: Engine) -> str:
     """The tag of the image of the node in `source` (the folder that holds raftnode/), built if the engine lacks it.
 
     Raises `ClusterError` where there is no base, or the build fails.
     """
     if not (source / "raftnode" / "__main__.py").is_file():
         raise ClusterError(f"{source} holds no raftnode package: there is no node to build an image of")
-    lock = node_lock((source / LOCK if (source / LOCK).is_file() else ROOT / LOCK).read_text(encoding="utf-8"))
+    lock = node_lock((source / LOCK if (source / LOCK).is_file() else PROJECT_ROOT / LOCK).read_text(encoding="utf-8"))
     tag = f"{NODE_REPOSITORY}:{digest_of(source, lock)}"
     if has_image(engine, tag):
         return tag
@@ -100,14 +100,14 @@ def _node_files(source: Path) -> Iterator[tuple[str, bytes]]:
 
 def _ensure_base(engine: Engine, say: Say) -> str:
     """The tag of a base that the engine has, else one from the registry, else one made of Debian packages."""
-    for tag in (REGISTRY_BASE, tag_of_packages(BASE_REPOSITORY, PYTHON)):
+    for tag in (REGISTRY_BASE, package_image_tag(BASE_REPOSITORY, PYTHON)):
         if has_image(engine, tag):
             return tag
     refusal = _pull(REGISTRY_BASE)
     if not refusal:
         return REGISTRY_BASE
     try:
-        return image_of_packages(engine, BASE_REPOSITORY, PYTHON, say)
+        return ensure_package_image(engine, BASE_REPOSITORY, PYTHON, say)
     except ClusterError as error:
         raise ClusterError(
             f"{REGISTRY_BASE} could not be pulled ({refusal}), and no base could be made of Debian packages ({error}): load"
@@ -131,7 +131,7 @@ def _pull(tag: str) -> str:
         impatient.images.pull(tag)
     except APIError as error:
         # A chain of causes, of which the last says something: "...: dial tcp: lookup X: no such host".
-        return words_of(error).rpartition(": ")[2].strip() or words_of(error)
+        return format_engine_error(error).rpartition(": ")[2].strip() or format_engine_error(error)
     except RequestException:
         return f"no answer in {REGISTRY_SECONDS} s"
     finally:
@@ -151,11 +151,11 @@ def _fetch_libraries(lock: str, python: str, architecture: str, target: Path) ->
     for_pip = [word for version in versions for word in ("--platform", f"{version}_{machine}")]
     for_uv = ["--python", sys.executable, "--python-platform", f"{machine}-unknown-linux-gnu"]
     refusal = f"neither pip nor uv is installed beside {sys.executable}, or uv on PATH"
-    for tool in installers(ROOT):
+    for tool in find_installers(PROJECT_ROOT):
         done = tool.install(*common, *(for_uv if tool.is_uv else for_pip), "-r", str(requirements))
         if done.returncode == 0:
             return
-        refusal = last_words(done.stdout)
+        refusal = extract_error_line(done.stdout)
     raise ClusterError(f"the node's libraries could not be fetched: {refusal}")
 
 
@@ -177,8 +177,8 @@ def _context(source: Path, lock: str, libraries: Path) -> io.BytesIO:
 def main() -> int:
     """Builds the image of this tree's node and tags it `latest`."""
     try:
-        engine = connect()
-        tag = ensure_image(ROOT, lambda sentence: print(sentence, file=sys.stderr), engine)
+        engine = connect_to_engine()
+        tag = ensure_node_image(PROJECT_ROOT, lambda sentence: print(sentence, file=sys.stderr), engine)
         engine.images.get(tag).tag(NODE_REPOSITORY, "latest")
     except ClusterError as error:
         print(error, file=sys.stderr)

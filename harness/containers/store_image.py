@@ -16,15 +16,15 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.containers.client import Engine
+from splitbrain.harness.containers.docker_engine import Engine
 from splitbrain.harness.containers.images import (
     Image,
     Say,
     build_image,
+    ensure_package_image,
     has_image,
-    id_of_image,
-    image_of_packages,
     import_files,
+    resolve_image_id,
 )
 
 PACKAGES_REPOSITORY = "splitbrain-packages"
@@ -35,7 +35,7 @@ CONTAINERS_OWN = frozenset({"boot", "dev", "lost+found", "media", "mnt", "proc",
 """Top folders of which a container has its own, or which mean nothing to it."""
 
 
-def can_be_shown(folder: Path) -> bool:
+def can_bind_mount(folder: Path) -> bool:
     """Whether containers can have a folder of this machine under its path."""
     return len(folder.parts) > 2 or (len(folder.parts) == 2 and folder.name not in CONTAINERS_OWN)
 
@@ -49,21 +49,21 @@ class ImageRequest(msgspec.Struct, frozen=True):
     folders: Sequence[str] = ()  # that its nodes need where there is none of these, beside the system's
 
 
-def store_image(wanted: ImageRequest, say: Say, engine: Engine) -> Image:
+def ensure_store_image(wanted: ImageRequest, say: Say, engine: Engine) -> Image:
     """What the nodes run in, made if the engine lacks it. Raises `ClusterError`."""
     if wanted.image:
-        return Image(id_of_image(engine, wanted.image), wanted.image)
+        return Image(resolve_image_id(engine, wanted.image), wanted.image)
     if wanted.dockerfile:
         return _built(Path(wanted.dockerfile), say, engine)
     if wanted.packages:
         try:
-            tag = image_of_packages(engine, PACKAGES_REPOSITORY, [*wanted.packages, SYNCS_BY], say)
+            tag = ensure_package_image(engine, PACKAGES_REPOSITORY, [*wanted.packages, SYNCS_BY], say)
         except ClusterError as error:
             raise ClusterError(
                 f"no image could be made of the Debian packages {', '.join(wanted.packages)}: {error}; an image that has the"
                 " store's programs does as well: --build image:NAME"
             ) from error
-        return Image(id_of_image(engine, tag), f"of the packages {', '.join(wanted.packages)}")
+        return Image(resolve_image_id(engine, tag), f"of the packages {', '.join(wanted.packages)}")
     return _of_this_machine(wanted.folders, engine)
 
 
@@ -74,13 +74,13 @@ def _built(dockerfile: Path, say: Say, engine: Engine) -> Image:
     say(f"building the image of {dockerfile}")
     tag = f"{BUILT_REPOSITORY}:{hashlib.sha256(str(dockerfile).encode()).hexdigest()[:12]}"
     build_image(engine, tag, path=str(dockerfile.parent), dockerfile=dockerfile.name)
-    return Image(id_of_image(engine, tag), f"of {dockerfile}")
+    return Image(resolve_image_id(engine, tag), f"of {dockerfile}")
 
 
 def _of_this_machine(needed: Iterable[str], engine: Engine) -> Image:
     """An empty image, and what this machine has."""
     folders = {Path(folder).resolve() for folder in [*needed, sys.prefix, sys.base_prefix] if folder}
-    if hidden := next((folder for folder in folders if not can_be_shown(folder)), None):
+    if hidden := next((folder for folder in folders if not can_bind_mount(folder)), None):
         raise ClusterError(f"each container has its own {hidden}: move the adapter from there into a folder of its own")
     if not has_image(engine, EMPTY):
         with tempfile.TemporaryDirectory(prefix="splitbrain-empty-") as name:
@@ -89,4 +89,4 @@ def _of_this_machine(needed: Iterable[str], engine: Engine) -> Image:
             import_files(engine, tar, EMPTY, [])
     system = [f"/{path.name}" for path in Path("/").iterdir() if path.is_dir() and path.name not in CONTAINERS_OWN]
     apart = [str(folder) for folder in folders if folder.parts[1] in CONTAINERS_OWN]
-    return Image(id_of_image(engine, EMPTY), "of this machine's own files", tuple(sorted([*system, *apart])))
+    return Image(resolve_image_id(engine, EMPTY), "of this machine's own files", tuple(sorted([*system, *apart])))

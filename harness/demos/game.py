@@ -8,15 +8,15 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.builtin.log_dump import in_words
-from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_in_steps, judge_history
-from splitbrain.harness.cluster import NANOSECONDS, Completion, Fault, FaultProgress, Report
-from splitbrain.harness.driver.worker import Worker, completion_of, request_for
-from splitbrain.harness.reports.steps import Scene, SceneEvent, Storyboard
+from splitbrain.harness.adapters.builtin.log_dump import format_command
+from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_with_step_budget, check_workload_history
+from splitbrain.harness.cluster import NANOSECONDS, ClusterReport, Completion, Fault, FaultProgress
+from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
+from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.env.config import MILLISECOND, Conditions, NetworkConditions
-from splitbrain.harness.sim.env.host import Watching
-from splitbrain.harness.sim.setup import build_named
+from splitbrain.harness.sim.env.host import StepObserver
+from splitbrain.harness.sim.setup import resolve_build
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.build import CURRENT
 from splitbrain.workloads.generator import Op
@@ -57,13 +57,13 @@ class Game:
             workers=nodes * CLIENTS,
             seed=seed,
             conditions=SLOW,
-            build=build_named(build),
-            watch=Watching(),
+            build=resolve_build(build),
+            observer=StepObserver(),
         )
         self._workers = [Worker(number, nodes * CLIENTS) for number in range(nodes * CLIENTS)]
         self._open: dict[int, Asked] = {}  # worker -> its question
         self._labels: dict[int, dict[int, str]] = {}
-        self._stage = Storyboard(self.ids, self._labels)
+        self._stage = ClusterStateTracker(self.ids, self._labels)
         self._faults: dict[str, str] = {}  # "cut n1" -> the fault's id
         self._whom: dict[str, str] = {}  # fault -> node
         self._made = 0  # faults so far
@@ -73,9 +73,9 @@ class Game:
     def now(self) -> int:
         return self._cluster.now()
 
-    def advance(self, milliseconds: int) -> list[Scene]:
+    def advance(self, milliseconds: int) -> list[VisualiserStep]:
         """Lets time pass, and tells what happened meanwhile."""
-        scenes: list[Scene] = []
+        scenes: list[VisualiserStep] = []
         until = self.now + milliseconds * MILLISECOND
         while self.now < until:
             for report in self._cluster.poll(min(until, self.now + STEP)):
@@ -85,15 +85,15 @@ class Game:
     def ask(self, node: str, f: str, value: Any = None) -> None:
         """A client of that node writes or reads X. Raises ValueError if all clients there are waiting."""
         place = self.ids.index(node)
-        free = [each for each in self._workers[place :: len(self.ids)] if each.asked is None]
+        free = [each for each in self._workers[place :: len(self.ids)] if each.open_op is None]
         if not free:
             raise ValueError(f"all clients at {node} are waiting for an answer")
         worker = free[0]
-        op = worker.begin(Op(WORKLOAD, f, KEY, value))
+        op = worker.begin_operation(Op(WORKLOAD, f, KEY, value))
         self._record(op, worker)
         self._open[worker.number] = asked = Asked(node, f, value, self.now)
         self.asked.append(asked)
-        self._cluster.submit(request_for(worker, node, PATIENCE, ATTEMPT))
+        self._cluster.submit(build_request(worker, node, PATIENCE, ATTEMPT))
 
     def toggle(self, what: str, node: str) -> None:
         """Cuts a node off or kills it; or, where that has been done, takes it back."""
@@ -113,36 +113,36 @@ class Game:
         """What is cut off or killed now: "cut n1"."""
         return sorted(self._faults)
 
-    def scene(self) -> Scene:
+    def scene(self) -> VisualiserStep:
         """All nodes as they are now."""
-        return self._stage.scene(SceneEvent(self.now, "", "now"), ("", []), 0)
+        return self._stage.capture_step(VisualiserEvent(self.now, "", "now"), ("", []), 0)
 
     def verdict(self) -> tuple[str, str]:
         """The verdict on the answers, and its explanation."""
-        verdict = judge_history(WORKLOAD, self._events, LINEARIZABLE, check_in_steps)
+        verdict = check_workload_history(WORKLOAD, self._events, LINEARIZABLE, check_with_step_budget)
         return verdict.verdict, verdict.explanation or verdict.reason
 
     def _record(self, op: Op, worker: Worker) -> None:
         about = {"i": len(self._events), "t": self.now, "workload": WORKLOAD, "key": KEY, "op": worker.op_id}
         self._events.append({**about, "type": op.type, "process": op.process, "f": op.f, "value": op.value})
 
-    def _taken(self, report: Report) -> list[Scene]:
+    def _taken(self, report: ClusterReport) -> list[VisualiserStep]:
         """The scenes that a report makes."""
         if isinstance(report, Completion):
             self._completed(report)
             return []
         if isinstance(report, FaultProgress):
             told = report.phase in {"installed", "healed"}
-            return self._happened(SceneEvent(self.now, "", "fault", self._told(report))) if told else []
+            return self._happened(VisualiserEvent(self.now, "", "fault", self._told(report))) if told else []
         if report.kind == "invariant-broken":
             says = f"Here a rule is broken, and the simulation ends: {report.fields['sentence']}"
-            return self._happened(SceneEvent(report.at, report.node, "broken", {"says": says}))
+            return self._happened(VisualiserEvent(report.at, report.node, "broken", {"says": says}))
         self._label()
-        return self._happened(SceneEvent(report.at, report.node, report.kind, report.fields))
+        return self._happened(VisualiserEvent(report.at, report.node, report.kind, report.fields))
 
-    def _happened(self, happening: SceneEvent) -> list[Scene]:
-        said = self._stage.take(happening)
-        return [self._stage.scene(happening, said, 0)] if said[0] else []
+    def _happened(self, happening: VisualiserEvent) -> list[VisualiserStep]:
+        said = self._stage.apply_event(happening)
+        return [self._stage.capture_step(happening, said, 0)] if said[0] else []
 
     def _told(self, progress: FaultProgress) -> dict[str, Any]:
         begins = progress.phase == "installed"
@@ -156,10 +156,10 @@ class Game:
 
     def _completed(self, completion: Completion) -> None:
         worker, asked = self._workers[completion.worker], self._open.pop(completion.worker)
-        assert worker.asked is not None, "a worker whose question is open has asked"
-        done, _ = completion_of(worker.asked, completion)
+        assert worker.open_op is not None, "a worker whose question is open has asked"
+        done, _ = classify_completion(worker.open_op, completion)
         self._record(done, worker)
-        worker.end(done)
+        worker.end_operation(done)
         asked.end, asked.type, asked.result = self.now, done.type, done.value
         asked.answered_by = completion.attempts[-1].node if completion.attempts else ""
 
@@ -172,4 +172,4 @@ class Game:
                 terms = self._labels.setdefault(index, {})
                 if entry.term in terms:
                     break
-                terms[entry.term] = in_words(entry.command)
+                terms[entry.term] = format_command(entry.command)

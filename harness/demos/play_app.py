@@ -14,9 +14,9 @@ from starlette.routing import Route
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.demos.game import BUILDS, Game
-from splitbrain.harness.reports.steps import Scene
-from splitbrain.harness.reports.templates import page_of
-from splitbrain.harness.web.app import LOOPBACK
+from splitbrain.harness.reports.templates import render_html_page
+from splitbrain.harness.reports.visualiser_steps import VisualiserStep
+from splitbrain.harness.web.app import LOOPBACK_HOSTS
 
 LONGEST = 2000  # milliseconds of the cluster's time that one request may let pass
 MOST_TABLES = 20
@@ -57,7 +57,7 @@ class Tables:
                 del self._games[next(iter(self._games))]  # that was played at longest ago
 
     def _moved(self, move: Move) -> dict[str, Any]:
-        scenes: list[Scene] = []
+        scenes: list[VisualiserStep] = []
         verdict: tuple[str, str] | None = None
         match move.do:
             case "begin":
@@ -78,21 +78,21 @@ class Tables:
             "build": game.build,
             "now": game.now,
             "scene": scenes[-1] if scenes else game.scene(),
-            "told": [{"t": scene.t, "says": scene.says} for scene in scenes],
+            "told": [{"t": scene.at_ns, "says": scene.text} for scene in scenes],
             "asked": game.asked,
             "troubles": game.troubles,
             "verdict": verdict,
         }
 
 
-def table(build: str, nodes: int) -> Starlette:
+def create_play_app(build: str, nodes: int) -> Starlette:
     """The application. Raises ClusterError for a build that there is not."""
     game = Tables(build, nodes)
 
     async def page(_: Request) -> Response:
         styles, scripts = ["play.css", "game.css"], ["unpack.js", "scene.js", "game.js"]
         more = {"nodes": game.game.ids, "builds": BUILDS, "build": game.game.build}
-        return HTMLResponse(page_of("game.html", "pass", styles, scripts, title="Play with a cluster", **more))
+        return HTMLResponse(render_html_page("game.html", "pass", styles, scripts, title="Play with a cluster", **more))
 
     async def do(request: Request) -> Response:
         # A page of somebody else cannot send this type without being asked first.
@@ -106,5 +106,5 @@ def table(build: str, nodes: int) -> Starlette:
 
     return Starlette(
         routes=[Route("/", page), Route("/do", do, methods=["POST"])],
-        middleware=[Middleware(TrustedHostMiddleware, allowed_hosts=LOOPBACK)],
+        middleware=[Middleware(TrustedHostMiddleware, allowed_hosts=LOOPBACK_HOSTS)],
     )

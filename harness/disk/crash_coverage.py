@@ -20,7 +20,7 @@ from itertools import pairwise
 import msgspec
 
 
-class Phase(enum.StrEnum):
+class NodePhase(enum.StrEnum):
     """What a node is doing when it crashes."""
 
     FIRST_START = "first-start"  # starts with an empty data folder, before the cluster has formed
@@ -33,13 +33,13 @@ class Phase(enum.StrEnum):
     QUORUM = "quorum"  # starts again while the other nodes need it for a majority
 
 
-SERVING_PHASES = frozenset({Phase.LEADER, Phase.FOLLOWER, Phase.SERVING})
-STARTS = frozenset({Phase.RESTART, Phase.CATCH_UP, Phase.QUORUM})
+SERVING_PHASES = frozenset({NodePhase.LEADER, NodePhase.FOLLOWER, NodePhase.SERVING})
+RESTART_PHASES = frozenset({NodePhase.RESTART, NodePhase.CATCH_UP, NodePhase.QUORUM})
 
-WRITE = "write"
-CALLS = ("rename", "create", "unlink", "truncate", "allocate", "sync", WRITE)
+WRITE_CALL = "write"
+CALL_KINDS = ("rename", "create", "unlink", "truncate", "allocate", "sync", WRITE_CALL)
 METHOD_COSTS = {
-    method: dict(zip(CALLS, costs, strict=True))
+    method: dict(zip(CALL_KINDS, costs, strict=True))
     for method, costs in {
         # A rename or an unlink completes the update of one file, and a create begins that of the next. A sync changes
         # nothing that a killed process could see; it matters for a power cut.
@@ -61,16 +61,16 @@ MISS_COST = 6  # for each wait in vain since the point was last seen
 PROMISING_COST = 2
 # Exploring waits for the very cheapest calls, and otherwise lets all points pass to learn them. Maintenance is repeated
 # after a crash, which shows its points anyway.
-EXPLORING_LIMITS = {Phase.MAINTENANCE: 1}
+EXPLORING_LIMITS = {NodePhase.MAINTENANCE: 1}
 
 # The higher its weight, the fewer turns a phase gets. Code that runs rarely has the most bugs. Most crashes are
 # followed by others during the restart, so that phase needs few turns of its own. A turn in the phase `quorum` has
 # only one crash, while a turn in `catch-up` has several.
-TURN_WEIGHTS = {Phase.CATCH_UP: 0.7, Phase.QUORUM: 0.45, Phase.FOLLOWER: 3.0, Phase.RESTART: 3.0}
+TURN_WEIGHTS = {NodePhase.CATCH_UP: 0.7, NodePhase.QUORUM: 0.45, NodePhase.FOLLOWER: 3.0, NodePhase.RESTART: 3.0}
 DEFAULT_TURN_WEIGHT = 1.5
-SLOW_PHASES = frozenset({Phase.CATCH_UP, Phase.QUORUM})
+SLOW_PHASES = frozenset({NodePhase.CATCH_UP, NodePhase.QUORUM})
 SLOW_PHASE_WEIGHT = 8  # for stalls, errors and plain writes, which leave these phases to kills and power cuts at first
-KILLING_KINDS = frozenset({"kill", "power"})
+KILLING_FAULT_KINDS = frozenset({"kill", "power"})
 EXHAUSTED_WEIGHT = 2
 FAILED_WEIGHT = 8  # for a phase in which any crash is likely to repeat a violation
 TURNS_WITHOUT_CRASH = 3  # what a visit counts for if the node reached no point at all
@@ -78,20 +78,20 @@ VISITS_PER_EMPTY_VISIT = 4
 TYPICAL_SHARE = 1 / 4  # of the visits of a phase
 
 
-def call_of(point: str) -> str:
+def call_kind_of_point(point: str) -> str:
     """Returns the kind of call: "sync" for `sync wal/*.wal`."""
     return point.partition(" ")[0]
 
 
-def kind_of_method(method: str) -> str:
+def fault_kind_of_method(method: str) -> str:
     """Returns the kind of fault: "power" for `power cut before`."""
     return method.partition(" ")[0]
 
 
-class Visit(msgspec.Struct, frozen=True, omit_defaults=True):
+class CrashAttempt(msgspec.Struct, frozen=True, omit_defaults=True):
     """One attempt to crash a node in a phase."""
 
-    phase: Phase
+    phase: NodePhase
     method: str  # what is done at the point, such as "kill before"
     fired_at: str | None  # None: the node was not crashed
     seen: tuple[str, ...]  # all points that the node passed, in order
@@ -127,7 +127,9 @@ class PhaseRecord(msgspec.Struct):
 
     @property
     def scratch_points(self) -> set[str]:
-        pairs = [(str(record.follows), name) for name, record in self.points.items() if call_of(name) == "unlink"]
+        pairs = [
+            (str(record.follows), name) for name, record in self.points.items() if call_kind_of_point(name) == "unlink"
+        ]
         return {point for pair in pairs if pair[0] == pair[1].replace("unlink", "create", 1) for point in pair}
 
     def neighbours_of(self, point: str) -> set[str]:
@@ -140,14 +142,18 @@ class CoverageRecord(msgspec.Struct):
     """The coverage of one store, as it is saved."""
 
     version: int = 1
-    phases: dict[Phase, PhaseRecord] = {}
+    phases: dict[NodePhase, PhaseRecord] = {}
 
-    def add(self, visit: Visit) -> None:
+    def add_attempt(self, visit: CrashAttempt) -> None:
         phase = self.phases.setdefault(visit.phase, PhaseRecord())
         phase.visits += 1
         phase.empty_visits += visit.fired_at is None or visit.late
         if not visit.follow_up:
-            kind = WRITE if any(call_of(point) == WRITE for point in visit.seen) else kind_of_method(visit.method)
+            kind = (
+                WRITE_CALL
+                if any(call_kind_of_point(point) == WRITE_CALL for point in visit.seen)
+                else fault_kind_of_method(visit.method)
+            )
             phase.turns[kind] = phase.turns.get(kind, 0) + (1 if visit.fired_at else TURNS_WITHOUT_CRASH)
         for missed in visit.missed:
             phase.points.setdefault(missed, PointRecord()).misses += 1
@@ -166,7 +172,7 @@ class CoverageRecord(msgspec.Struct):
             for point in phase.points.values():
                 point.failures = 0
 
-    def failure_costs(self, phase: Phase) -> Counter[str]:
+    def failure_costs(self, phase: NodePhase) -> Counter[str]:
         """Returns an extra cost for each point at which a crash in this phase would probably repeat a violation."""
         costs: Counter[str] = Counter()
         for failed_phase, record in self.phases.items():
@@ -181,10 +187,10 @@ class CoverageRecord(msgspec.Struct):
         return costs
 
 
-class Choice(msgspec.Struct, frozen=True):
+class CrashChoice(msgspec.Struct, frozen=True):
     """Where to crash next: at the first point in this phase for which `method_at` returns a method."""
 
-    phase: Phase
+    phase: NodePhase
     methods: dict[str, str]  # by point; for points that are not known yet, by kind of call
     avoid: frozenset[str] = frozenset()  # the other known points
     wanted: tuple[str, ...] = ()  # the known points that are expected to come
@@ -192,51 +198,55 @@ class Choice(msgspec.Struct, frozen=True):
     def method_at(self, point: str) -> str | None:
         if point in self.avoid:
             return None
-        return self.methods.get(point) or self.methods.get(call_of(point))
+        return self.methods.get(point) or self.methods.get(call_kind_of_point(point))
 
 
-def choose_any_point(phase: Phase, methods: Sequence[str]) -> Choice:
+def choose_any_point(phase: NodePhase, methods: Sequence[str]) -> CrashChoice:
     """Returns the choice that crashes a node at its next call, with the method that suits the call best."""
-    return Choice(phase, {call: min(methods, key=lambda method: METHOD_COSTS[method][call]) for call in CALLS})
+    return CrashChoice(
+        phase, {call: min(methods, key=lambda method: METHOD_COSTS[method][call]) for call in CALL_KINDS}
+    )
 
 
 class CrashCoverage:
     """The coverage during a run. Methods may be called from any thread."""
 
     def __init__(self) -> None:
-        self.visits: list[Visit] = []  # those of this run
+        self.attempts: list[CrashAttempt] = []  # those of this run
         self._record = CoverageRecord()
         # Earlier runs may have had other settings of the store, so that this run cannot reach all of their points.
-        self._unreachable: dict[Phase, set[str]] = defaultdict(set)
+        self._unreachable: dict[NodePhase, set[str]] = defaultdict(set)
         self._lock = threading.Lock()
 
     def resume_from(self, earlier_runs: CoverageRecord) -> None:
         self._record = earlier_runs
 
-    def add(self, visit: Visit) -> None:
+    def add_attempt(self, visit: CrashAttempt) -> None:
         with self._lock:
-            self.visits.append(visit)
-            self._record.add(visit)
+            self.attempts.append(visit)
+            self._record.add_attempt(visit)
             unreachable = self._unreachable[visit.phase]
             if visit.missed:
                 unreachable.update(self._phase(visit.phase).points)
             unreachable.difference_update(visit.seen)
 
-    def typical_points(self, phase: Phase) -> frozenset[str]:
+    def typical_points(self, phase: NodePhase) -> frozenset[str]:
         with self._lock:
             return frozenset(self._phase(phase).typical_points)
 
-    def choose(self, phases: Sequence[Phase], methods: Sequence[str], *, writes: bool = False) -> Choice:
+    def choose_next_crash(
+        self, phases: Sequence[NodePhase], methods: Sequence[str], *, writes: bool = False
+    ) -> CrashChoice:
         """Returns the phase whose turn it is, with its cheapest points. Ties between phases are broken by order.
 
         With `writes`, only plain writes are considered; otherwise only the other calls are.
         """
-        calls = [call for call in CALLS if (call == WRITE) == writes]
-        kind = WRITE if writes else kind_of_method(methods[0])
+        calls = [call for call in CALL_KINDS if (call == WRITE_CALL) == writes]
+        kind = WRITE_CALL if writes else fault_kind_of_method(methods[0])
         with self._lock:
             phase = min(phases, key=lambda phase: self._weighted_turns(phase, kind))
             known, inherited = self._phase(phase).points, self._inherited(phase)
-            candidates = [point for point in (*known, *sorted(inherited)) if call_of(point) in calls]
+            candidates = [point for point in (*known, *sorted(inherited)) if call_kind_of_point(point) in calls]
             scratch = self._phase(phase).scratch_points
             extra = self._record.failure_costs(phase)
             for point in set(candidates):
@@ -255,9 +265,9 @@ class CrashCoverage:
                 limit = max(min(best[call][0] for call in calls), EXPLORING_LIMITS.get(phase, 0))
             chosen = {point: method for point, (cost, method) in best.items() if cost <= limit}
             wanted = tuple(point for point in expected if point in chosen)
-            return Choice(phase, chosen, frozenset(candidates) - chosen.keys(), wanted)
+            return CrashChoice(phase, chosen, frozenset(candidates) - chosen.keys(), wanted)
 
-    def _weighted_turns(self, phase: Phase, kind: str) -> float:
+    def _weighted_turns(self, phase: NodePhase, kind: str) -> float:
         """Phases take turns for each kind of fault, and those with untried points get more of them.
 
         A phase keeps some turns after all its points were tried, because a crash at a busy point, such as the sync
@@ -265,7 +275,7 @@ class CrashCoverage:
         """
         record = self._phase(phase)
         weight = TURN_WEIGHTS.get(phase, DEFAULT_TURN_WEIGHT)
-        if phase in SLOW_PHASES and kind not in KILLING_KINDS:
+        if phase in SLOW_PHASES and kind not in KILLING_FAULT_KINDS:
             weight *= SLOW_PHASE_WEIGHT
         if record.visits and not record.has_untried_points:
             weight *= EXHAUSTED_WEIGHT
@@ -274,7 +284,7 @@ class CrashCoverage:
             weight *= FAILED_WEIGHT
         return (record.turns.get(kind, 0) + 0.5) * weight
 
-    def _should_explore(self, phase: Phase, cheapest_known: int) -> bool:
+    def _should_explore(self, phase: NodePhase, cheapest_known: int) -> bool:
         """Returns whether to wait for a point that is not known yet.
 
         A crash hides the points that would have come after it, so a phase is unknown until a node has passed all of it.
@@ -288,21 +298,21 @@ class CrashCoverage:
         is_due = record.visits >= VISITS_PER_EMPTY_VISIT * record.empty_visits
         return phase in SERVING_PHASES and is_due and cheapest_known > PROMISING_COST
 
-    def _phase(self, phase: Phase) -> PhaseRecord:
+    def _phase(self, phase: NodePhase) -> PhaseRecord:
         return self._record.phases.get(phase) or PhaseRecord()
 
-    def _inherited(self, phase: Phase) -> set[str]:
+    def _inherited(self, phase: NodePhase) -> set[str]:
         """Returns the points that a node passes in this phase although they are typical of a simpler one.
 
         A node restarts before it catches up, it goes on to serve after a start, and it serves during maintenance. A
         point that directly follows one of the phase's own points is part of the same work, so it is not inherited.
         """
-        if phase in SERVING_PHASES or phase is Phase.FIRST_START:
+        if phase in SERVING_PHASES or phase is NodePhase.FIRST_START:
             return set()
         typical = {point for serving in SERVING_PHASES for point in self._phase(serving).typical_points}
-        if phase is Phase.CATCH_UP:
+        if phase is NodePhase.CATCH_UP:
             # A node stores what it receives with the calls that it also makes while it serves.
-            typical = self._phase(Phase.RESTART).typical_points - typical
+            typical = self._phase(NodePhase.RESTART).typical_points - typical
         known = self._phase(phase).points
         own = known.keys() - typical
         return {point for point in typical if point not in known or known[point].follows not in own}
@@ -313,9 +323,9 @@ def _cheapest(point: str, record: PointRecord | None, methods: Sequence[str], ex
     tries = record.tries if record else {}
 
     def cost(method: str) -> int:
-        others = [other for other in tries if other != method and kind_of_method(other) in KILLING_KINDS]
+        others = [other for other in tries if other != method and fault_kind_of_method(other) in KILLING_FAULT_KINDS]
         history = REPEAT_COST * tries.get(method, 0) + TRIED_COST * bool(others)
-        return METHOD_COSTS[method][call_of(point)] + extra_cost + history
+        return METHOD_COSTS[method][call_kind_of_point(point)] + extra_cost + history
 
     method = min(methods, key=cost)
     return cost(method), method
@@ -324,19 +334,19 @@ def _cheapest(point: str, record: PointRecord | None, methods: Sequence[str], ex
 class PointSummary(msgspec.Struct, frozen=True):
     """One crash point in one phase, for results and reports."""
 
-    phase: Phase
+    phase: NodePhase
     point: str
     tries: int  # in this run
     total_tries: int  # in all runs of this store so far
     methods: dict[str, int] = {}  # `total_tries` by method, such as "kill before"
 
 
-def summarize(record: CoverageRecord, visits: Iterable[Visit]) -> list[PointSummary]:
+def summarize_crash_points(record: CoverageRecord, visits: Iterable[CrashAttempt]) -> list[PointSummary]:
     """Lists all known points. `record` already includes `visits`, which are those of one run."""
     in_this_run = Counter((visit.phase, visit.fired_at) for visit in visits)
     return [
         PointSummary(phase, point, in_this_run[phase, point], sum(history.tries.values()), dict(history.tries))
-        for phase in Phase
+        for phase in NodePhase
         if phase in record.phases
         for point, history in record.phases[phase].points.items()
     ]

@@ -7,28 +7,28 @@ from collections.abc import Callable
 from pathlib import Path
 
 from splitbrain.harness.disk.file_syscalls import CrashPointNamer
-from splitbrain.harness.disk.interface import Trap, TrapMode, TrapState
-from splitbrain.harness.process.seccomp import Listener, SystemCall, stop_after_call
+from splitbrain.harness.disk.interface import TrapMode, TrapSpec, TrapState
+from splitbrain.harness.process.seccomp import SeccompListener, SystemCall, stop_after_call
 
 
 class CrashTrap:
     """Watches the calls of one node from `arm` until `disarm`, also across restarts, and fires at most once."""
 
-    def __init__(self, data: Path, proceed: Callable[[Listener, SystemCall], None]) -> None:
+    def __init__(self, data: Path, proceed: Callable[[SeccompListener, SystemCall], None]) -> None:
         """`proceed` handles a call in the normal way."""
         self._namer = CrashPointNamer(data)
         self._proceed = proceed
-        self._trap: Trap | None = None
+        self._trap: TrapSpec | None = None
         self._is_open = False  # whether the trap can still fire
         self._ignored: frozenset[str] = frozenset()
         self._seen: dict[str, None] = {}  # an ordered set
         self._repeats = 0
         self._fired_at: str | None = None
-        self._fired_in: Listener | None = None  # belongs to the process in which the trap fired
+        self._fired_in: SeccompListener | None = None  # belongs to the process in which the trap fired
         self._stopping_thread: int | None = None
-        self._held: list[tuple[Listener, SystemCall]] = []
+        self._held: list[tuple[SeccompListener, SystemCall]] = []
 
-    def arm(self, trap: Trap) -> None:
+    def arm(self, trap: TrapSpec) -> None:
         self.disarm()
         self._trap, self._is_open, self._ignored = trap, True, trap.startup
 
@@ -64,11 +64,11 @@ class CrashTrap:
         self._trap, self._fired_at, self._seen, self._repeats = None, None, {}, 0
         self._stopping_thread = None
 
-    def forget(self, listener: Listener) -> None:
+    def forget(self, listener: SeccompListener) -> None:
         """Drops the held calls of a process that has exited."""
         self._held = [(owner, call) for owner, call in self._held if owner is not listener]
 
-    def handle(self, listener: Listener, call: SystemCall) -> None:
+    def handle(self, listener: SeccompListener, call: SystemCall) -> None:
         """Lets a call proceed, holds it or fails it."""
         trap = self._trap
         point = self._namer.name(listener, call) if trap else None
@@ -85,7 +85,7 @@ class CrashTrap:
         else:
             self._proceed(listener, call)
 
-    def _fire(self, mode: TrapMode, point: str, listener: Listener, call: SystemCall) -> None:
+    def _fire(self, mode: TrapMode, point: str, listener: SeccompListener, call: SystemCall) -> None:
         match mode:
             case TrapMode.BEFORE:
                 self._held.append((listener, call))

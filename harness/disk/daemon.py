@@ -20,30 +20,30 @@ import msgspec
 
 from splitbrain.harness.disk.crash_trap import CrashTrap
 from splitbrain.harness.disk.durable_names import inode_of
-from splitbrain.harness.disk.durable_state import Lost, Synced
-from splitbrain.harness.disk.interface import Manner, Syncs, Trap, TrapState
+from splitbrain.harness.disk.durable_state import DurableState, PowerCutLosses
+from splitbrain.harness.disk.interface import SyncCounts, SyncFault, TrapSpec, TrapState
 from splitbrain.harness.disk.sync_syscalls import OPENS, MadeSafe, made_safe
 from splitbrain.harness.disk.syscall_arguments import descriptor_link
 from splitbrain.harness.process.event_loop import EventLoop, Timer
 from splitbrain.harness.process.fd_limit import raise_file_limit
 from splitbrain.harness.process.rpc_server import RpcCall, RpcReply, RpcServer
-from splitbrain.harness.process.seccomp import WRITES, Listener, SystemCall
+from splitbrain.harness.process.seccomp import WRITES, SeccompListener, SystemCall
 
 WORDS_BYTES = 4096
 OPEN_SECONDS = 0.05  # for the kernel to make a file that is being opened
 LOOK_SECONDS = 0.00005
 FILE_SYNCS = frozenset({"fsync", "fdatasync"})
 
-Waiting = tuple[Listener, SystemCall, list[MadeSafe]]
+Waiting = tuple[SeccompListener, SystemCall, list[MadeSafe]]
 
 
 class NodeDisk:
     """The disk of a node, through all its lives."""
 
     def __init__(self, turns: EventLoop, data: Path) -> None:
-        self._turns, self._data, self._synced = turns, data, Synced(data)
-        self._counts = Syncs()
-        self._manners: list[Manner] = []
+        self._turns, self._data, self._synced = turns, data, DurableState(data)
+        self._counts = SyncCounts()
+        self._manners: list[SyncFault] = []
         self.refusal = ""  # why its syncs are not reported
         self._trouble = ""  # why it is not known any more what was synced
         self._waiting: dict[Timer, Waiting] = {}
@@ -53,7 +53,7 @@ class NodeDisk:
         """The node is about to start. `first_trap` was armed before this process existed."""
         if first_trap is not None:
             self.arm_trap(first_trap)
-        self._turns.when_readable(channel.fileno(), partial(self._listen, channel))
+        self._turns.set_reader(channel.fileno(), partial(self._listen, channel))
 
     def _listen(self, channel: socket.socket) -> None:
         """The node has started, and tells where its syncs are reported, or why they are not."""
@@ -61,19 +61,19 @@ class NodeDisk:
             words, files, _, _ = socket.recv_fds(channel, WORDS_BYTES, 1)
         except ConnectionResetError:  # it was killed before it had read which calls to report
             words, files = b"", []
-        self._turns.when_readable(channel.fileno(), None)
+        self._turns.set_reader(channel.fileno(), None)
         channel.close()
         if files:
-            listener = Listener(files[0])
-            self._turns.when_readable(listener.file, partial(self._hear, listener))
+            listener = SeccompListener(files[0])
+            self._turns.set_reader(listener.file, partial(self._hear, listener))
         else:
             self.refusal = words.decode()  # "": it was killed before it could tell
 
-    def _hear(self, listener: Listener) -> None:
+    def _hear(self, listener: SeccompListener) -> None:
         try:
             call = listener.next()
         except EOFError:
-            self._turns.when_readable(listener.file, None)
+            self._turns.set_reader(listener.file, None)
             for timer in [timer for timer, (whose, *_) in self._waiting.items() if whose is listener]:
                 timer.cancel()  # nobody waits for that answer any more
                 del self._waiting[timer]
@@ -93,10 +93,10 @@ class NodeDisk:
             return False
         if not self._synced.pass_over_sync(inode_of(status)):
             return False
-        self._counts = msgspec.structs.replace(self._counts, asked=self._counts.asked + 1)
+        self._counts = msgspec.structs.replace(self._counts, requested=self._counts.requested + 1)
         return True
 
-    def _handle(self, listener: Listener, call: SystemCall) -> None:
+    def _handle(self, listener: SeccompListener, call: SystemCall) -> None:
         """Answers a call that no trap holds; a sync may be delayed or fail."""
         if self._pass_over_sync(call):
             listener.go_on(call)
@@ -108,11 +108,13 @@ class NodeDisk:
             self._let(listener, call, safe)
             return
         counts, error = self._counts, next((each.error for each in self._manners if each.error), 0)
-        self._counts = msgspec.structs.replace(counts, asked=counts.asked + 1, failed=counts.failed + (error > 0))
+        self._counts = msgspec.structs.replace(
+            counts, requested=counts.requested + 1, failed=counts.failed + (error > 0)
+        )
         if error:
             listener.refuse(call, error)
-        elif late := sum(each.seconds for each in self._manners):
-            self._counts = msgspec.structs.replace(self._counts, slowed=counts.slowed + 1)
+        elif late := sum(each.delay_seconds for each in self._manners):
+            self._counts = msgspec.structs.replace(self._counts, delayed=counts.delayed + 1)
             self._hold(late, (listener, call, safe))
         else:
             self._let(listener, call, safe)
@@ -125,7 +127,7 @@ class NodeDisk:
         except OSError as error:
             self._trouble = f"the synced names could not be listed: {error}"
 
-    def _made_safe(self, listener: Listener, call: SystemCall) -> list[MadeSafe]:
+    def _made_safe(self, listener: SeccompListener, call: SystemCall) -> list[MadeSafe]:
         try:
             return list(made_safe(listener, call))
         except (FileNotFoundError, ProcessLookupError, OverflowError, struct.error):
@@ -140,24 +142,24 @@ class NodeDisk:
             del self._waiting[timer]
             self._let(*what)
 
-        timer = self._turns.later(seconds, due)
+        timer = self._turns.call_later(seconds, due)
         self._waiting[timer] = what
 
     def begin(self, manner: dict[str, Any]) -> None:
-        self._manners.append(msgspec.convert(manner, Manner))
+        self._manners.append(msgspec.convert(manner, SyncFault))
 
     def end(self, manner: dict[str, Any]) -> None:
         """What waits goes on at once."""
-        self._manners.remove(msgspec.convert(manner, Manner))
+        self._manners.remove(msgspec.convert(manner, SyncFault))
         for timer, what in list(self._waiting.items()):
             timer.cancel()
             del self._waiting[timer]
             self._let(*what)
 
-    def syncs(self) -> Syncs:
+    def syncs(self) -> SyncCounts:
         return msgspec.structs.replace(self._counts, waiting=len(self._waiting))
 
-    def _let(self, listener: Listener, call: SystemCall, safe: list[MadeSafe]) -> None:
+    def _let(self, listener: SeccompListener, call: SystemCall, safe: list[MadeSafe]) -> None:
         """What is synced is copied first: once the node has its answer, it may promise something."""
         new = [each for each in safe if listener.waits(call) and not self._note(each) and each.creates]
         began = time.monotonic()
@@ -190,26 +192,26 @@ class NodeDisk:
                 raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))
 
     def keep(self) -> None:
-        self._synced.settle()
+        self._synced.start_tracking()
 
     def expect_cut(self) -> None:
-        self._synced.expect_cut()
+        self._synced.prepare_power_cut()
 
     def cancel_cut(self) -> None:
-        self._synced.cancel_cut()
+        self._synced.cancel_power_cut()
 
-    def cut(self, seed: int, strict_names: bool) -> Lost:  # noqa: FBT001 - calls from the harness have no keywords
+    def cut(self, seed: int, strict_names: bool) -> PowerCutLosses:  # noqa: FBT001 - calls from the harness have no keywords
         """What is left is safe, and counts as synced from now on."""
         if self._trouble or not self._synced.settled:
             raise ValueError(self._trouble or "it is not known what was synced")
         rng = Random(seed) if seed else None  # noqa: S311 - chance, not a secret
-        lost = self._synced.cut(rng, strict_names=strict_names)
-        self._synced = Synced(self._data)
-        self._synced.settle()
+        lost = self._synced.cut_power(rng, strict_names=strict_names)
+        self._synced = DurableState(self._data)
+        self._synced.start_tracking()
         return lost
 
     def arm_trap(self, trap: dict[str, Any]) -> None:
-        self._trap.arm(msgspec.convert(trap, Trap))
+        self._trap.arm(msgspec.convert(trap, TrapSpec))
 
     def end_startup(self) -> None:
         self._trap.end_startup()
@@ -231,7 +233,7 @@ class NodeDisk:
 
     def give_up(self) -> None:
         """Nobody will ask any more."""
-        self._synced.forget()
+        self._synced.remove_copies()
 
 
 class DiskKeeper(RpcServer):

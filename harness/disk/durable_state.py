@@ -30,7 +30,7 @@ from random import Random
 import msgspec
 
 from splitbrain.harness.disk.durable_names import DurableNames, Entry, Inode, Tree, inode_of
-from splitbrain.harness.util.files import as_text
+from splitbrain.harness.util.files import path_to_text
 
 BLOCK = 4096
 SHARE = 0.01  # of the time goes into copies of a file that is synced again and again, at most
@@ -42,7 +42,7 @@ NAMES_SURVIVE_PROBABILITY = 0.5  # in a cut that loses only a part of what was n
 MAX_LOST_PATHS = 10
 
 
-class Lost(msgspec.Struct, frozen=True):
+class PowerCutLosses(msgspec.Struct, frozen=True):
     """What a power cut took."""
 
     files: int  # in which something is missing
@@ -124,7 +124,7 @@ class SyncedFile:
         self.copy.unlink(missing_ok=True)
 
 
-class Synced:
+class DurableState:
     """What is safe of one folder. The copies lie beside the folder, on the same disk."""
 
     def __init__(self, folder: Path) -> None:
@@ -146,7 +146,7 @@ class Synced:
     def settled(self) -> bool:
         return bool(self._names)
 
-    def settle(self) -> None:
+    def start_tracking(self) -> None:
         """All that there is now counts as synced, and from now on it is known what is."""
         self._list()
         self._strict_names.sync_all(self._tree())
@@ -154,17 +154,17 @@ class Synced:
         for file in self._files.values():
             file.sync(at_once=True)
 
-    def expect_cut(self) -> None:
+    def prepare_power_cut(self) -> None:
         """From now on each file is copied at each of its syncs."""
         if not self.settled:
-            self.settle()
+            self.start_tracking()
         self._at_once = True
         self.catch_up_names()
         for file in self._files.values():
             if file.behind:
                 file.catch_up()
 
-    def cancel_cut(self) -> None:
+    def cancel_power_cut(self) -> None:
         """Undoes `expect_cut`."""
         self._at_once = False
 
@@ -277,7 +277,7 @@ class Synced:
         for inode in self._files.keys() - named - self._strict_names.inodes:
             self._files.pop(inode).close()
 
-    def cut(self, rng: Random | None, *, strict_names: bool = False) -> Lost:
+    def cut_power(self, rng: Random | None, *, strict_names: bool = False) -> PowerCutLosses:
         """Makes the folder what it would be after a power cut. Nothing may use the folder meanwhile.
 
         `rng` chooses which of the unsynced changes survive. Without it, none does.
@@ -296,12 +296,12 @@ class Synced:
         after = {(path, entry.inode) for path, entry in tree.items()}
         changed_paths = {path for path, _ in before ^ after}
         self._replace(tree)
-        return Lost(
+        return PowerCutLosses(
             files=sum(blocks > 0 for blocks in lost_blocks),
             blocks=sum(lost_blocks),
             synced=self._syncs,
             names=len(changed_paths),
-            paths=[as_text(str(path)) for path in dict.fromkeys(lost_paths)][:MAX_LOST_PATHS],
+            paths=[path_to_text(str(path)) for path in dict.fromkeys(lost_paths)][:MAX_LOST_PATHS],
         )
 
     def _choose_journaled_names(self, rng: Random | None) -> Tree:
@@ -346,9 +346,9 @@ class Synced:
                 else:
                     target.touch()
                 _own(target, found)
-        self.forget()
+        self.remove_copies()
 
-    def forget(self) -> None:
+    def remove_copies(self) -> None:
         """Removes the copies."""
         self._strict_names.close()
         while self._files:

@@ -12,7 +12,7 @@ from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 from splitbrain.harness.disk.syscall_arguments import AT_FDCWD, descriptor_link, open_flags, read_path
-from splitbrain.harness.process.seccomp import WRITES, Listener, SystemCall
+from splitbrain.harness.process.seccomp import WRITES, SeccompListener, SystemCall
 
 MIN_RANDOM_LENGTH = 8
 MAX_CACHED_POINTS = 1024
@@ -26,7 +26,7 @@ class Signature(NamedTuple):
     path: int | None
 
 
-SIGNATURES = {
+SYSCALL_SIGNATURES = {
     "fsync": Signature("sync", 0, None),
     "fdatasync": Signature("sync", 0, None),
     "open": Signature("open", None, 0),
@@ -59,9 +59,9 @@ class CrashPointNamer:
         self._data_as_seen: PurePosixPath | None = None  # a container sees the directory at another path
         self._points: dict[tuple[str, str], str] = {}  # by the kind of call and the target of its file descriptor
 
-    def name(self, listener: Listener, call: SystemCall) -> str | None:
+    def name(self, listener: SeccompListener, call: SystemCall) -> str | None:
         """Returns the crash point of a call, or None if the call changes nothing in the data directory."""
-        signature = SIGNATURES.get(call.name)
+        signature = SYSCALL_SIGNATURES.get(call.name)
         if signature is None:
             return None
         try:
@@ -76,7 +76,7 @@ class CrashPointNamer:
             return None  # the process was killed, or the kernel is going to reject the arguments
         if kind is None or (kind == "create" and exists) or (kind == "unlink" and not exists):
             return None
-        return f"{kind} {pattern_of(str(relative))}"
+        return f"{kind} {generalize_path(str(relative))}"
 
     def _name_by_descriptor(self, call: SystemCall, kind: str) -> str | None:
         """Names a call whose first argument is its file. These are by far the most frequent, so points are cached."""
@@ -89,7 +89,7 @@ class CrashPointNamer:
                 return None
             if len(self._points) >= MAX_CACHED_POINTS:
                 self._points.clear()
-            self._points[kind, target] = f"{kind} {pattern_of(str(relative))}"
+            self._points[kind, target] = f"{kind} {generalize_path(str(relative))}"
         return self._points[kind, target]
 
     def _relative_to_data(self, call: SystemCall, path: PurePosixPath) -> PurePosixPath | None:
@@ -105,7 +105,7 @@ class CrashPointNamer:
         return None
 
 
-def pattern_of(path: str) -> str:
+def generalize_path(path: str) -> str:
     """Replaces the words of a path that look like counters or random text by `*`."""
 
     def generalize(match: re.Match[str]) -> str:
@@ -118,14 +118,14 @@ def pattern_of(path: str) -> str:
     return re.sub(r"[A-Za-z0-9]+", generalize, path.encode(errors="replace").decode())
 
 
-def _path_of(listener: Listener, call: SystemCall, fd_index: int | None, path_index: int) -> PurePosixPath:
+def _path_of(listener: SeccompListener, call: SystemCall, fd_index: int | None, path_index: int) -> PurePosixPath:
     """Returns the absolute path of the call's file, as the calling process sees it."""
     base = Path(descriptor_link(call, AT_FDCWD if fd_index is None else call.arguments[fd_index]))
     name = read_path(listener, call, path_index)
     return PurePosixPath(os.path.normpath(name if name.startswith("/") else base.readlink() / name))
 
 
-def _effect_of_open(listener: Listener, call: SystemCall, *, exists: bool) -> str | None:
+def _effect_of_open(listener: SeccompListener, call: SystemCall, *, exists: bool) -> str | None:
     flags = open_flags(listener, call)
     if exists:
         return "truncate" if flags & os.O_TRUNC else None

@@ -8,22 +8,22 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.harness.disk.crash_coverage import call_of
+from splitbrain.harness.disk.crash_coverage import call_kind_of_point
 
 
-class Manner(msgspec.Struct, frozen=True):
+class SyncFault(msgspec.Struct, frozen=True):
     """How the syncs of a node go from now on."""
 
-    seconds: float = 0.0  # so much longer
+    delay_seconds: float = 0.0  # so much longer
     error: int = 0  # of errno(3), with which they fail; 0: they do not
 
 
-class Syncs(msgspec.Struct, frozen=True):
+class SyncCounts(msgspec.Struct, frozen=True):
     """What became of a node's syncs since it was first started."""
 
-    asked: int = 0
+    requested: int = 0
     failed: int = 0
-    slowed: int = 0
+    delayed: int = 0
     waiting: int = 0  # now
 
 
@@ -35,7 +35,7 @@ class TrapMode(enum.StrEnum):
     FAIL = "fail"  # the call fails
 
 
-class Trap(msgspec.Struct, frozen=True):
+class TrapSpec(msgspec.Struct, frozen=True):
     """Says at which crash point a node is to be stopped, and how."""
 
     mode: TrapMode | None  # at the points that `modes` does not name; None: they pass
@@ -47,14 +47,14 @@ class Trap(msgspec.Struct, frozen=True):
 
     def mode_at(self, point: str) -> TrapMode | None:
         """Returns what happens at a point, or None if the trap lets it pass."""
-        if self.pattern is not None and not fits_pattern(point, self.pattern):
+        if self.pattern is not None and not point_matches_pattern(point, self.pattern):
             return None
         if point in self.avoid or self.only not in {None, point}:
             return None
-        return self.modes.get(point) or self.modes.get(call_of(point)) or self.mode
+        return self.modes.get(point) or self.modes.get(call_kind_of_point(point)) or self.mode
 
 
-def fits_pattern(point: str, pattern: str) -> bool:
+def point_matches_pattern(point: str, pattern: str) -> bool:
     """Returns whether the kinds of call are equal, and the end of the point's path matches the pattern's glob.
 
     For example, `sync wal/*.wal` fits the point `sync member/wal/*-*.wal`.
@@ -75,15 +75,15 @@ class TrapState(msgspec.Struct, frozen=True):
 class Disks(Protocol):
     """The disks of all nodes of a run. Methods may be called from any thread and raise `HostError`."""
 
-    def begin(self, node: str, manner: Manner) -> None:
+    def add_sync_fault(self, node: str, manner: SyncFault) -> None:
         """From now on the node's syncs go like this as well."""
         ...
 
-    def end(self, node: str, manner: Manner) -> None:
+    def remove_sync_fault(self, node: str, manner: SyncFault) -> None:
         """Ends one `begin` of the same manner; syncs that still wait go on at once."""
         ...
 
-    def syncs(self, node: str) -> Syncs:
+    def sync_counts(self, node: str) -> SyncCounts:
         """What became of its syncs until now."""
         ...
 
@@ -91,19 +91,19 @@ class Disks(Protocol):
         """Raises `HostError` unless the node's files can be copied, which a power cut needs."""
         ...
 
-    def keep(self, node: str) -> None:
+    def start_tracking_syncs(self, node: str) -> None:
         """All that the node has now counts as synced, and from now on it is known what it syncs."""
         ...
 
-    def expect_cut(self, node: str) -> None:
+    def prepare_power_cut(self, node: str) -> None:
         """Its power is about to be cut: until then each sync is followed at once, however long that takes."""
         ...
 
-    def cancel_cut(self, node: str) -> None:
+    def cancel_power_cut(self, node: str) -> None:
         """Undoes `expect_cut`, if the power has not been cut since."""
         ...
 
-    def cut(self, node: str, seed: int, *, strict_names: bool = False) -> dict[str, Any]:
+    def cut_power(self, node: str, seed: int, *, strict_names: bool = False) -> dict[str, Any]:
         """Takes from its disk what was not synced, and says how much that was; the node must have ended.
 
         `seed` decides what of it survives; 0: nothing. With `strict_names`, a file's creation, rename or removal counts
@@ -111,11 +111,11 @@ class Disks(Protocol):
         """
         ...
 
-    def report_writes(self, node: str, *, enabled: bool) -> None:
+    def intercept_writes(self, node: str, *, enabled: bool) -> None:
         """Says whether plain writes are crash points from the node's next start on. Every write is slower then."""
         ...
 
-    def arm_trap(self, node: str, trap: Trap) -> None:
+    def arm_trap(self, node: str, trap: TrapSpec) -> None:
         """Starts to record the node's crash points, and stops the node at the first one that matches.
 
         A trap may be armed before the node's first start.

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.disk.syscall_arguments import AT_FDCWD, descriptor_link, open_flags, read_path
-from splitbrain.harness.process.seccomp import O_DSYNC, RWF_SYNCS, Listener, SystemCall
+from splitbrain.harness.process.seccomp import O_DSYNC, RWF_SYNCS, SeccompListener, SystemCall
 
 OPENS = {"open": 0, "openat": 1, "openat2": 1}  # where the path is among their arguments
 UNKNOWN_PLACE = 1 << 63  # from here on, an offset is a negative number
@@ -35,7 +35,7 @@ class MadeSafe(msgspec.Struct, frozen=True):
     creates: bool = False  # the call may make the file
 
 
-def made_safe(listener: Listener, call: SystemCall) -> Iterator[MadeSafe]:
+def made_safe(listener: SeccompListener, call: SystemCall) -> Iterator[MadeSafe]:
     """Raises `OSError` if the program is gone, or its memory cannot be read; `struct.error` or `OverflowError` if it asks for nonsense."""
     process, (first, second, third, fourth, *_) = f"/proc/{call.thread}", call.arguments
     match call.name:

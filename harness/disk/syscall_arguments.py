@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 
-from splitbrain.harness.process.seccomp import Listener, SystemCall
+from splitbrain.harness.process.seccomp import SeccompListener, SystemCall
 
 INT_MASK = 0xFFFFFFFF  # the upper half of a register that holds an int is undefined
 AT_FDCWD = -100 & INT_MASK
@@ -20,13 +20,13 @@ def descriptor_link(call: SystemCall, fd: int) -> str:
     return f"/proc/{call.thread}/cwd" if fd == AT_FDCWD else f"/proc/{call.thread}/fd/{fd}"
 
 
-def read_path(listener: Listener, call: SystemCall, index: int) -> str:
+def read_path(listener: SeccompListener, call: SystemCall, index: int) -> str:
     """Returns the path to which an argument points."""
     with listener.memory(call) as memory:
         return os.fsdecode(os.pread(memory, PATH_MAX, call.arguments[index]).partition(b"\0")[0])
 
 
-def open_flags(listener: Listener, call: SystemCall) -> int:
+def open_flags(listener: SeccompListener, call: SystemCall) -> int:
     """Returns the flags of a call that opens a file."""
     match call.name:
         case "creat":

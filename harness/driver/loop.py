@@ -21,38 +21,51 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.catalog import OWN
+from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.adapters.return_values import UNACKNOWLEDGED
-from splitbrain.harness.analysis.consistency import LINEARIZABLE, OF_SESSIONS, promised
+from splitbrain.harness.analysis.consistency import LINEARIZABLE, SESSION_CONSISTENCY_LEVELS, promised_consistency
 from splitbrain.harness.analysis.error_tracker import ErrorTracker
-from splitbrain.harness.analysis.failover import absence
+from splitbrain.harness.analysis.failover import leader_absence
 from splitbrain.harness.analysis.fault_timing import FaultTiming
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.node_exits import record_exit
-from splitbrain.harness.analysis.pass_criteria import Requirement, still_missing, uncalibrated
-from splitbrain.harness.analysis.replicas import ReadState, ReplicaComparison, comparable_nodes
-from splitbrain.harness.analysis.run_log import RunLog, describe_in, is_answering, is_led, not_healed
+from splitbrain.harness.analysis.pass_criteria import PassCriterion, unmet_attainable_criteria, unmet_baseline_criteria
+from splitbrain.harness.analysis.replica_comparison import ReadState, ReplicaComparison, comparable_nodes
+from splitbrain.harness.analysis.run_log import (
+    RunLog,
+    describe_fault_as_run,
+    has_live_leader,
+    is_responsive,
+    unhealed_nodes,
+)
 from splitbrain.harness.cluster import (
     FINAL_PHASES,
+    LEADER_POLL_FAILED,
     NANOSECONDS,
-    SILENT,
-    Attempt,
     Cluster,
     ClusterError,
     Completion,
     Fault,
     FaultProgress,
-    Insight,
+    Introspection,
     NodeEvent,
+    OperationAttempt,
 )
-from splitbrain.harness.config.plan import SIDES, Plan
+from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
 from splitbrain.harness.driver.recorder import Recording
-from splitbrain.harness.driver.worker import Worker, completion_of, request_for
-from splitbrain.harness.faults.catalog import FAMILIES, FATAL, deck_of
-from splitbrain.harness.faults.schedule import draw_further, postponed, with_parameters
-from splitbrain.harness.faults.triggers import Act, End, Missed, Start, Triggers, too_fine
-from splitbrain.harness.util.progress import Watcher
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
+from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, schedule_policy_for
+from splitbrain.harness.faults.schedule import generate_extra_fault, postpone_faults, with_chosen_parameters
+from splitbrain.harness.faults.triggers import (
+    EndFault,
+    FaultScheduler,
+    MissedFault,
+    SchedulerAction,
+    StartFault,
+    trigger_latency_warning,
+)
+from splitbrain.harness.util.progress import ProgressReporter
+from splitbrain.harness.util.text import format_count
 from splitbrain.workloads.arrivals import LONG_TIMEOUT_CLIENT_STRIDE, GeneratedLoad, Invocation, Load, TimeoutSampler
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, DRAIN, Op, is_read
@@ -61,7 +74,7 @@ from splitbrain.workloads.scripted import PlannedOp, ScriptedLoad
 from splitbrain.workloads.turns import AlternatingLoad
 
 MILLISECOND = 1_000_000
-SETTLE_SECONDS = 10.0  # how long a fresh cluster may take to elect its first leader
+FIRST_LEADER_TIMEOUT_SECONDS = 10.0  # how long a fresh cluster may take to elect its first leader
 CLIENTS_IN_TURN = 2  # for each node: what is compared is the store, not how long clients stand in line
 FINAL_ATTEMPT_MS = 1000
 STUCK = 2 * NANOSECONDS  # without an answer after a further fault
@@ -71,7 +84,7 @@ CRASH_LOOP_NS = 10 * NANOSECONDS  # crashes of a node that are further apart do 
 REPLICA_INTERVAL_NS = NANOSECONDS // 2
 OPERATIONS_UNTOLD = 1_000  # at most, between two looks of the watcher
 SENT_ELSEWHERE, REFUSED, UNAVAILABLE = 307, 409, 503  # HTTP statuses
-HEALED_KEY = "healed"  # of the updates that a healed cluster must commit; no workload uses it
+RECOVERY_PROBE_KEY = "healed"  # of the updates that a healed cluster must commit; no workload uses it
 SAMPLE = NANOSECONDS // 2
 NEEDED = frozenset(
     {"leader-elected", "resigned", "process-exited", "invariant-broken", "refused"}
@@ -82,25 +95,27 @@ What = tuple[str, str, str]
 
 
 @dataclass
-class Loop:
+class LoopState:
     """The state of a run under way; the functions below are its behaviour."""
 
     plan: Plan
     cluster: Cluster
     recording: Recording
     log: RunLog
-    progress: Watcher
+    progress: ProgressReporter
     workers: list[Worker]
     free: list[int]  # numbers of idle workers
     load: Load
-    triggers: Triggers
+    triggers: FaultScheduler
     end: int  # when the load is over, counted from the start
     latest: int  # when it is over at the latest, whatever is still missing
     errors: ErrorTracker
     timing: FaultTiming
-    begins: Callable[[], object] = lambda: None  # called when all is ready; the run begins when it returns
-    proved: Callable[[], bool] = lambda: False  # whether somebody has proved a violation: there is no point in going on
-    insight: Insight | None = None  # None: the nodes cannot be looked into
+    before_load: Callable[[], object] = lambda: None  # called when all is ready; the run begins when it returns
+    has_found_violation: Callable[[], bool] = lambda: (
+        False
+    )  # whether somebody has proved a violation: there is no point in going on
+    introspection: Introspection | None = None  # None: the nodes cannot be looked into
     read_state: ReadState | None = None  # None: the adapter cannot read a node's own copy of the data
     start: int = 0  # cluster time at which the run began; everything recorded counts from here
     healing: set[str] = field(default_factory=set)  # faults whose heal has not been shown yet
@@ -122,17 +137,17 @@ class Loop:
     @property
     def recovery(self) -> int:
         """How long the healed cluster may take for each step (ns)."""
-        return round(self.plan.recovery_seconds * self.log.tempo * NANOSECONDS)
+        return round(self.plan.recovery_seconds * self.log.time_scale * NANOSECONDS)
 
 
-def new_loop(
+def create_loop(
     plan: Plan,
     cluster: Cluster,
     recording: Recording,
     log: RunLog,
-    progress: Watcher,
+    progress: ProgressReporter,
     operations: Sequence[PlannedOp] | None = None,
-) -> Loop:
+) -> LoopState:
     """A run that has not begun; `operations` None: the workloads' generators draw them."""
     patient = (
         () if log.simulated else range(0, plan.concurrency - LONG_TIMEOUT_CLIENT_STRIDE + 1, LONG_TIMEOUT_CLIENT_STRIDE)
@@ -148,17 +163,17 @@ def new_loop(
         if plan.side:
             never_resting = GeneratedLoad(mix, patience, 0, plan.seed, plan.concurrency)
             few = range(min(plan.concurrency, CLIENTS_IN_TURN * plan.nodes))
-            first, short = plan.side == SIDES[0], plan.turn_ms * MILLISECOND
+            first, short = plan.side == COMPARISON_SIDES[0], plan.turn_ms * MILLISECOND
             load = AlternatingLoad(
-                never_resting, load, plan.seed, first=first, until=plan.calibration, clients=few, short=short
+                never_resting, load, plan.seed, first=first, until=plan.baseline_ns, clients=few, short=short
             )
     else:
         load = ScriptedLoad(operations, patience)
     # Recorded operations end with their recording, a run without a calibration is one of thousands, and a run is
     # extended only once.
-    may_extend = operations is None and log.calibration_end and not log.planned_end
-    latest = plan.end * 2 if may_extend else plan.end
-    return Loop(
+    may_extend = operations is None and log.baseline_end_ns and not log.planned_faults_end_ns
+    latest = plan.end_ns * 2 if may_extend else plan.end_ns
+    return LoopState(
         plan=plan,
         cluster=cluster,
         recording=recording,
@@ -167,34 +182,34 @@ def new_loop(
         workers=[Worker(number, plan.concurrency) for number in range(plan.concurrency)],
         free=list(range(plan.concurrency)),
         load=load,
-        triggers=Triggers(log.schedule, log.faults_end),
-        end=plan.end,
+        triggers=FaultScheduler(log.schedule, log.faults_end_ns),
+        end=plan.end_ns,
         latest=latest,
         errors=ErrorTracker(log),
         timing=FaultTiming(log, latest, is_replay=operations is not None),
     )
 
 
-def now(loop: Loop) -> int:
+def now(loop: LoopState) -> int:
     return loop.cluster.now() - loop.start
 
 
-def over(loop: Loop) -> bool:
+def over(loop: LoopState) -> bool:
     """Whether there is no point in more load."""
     log = loop.log
-    if log.crash_times and log.crash_looping_nodes(now(loop) - round(CRASH_LOOP_NS * log.tempo)):
+    if log.crash_times and log.crash_looping_nodes(now(loop) - round(CRASH_LOOP_NS * log.time_scale)):
         return True
-    return log.stopped or log.died
+    return log.stopped_at_violation or log.has_node_failure
 
 
-def drive(loop: Loop) -> None:
+def run_loop(loop: LoopState) -> None:
     """The whole run. Raises ClusterError when the cluster does not come up, unless that is the nodes' own fault."""
-    if sentence := too_fine(loop.log.schedule, loop.cluster.event_latency):
-        loop.progress.say(sentence)
+    if sentence := trigger_latency_warning(loop.log.schedule, loop.cluster.event_latency_ns):
+        loop.progress.print_message(sentence)
     try:
-        loop.cluster.watch(NEEDED | loop.recording.wanted | loop.triggers.kinds)
+        loop.cluster.subscribe(NEEDED | loop.recording.event_kinds | loop.triggers.awaited_event_kinds)
         early, elected = _await_leader(loop)
-        loop.begins()
+        loop.before_load()
         loop.start = loop.log.start_ns = loop.cluster.now()
         # What happened before the start is told by times below zero: only now is it known how far below.
         for event in early:
@@ -207,26 +222,26 @@ def drive(loop: Loop) -> None:
         _finish_exclusive_fault(loop)
         _go_on(loop)
         _heal(loop)
-        if loop.log.stopped:
+        if loop.log.stopped_at_violation:
             return
         _agree(loop)
         _drain(loop)
         loop.final = True
-        loop.unhealed = not_healed(loop.log, loop.healing)
-        if loop.insight is None or _recover(loop, loop.insight):
+        loop.unhealed = unhealed_nodes(loop.log, loop.healing)
+        if loop.introspection is None or _recover(loop, loop.introspection):
             _final_reads(loop)
             _compare_replicas(loop)
-        loop.log.ended = True
+        loop.log.completed = True
     finally:
         loop.recording.close()
 
 
-def _await_leader(loop: Loop) -> tuple[list[NodeEvent], bool]:
+def _await_leader(loop: LoopState) -> tuple[list[NodeEvent], bool]:
     """Waits for the first leader, or for something broken; what the nodes told until then, and whether one of them came."""
-    if not loop.plan.led:
+    if not loop.plan.has_leader:
         return [], True
-    loop.progress.say("waiting for the first leader")
-    deadline = loop.cluster.now() + round(SETTLE_SECONDS * loop.plan.tempo * NANOSECONDS)
+    loop.progress.print_message("waiting for the first leader")
+    deadline = loop.cluster.now() + round(FIRST_LEADER_TIMEOUT_SECONDS * loop.plan.time_scale * NANOSECONDS)
     early: list[NodeEvent] = []
     while not any(event.kind in {"leader-elected", "invariant-broken"} for event in early):
         if loop.cluster.now() > deadline:
@@ -235,161 +250,166 @@ def _await_leader(loop: Loop) -> tuple[list[NodeEvent], bool]:
     return early, True
 
 
-def _unled(loop: Loop, early: Sequence[NodeEvent]) -> None:
+def _unled(loop: LoopState, early: Sequence[NodeEvent]) -> None:
     """No leader came: with nothing but the nodes themselves to hinder them, they are not live. Raises ClusterError else.
 
     A node that died meanwhile is a reason of its own.
     """
-    sentence = f"no leader was elected within {SETTLE_SECONDS * loop.plan.tempo:g} s of the start"
-    if loop.insight is None:
-        troubles = [f"; {event.node}: {event.fields['trouble']}" for event in early if event.kind == SILENT]
-        if loop.plan.system != OWN:
+    sentence = f"no leader was elected within {FIRST_LEADER_TIMEOUT_SECONDS * loop.plan.time_scale:g} s of the start"
+    if loop.introspection is None:
+        troubles = [f"; {event.node}: {event.fields['trouble']}" for event in early if event.kind == LEADER_POLL_FAILED]
+        if loop.plan.system != BUILTIN:
             sentence += " (check `leads` in the adapter; if the store needs longer, raise `tempo` in its adapter)"
         raise ClusterError(f"{sentence}{''.join(troubles[-1:])}; see the nodes' logs in nodes/ of the run's folder")
     _not_live(loop, "election", sentence)
 
 
-def _load(loop: Loop, end: int) -> None:
+def _load(loop: LoopState, end: int) -> None:
     load, free = loop.load, loop.free
     while (at := now(loop)) < end and not over(loop):
-        if loop.proved():
-            loop.log.stopped = True
-            loop.progress.say("violation found: ending the faults, then checking the whole history")
+        if loop.has_found_violation():
+            loop.log.stopped_at_violation = True
+            loop.progress.print_message("violation found: ending the faults, then checking the whole history")
             return
         _faults(loop, at)
         while ask := load.next_invocation(at, free):
             _invoke(loop, ask)
         _tell(loop, at)
-        _poll(loop, loop.start + min(end, load.next_due_ns(free), loop.triggers.due))
+        _poll(loop, loop.start + min(end, load.next_due_ns(free), loop.triggers.next_due_ns))
 
 
-def _calibrate(loop: Loop) -> None:
+def _calibrate(loop: LoopState) -> None:
     """Load without faults until it can serve as the measure for the time of faults; what is planned then comes later."""
     log = loop.log
     if loop.latest == loop.end:
         return
-    _load(loop, log.calibration_end)
-    if missing := uncalibrated(log):
+    _load(loop, log.baseline_end_ns)
+    if missing := unmet_baseline_criteria(log):
         _announce(loop, missing)
-    while uncalibrated(log) and loop.end < loop.latest and not over(loop):
+    while unmet_baseline_criteria(log) and loop.end < loop.latest and not over(loop):
         late = min(AGAIN, loop.latest - loop.end)
         loop.end += late
-        log.calibration_end += late
-        log.faults_end += late
-        log.schedule = postponed(log.schedule, late)
-        loop.triggers = Triggers(log.schedule, log.faults_end)
-        log.extended = loop.end - loop.plan.end
-        _load(loop, log.calibration_end)
+        log.baseline_end_ns += late
+        log.faults_end_ns += late
+        log.schedule = postpone_faults(log.schedule, late)
+        loop.triggers = FaultScheduler(log.schedule, log.faults_end_ns)
+        log.extended_ns = loop.end - loop.plan.end_ns
+        _load(loop, log.baseline_end_ns)
 
 
-def _finish_exclusive_fault(loop: Loop) -> None:
+def _finish_exclusive_fault(loop: LoopState) -> None:
     """Keeps the load going while the script of a fault runs, because its steps wait for updates."""
     deadline = loop.end + loop.recovery
     while loop.timing.has_exclusive_fault(loop.healing) and now(loop) < deadline and not over(loop):
         _load(loop, now(loop) + AGAIN)
-        loop.log.extended = max(0, now(loop) - loop.plan.end)
+        loop.log.extended_ns = max(0, now(loop) - loop.plan.end_ns)
 
 
-def _go_on(loop: Loop) -> None:
+def _go_on(loop: LoopState) -> None:
     """After the planned faults: further ones, one at a time, while a pass misses something that they can bring.
 
     A cluster that does not answer has to recover within its time, and gets no more of it here.
     """
     log = loop.log
-    patience = 0 if log.simulated else round(STUCK * log.tempo)  # it may be electing just now
-    may = loop.end < loop.latest and not over(loop) and is_answering(log, now(loop), patience)
-    if may and log.held:  # faults that were held back beyond the end count as missing only once they are given up
+    patience = 0 if log.simulated else round(STUCK * log.time_scale)  # it may be electing just now
+    may = loop.end < loop.latest and not over(loop) and is_responsive(log, now(loop), patience)
+    if (
+        may and log.faults_delayed
+    ):  # faults that were held back beyond the end count as missing only once they are given up
         _finish_schedule(loop)
-    missing = still_missing(log) if may else {}
+    missing = unmet_attainable_criteria(log) if may else {}
     if not missing:
         return
-    log.planned_end = log.faults_end
+    log.planned_faults_end_ns = log.faults_end_ns
     _announce(loop, missing)
     _finish_schedule(loop)
     loop.end = loop.latest
-    pause = max(AGAIN, loop.plan.end // 100)  # what is missing is counted anew each time, over the whole run
-    while (missing or loop.triggers.under_way) and now(loop) < loop.latest and not over(loop):
-        if missing and not loop.healing and is_led(log):
+    pause = max(AGAIN, loop.plan.end_ns // 100)  # what is missing is counted anew each time, over the whole run
+    while (missing or loop.triggers.active_faults) and now(loop) < loop.latest and not over(loop):
+        if missing and not loop.healing and has_live_leader(log):
             _further_fault(loop, next(iter(missing.values())))
         _load(loop, min(now(loop) + pause, loop.latest))
-        log.faults_end = now(loop)
-        log.extended = log.faults_end - loop.plan.end
-        if not loop.healing and not is_answering(log, now(loop), round(STUCK * log.tempo)):
+        log.faults_end_ns = now(loop)
+        log.extended_ns = log.faults_end_ns - loop.plan.end_ns
+        if not loop.healing and not is_responsive(log, now(loop), round(STUCK * log.time_scale)):
             break
-        missing = still_missing(log)
+        missing = unmet_attainable_criteria(log)
 
 
-def _finish_schedule(loop: Loop) -> None:
+def _finish_schedule(loop: LoopState) -> None:
     """Ends the active faults, and gives up those that have not started."""
-    for act in loop.triggers.finish(now(loop)):
+    for act in loop.triggers.end_all_faults(now(loop)):
         _act(loop, act, now(loop))
 
 
-def _further_fault(loop: Loop, family: str) -> None:
+def _further_fault(loop: LoopState, family: str) -> None:
     """Adds a fault that starts now, if there is time for half of it."""
     log = loop.log
     number = sum(fault.family == family for fault in log.schedule) + 1
-    deck = deck_of(family, loop.plan.faults)
-    fault = draw_further(loop.plan.seed, family, deck, number, loop.plan.node_ids, now(loop), log.tempo)
+    deck = schedule_policy_for(family, loop.plan.faults)
+    fault = generate_extra_fault(loop.plan.seed, family, deck, number, loop.plan.node_ids, now(loop), log.time_scale)
     if isinstance(fault.until, int) and now(loop) + fault.until < 2 * loop.latest:
         fault = msgspec.structs.replace(fault, until=min(fault.until, loop.latest))
         log.schedule = (*log.schedule, fault)
-        loop.triggers = Triggers([fault], loop.latest)
+        loop.triggers = FaultScheduler([fault], loop.latest)
 
 
-def _announce(loop: Loop, missing: Collection[Requirement]) -> None:
+def _announce(loop: LoopState, missing: Collection[PassCriterion]) -> None:
     """Says what the run goes on for longer than planned, and keeps it."""
     loop.log.extended_for += [floor.name for floor in missing]
-    told = "; ".join(f"{floor.name} (required {floor.asked}, observed {floor.seen})" for floor in missing)
+    told = "; ".join(f"{floor.name} (required {floor.required}, observed {floor.observed})" for floor in missing)
     seconds = (loop.latest - loop.end) / NANOSECONDS
-    loop.progress.say(f"still missing for a pass: {told}; going on for at most {seconds:.3g} s")
+    loop.progress.print_message(f"still missing for a pass: {told}; going on for at most {seconds:.3g} s")
 
 
-def _faults(loop: Loop, at: int) -> None:
-    if loop.aiming and is_led(loop.log):
+def _faults(loop: LoopState, at: int) -> None:
+    if loop.aiming and has_live_leader(loop.log):
         for fault in loop.aiming.values():
             loop.cluster.inject(fault)
         loop.aiming.clear()
     if loop.timing.must_hold(loop.triggers, loop.healing, at):
         # The hold counts from when the faults were due: if the loop is late, they would otherwise still be due.
-        loop.triggers.hold(min(at, loop.triggers.due), at + AGAIN)
-        loop.log.held = True
-    for act in loop.triggers.take(at):
-        if isinstance(act, End) and (outlasting := loop.timing.fault_to_prolong(act.fault, at)):
-            loop.triggers.prolong(outlasting, at + AGAIN)
+        loop.triggers.suspend_schedule(min(at, loop.triggers.next_due_ns), at + AGAIN)
+        loop.log.faults_delayed = True
+    for act in loop.triggers.pop_due_actions(at):
+        if isinstance(act, EndFault) and (outlasting := loop.timing.fault_to_prolong(act.fault_id, at)):
+            loop.triggers.prolong_fault(outlasting, at + AGAIN)
         else:
             _act(loop, act, at)
 
 
-def _act(loop: Loop, act: Act, at: int) -> None:
+def _act(loop: LoopState, act: SchedulerAction, at: int) -> None:
     match act:
-        case Start():
-            if act.fired:
-                _step(loop, FaultProgress(act.fault.id, "triggered", act.fired.at, {"actor": act.fired.node}))
+        case StartFault():
+            if act.trigger_event:
+                _step(
+                    loop,
+                    FaultProgress(act.fault.id, "triggered", act.trigger_event.at, {"actor": act.trigger_event.node}),
+                )
             loop.healing.add(act.fault.id)
             if _must_aim(loop, act.fault):
                 loop.aiming[act.fault.id] = act.fault
             else:
                 loop.cluster.inject(act.fault)
-        case End():
-            if fault := loop.aiming.pop(act.fault, None):
+        case EndFault():
+            if fault := loop.aiming.pop(act.fault_id, None):
                 loop.cluster.inject(fault)
-            loop.cluster.heal(act.fault)
-        case Missed():
-            phase = "end-not-reached" if act.ends else "not-reached"
-            _step(loop, FaultProgress(act.fault, phase, at, evidence={"reason": act.reason}))
+            loop.cluster.heal(act.fault_id)
+        case MissedFault():
+            phase = "end-not-reached" if act.is_end_trigger else "not-reached"
+            _step(loop, FaultProgress(act.fault_id, phase, at, evidence={"reason": act.reason}))
 
 
-def _must_aim(loop: Loop, fault: Fault) -> bool:
+def _must_aim(loop: LoopState, fault: Fault) -> bool:
     """Whether a kill of the leader has to wait for one, until its end: a kill of any other node would force no election.
 
     A fault that follows an event comes at that moment. In the simulator the schedule alone decides.
     """
-    aims = fault.family in FATAL and "leader" in fault.targets and isinstance(fault.at, int)
-    return aims and not loop.log.simulated and not is_led(loop.log)
+    aims = fault.family in NODE_KILLING_TYPES and "leader" in fault.targets and isinstance(fault.at, int)
+    return aims and not loop.log.simulated and not has_live_leader(loop.log)
 
 
-def _heal(loop: Loop) -> None:
+def _heal(loop: LoopState) -> None:
     """Ends what is still under way and waits until every heal was shown (or the time for recovery is over)."""
     _finish_schedule(loop)
     deadline = loop.cluster.now() + loop.recovery
@@ -397,7 +417,7 @@ def _heal(loop: Loop) -> None:
         _poll(loop, deadline)
 
 
-def _recover(loop: Loop, insight: Insight) -> bool:
+def _recover(loop: LoopState, insight: Introspection) -> bool:
     """Whether the healed nodes elect, commit and converge, each in the time for recovery; the first failure is kept.
 
     Nothing is asked of less than a majority: where more disks have rotted, nobody can.
@@ -406,68 +426,68 @@ def _recover(loop: Loop, insight: Insight) -> bool:
     if len(serving) * 2 <= len(loop.plan.node_ids) or loop.healing:
         return True
     seconds = loop.plan.recovery_seconds
-    if not _comes(loop, insight.leader):
+    if not _comes(loop, insight.current_leader):
         return _not_live(loop, "election", f"after all faults had healed, no node led within {seconds:g} s")
     if not _commits(loop):
-        ends = ", ".join(f"{node} {last}" for node, last in insight.ends().items())
+        ends = ", ".join(f"{node} {last}" for node, last in insight.last_log_indexes().items())
         sentence = f"no update was answered ok within {seconds:g} s (the last entries of their logs: {ends})"
         return _not_live(loop, "commit", f"after all faults had healed, {sentence}")
-    if not _comes(loop, lambda: insight.leader() and not insight.apart()):
-        apart = ", ".join(insight.apart()) or "nobody led any more"
+    if not _comes(loop, lambda: insight.current_leader() and not insight.unconverged_nodes()):
+        apart = ", ".join(insight.unconverged_nodes()) or "nobody led any more"
         sentence = f"the nodes did not come to their leader's state within {seconds:g} s: {apart}"
         return _not_live(loop, "converge", f"after all faults had healed, {sentence}")
     return True
 
 
-def _not_live(loop: Loop, step: str, evidence: str) -> bool:
-    if not loop.log.died:
+def _not_live(loop: LoopState, step: str, evidence: str) -> bool:
+    if not loop.log.has_node_failure:
         loop.log.findings.append(Finding("violation", "liveness", step, evidence=evidence))
     return False
 
 
-def _comes(loop: Loop, true: Callable[[], object]) -> bool:
+def _comes(loop: LoopState, true: Callable[[], object]) -> bool:
     """Whether that comes to be true in the time for recovery."""
     deadline = loop.cluster.now() + loop.recovery
     while not true():
-        if loop.cluster.now() >= deadline or loop.log.died:
+        if loop.cluster.now() >= deadline or loop.log.has_node_failure:
             return False
         _pause(loop, deadline)
     return True
 
 
-def _pause(loop: Loop, deadline: int, duration_ns: int = AGAIN) -> None:
+def _pause(loop: LoopState, deadline: int, duration_ns: int = AGAIN) -> None:
     """Lets a moment pass before the same is asked again."""
     until = min(deadline, loop.cluster.now() + duration_ns)
-    while loop.cluster.now() < until and not loop.log.died:
+    while loop.cluster.now() < until and not loop.log.has_node_failure:
         _poll(loop, until)
 
 
-def _commits(loop: Loop) -> bool:
+def _commits(loop: LoopState) -> bool:
     """Whether an update is answered ok in the time for recovery; each try is another one, since one may still come true."""
     workload = WORKLOADS[loop.plan.workloads[0]]
     deadline = loop.cluster.now() + loop.recovery
     tries = 0
     while not loop.committed:
-        if loop.cluster.now() >= deadline or loop.log.died:
+        if loop.cluster.now() >= deadline or loop.log.has_node_failure:
             return False
         if len(loop.free) == len(loop.workers):
             tries += 1
-            op = Op(workload.name, workload.update, workload.key or HEALED_KEY, workload.value(tries))
+            op = Op(workload.name, workload.update, workload.key or RECOVERY_PROBE_KEY, workload.value(tries))
             _invoke(loop, Invocation(op, -1, loop.plan.operation_timeout_ms * 4, FINAL_ATTEMPT_MS))
         _poll(loop, deadline)
     return True
 
 
-def _agree(loop: Loop) -> None:
+def _agree(loop: LoopState) -> None:
     """Gives nodes that may lag behind the time to agree; whether they did is seen by the final reads."""
     reads = [op for op in loop.load.final_ops() if _may_lag(loop, op.workload) and is_read(op.f, op.value)]
-    if not reads or loop.log.died:
+    if not reads or loop.log.has_node_failure:
         return
-    loop.progress.say("the faults are over; waiting until all nodes give the same answers")
+    loop.progress.print_message("the faults are over; waiting until all nodes give the same answers")
     deadline = loop.cluster.now() + loop.recovery
     since = loop.cluster.now()
     previous_round: dict[What, set[str]] = {}
-    while loop.cluster.now() < min(deadline, since + AGREED) and not loop.log.died:
+    while loop.cluster.now() < min(deadline, since + AGREED) and not loop.log.has_node_failure:
         # Only the latest round counts, and not which nodes responded: both change with every failover.
         loop.states_read = {}
         _ask_everywhere(loop, reads, deadline)
@@ -478,10 +498,10 @@ def _agree(loop: Loop) -> None:
     loop.states_read = None
 
 
-def _drain(loop: Loop) -> None:
+def _drain(loop: LoopState) -> None:
     """Takes out what is left in queues; what was handed out and not acknowledged has the time for recovery to come back."""
     deadline = loop.cluster.now() + loop.recovery
-    while any(loop.inside.values()) and loop.cluster.now() < deadline and not loop.log.died:
+    while any(loop.inside.values()) and loop.cluster.now() < deadline and not loop.log.has_node_failure:
         left = sum(map(len, loop.inside.values()))
         takes = [Op(name, WORKLOADS[name].asked(DRAIN), key) for (name, key), inside in loop.inside.items() if inside]
         _ask_everywhere(loop, takes, deadline)
@@ -489,16 +509,20 @@ def _drain(loop: Loop) -> None:
             _pause(loop, deadline)
 
 
-def _ask_everywhere(loop: Loop, reads: list[Op], deadline: int) -> None:
+def _ask_everywhere(loop: LoopState, reads: list[Op], deadline: int) -> None:
     """Asks every node once, and waits for the answers."""
     wanted = [(op, node) for node in _serving(loop) for op in reads]
-    while (wanted or len(loop.free) < len(loop.workers)) and loop.cluster.now() < deadline and not loop.log.died:
+    while (
+        (wanted or len(loop.free) < len(loop.workers))
+        and loop.cluster.now() < deadline
+        and not loop.log.has_node_failure
+    ):
         while _read_next(loop, wanted, 1):
             pass
         _poll(loop, deadline)
 
 
-def _read_next(loop: Loop, wanted: list[tuple[Op, str]], times: int) -> bool:
+def _read_next(loop: LoopState, wanted: list[tuple[Op, str]], times: int) -> bool:
     """Begins the first of the wanted reads that a free client can do, with so many times the usual patience; False if there is none."""
     for place, (op, node) in enumerate(wanted if loop.free else ()):
         worker = _reader(loop, node)
@@ -506,13 +530,15 @@ def _read_next(loop: Loop, wanted: list[tuple[Op, str]], times: int) -> bool:
             del wanted[place]
             deadline, attempt = loop.plan.operation_timeout_ms * times, FINAL_ATTEMPT_MS
             _invoke(
-                loop, Invocation(op, worker, round(deadline * loop.log.tempo), round(attempt * loop.log.tempo)), node
+                loop,
+                Invocation(op, worker, round(deadline * loop.log.time_scale), round(attempt * loop.log.time_scale)),
+                node,
             )
             return True
     return False
 
 
-def _reader(loop: Loop, node: str) -> int | None:
+def _reader(loop: LoopState, node: str) -> int | None:
     """A free client that may read at a node.
 
     Where less than linearizable is promised, that is one which stands beside it: what a client has seen elsewhere is no promise of this node.
@@ -523,20 +549,20 @@ def _reader(loop: Loop, node: str) -> int | None:
     return free[0] if free else None
 
 
-def _may_lag(loop: Loop, workload: str) -> bool:
+def _may_lag(loop: LoopState, workload: str) -> bool:
     """Whether nodes may answer with what is old until all faults are over."""
-    return promised(workload, loop.plan.promises) != LINEARIZABLE
+    return promised_consistency(workload, loop.plan.promises) != LINEARIZABLE
 
 
-def _final_reads(loop: Loop) -> None:
+def _final_reads(loop: LoopState) -> None:
     """Reads every key at every node, again where nobody answered, until the time for recovery is over."""
     reads = loop.load.final_ops()
     wanted = [(op, node) for node in _serving(loop) for op in reads]
-    loop.log.final_asked = len(reads)
-    loop.progress.say(f"the faults are over; reading {counted(len(reads), 'key')} from every node")
+    loop.log.final_read_count = len(reads)
+    loop.progress.print_message(f"the faults are over; reading {format_count(len(reads), 'key')} from every node")
     start_ns = now(loop)
     deadline = loop.cluster.now() + loop.recovery
-    while loop.cluster.now() < deadline and not loop.log.died:
+    while loop.cluster.now() < deadline and not loop.log.has_node_failure:
         while _read_next(loop, wanted, 4):
             pass
         if not wanted and len(loop.free) == len(loop.workers):
@@ -548,15 +574,15 @@ def _final_reads(loop: Loop) -> None:
         else:
             _poll(loop, deadline)
     missing = _still_wanted(loop, reads)
-    loop.log.final_missing = [op.key for op, node in missing if not node]
-    loop.log.final_silent = [(op.workload, node) for op, node in missing if node]
+    loop.log.unread_keys = [op.key for op, node in missing if not node]
+    loop.log.unresponsive_nodes = [(op.workload, node) for op, node in missing if node]
     # One read that fails without a programming error is enough to show that the store does not serve.
     errors = [loop.errors.final_read_error(_what(op), node) for op, node in missing]
     if errors and all(errors):
         loop.log.final_adapter_error = errors[0]
 
 
-def _compare_replicas(loop: Loop) -> None:
+def _compare_replicas(loop: LoopState) -> None:
     """Compares the nodes' own copies of the data until they agree, or until a difference has proved to be stable."""
     nodes = comparable_nodes(loop.log, loop.healing | loop.unhealed)
     if loop.read_state is None or len(nodes) < 2 or over(loop):
@@ -565,15 +591,15 @@ def _compare_replicas(loop: Loop) -> None:
     comparison = ReplicaComparison(nodes, loop.read_state, used_keys, now(loop), loop.recovery)
     comparison.run_round(now(loop))
     if comparison.summary is None:
-        loop.progress.say("waiting for the replicas to converge")
+        loop.progress.print_message("waiting for the replicas to converge")
     while comparison.summary is None:
         _pause(loop, loop.cluster.now() + REPLICA_INTERVAL_NS, REPLICA_INTERVAL_NS)
         if over(loop):
             return
         comparison.run_round(now(loop))
-    loop.progress.say(comparison.summary)
+    loop.progress.print_message(comparison.summary)
     line = {"t": now(loop), "node": "", "kind": "replicas-compared", "summary": comparison.summary}
-    loop.recording.line("cluster.jsonl", line)
+    loop.recording.append_line("cluster.jsonl", line)
     if comparison.finding is not None:
         loop.log.findings.append(comparison.finding)
 
@@ -584,12 +610,12 @@ def _what(op: Op) -> What:
     return op.workload, op.key, str(value)
 
 
-def _serving(loop: Loop) -> list[str]:
+def _serving(loop: LoopState) -> list[str]:
     """The nodes that have no reason to be gone for good."""
-    return [node for node in loop.plan.node_ids if node not in loop.log.refused]
+    return [node for node in loop.plan.node_ids if node not in loop.log.refused_starts]
 
 
-def _still_wanted(loop: Loop, reads: list[Op]) -> list[tuple[Op, str]]:
+def _still_wanted(loop: LoopState, reads: list[Op]) -> list[tuple[Op, str]]:
     """Reads that nobody answered, from whomever (""), and one of each workload of which a node answered none."""
     answered = {what for what, _ in loop.final_reads}
     serving = {(workload, node) for (workload, *_), node in loop.final_reads}
@@ -599,7 +625,7 @@ def _still_wanted(loop: Loop, reads: list[Op]) -> list[tuple[Op, str]]:
     ]
 
 
-def _invoke(loop: Loop, ask: Invocation, prefer: str = "") -> None:
+def _invoke(loop: LoopState, ask: Invocation, prefer: str = "") -> None:
     """`prefer`: the node that a final read is asked of, or "" while it may be anyone."""
     if ask.op.process not in {ASKED_BY_ANYBODY, loop.workers[ask.worker].process}:
         return  # who was to ask has gone: nobody knows what became of its last operation
@@ -609,23 +635,23 @@ def _invoke(loop: Loop, ask: Invocation, prefer: str = "") -> None:
         number = ask.worker
         loop.free.remove(number)
     worker = loop.workers[number]
-    op = worker.begin(ask.op)
+    op = worker.begin_operation(ask.op)
     more: dict[str, Any] = {"patience": [ask.deadline_ms, ask.attempt_ms]}
     if loop.final and (prefer not in loop.unhealed if prefer else not loop.unhealed):
         more["final"] = True
     # The invoke is stamped and flushed before the request leaves: wide intervals are safe, narrow ones are not.
     _record(loop, worker, op, now(loop), more)
-    loop.cluster.submit(request_for(worker, prefer, ask.deadline_ms * MILLISECOND, ask.attempt_ms * MILLISECOND))
-    loop.triggers.happened("op-invoked", prefer or home(loop, worker), now(loop))
+    loop.cluster.submit(build_request(worker, prefer, ask.deadline_ms * MILLISECOND, ask.attempt_ms * MILLISECOND))
+    loop.triggers.record_event("op-invoked", prefer or home(loop, worker), now(loop))
 
 
-def home(loop: Loop, worker: Worker) -> str:
+def home(loop: LoopState, worker: Worker) -> str:
     """The node that a worker's client stands beside."""
     return loop.cluster.node_ids[worker.number % len(loop.cluster.node_ids)]
 
 
-def _record(loop: Loop, worker: Worker, op: Op, at: int, more: dict[str, Any]) -> None:
-    loop.recording.event(
+def _record(loop: LoopState, worker: Worker, op: Op, at: int, more: dict[str, Any]) -> None:
+    loop.recording.append_history_event(
         {
             "t": at,
             "type": op.type,
@@ -641,7 +667,7 @@ def _record(loop: Loop, worker: Worker, op: Op, at: int, more: dict[str, Any]) -
     )
 
 
-def _poll(loop: Loop, until: int) -> None:
+def _poll(loop: LoopState, until: int) -> None:
     for report in loop.cluster.poll(until):
         match report:
             case Completion():
@@ -651,26 +677,26 @@ def _poll(loop: Loop, until: int) -> None:
             case NodeEvent():
                 _node(loop, report)
                 if report.at >= loop.start:
-                    loop.triggers.happened(report.kind, report.node, report.at - loop.start)
-    loop.log.worst_stall = max(loop.log.worst_stall, loop.cluster.now() - until)
+                    loop.triggers.record_event(report.kind, report.node, report.at - loop.start)
+    loop.log.worst_stall_ns = max(loop.log.worst_stall_ns, loop.cluster.now() - until)
 
 
-def _completed(loop: Loop, completion: Completion) -> None:
+def _completed(loop: LoopState, completion: Completion) -> None:
     at, worker = now(loop), loop.workers[completion.worker]
-    asked = worker.asked
+    asked = worker.open_op
     if asked is None or completion.op != worker.op_id:
         raise AssertionError(f"worker {worker.number} has {worker.op_id} open, the cluster completed {completion.op}")
-    op, error = completion_of(asked, completion)
-    last = completion.attempts[-1] if completion.attempts else Attempt("")
-    more: dict[str, Any] = {"node": last.by or last.node}
-    if completion.waited:
-        more["waited"] = completion.waited
+    op, error = classify_completion(asked, completion)
+    last = completion.attempts[-1] if completion.attempts else OperationAttempt("")
+    more: dict[str, Any] = {"node": last.served_by or last.node}
+    if completion.waited_ns:
+        more["waited"] = completion.waited_ns
     if error:
         more["error"] = error
     if error or len(completion.attempts) > 1:
         more["attempts"] = [{"node": each.node, "error": each.error} for each in completion.attempts]
     # A connection that failed was ended, and a store's session with it: what it promised that client it owes nobody any more.
-    by_session = loop.plan.promises in OF_SESSIONS and not WORKLOADS[op.workload].owned
+    by_session = loop.plan.promises in SESSION_CONSISTENCY_LEVELS and not WORKLOADS[op.workload].owned
     forgotten = by_session and any(not (each.status or each.definite) for each in completion.attempts)
     if forgotten and op.type == "ok" and is_read(asked.f, asked.value):  # another session has seen this
         more["error"] = ["session-lost", "the client had to reconnect before it was answered"]
@@ -683,12 +709,12 @@ def _completed(loop: Loop, completion: Completion) -> None:
         _track_success(loop, asked, op, more["node"], at)
     if loop.final:
         _track_final_operation(loop, asked, op, completion)
-    worker.end(op, forgotten=forgotten)
+    worker.end_operation(op, session_lost=forgotten)
     loop.free.append(worker.number)
     loop.errors.record(asked, completion, at)
 
 
-def _track_success(loop: Loop, asked: Op, op: Op, node: str, at: int) -> None:
+def _track_success(loop: LoopState, asked: Op, op: Op, node: str, at: int) -> None:
     """Notes what an operation that ended ok shows about the cluster. `op` is the invocation `asked` with its result."""
     workload = WORKLOADS[op.workload]
     if not is_read(asked.f, asked.value):
@@ -701,19 +727,19 @@ def _track_success(loop: Loop, asked: Op, op: Op, node: str, at: int) -> None:
         loop.states_read.setdefault(_what(asked), set()).add(repr(state))
     if workload.final == DRAIN:
         _track_queue(loop, op)
-    if at < loop.log.calibration_end and op.f == workload.final:
+    if at < loop.log.baseline_end_ns and op.f == workload.final:
         loop.answering.add(node)
-    loop.triggers.happened("op-ok", node, at)
+    loop.triggers.record_event("op-ok", node, at)
 
 
-def _track_final_operation(loop: Loop, asked: Op, op: Op, completion: Completion) -> None:
+def _track_final_operation(loop: LoopState, asked: Op, op: Op, completion: Completion) -> None:
     """Notes whether the healed cluster has committed an update, and which nodes have served a final read."""
     workload = WORKLOADS[op.workload]
     if op.f == workload.final:
         loop.errors.record_final_read(_what(asked), completion)
     if op.type != "ok" and not (workload.refuses and _refused(completion)):
         return
-    if (op.f, op.key) == (workload.update, workload.key or HEALED_KEY):
+    if (op.f, op.key) == (workload.update, workload.key or RECOVERY_PROBE_KEY):
         loop.committed += 1
     elif op.f == workload.final:
         # A node that sends its clients to another one serves them, too; where all answered before, "unavailable" sends nobody.
@@ -722,7 +748,7 @@ def _track_final_operation(loop: Loop, asked: Op, op: Op, completion: Completion
         loop.final_reads |= {(_what(asked), node) for node in (completion.attempts[-1].node, *referring)}
 
 
-def _track_queue(loop: Loop, op: Op) -> None:
+def _track_queue(loop: LoopState, op: Op) -> None:
     """Tracks which acknowledged elements are still in a queue that must be drained at the end."""
     inside = loop.inside.setdefault((op.workload, op.key), set())
     if op.f == WORKLOADS[op.workload].update:
@@ -731,7 +757,7 @@ def _track_queue(loop: Loop, op: Op) -> None:
         inside.discard(op.value[UNACKNOWLEDGED] if isinstance(op.value, dict) else op.value)
 
 
-def _refers(attempt: Attempt, *, unavailable: bool) -> bool:
+def _refers(attempt: OperationAttempt, *, unavailable: bool) -> bool:
     """Whether a node has sent its client to another one; an adapter may have stumbled over such an answer. `unavailable` may be one."""
     if attempt.definite:
         return attempt.status in {0, SENT_ELSEWHERE}
@@ -745,27 +771,27 @@ def _refused(completion: Completion) -> bool:
     return last is not None and last.status == REFUSED and last.definite
 
 
-def _progressed(loop: Loop, step: FaultProgress) -> None:
+def _progressed(loop: LoopState, step: FaultProgress) -> None:
     step = msgspec.structs.replace(step, at=step.at - loop.start)
     if chosen := step.resolved.get("parameters"):
-        loop.log.schedule = with_parameters(loop.log.schedule, step.fault, chosen)
+        loop.log.schedule = with_chosen_parameters(loop.log.schedule, step.fault, chosen)
     _step(loop, step)
-    loop.triggers.progressed(step)
+    loop.triggers.record_fault_progress(step)
     if step.phase in FINAL_PHASES:
         loop.healing.discard(step.fault)
 
 
-def _step(loop: Loop, step: FaultProgress) -> None:
+def _step(loop: LoopState, step: FaultProgress) -> None:
     """Keeps one step of a fault's life; its time counts from the start of the run."""
-    loop.log.progress.append(step)
+    loop.log.fault_steps.append(step)
     fault = next(each for each in loop.log.schedule if each.id == step.fault)
-    loop.recording.line(
+    loop.recording.append_line(
         "faults.jsonl",
         {
             "fault": fault.id,
             "family": fault.family,
             "kind": fault.kind,
-            "says": describe_in(loop.log, fault),
+            "says": describe_fault_as_run(loop.log, fault),
             "phase": step.phase,
             "t": step.at,
             "resolved": step.resolved,
@@ -774,7 +800,7 @@ def _step(loop: Loop, step: FaultProgress) -> None:
     )
 
 
-def _node(loop: Loop, event: NodeEvent) -> None:
+def _node(loop: LoopState, event: NodeEvent) -> None:
     at = event.at - loop.start
     match event.kind:
         case "leader-elected":
@@ -787,7 +813,7 @@ def _node(loop: Loop, event: NodeEvent) -> None:
         case "resigned":
             loop.log.resignations.append((at, event.node))
         case "refused":  # rightly: what was durable on its disk cannot be read any more
-            loop.log.refused.append(event.node)
+            loop.log.refused_starts.append(event.node)
         case "invariant-broken":
             loop.log.findings.append(_broken(event))
         case "committed":
@@ -795,14 +821,14 @@ def _node(loop: Loop, event: NodeEvent) -> None:
             return
         case "appended" | "cut" | "vote-granted" | "durable":
             return  # only a trigger waits for them
-    loop.recording.line("cluster.jsonl", {"t": at, "node": event.node, "kind": event.kind, **event.fields})
+    loop.recording.append_line("cluster.jsonl", {"t": at, "node": event.node, "kind": event.kind, **event.fields})
 
 
-def _time_failover(loop: Loop) -> None:
+def _time_failover(loop: LoopState) -> None:
     """Another node leads: keeps how long that took, if a fault keeps the leader before it away."""
     log = loop.log
-    away = [absence(fault, log) for fault in log.schedule if fault.id in loop.healing]
-    took = [each.replaced - each.since for each in away if each and each.replaced is not None]
+    away = [leader_absence(fault, log) for fault in log.schedule if fault.id in loop.healing]
+    took = [each.replaced_at_ns - each.start_ns for each in away if each and each.replaced_at_ns is not None]
     log.failover_seconds = max([log.failover_seconds, *(each / NANOSECONDS for each in took)])
 
 
@@ -812,27 +838,27 @@ def _broken(event: NodeEvent) -> Finding:
     return Finding("violation", "invariant", rule, cause, node=event.node, evidence=says.removeprefix(f"{rule}: "))
 
 
-def _sample(loop: Loop, event: NodeEvent, at: int) -> None:
+def _sample(loop: LoopState, event: NodeEvent, at: int) -> None:
     """Commit indexes come many times a second: the timeline keeps one of each node every half second."""
     loop.sampled[event.node] = {"t": at, "node": event.node, **event.fields, "kind": "committed"}
     if at >= loop.next_sample:
         for line in loop.sampled.values():
-            loop.recording.line("cluster.jsonl", line)
+            loop.recording.append_line("cluster.jsonl", line)
         loop.sampled.clear()
         loop.next_sample = at + SAMPLE
 
 
-def _active_faults(loop: Loop) -> list[Fault]:
+def _active_faults(loop: LoopState) -> list[Fault]:
     """On real nodes, an exclusive fault is active until its script ends, which may be long after its planned end."""
-    active = dict(loop.triggers.under_way)
+    active = dict(loop.triggers.active_faults)
     if not loop.log.simulated:
         for fault in loop.log.schedule:
-            if fault.id in loop.healing and FAMILIES[fault.family].exclusive:
+            if fault.id in loop.healing and FAULT_TYPES[fault.family].exclusive:
                 active.setdefault(fault.id, fault)
     return list(active.values())
 
 
-def _tell(loop: Loop, at: int) -> None:
+def _tell(loop: LoopState, at: int) -> None:
     """Tells the watcher about four times a second, and after so many operations: a busy simulated second may be a long one."""
     done = len(loop.log.completions)
     moment = at * 4 // NANOSECONDS + done // OPERATIONS_UNTOLD
@@ -840,7 +866,7 @@ def _tell(loop: Loop, at: int) -> None:
         return
     loop.told = moment
     leader = loop.leaders.get(max(loop.leaders, default=0), "?")
-    under_way = ", ".join(describe_in(loop.log, fault) for fault in _active_faults(loop)) or "no fault"
-    led = f"leader {leader}, " if loop.plan.led else ""
-    state = f"{counted(done, 'operation')}, {led}{under_way}"
-    loop.progress.clock(at / NANOSECONDS, loop.end / NANOSECONDS, state)
+    under_way = ", ".join(describe_fault_as_run(loop.log, fault) for fault in _active_faults(loop)) or "no fault"
+    led = f"leader {leader}, " if loop.plan.has_leader else ""
+    state = f"{format_count(done, 'operation')}, {led}{under_way}"
+    loop.progress.update_progress(at / NANOSECONDS, loop.end / NANOSECONDS, state)

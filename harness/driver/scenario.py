@@ -15,12 +15,12 @@ from splitbrain.harness.analysis.run_log import RunLog, schedule_as_run
 from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.config.sim_chaos import draw_chaos
-from splitbrain.harness.faults.catalog import family_of
-from splitbrain.harness.faults.members import MEMBERS
-from splitbrain.harness.faults.replace import REPLACE
-from splitbrain.harness.faults.schedule import draw_schedule
-from splitbrain.harness.faults.snapshot import SHORT_LOGS, SNAPSHOT
-from splitbrain.harness.faults.triggers import grounded
+from splitbrain.harness.faults.catalog import fault_type_of
+from splitbrain.harness.faults.membership import MEMBERS
+from splitbrain.harness.faults.replace_node import REPLACE
+from splitbrain.harness.faults.schedule import generate_schedule
+from splitbrain.harness.faults.snapshot import SHORT_LOG_LIMITS, SNAPSHOT
+from splitbrain.harness.faults.triggers import remove_dangling_references
 from splitbrain.harness.search.memory import SearchMemory
 from splitbrain.harness.search.planner import plan_chaos
 from splitbrain.harness.sim.env.config import Conditions, HostConditions
@@ -40,36 +40,40 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     operations: tuple[PlannedOp, ...] | None = None
     strategy: str = ""  # of chaos; "" elsewhere
     salt: int = 0  # another one is another world (delays, disks, clocks, timeouts) for the same operations and faults
-    by_lines: bool = False  # judged as on real clusters, by histories and what nodes tell, and not step by step
+    black_box: bool = msgspec.field(
+        default=False, name="by_lines"
+    )  # judged as on real clusters, by histories and what nodes tell, and not step by step
     failure: Failure | None = None  # what it is known to come to
-    recurs: tuple[int, int] = (0, 0)  # in how many of how many runs that played no part in choosing it, if known
-    story: tuple[str, ...] = ()  # how, in words
+    recurrence: tuple[int, int] = msgspec.field(
+        default=(0, 0), name="recurs"
+    )  # in how many of how many runs that played no part in choosing it, if known
+    summary: tuple[str, ...] = msgspec.field(default=(), name="story")  # how, in words
     periods: tuple[int, int, int] = (0, 0, 0)  # calibration_end, faults_end and planned_end of a run that went on
 
 
 DEFAULTS = Plan()
 DEFAULT_LIMITS = Limits()
-LONGEST_KEY = KEY_LIMIT  # in bytes
+MAX_KEY_BYTES = KEY_LIMIT  # in bytes
 # What chaos draws where the plan leaves it at its default.
 DRAWN = ("nodes", "seconds", "rate", "concurrency", "workloads")
 
 
-def scenario_of(plan: Plan, memory: SearchMemory | None = None) -> Scenario:
+def generate_scenario(plan: Plan, memory: SearchMemory | None = None) -> Scenario:
     """Returns the run that a plan and its seed stand for. Chaos draws whatever the plan leaves at its default.
 
     On real nodes, chaos prefers the faults that were tried least according to `memory`.
     """
     if CHAOS not in plan.faults:
-        faults = plan.planned or draw_schedule(
-            plan.seed, plan.faults, plan.node_ids, plan.calibration, plan.faults_end, plan.tempo
+        faults = plan.scheduled_faults or generate_schedule(
+            plan.seed, plan.faults, plan.node_ids, plan.baseline_ns, plan.faults_end_ns, plan.time_scale
         )
-        return Scenario(plan, conditions_of(plan), faults)
+        return Scenario(plan, default_conditions(plan), faults)
     if plan.cluster != "sim":
-        return Scenario(plan, conditions_of(plan), plan_chaos(plan, memory or SearchMemory()))
+        return Scenario(plan, default_conditions(plan), plan_chaos(plan, memory or SearchMemory()))
     wanted = {
         name: getattr(plan, name)
         for name in DRAWN
-        if name in plan.given or getattr(plan, name) != getattr(DEFAULTS, name)
+        if name in plan.explicit_fields or getattr(plan, name) != getattr(DEFAULTS, name)
     }
     bug = BUGS.get(plan.build.removeprefix("bug:"))
     if bug is not None and bug.build.limits.lease_drift:
@@ -81,7 +85,9 @@ def scenario_of(plan: Plan, memory: SearchMemory | None = None) -> Scenario:
     without = {name.removeprefix("-") for name in plan.faults}
     drawn = {name: wanted.get(name, getattr(chaos, name)) for name in DRAWN}
     plan = msgspec.structs.replace(plan, **drawn)
-    faults = grounded([fault for fault in chaos.faults if fault.family not in without], plan.faults_end)
+    faults = remove_dangling_references(
+        [fault for fault in chaos.faults if fault.family not in without], plan.faults_end_ns
+    )
     conditions = chaos.conditions
     if MEMBERS.name in without:
         # Else those who wait to be added would change it, too.
@@ -89,14 +95,14 @@ def scenario_of(plan: Plan, memory: SearchMemory | None = None) -> Scenario:
     return Scenario(plan, conditions, faults, strategy=chaos.strategy)
 
 
-def conditions_of(plan: Plan) -> Conditions:
+def default_conditions(plan: Plan) -> Conditions:
     """Returns the usual conditions, changed where a fault would show nothing. Simulated chaos draws its own."""
-    families = set() if CHAOS in plan.faults else {family_of(name) for name in plan.faults}
-    limits = msgspec.convert(SHORT_LOGS, Limits) if SNAPSHOT.name in families else Limits()
+    families = set() if CHAOS in plan.faults else {fault_type_of(name) for name in plan.faults}
+    limits = msgspec.convert(SHORT_LOG_LIMITS, Limits) if SNAPSHOT.name in families else Limits()
     return Conditions(limits=limits, host=HostConditions(incarnations=REPLACE.name in families))
 
 
-def resolved(scenario: Scenario, log: RunLog, failure: Failure | None) -> Scenario:
+def scenario_as_run(scenario: Scenario, log: RunLog, failure: Failure | None) -> Scenario:
     """The scenario of a run that was made: what its generators drew as data, and what it came to.
 
     A run that went on beyond its plan is a longer one, with all the faults that it had.
@@ -104,17 +110,17 @@ def resolved(scenario: Scenario, log: RunLog, failure: Failure | None) -> Scenar
     operations = scenario.operations
     if operations is None:
         operations = planned_ops_from_events(log.history)
-    if log.extended or log.held or log.crash_visits:  # the schedule has changed during the run
+    if log.extended_ns or log.faults_delayed or log.crash_visits:  # the schedule has changed during the run
         scenario = msgspec.structs.replace(scenario, faults=schedule_as_run(log))
-    if log.extended:
+    if log.extended_ns:
         plan = scenario.plan
-        plan = msgspec.structs.replace(plan, seconds=(plan.end + log.extended) / NANOSECONDS)
-        periods = log.calibration_end, log.faults_end, log.planned_end
+        plan = msgspec.structs.replace(plan, seconds=(plan.end_ns + log.extended_ns) / NANOSECONDS)
+        periods = log.baseline_end_ns, log.faults_end_ns, log.planned_faults_end_ns
         scenario = msgspec.structs.replace(scenario, plan=plan, periods=periods)
     return msgspec.structs.replace(scenario, operations=operations, failure=failure)
 
 
-def as_text(scenario: Scenario) -> bytes:
+def encode_scenario(scenario: Scenario) -> bytes:
     """A scenario as a file that people read: JSON, one fault, operation or line of the story a line.
 
     What is at its default is not written: a scenario is about what is odd in it.
@@ -144,7 +150,7 @@ def _sparse(value: Any) -> Any:
     return {name: _sparse(each) for name, each in value.items()} if isinstance(value, dict) else value
 
 
-def from_text(text: bytes) -> Scenario:
+def decode_scenario(text: bytes) -> Scenario:
     """Reads what `as_text` or a run wrote. Raises UsageError, with the place, for what is no scenario."""
     try:
         return msgspec.json.decode(text, type=Scenario)

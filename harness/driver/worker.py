@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.cluster import Attempt, Completion, Request
+from splitbrain.harness.cluster import Completion, OperationAttempt, OperationRequest
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op, is_read
 
@@ -22,49 +22,49 @@ class Worker:
     def __init__(self, number: int, concurrency: int) -> None:
         self.number = number
         self.process = number
-        self.asked: Op | None = None  # the open operation
+        self.open_op: Op | None = None  # the open operation
         self.op_id = ""
         self._concurrency = concurrency
         self._count = 0
 
-    def begin(self, op: Op) -> Op:
+    def begin_operation(self, op: Op) -> Op:
         """Takes an operation on; returns it with the worker's process number."""
-        assert self.asked is None, "a worker has one operation at a time"
+        assert self.open_op is None, "a worker has one operation at a time"
         self._count += 1
         self.op_id = f"c{self.number}-{self._count}"
-        self.asked = msgspec.structs.replace(op, process=self.process)
-        return self.asked
+        self.open_op = msgspec.structs.replace(op, process=self.process)
+        return self.open_op
 
-    def end(self, completed: Op, *, forgotten: bool = False) -> None:
+    def end_operation(self, completed: Op, *, session_lost: bool = False) -> None:
         """Lets the operation go. After info its process never appears again, nor where the store has `forgotten` its client."""
-        self.asked = None
-        if completed.type == "info" or forgotten:
+        self.open_op = None
+        if completed.type == "info" or session_lost:
             self.process += self._concurrency
 
 
-def request_for(worker: Worker, prefer: str, deadline: int, attempt_timeout: int) -> Request:
+def build_request(worker: Worker, prefer: str, deadline: int, attempt_timeout: int) -> OperationRequest:
     """The request of the worker's open operation; times in nanoseconds."""
-    op = worker.asked
+    op = worker.open_op
     assert op is not None, "request_for comes after begin"
     workload = WORKLOADS[op.workload]
     if op.f not in {*workload.kinds, workload.final}:
         raise ValueError(
             f"workload {op.workload!r} asked {op.f!r}, which is not among its kinds: {', '.join(workload.kinds)}"
         )
-    return Request(
+    return OperationRequest(
         worker=worker.number,
         op=worker.op_id,
         f=workload.asked(op.f),
         key=op.key,
         value=op.value,
-        prefer=prefer,
-        deadline=deadline,
-        attempt_timeout=attempt_timeout,
-        lists=workload.model == "list-append",
+        preferred_node=prefer,
+        deadline_ns=deadline,
+        attempt_timeout_ns=attempt_timeout,
+        keys_hold_lists=workload.model == "list-append",
     )
 
 
-def completion_of(op: Op, completion: Completion) -> tuple[Op, list[Any]]:
+def classify_completion(op: Op, completion: Completion) -> tuple[Op, list[Any]]:
     """What became of an operation: the completed op, and its error as `[code, detail]` (empty when ok).
 
     The detail is a sentence; of a refused compare-and-set it is the value that was met, which says something of the state.
@@ -90,16 +90,16 @@ def completion_of(op: Op, completion: Completion) -> tuple[Op, list[Any]]:
     return msgspec.structs.replace(op, type="fail" if certain else "info", error=code), [code, _detail(code, last)]
 
 
-def _readable(op: Op, attempt: Attempt) -> Attempt:
+def _readable(op: Op, attempt: OperationAttempt) -> OperationAttempt:
     """The attempt; or, where its answer lacks the value that it is about, one whose answer could not be read."""
     answers = attempt.status == 200 and op.f in WORKLOADS[op.workload].answers
     needed = "value" if answers else "actual" if attempt.error == "cas-mismatch" else ""
     if needed and not (isinstance(attempt.body, dict) and needed in attempt.body):
-        return Attempt(attempt.node, error="unreadable")
+        return OperationAttempt(attempt.node, error="unreadable")
     return attempt
 
 
-def _certainly_nothing(attempt: Attempt) -> bool:
+def _certainly_nothing(attempt: OperationAttempt) -> bool:
     """The one table of errors: True only for what certainly did not and will not happen.
 
     | what was seen | meaning |
@@ -114,7 +114,7 @@ def _certainly_nothing(attempt: Attempt) -> bool:
     return not attempt.sent
 
 
-def _detail(code: str, attempt: Attempt) -> Any:
+def _detail(code: str, attempt: OperationAttempt) -> Any:
     if code == "cas-mismatch":
         return attempt.body["actual"]
     if attempt.status:

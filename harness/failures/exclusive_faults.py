@@ -13,12 +13,12 @@ from msgspec.structs import replace
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.faults.catalog import FAMILIES
+from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.faults.describe_crash import Crash, as_parameters, crashes_in
+from splitbrain.harness.faults.describe_crash import Crash, crashes_from_parameters, crashes_to_parameters
 from splitbrain.harness.faults.maintenance import MAINTENANCE
-from splitbrain.harness.faults.schedule import postponed
-from splitbrain.harness.faults.triggers import grounded
+from splitbrain.harness.faults.schedule import postpone_faults
+from splitbrain.harness.faults.triggers import remove_dangling_references
 
 SPARE_SHARE = 0.5  # by this much, scripts may take longer than they did before the last fault is left out
 TAIL_NS = 2 * NANOSECONDS  # of load after the time for faults
@@ -27,10 +27,10 @@ PLAIN_CRASH: dict[str, Any] = {"again": [], "promote": False, "restart_again": F
 
 
 def is_exclusive(fault: Fault) -> bool:
-    return FAMILIES[fault.family].exclusive
+    return FAULT_TYPES[fault.family].exclusive
 
 
-def has_scripts(scenario: Scenario) -> bool:
+def has_exclusive_faults(scenario: Scenario) -> bool:
     """Returns whether the scenario runs exclusive faults on real nodes."""
     return scenario.plan.cluster != "sim" and any(map(is_exclusive, scenario.faults))
 
@@ -42,11 +42,11 @@ def prepare_replay(scenario: Scenario, reached: Collection[str]) -> Scenario:
     recorded operations are left out too, because they pause during each outage of the first run.
     """
     plan = scenario.plan
-    calibration_end_ns = scenario.periods[0] or plan.calibration
-    faults_end_ns = scenario.periods[1] or plan.faults_end
-    faults = grounded([fault for fault in scenario.faults if fault.id in reached], faults_end_ns)
+    calibration_end_ns = scenario.periods[0] or plan.baseline_ns
+    faults_end_ns = scenario.periods[1] or plan.faults_end_ns
+    faults = remove_dangling_references([fault for fault in scenario.faults if fault.id in reached], faults_end_ns)
     last_start_ns = max((fault.at for fault in faults if isinstance(fault.at, int)), default=0)
-    faults_end_ns = max(faults_end_ns, last_start_ns + spare_ns(faults))
+    faults_end_ns = max(faults_end_ns, last_start_ns + extra_time_ns(faults))
     # The first run may have gone on for long, while its last script waited for a node that could not start.
     plan = replace(plan, seconds=round((faults_end_ns + TAIL_NS) / NANOSECONDS, 1))
     # With a planned end in its periods, a run adds no faults of its own.
@@ -54,7 +54,7 @@ def prepare_replay(scenario: Scenario, reached: Collection[str]) -> Scenario:
     return replace(scenario, plan=plan, faults=faults, operations=None, periods=periods)
 
 
-def spare_ns(faults: Sequence[Fault]) -> int:
+def extra_time_ns(faults: Sequence[Fault]) -> int:
     """Returns the time to add to a run, so that its last fault still starts if the earlier scripts are slower."""
     earlier = sorted(_timed(faults), key=lambda fault: fault.at)[:-1]
     scripts_ns: int = sum(fault.until - fault.at for fault in earlier if is_exclusive(fault))
@@ -69,7 +69,7 @@ def close_gaps(faults: Sequence[Any], max_gap_ns: int) -> list[Any]:
         if moved and (is_exclusive(fault) or is_exclusive(moved[-1])):
             gap_ns = fault.at - shift_ns - max(earlier.until for earlier in moved)
             shift_ns += max(0, gap_ns - max_gap_ns)
-        moved += postponed([fault], -shift_ns)
+        moved += postpone_faults([fault], -shift_ns)
     return moved
 
 
@@ -85,8 +85,8 @@ def simpler_crashes(fault: Fault) -> Iterator[Fault]:
     plain = _with_parameters(fault, PLAIN_CRASH)
     # The first crash may have had fields that a later one lacks.
     common = {name: value for name, value in plain.parameters.items() if name not in Crash.__struct_fields__}
-    later_crashes = crashes_in(fault.parameters)[1:]
-    variants = [replace(plain, parameters=common | as_parameters([crash])) for crash in reversed(later_crashes)]
+    later_crashes = crashes_from_parameters(fault.parameters)[1:]
+    variants = [replace(plain, parameters=common | crashes_to_parameters([crash])) for crash in reversed(later_crashes)]
     variants.append(plain)
     variants += [_with_parameters(fault, {name: value}) for name, value in PLAIN_CRASH.items()]
     further_crashes = list(fault.parameters.get("again", ()))

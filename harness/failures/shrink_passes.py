@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from splitbrain.harness.cluster import Fault, Moment, Trigger
+from splitbrain.harness.cluster import Fault, FaultTime, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.sim.env.config import MILLISECOND, Conditions
@@ -41,22 +41,22 @@ OPTIONAL = ("effects", "stagger_ns", "hold", "room")  # parameters of faults tha
 SYMBOLS = {"one": ("minority", "majority", "all", "followers"), "leader": ("minority", "majority", "all", "followers")}
 
 
-def operations(scenario: Scenario) -> tuple[PlannedOp, ...]:
+def planned_operations(scenario: Scenario) -> tuple[PlannedOp, ...]:
     return scenario.operations or ()
 
 
-def workers(scenario: Scenario) -> list[int]:
+def active_workers(scenario: Scenario) -> list[int]:
     """The clients that ask anything."""
-    return sorted({each.worker for each in operations(scenario)})
+    return sorted({each.worker for each in planned_operations(scenario)})
 
 
-def families(scenario: Scenario) -> list[str]:
+def fault_types_by_count(scenario: Scenario) -> list[str]:
     """Those with the most faults last."""
     names = [fault.family for fault in scenario.faults]
     return sorted(dict.fromkeys(names), key=names.count)
 
 
-def replaced(scenario: Scenario, **changes: Any) -> Scenario:
+def replace_scenario_fields(scenario: Scenario, **changes: Any) -> Scenario:
     """The scenario with some fields of itself or of its plan changed."""
     own = {name: changes.pop(name) for name in tuple(changes) if name in Scenario.__struct_fields__}
     if changes:
@@ -64,23 +64,25 @@ def replaced(scenario: Scenario, **changes: Any) -> Scenario:
     return replace(scenario, **own)
 
 
-def tidied(scenario: Scenario) -> Scenario:
+def remove_unused_parts(scenario: Scenario) -> Scenario:
     """Without what a run of it never comes to: operations after its end, faults after theirs, clients that ask nothing."""
     plan = scenario.plan
-    asked = tuple(each for each in operations(scenario) if each.at < plan.end)
+    asked = tuple(each for each in planned_operations(scenario) if each.at < plan.end_ns)
     faults = []
     for fault in scenario.faults:
-        if isinstance(fault.at, int) and fault.at >= plan.faults_end:
+        if isinstance(fault.at, int) and fault.at >= plan.faults_end_ns:
             continue
-        if isinstance(fault.until, int) and fault.until > plan.faults_end:
-            fault = replace(fault, until=plan.faults_end)
+        if isinstance(fault.until, int) and fault.until > plan.faults_end_ns:
+            fault = replace(fault, until=plan.faults_end_ns)
         for name in OPTIONAL:
             fault = fault if fault.parameters.get(name) else _without(name, fault)
         faults.append(fault)
     used = {each.workload for each in asked}
     workloads = tuple(name for name in plan.workloads if name in used) or plan.workloads[:1]
-    left = replaced(scenario, operations=asked, faults=tuple(faults), workloads=workloads, rate=PLAN.rate, strategy="")
-    return _with_workers(left, plan.nodes, {worker: worker % plan.nodes for worker in workers(left)})
+    left = replace_scenario_fields(
+        scenario, operations=asked, faults=tuple(faults), workloads=workloads, rate=PLAN.rate, strategy=""
+    )
+    return _with_workers(left, plan.nodes, {worker: worker % plan.nodes for worker in active_workers(left)})
 
 
 def _with_workers(scenario: Scenario, nodes: int, homes: dict[int, int]) -> Scenario:
@@ -91,65 +93,69 @@ def _with_workers(scenario: Scenario, nodes: int, homes: dict[int, int]) -> Scen
         while number in numbers.values():
             number += nodes
         numbers[worker] = number
-    asked = tuple(replace(each, worker=numbers[each.worker]) for each in operations(scenario))
-    return replaced(scenario, operations=asked, concurrency=max(numbers.values(), default=0) + 1)
+    asked = tuple(replace(each, worker=numbers[each.worker]) for each in planned_operations(scenario))
+    return replace_scenario_fields(scenario, operations=asked, concurrency=max(numbers.values(), default=0) + 1)
 
 
 # --- what is taken away -------------------------------------------------------------------------------------------------
 
 
-def sooner_over(scenario: Scenario) -> Iterator[Scenario]:
+def shorter_run_candidates(scenario: Scenario) -> Iterator[Scenario]:
     """Shorter runs, the shortest first; tenths of a second are enough."""
     for share in SHARES:
         seconds = max(0.2, round(scenario.plan.seconds * share, 1))
         if seconds < scenario.plan.seconds:
-            yield tidied(replaced(scenario, seconds=seconds))
+            yield remove_unused_parts(replace_scenario_fields(scenario, seconds=seconds))
     if scenario.plan.seconds != round(scenario.plan.seconds, 1):
-        yield tidied(replaced(scenario, seconds=round(scenario.plan.seconds + 0.05, 1)))
+        yield remove_unused_parts(replace_scenario_fields(scenario, seconds=round(scenario.plan.seconds + 0.05, 1)))
 
 
-def with_families(scenario: Scenario, left: Sequence[str]) -> Scenario:
-    return replaced(scenario, faults=tuple(fault for fault in scenario.faults if fault.family in left))
+def keep_fault_types(scenario: Scenario, left: Sequence[str]) -> Scenario:
+    return replace_scenario_fields(scenario, faults=tuple(fault for fault in scenario.faults if fault.family in left))
 
 
-def with_workers(scenario: Scenario, left: Sequence[int]) -> Scenario:
-    return tidied(replaced(scenario, operations=tuple(each for each in operations(scenario) if each.worker in left)))
+def keep_workers(scenario: Scenario, left: Sequence[int]) -> Scenario:
+    return remove_unused_parts(
+        replace_scenario_fields(
+            scenario, operations=tuple(each for each in planned_operations(scenario) if each.worker in left)
+        )
+    )
 
 
-def merged_clients(scenario: Scenario) -> Iterator[Scenario]:
+def client_merge_candidates(scenario: Scenario) -> Iterator[Scenario]:
     """Clients whose operations another one asks as well."""
-    for gone in workers(scenario)[::-1]:
-        for heir in workers(scenario):
+    for gone in active_workers(scenario)[::-1]:
+        for heir in active_workers(scenario):
             if heir != gone:
                 asked = tuple(
-                    replace(each, worker=heir) if each.worker == gone else each for each in operations(scenario)
+                    replace(each, worker=heir) if each.worker == gone else each for each in planned_operations(scenario)
                 )
-                yield tidied(replaced(scenario, operations=asked))
+                yield remove_unused_parts(replace_scenario_fields(scenario, operations=asked))
 
 
-def smaller_clusters(scenario: Scenario) -> Iterator[Scenario]:
+def smaller_cluster_candidates(scenario: Scenario) -> Iterator[Scenario]:
     """Fewer nodes, the fewest first; some choices of which ones stay for each size, all of them for one node less."""
     ids = scenario.plan.node_ids
     for size in range(1, len(ids)):
         most = len(ids) if size == len(ids) - 1 else MOST_SUBSETS
         for kept in islice(combinations(ids, size), most):
-            yield with_nodes(scenario, kept)
+            yield keep_nodes(scenario, kept)
 
 
-def with_nodes(scenario: Scenario, kept: Sequence[str]) -> Scenario:
+def keep_nodes(scenario: Scenario, kept: Sequence[str]) -> Scenario:
     """The nodes that are kept get new names in their order, and keep their clients; the others' clients go to them in turn."""
     ids = scenario.plan.node_ids
     names = {node: f"n{place + 1}" for place, node in enumerate(kept)}
     faults = tuple(each for fault in scenario.faults if (each := _among(fault, ids, names)) is not None)
     homes = {}
-    for worker in workers(scenario):
+    for worker in active_workers(scenario):
         home = ids[worker % len(ids)]
         homes[worker] = kept.index(home) if home in names else worker % len(kept)
     own = scenario.conditions.own_limits and tuple(scenario.conditions.own_limits[ids.index(node)] for node in kept)
     conditions = replace(scenario.conditions, own_limits=own)
-    left = replaced(scenario, nodes=len(kept), faults=faults, conditions=conditions)
+    left = replace_scenario_fields(scenario, nodes=len(kept), faults=faults, conditions=conditions)
     left = _with_workers(left, len(kept), homes)
-    return tidied(left)
+    return remove_unused_parts(left)
 
 
 def _among(fault: Fault, ids: Sequence[str], names: dict[str, str]) -> Fault | None:
@@ -168,7 +174,7 @@ def _among(fault: Fault, ids: Sequence[str], names: dict[str, str]) -> Fault | N
     )
 
 
-def _renamed(moment: Moment, names: dict[str, str]) -> Moment:
+def _renamed(moment: FaultTime, names: dict[str, str]) -> FaultTime:
     if isinstance(moment, Trigger) and moment.node:
         return replace(moment, node=names[moment.node])
     return moment
@@ -177,7 +183,7 @@ def _renamed(moment: Moment, names: dict[str, str]) -> Moment:
 # --- what is made simpler -----------------------------------------------------------------------------------------------
 
 
-def simpler_conditions(scenario: Scenario) -> list[Edit]:
+def default_condition_edits(scenario: Scenario) -> list[Edit]:
     """Each field of the world back to what it is by default; the two ends of the election timeout together.
 
     All nodes alike come first, and then one after the other like those that have no limits of their own.
@@ -190,7 +196,7 @@ def simpler_conditions(scenario: Scenario) -> list[Edit]:
         if getattr(scenario.conditions, name):
             edits.append(partial(_under, **{name: getattr(defaults, name)}))
     edits += [partial(_alike, place) for place in range(len(scenario.conditions.own_limits))]
-    for part in ("limits",) if scenario.by_lines else ("limits", "network", "disk", "host"):
+    for part in ("limits",) if scenario.black_box else ("limits", "network", "disk", "host"):
         usual, drawn = getattr(defaults, part), getattr(scenario.conditions, part)
         odd = [name for name in usual.__struct_fields__ if getattr(usual, name) != getattr(drawn, name)]
         groups = [[name] for name in odd if not name.startswith("election_")]
@@ -202,7 +208,7 @@ def simpler_conditions(scenario: Scenario) -> list[Edit]:
 
 def _under(scenario: Scenario, **changes: Any) -> Scenario:
     """The scenario under other conditions."""
-    return replaced(scenario, conditions=replace(scenario.conditions, **changes))
+    return replace_scenario_fields(scenario, conditions=replace(scenario.conditions, **changes))
 
 
 def _alike(place: int, scenario: Scenario) -> Scenario:
@@ -215,12 +221,12 @@ def _usual(part: str, values: dict[str, Any], scenario: Scenario) -> Scenario:
     return _under(scenario, **{part: replace(getattr(scenario.conditions, part), **values)})
 
 
-def simpler_faults(scenario: Scenario) -> list[Edit]:
+def simpler_fault_edits(scenario: Scenario) -> list[Edit]:
     """Faults with plainer parameters: at once, whole, lossy rather than late, named by what they do."""
     return _fault_edits(scenario, [*_PLAINER, *(partial(_without, name) for name in OPTIONAL)])
 
 
-def shorter_faults(scenario: Scenario) -> list[list[Edit]]:
+def shorter_fault_edits(scenario: Scenario) -> list[list[Edit]]:
     """Faults at earlier events of a kind, at once, and for less long: one list a step, the largest step first."""
     changes = [*(partial(_sooner, fewer) for fewer in FEWER), partial(_follows, after=0)]
     return [_fault_edits(scenario, [each]) for each in (*changes, *(partial(_lasting, time) for time in DURATIONS))]
@@ -237,7 +243,9 @@ def _fault_edits(scenario: Scenario, changes: Sequence[Change]) -> list[Edit]:
 
 
 def _with_fault(name: str, change: Change, scenario: Scenario) -> Scenario:
-    return replaced(scenario, faults=tuple(change(fault) if fault.id == name else fault for fault in scenario.faults))
+    return replace_scenario_fields(
+        scenario, faults=tuple(change(fault) if fault.id == name else fault for fault in scenario.faults)
+    )
 
 
 def _without(name: str, fault: Fault) -> Fault:
@@ -282,7 +290,7 @@ def _sooner(fewer: Callable[[int], int], fault: Fault) -> Fault:
     return _follows(fault, nth=max(1, fewer(fault.at.nth))) if isinstance(fault.at, Trigger) else fault
 
 
-def lasts(fault: Fault) -> int:
+def fault_duration_ns(fault: Fault) -> int:
     """How long a fault lasts (ns); 0 where an event ends it, or where it begins at an event and ends at a time."""
     if isinstance(fault.until, Trigger):
         return fault.until.after if fault.until.on == "installed" else 0
@@ -290,30 +298,32 @@ def lasts(fault: Fault) -> int:
 
 
 def _lasting(time: int, fault: Fault) -> Fault:
-    if lasts(fault) <= time:
+    if fault_duration_ns(fault) <= time:
         return fault
     if isinstance(fault.at, int) and not isinstance(fault.until, Trigger):
         return replace(fault, until=fault.at + time)
     return replace(fault, until=Trigger(on="installed", after=time))
 
 
-def rounder_times(scenario: Scenario) -> list[list[Edit]]:
+def time_rounding_edits(scenario: Scenario) -> list[list[Edit]]:
     """Times on grids, the coarsest first: of operations, of faults, and of what follows events."""
     steps: list[list[Edit]] = []
     for grid in GRIDS:
-        asked = [partial(_asked_on, place, grid) for place, each in enumerate(operations(scenario)) if each.at % grid]
+        asked = [
+            partial(_asked_on, place, grid) for place, each in enumerate(planned_operations(scenario)) if each.at % grid
+        ]
         steps.append([*asked, *_fault_edits(scenario, [partial(_moment_on, name, grid) for name in ("at", "until")])])
     return steps
 
 
 def _with_operation(place: int, scenario: Scenario, **changes: int) -> Scenario:
-    asked = list(operations(scenario))
+    asked = list(planned_operations(scenario))
     asked[place] = replace(asked[place], **changes)
-    return replaced(scenario, operations=tuple(asked))
+    return replace_scenario_fields(scenario, operations=tuple(asked))
 
 
 def _asked_on(place: int, grid: int, scenario: Scenario) -> Scenario:
-    return _with_operation(place, scenario, at=_on(operations(scenario)[place].at, grid))
+    return _with_operation(place, scenario, at=_on(planned_operations(scenario)[place].at, grid))
 
 
 def _on(time: int, grid: int) -> int:
@@ -332,11 +342,11 @@ def _moment_on(name: str, grid: int, fault: Fault) -> Fault:
     return fault if isinstance(at, int) and isinstance(until, int) and at >= until else changed
 
 
-def usual_patience(scenario: Scenario) -> list[Edit]:
+def default_timeout_edits(scenario: Scenario) -> list[Edit]:
     """Clients that wait as long as clients do by default."""
     return [
         partial(_with_operation, place, deadline_ms=PATIENCE[0], attempt_ms=PATIENCE[1])
-        for place, each in enumerate(operations(scenario))
+        for place, each in enumerate(planned_operations(scenario))
         if (each.deadline_ms, each.attempt_ms) != PATIENCE
     ]
 
@@ -344,18 +354,18 @@ def usual_patience(scenario: Scenario) -> list[Edit]:
 # --- moments of the protocol in place of times ----------------------------------------------------------------------------
 
 
-def timed(scenario: Scenario) -> list[Fault]:
+def faults_with_fixed_start(scenario: Scenario) -> list[Fault]:
     """Faults that begin at a time, but for those of the very start."""
     return [fault for fault in scenario.faults if isinstance(fault.at, int) and fault.at > 0]
 
 
-def keyed(scenario: Scenario, fault: Fault, seen: Sequence[tuple[int, str]]) -> Iterator[Scenario]:
+def event_trigger_candidates(scenario: Scenario, fault: Fault, seen: Sequence[tuple[int, str]]) -> Iterator[Scenario]:
     """The scenario with one fault keyed to what happened before it, to the nearest event of each kind.
 
     `seen`: what happened in a run of it, as (ns from its start, kind), in order.
     """
     assert isinstance(fault.at, int), "only those that begin at a time are keyed"
-    until: Moment = fault.until
+    until: FaultTime = fault.until
     if isinstance(until, int):
         until = Trigger(on="installed", after=until - fault.at)
     for kind in MOMENTS:
@@ -364,4 +374,4 @@ def keyed(scenario: Scenario, fault: Fault, seen: Sequence[tuple[int, str]]) -> 
             at = Trigger(on=kind, nth=len(times), after=fault.at - times[-1])
             moved = replace(fault, at=at, until=until)
             faults = tuple(moved if each.id == fault.id else each for each in scenario.faults)
-            yield replaced(scenario, faults=faults)
+            yield replace_scenario_fields(scenario, faults=faults)

@@ -17,36 +17,42 @@ from typing import Any
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.findings import Finding, causes_first
+from splitbrain.harness.analysis.failure_signature import canonical_rule
+from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.analysis.legacy import is_interrupted
-from splitbrain.harness.analysis.node_role import COVERED
-from splitbrain.harness.analysis.signature import common
+from splitbrain.harness.analysis.node_role import EXPLAINED_ROLES
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError
-from splitbrain.harness.driver.recorder import recorded_events
+from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.exclusive_faults import (
     close_gaps,
-    has_scripts,
+    extra_time_ns,
+    has_exclusive_faults,
     is_exclusive,
     simpler_crashes,
     single_actions,
-    spare_ns,
     without_torn_writes,
 )
-from splitbrain.harness.failures.replay import SCENARIO, Original, replay_real
-from splitbrain.harness.failures.shrink_passes import replaced, with_nodes
-from splitbrain.harness.failures.shrink_sim import BudgetOver, Rate, Shrunk, digest, size_of
-from splitbrain.harness.failures.sim_to_real import node_error
-from splitbrain.harness.faults.catalog import describe
-from splitbrain.harness.faults.schedule import postponed
-from splitbrain.harness.reports.counterexample import rows
-from splitbrain.harness.reports.loader import RunFiles, read_run
+from splitbrain.harness.failures.replay import SCENARIO_FILE, ReplaySource, replay_on_real_cluster
+from splitbrain.harness.failures.shrink_passes import keep_nodes, replace_scenario_fields
+from splitbrain.harness.failures.shrink_sim import (
+    FailureRate,
+    ShrinkBudgetExceeded,
+    ShrinkResult,
+    scenario_digest,
+    scenario_size,
+)
+from splitbrain.harness.failures.sim_to_real import node_error_signature
+from splitbrain.harness.faults.catalog import describe_fault
+from splitbrain.harness.faults.schedule import postpone_faults
+from splitbrain.harness.reports.counterexample import counterexample_rows
+from splitbrain.harness.reports.run_loader import RunFiles, read_run
+from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
 from splitbrain.harness.runner.run import run_scenario
-from splitbrain.harness.runner.setup import OPENERS
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import Quiet, Watcher
-from splitbrain.harness.util.stats import is_often
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
+from splitbrain.harness.util.stats import is_frequent_failure
+from splitbrain.harness.util.text import format_count
 from splitbrain.workloads.scripted import planned_ops_from_events
 
 MILLISECOND = 1_000_000
@@ -65,9 +71,15 @@ SHORT = "r"  # the folder with runs of candidates: the path of a socket among a 
 MOST_TROUBLE = 3  # runs in a row that could not be made
 
 
-def shrink_real(
-    scenario: Scenario, run: Path, trials: Path, budget: float, progress: Watcher, *, only_measure: bool = False
-) -> tuple[Shrunk, Path]:
+def shrink_real_run(
+    scenario: Scenario,
+    run: Path,
+    trials: Path,
+    budget: float,
+    progress: ProgressReporter,
+    *,
+    only_measure: bool = False,
+) -> tuple[ShrinkResult, Path]:
     """The smallest scenario that is found in `budget` seconds and still fails often, and the folder of a run of it that failed.
 
     `run`: the folder of the failed run; `trials`: where runs of candidates are kept meanwhile. `only_measure`: the scenario stays as it is.
@@ -76,23 +88,26 @@ def shrink_real(
         ClusterError: no run can be made on this machine.
     """
     search = _Search(scenario, run, trials, budget, progress)
-    progress.say(search.cost(only_measure=only_measure))
+    progress.print_message(search.cost(only_measure=only_measure))
     ended_by = ""
     try:
         if not only_measure:
             search.to_the_end()
-    except BudgetOver:
+    except ShrinkBudgetExceeded:
         ended_by = "budget"
     except KeyboardInterrupt:
         ended_by = "interrupt"
     search.settle()
-    rate = search.measured() if ended_by != "interrupt" else Rate(0, 0)
-    found = Shrunk(
-        scenario=replaced(
-            search.best, recurs=(rate.failed, rate.tried), stop_at_violation=False, story=story_of(search.best)
+    rate = search.measured() if ended_by != "interrupt" else FailureRate(0, 0)
+    found = ShrinkResult(
+        scenario=replace_scenario_fields(
+            search.best,
+            recurs=(rate.failed, rate.tried),
+            stop_at_violation=False,
+            story=summarize_real_scenario(search.best),
         ),
-        before=size_of(scenario),
-        after=size_of(search.best),
+        before=scenario_size(scenario),
+        after=scenario_size(search.best),
         minimal=False,
         ended_by=ended_by,
         asked=(),
@@ -104,76 +119,83 @@ def shrink_real(
     return found, search.shown
 
 
-def story_of(scenario: Scenario) -> tuple[str, ...]:
+def summarize_real_scenario(scenario: Scenario) -> tuple[str, ...]:
     """Returns a line for the settings that chaos has varied, and one for each fault unless there are many."""
     plan, lines = scenario.plan, []
     if plan.varied_options:
         lines.append(f"settings: {' '.join(plan.varied_options)}")
     if len(scenario.faults) <= MAX_STORY_FAULTS:
-        lines += [f"{fault.family}: {describe(fault, led=plan.led)}" for fault in scenario.faults]
+        lines += [f"{fault.family}: {describe_fault(fault, has_leader=plan.has_leader)}" for fault in scenario.faults]
     return tuple(lines)
 
 
-def failed_run(original: Original, out: Path, progress: Watcher) -> Path:
+def obtain_failed_run(original: ReplaySource, out: Path, progress: ProgressReporter) -> Path:
     """The folder of a failed run: the one that was named, or one that is made of a scenario file. Raises `UsageError` if none fails."""
     if original.scenario.failure is None:
-        raise UsageError(f"{original.place} did not fail: name a run that ended as a violation")
-    if original.scenario.plan.cluster not in OPENERS:
+        raise UsageError(f"{original.scenario_path} did not fail: name a run that ended as a violation")
+    if original.scenario.plan.cluster not in CLUSTER_OPENERS:
         raise UsageError("only runs with --cluster local or docker can be shrunk: each attempt needs a new cluster")
-    if original.place.name == SCENARIO and (original.place.parent / "run.json").is_file():
-        return original.place.parent
+    if original.scenario_path.name == SCENARIO_FILE and (original.scenario_path.parent / "run.json").is_file():
+        return original.scenario_path.parent
     cluster = original.scenario.plan.cluster
     for _ in range(MEASURED):
-        for record in replay_real(original, cluster, 1, out.absolute(), "", progress, []).runs:
+        for record in replay_on_real_cluster(original, cluster, 1, out.absolute(), "", progress, []).runs:
             if is_interrupted(record):
                 raise KeyboardInterrupt
             if record.outcome == "violation":
                 return Path(record.run)
-    raise UsageError(f"{original.place} did not fail in {MEASURED} runs")
+    raise UsageError(f"{original.scenario_path} did not fail in {MEASURED} runs")
 
 
-def cause_of(findings: Iterable[Finding]) -> Finding:
+def primary_violation(findings: Iterable[Finding]) -> Finding:
     """What a failed run is about, if several things are wrong in it."""
     return next(
-        each for each in causes_first(list(findings)) if each.outcome == "violation" and each.check != "control"
+        each
+        for each in sort_root_causes_first(list(findings))
+        if each.outcome == "violation" and each.check != "control"
     )
 
 
 def _is_same(wanted: Finding, found: Finding) -> bool:
     """Whether a finding has the same rule, and, as far as is known, the same cause."""
-    if error := node_error(wanted):
-        return node_error(found) == error
-    parts = {"", wanted.part, *COVERED.get(wanted.part, ())}
-    same = [(each.outcome, each.check, common(each.rule)) for each in (wanted, found)]
+    if error := node_error_signature(wanted):
+        return node_error_signature(found) == error
+    parts = {"", wanted.part, *EXPLAINED_ROLES.get(wanted.part, ())}
+    same = [(each.outcome, each.check, canonical_rule(each.rule)) for each in (wanted, found)]
     return same[0] == same[1] and (not wanted.part or found.part in parts)
 
 
-def when(run: RunFiles) -> tuple[int, int]:
+def violation_interval_ns(run: RunFiles) -> tuple[int, int]:
     """From when to when that went wrong: the operations that contradict each other, or the moment when something broke."""
-    if (at_ns := cause_of(run.findings).at_ns) is not None:
+    if (at_ns := primary_violation(run.findings).at_ns) is not None:
         return at_ns, at_ns
-    told = [round(at * MILLISECOND) for row in rows(run) for at in (row.start, row.end) if at is not None]
-    broke = run.broken.t if run.broken else run.end
+    told = [
+        round(at * MILLISECOND)
+        for row in counterexample_rows(run)
+        for at in (row.start_ms, row.end_ms)
+        if at is not None
+    ]
+    broke = run.broken_invariant.at_ns if run.broken_invariant else run.end_ns
     return min(told, default=broke), max(told, default=broke)
 
 
-def nearest(scenario: Scenario, run: RunFiles) -> list[Any]:
+def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Any]:
     """The faults that may have to do with it, with the times that they had, the likeliest first."""
-    spans, moments = {span.id: span for span in run.faults}, when(run)
+    spans, moments = {span.id: span for span in run.faults}, violation_interval_ns(run)
 
     def distance(fault: Any) -> tuple[int, int]:
         return min(_distance(fault, moment) for moment in moments), -fault.at
 
     faults = []
     for fault in scenario.faults:
-        if (span := spans.get(fault.id)) and span.start <= moments[1]:
-            until = scenario.plan.faults_end if span.end is None else span.end
+        if (span := spans.get(fault.id)) and span.start_ns <= moments[1]:
+            until = scenario.plan.faults_end_ns if span.end_ns is None else span.end_ns
             if is_exclusive(fault):
                 # After the failure a script may have waited long in vain. The load continues until it is done anyway.
-                until = min(until, max(moments[1], span.start + 1))
+                until = min(until, max(moments[1], span.start_ns + 1))
             follows = any(target == "actor" or target[0] == "$" for target in fault.targets)  # another one, that may go
             targets = tuple(span.nodes) if follows else fault.targets
-            faults.append(replace(fault, at=span.start, until=until, targets=targets))
+            faults.append(replace(fault, at=span.start_ns, until=until, targets=targets))
     return sorted(faults, key=distance)
 
 
@@ -181,37 +203,49 @@ def _distance(fault: Any, moment_ns: int) -> int:
     return int(max(0, fault.at - moment_ns, moment_ns - fault.until))
 
 
-def around(scenario: Scenario, faults: Sequence[Any], last: int, lead_ns: int = LEAD, **plan: Any) -> Scenario:
+def build_short_scenario(
+    scenario: Scenario, faults: Sequence[Any], last: int, lead_ns: int = LEAD, **plan: Any
+) -> Scenario:
     """Returns a short run with these faults, the first one after `lead_ns`. `last` is the time of the wrong response.
 
     The faults stay as far apart as they were, except for the pauses around scripts.
     """
     ended_before = max((fault.until for fault in faults), default=LEAD)
     first = min((fault.at for fault in faults), default=LEAD)
-    faults = close_gaps(sorted(postponed(faults, lead_ns - first), key=lambda fault: fault.at), LEAD)
+    faults = close_gaps(sorted(postpone_faults(faults, lead_ns - first), key=lambda fault: fault.at), LEAD)
     ended = max((fault.until for fault in faults), default=LEAD)
     early = ended_before - ended
-    ended += spare_ns(faults)
-    answered = last - early if last < scenario.plan.end else 0  # else the final reads show it, which come in any case
-    latest = ended + round(AFTERWARDS * max(1.0, scenario.plan.tempo))
+    ended += extra_time_ns(faults)
+    answered = (
+        last - early if last < scenario.plan.end_ns else 0
+    )  # else the final reads show it, which come in any case
+    latest = ended + round(AFTERWARDS * max(1.0, scenario.plan.time_scale))
     seconds = math.ceil((max(ended, min(answered, latest)) + TAIL) * 10 / NANOSECONDS) / 10
     families = tuple(dict.fromkeys(fault.family for fault in faults))
-    plain = replace(scenario.plan, faults=families, seconds=seconds, asked=(), asked_faults=(), given=(), **plan)
+    plain = replace(
+        scenario.plan,
+        faults=families,
+        seconds=seconds,
+        requested_workloads=(),
+        requested_faults=(),
+        explicit_fields=(),
+        **plan,
+    )
     return replace(scenario, plan=plain, faults=tuple(faults), periods=(LEAD, ended, ended), operations=None)
 
 
 class _Search:
     """The candidates of one shrinking, and the best so far."""
 
-    def __init__(self, scenario: Scenario, run: Path, trials: Path, budget: float, progress: Watcher) -> None:
+    def __init__(self, scenario: Scenario, run: Path, trials: Path, budget: float, progress: ProgressReporter) -> None:
         files = read_run(run)
         self.best, self.shown = scenario, run
         self.begun = time.monotonic()
         self.runs = self.tried = 0
-        self._wanted = cause_of(files.findings)
-        self._near = nearest(scenario, files)
-        self._earliest, self._last = when(files)
-        called = (action for span in files.faults for action in span.evidence("installed").get("actions", ()))
+        self._wanted = primary_violation(files.findings)
+        self._near = rank_suspect_faults(scenario, files)
+        self._earliest, self._last = violation_interval_ns(files)
+        called = (action for span in files.faults for action in span.phase_evidence("installed").get("actions", ()))
         self._actions = list(dict.fromkeys(called))  # of maintenance
         self._out, self._budget, self._progress = trials, budget, progress
         self._accepted: list[tuple[Scenario, Path]] = []
@@ -256,38 +290,44 @@ class _Search:
             "concurrency": min(plan.concurrency, max(CLIENTS, plan.nodes)),
             "workloads": (self._wanted.subject,) if self._wanted.check == "history" else plan.workloads,
         }
-        yield around(self.best, near[:1], self._last, **few)
+        yield build_short_scenario(self.best, near[:1], self._last, **few)
         # An update may be lost under one fault, and be missed only under a later one that has nothing to do with it.
         for fault in sorted(near, key=lambda fault: _distance(fault, self._earliest))[:AT_THE_BEGINNING]:
-            yield around(self.best, [fault], self._last, **few)
+            yield build_short_scenario(self.best, [fault], self._last, **few)
         yield from self._single_scripts(few)
         for count in range(2, min(NEAREST, len(near)) + 1):
-            yield around(self.best, near[:count], self._last, **few)
+            yield build_short_scenario(self.best, near[:count], self._last, **few)
         for fault in near[:1]:
             late = [turn * (fault.until - fault.at + LEAD) for turn in range(NEAREST)]
-            again = [replace(postponed([fault], each)[0], id=f"{fault.id}-{turn}") for turn, each in enumerate(late, 1)]
-            yield around(self.best, again, self._last + late[-1], **few)
+            again = [
+                replace(postpone_faults([fault], each)[0], id=f"{fault.id}-{turn}") for turn, each in enumerate(late, 1)
+            ]
+            yield build_short_scenario(self.best, again, self._last + late[-1], **few)
         # Damage that only the final checks show may come from any script of the run.
         for fault in filter(is_exclusive, near[NEAREST:]):
-            yield around(self.best, [fault], self._last, **few)
-        yield around(self.best, near, self._last)
+            yield build_short_scenario(self.best, [fault], self._last, **few)
+        yield build_short_scenario(self.best, near, self._last)
         for clients in (few, {}):  # what needs luck more than faults: such a run is over once it has failed
-            patient = around(self.best, near[:1], self._last, **clients)
-            yield replaced(patient, seconds=max(PATIENT, patient.plan.seconds))
+            patient = build_short_scenario(self.best, near[:1], self._last, **clients)
+            yield replace_scenario_fields(patient, seconds=max(PATIENT, patient.plan.seconds))
 
     def _single_scripts(self, few: dict[str, Any]) -> Iterator[Scenario]:
         """Yields each of the nearest exclusive faults alone: it brings about all that it needs, except an old store."""
         scripts = [fault for fault in self._near[:NEAREST] if is_exclusive(fault)]
         for fault in scripts:
-            yield around(self.best, [fault], self._last, **few)
-            yield around(self.best, [without_torn_writes(fault)], self._last, **few)
+            yield build_short_scenario(self.best, [fault], self._last, **few)
+            yield build_short_scenario(self.best, [without_torn_writes(fault)], self._last, **few)
         for fault in scripts[:1]:
             if fault.at > 2 * LEAD:  # it may need files that exist only after some time, such as a snapshot
-                yield around(self.best, [fault], self._last, fault.at, **few)
+                yield build_short_scenario(self.best, [fault], self._last, fault.at, **few)
 
     def _without_a_fault(self) -> Iterator[Scenario]:
         for fault in self.best.faults:
-            yield around(self.best, [each for each in self.best.faults if each != fault], when(read_run(self.shown))[1])
+            yield build_short_scenario(
+                self.best,
+                [each for each in self.best.faults if each != fault],
+                violation_interval_ns(read_run(self.shown))[1],
+            )
 
     def _with_simpler_script(self) -> Iterator[Scenario]:
         faults = self.best.faults
@@ -299,26 +339,26 @@ class _Search:
         """Leaves out the settings that chaos has varied: all of them, or else one at a time."""
         varied = self.best.plan.varied_options
         if varied:
-            yield replaced(self.best, varied_options=())
+            yield replace_scenario_fields(self.best, varied_options=())
         for option in varied:
-            yield replaced(self.best, varied_options=tuple(other for other in varied if other != option))
+            yield replace_scenario_fields(self.best, varied_options=tuple(other for other in varied if other != option))
 
     def _with_less(self) -> Iterator[Scenario]:
         """Fewer nodes or clients."""
         plan = self.best.plan
         if plan.nodes > NODES:
-            left = with_nodes(self.best, plan.node_ids[:NODES])
+            left = keep_nodes(self.best, plan.node_ids[:NODES])
             yield replace(self.best, faults=left.faults, plan=replace(plan, nodes=NODES))
         for fewer in filter(None, (plan.concurrency // 2, plan.concurrency - 1)):
-            yield replaced(self.best, concurrency=fewer)
+            yield replace_scenario_fields(self.best, concurrency=fewer)
 
     def _sooner_over(self) -> Iterator[Scenario]:
         """The run until it failed. A script cannot be cut short."""
-        if has_scripts(self.best):
+        if has_exclusive_faults(self.best):
             return
-        last, faults = when(read_run(self.shown))[1], list[Any](self.best.faults)
+        last, faults = violation_interval_ns(read_run(self.shown))[1], list[Any](self.best.faults)
         faults = [replace(fault, until=min(fault.until, last)) for fault in faults if fault.at < last]
-        shorter = around(self.best, faults, last)
+        shorter = build_short_scenario(self.best, faults, last)
         if shorter.plan.seconds < 0.8 * self.best.plan.seconds:
             yield shorter
 
@@ -327,32 +367,32 @@ class _Search:
 
         Scripts wait for updates, so with less load they would only take longer.
         """
-        if self.best.operations is None and not has_scripts(self.best):
-            key = (read_run(self.shown).violated or {}).get("key")
-            asked = planned_ops_from_events(recorded_events(self.shown / "history.jsonl"))
+        if self.best.operations is None and not has_exclusive_faults(self.best):
+            key = (read_run(self.shown).invalid_verdict or {}).get("key")
+            asked = planned_ops_from_events(read_json_lines(self.shown / "history.jsonl"))
             if alone := tuple(each for each in asked if each.key == key):
                 yield replace(self.best, operations=alone)
-            yield replaced(self.best, rate=self.best.plan.rate / 4)
+            yield replace_scenario_fields(self.best, rate=self.best.plan.rate / 4)
 
     # --- runs ---------------------------------------------------------------------------------------------------------
 
     def _first(self, candidates: Iterable[Scenario]) -> bool:
         """Whether one of them fails often; the first one that does is the best from now on."""
         for candidate in candidates:
-            if digest(candidate) in self._known:
+            if scenario_digest(candidate) in self._known:
                 continue
-            self._known.add(digest(candidate))
+            self._known.add(scenario_digest(candidate))
             self.tried += 1
-            failed, tried, size = 0, 0, size_of(candidate)
-            while (often := is_often(failed, tried)) is None:
+            failed, tried, size = 0, 0, scenario_size(candidate)
+            while (often := is_frequent_failure(failed, tried)) is None:
                 state = f"{size}: failed in {failed} of {tried}" if tried else str(size)
                 failed += self._fails(self._impatient(candidate), state, 1 - FOR_MEASURING)
                 tried += 1
                 self._likely = max(
                     self._likely, (failed / (tried + 1), candidate, self.shown), key=lambda each: each[0]
                 )
-            verdict = f"failed in {failed} of {counted(tried, 'run')}{'' if often else ', which is too seldom'}"
-            self._progress.say(f"candidate {self.tried} ({size}): {verdict}")
+            verdict = f"failed in {failed} of {format_count(tried, 'run')}{'' if often else ', which is too seldom'}"
+            self._progress.print_message(f"candidate {self.tried} ({size}): {verdict}")
             if often:
                 self.best = candidate
                 self._accepted.append((candidate, self.shown))
@@ -364,19 +404,21 @@ class _Search:
 
         Otherwise most of each run is spent on a node that cannot start. The final measurement waits in full.
         """
-        if self._wanted.check != "exit" or not node_error(self._wanted):
+        if self._wanted.check != "exit" or not node_error_signature(self._wanted):
             return candidate
-        return replaced(candidate, recovery_seconds=min(candidate.plan.recovery_seconds, KNOWN_EXIT_SECONDS))
+        return replace_scenario_fields(
+            candidate, recovery_seconds=min(candidate.plan.recovery_seconds, KNOWN_EXIT_SECONDS)
+        )
 
     def _fails(self, scenario: Scenario, state: str, share: float) -> bool:
         """Whether a run of it fails in the same way. Raises BudgetOver if there is no time for it, and KeyboardInterrupt."""
         for left in reversed(range(MOST_TROUBLE)):
             began = time.monotonic()
-            self._progress.clock(began - self.begun, self._budget, state)
+            self._progress.update_progress(began - self.begun, self._budget, state)
             if began - self.begun + scenario.plan.seconds + self._beside > share * self._budget:
-                raise BudgetOver
+                raise ShrinkBudgetExceeded
             plan = replace(scenario.plan, out=str(self._out), name=SHORT, stop_at_violation=self._stops)
-            record = run_scenario(replace(scenario, plan=plan), Quiet(), draw=False)
+            record = run_scenario(replace(scenario, plan=plan), SilentProgress(), report=False)
             if is_interrupted(record):
                 raise KeyboardInterrupt
             self.runs += 1
@@ -393,7 +435,7 @@ class _Search:
             self._stops = self._stops and record.outcome != "violation"
         return False  # a smaller one may ask for what this store cannot do
 
-    def measured(self) -> Rate:
+    def measured(self) -> FailureRate:
         """How often the best fails, in runs that it was not chosen by. If that is seldom, what was accepted before takes its place."""
         while True:
             failed = tried = 0
@@ -401,10 +443,10 @@ class _Search:
                 while tried < MEASURED:
                     failed += self._fails(self.best, f"measuring how often it fails: in {failed} of {tried}", 1.0)
                     tried += 1
-            except (BudgetOver, KeyboardInterrupt):
-                return Rate(failed, tried)
+            except (ShrinkBudgetExceeded, KeyboardInterrupt):
+                return FailureRate(failed, tried)
             if failed >= HALF * tried or len(self._accepted) < 2:
-                return Rate(failed, tried)
-            self._progress.say(f"it failed in {failed} of {tried} further runs: going back a step")
+                return FailureRate(failed, tried)
+            self._progress.print_message(f"it failed in {failed} of {tried} further runs: going back a step")
             self._accepted.pop()
             self.best, self.shown = self._accepted[-1]

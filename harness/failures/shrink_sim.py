@@ -24,17 +24,17 @@ from typing import Self, TypeVar
 import msgspec
 
 from splitbrain.harness.analysis.findings import Failure
-from splitbrain.harness.driver.scenario import Scenario, resolved
+from splitbrain.harness.driver.scenario import Scenario, scenario_as_run
 from splitbrain.harness.failures import shrink_passes
-from splitbrain.harness.failures.shrink_passes import Edit, replaced, tidied
-from splitbrain.harness.failures.summary import story_of, watched
-from splitbrain.harness.failures.validate_scenario import beyond_raft
+from splitbrain.harness.failures.failure_summary import simulate_with_events, summarize_scenario
+from splitbrain.harness.failures.shrink_passes import Edit, remove_unused_parts, replace_scenario_fields
+from splitbrain.harness.failures.validate_scenario import explain_unsurvivable_faults
 from splitbrain.harness.failures.worker_pool import create_worker_pool
-from splitbrain.harness.faults.triggers import grounded
+from splitbrain.harness.faults.triggers import remove_dangling_references
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import Watcher
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.util.progress import ProgressReporter
+from splitbrain.harness.util.text import format_count
 
 # Worlds that a candidate is tried in: most that are no good are found out by the first few, and more are needed so that
 # not the luck of those few decides (measured: a scenario that failed in 5 of 12, and in truth in a quarter, was made one that
@@ -51,11 +51,11 @@ Thing = TypeVar("Thing")
 Result = TypeVar("Result")
 
 
-class BudgetOver(Exception):
+class ShrinkBudgetExceeded(Exception):
     """The time is over."""
 
 
-class Size(msgspec.Struct, frozen=True):
+class ScenarioSize(msgspec.Struct, frozen=True):
     """What a scenario is made of."""
 
     faults: int
@@ -66,12 +66,12 @@ class Size(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         return (
-            f"{counted(self.faults, 'fault')}, {counted(self.operations, 'operation')}, {counted(self.clients, 'client')},"
-            f" {counted(self.nodes, 'node')}, {self.seconds:.1f} s"
+            f"{format_count(self.faults, 'fault')}, {format_count(self.operations, 'operation')}, {format_count(self.clients, 'client')},"
+            f" {format_count(self.nodes, 'node')}, {self.seconds:.1f} s"
         )
 
 
-class Rate(msgspec.Struct, frozen=True):
+class FailureRate(msgspec.Struct, frozen=True):
     """In how many of how many worlds it fails in the same way."""
 
     failed: int
@@ -85,16 +85,16 @@ class Rate(msgspec.Struct, frozen=True):
         return self.failed / self.tried if self.tried else 0.0
 
 
-class Shrunk(msgspec.Struct):
+class ShrinkResult(msgspec.Struct):
     """The smallest scenario that was found, and how it was found."""
 
     scenario: Scenario
-    before: Size
-    after: Size
+    before: ScenarioSize
+    after: ScenarioSize
     minimal: bool  # no single removal of a fault, an operation, a node or a client passes any more
     ended_by: str  # "": by itself; budget; interrupt
-    asked: tuple[Rate, ...]  # what every candidate had to reach: the original's own, in few worlds and in more
-    rate: Rate = Rate(0, 0)  # in worlds that played no part in the shrinking
+    asked: tuple[FailureRate, ...]  # what every candidate had to reach: the original's own, in few worlds and in more
+    rate: FailureRate = FailureRate(0, 0)  # in worlds that played no part in the shrinking
     candidates: int = 0
     runs: int = 0  # that what was found rests on
     wall_seconds: float = 0.0
@@ -104,30 +104,30 @@ class Shrunk(msgspec.Struct):
         return self.rate.share < SELDOM
 
 
-def size_of(scenario: Scenario) -> Size:
-    plan, asked = scenario.plan, len(shrink_passes.operations(scenario))
-    clients = len(shrink_passes.workers(scenario))
+def scenario_size(scenario: Scenario) -> ScenarioSize:
+    plan, asked = scenario.plan, len(shrink_passes.planned_operations(scenario))
+    clients = len(shrink_passes.active_workers(scenario))
     if scenario.operations is None:  # they are drawn
         asked, clients = round(plan.rate * plan.seconds), plan.concurrency
-    return Size(len(scenario.faults), asked, plan.nodes, clients, plan.seconds)
+    return ScenarioSize(len(scenario.faults), asked, plan.nodes, clients, plan.seconds)
 
 
-def fails(scenario: Scenario, failure: Failure, salt: int | None = None) -> bool:
+def reproduces_failure(scenario: Scenario, failure: Failure, salt: int | None = None) -> bool:
     """Whether a run of the scenario (in another world, if a salt is given) comes to this very failure."""
     if salt is not None:
-        scenario = replaced(scenario, salt=salt)
+        scenario = replace_scenario_fields(scenario, salt=salt)
     try:
         return simulate(scenario).failure == failure
     except Exception:  # noqa: BLE001 - what cannot be run, a cluster without a leader for one, does not fail as asked
         return False
 
 
-def failed_in(scenario: Scenario, failure: Failure, salts: Sequence[int]) -> list[bool]:
+def reproduces_per_salt(scenario: Scenario, failure: Failure, salts: Sequence[int]) -> list[bool]:
     """For each of these worlds whether it fails in it."""
-    return [fails(scenario, failure, salt) for salt in salts]
+    return [reproduces_failure(scenario, failure, salt) for salt in salts]
 
 
-class Acceptance:
+class AcceptanceRule:
     """The acceptance rule, fed with what comes of a candidate in one world after the other.
 
     It passes if it fails in at least as many of the first worlds as asked, for each number of worlds. `order` is that in
@@ -135,13 +135,13 @@ class Acceptance:
     those come first that will probably fail, fewer need to be tried.
     """
 
-    def __init__(self, asked: Sequence[Rate], order: Sequence[int] = ()) -> None:
+    def __init__(self, asked: Sequence[FailureRate], order: Sequence[int] = ()) -> None:
         self._asked = asked
         self._order = order or range(1, max((rate.tried for rate in asked), default=0) + 1)
         self._failed = self.tried = 0
         self.salt: int | None = None  # of the first world in which it fails
 
-    def wanted(self) -> Sequence[int]:
+    def next_salts(self) -> Sequence[int]:
         """The worlds that the next decision takes at least; none: it is decided."""
         for rate in self._asked:
             missing = rate.failed - self._failed
@@ -152,7 +152,7 @@ class Acceptance:
             return self._order[self.tried : self.tried + missing]
         return ()
 
-    def take(self, failed: Sequence[bool]) -> None:
+    def record_results(self, failed: Sequence[bool]) -> None:
         """What came of it in the next worlds."""
         for each in failed:
             if each and self.salt is None:
@@ -168,17 +168,23 @@ class Acceptance:
 
 def chances(scenario: Scenario, failure: Failure) -> list[bool]:
     """For each of the worlds whether it fails in it; none where it does not in its own."""
-    return failed_in(scenario, failure, range(1, max(WORLDS) + 1)) if fails(scenario, failure) else []
+    return (
+        reproduces_per_salt(scenario, failure, range(1, max(WORLDS) + 1))
+        if reproduces_failure(scenario, failure)
+        else []
+    )
 
 
-def shrink(scenario: Scenario, budget: float, progress: Watcher, processes: int = 0) -> Shrunk:
+def shrink_simulated_run(
+    scenario: Scenario, budget: float, progress: ProgressReporter, processes: int = 0
+) -> ShrinkResult:
     """The smallest scenario that is found within `budget` seconds of wall clock; `processes` 0: one a core.
 
     Raises:
         UsageError: the scenario does not fail as it says, or no Raft needs to survive it.
         ClusterError: its build cannot be simulated.
     """
-    if sentence := beyond_raft(scenario):
+    if sentence := explain_unsurvivable_faults(scenario):
         raise UsageError(f"Raft does not guarantee anything here: {sentence}; so this failure shows no bug")
     begun = time.monotonic()
     done = simulate(scenario)
@@ -187,20 +193,20 @@ def shrink(scenario: Scenario, budget: float, progress: Watcher, processes: int 
         raise UsageError(
             f"when it was repeated, the run ended as {done.failure or done.outcome}, not as {told}: was it recorded with another revision?"
         )
-    original = resolved(scenario, done.log, done.failure)
+    original = scenario_as_run(scenario, done.log, done.failure)
     with _Cores(begun + budget, progress, processes or os.cpu_count() or 1) as cores:
         search = _Search(original, done.failure, cores)
         ended_by = ""
         try:
             search.to_the_end()
-        except BudgetOver:
+        except ShrinkBudgetExceeded:
             ended_by = "budget"
         except KeyboardInterrupt:
             ended_by = "interrupt"
-        found = Shrunk(
-            scenario=replaced(search.best, story=story_of(search.best)),
-            before=size_of(original),
-            after=size_of(search.best),
+        found = ShrinkResult(
+            scenario=replace_scenario_fields(search.best, story=summarize_scenario(search.best)),
+            before=scenario_size(original),
+            after=scenario_size(search.best),
             minimal=not ended_by,
             ended_by=ended_by,
             asked=search.asked,
@@ -216,7 +222,7 @@ def shrink(scenario: Scenario, budget: float, progress: Watcher, processes: int 
 class _Cores:
     """Runs under way on all cores, of which the first that was handed out is waited for until the time is over."""
 
-    def __init__(self, deadline: float, progress: Watcher, processes: int) -> None:
+    def __init__(self, deadline: float, progress: ProgressReporter, processes: int) -> None:
         self.processes = processes
         self._begun, self._deadline, self._progress = time.monotonic(), deadline, progress
         self._pool = create_worker_pool(processes)
@@ -232,16 +238,16 @@ class _Cores:
         """What a run came to; `state` is told meanwhile. Raises BudgetOver."""
         while True:
             now = time.monotonic()
-            self._progress.clock(now - self._begun, self._deadline - self._begun, state)
+            self._progress.update_progress(now - self._begun, self._deadline - self._begun, state)
             if now >= self._deadline:
-                raise BudgetOver
+                raise ShrinkBudgetExceeded
             if wait([future], timeout=0.5, return_when=FIRST_COMPLETED).done:
                 return future.result()
 
-    def rate(self, scenario: Scenario, failure: Failure, salts: Sequence[int]) -> Rate:
+    def rate(self, scenario: Scenario, failure: Failure, salts: Sequence[int]) -> FailureRate:
         """In how many of these worlds it fails, however long that takes."""
-        runs = [self.submit(fails, scenario, failure, salt) for salt in salts]
-        return Rate(sum(run.result() for run in runs), len(runs))
+        runs = [self.submit(reproduces_failure, scenario, failure, salt) for salt in salts]
+        return FailureRate(sum(run.result() for run in runs), len(runs))
 
 
 class _Search:
@@ -250,7 +256,7 @@ class _Search:
     def __init__(self, original: Scenario, failure: Failure, cores: _Cores) -> None:
         self.best = original
         self.failure = failure
-        self.asked: tuple[Rate, ...] = ()
+        self.asked: tuple[FailureRate, ...] = ()
         self.tried = self.runs = 0
         self._cores = cores
         self._known: dict[tuple[bool, bytes], int | None] = {}  # the salt of those that passed
@@ -266,43 +272,46 @@ class _Search:
         found out by one run. In the end any world will do.
         """
         failed = self._in_worlds(self.best, self._order, "measuring how often it fails with other delays and disks")
-        self.asked = tuple(Rate(sum(failed[:worlds]), worlds) for worlds in WORLDS)
+        self.asked = tuple(FailureRate(sum(failed[:worlds]), worlds) for worlds in WORLDS)
         self._order = sorted(self._order, key=lambda salt: (salt > WORLDS[0], not failed[salt - 1]))
-        self._first([tidied(self.best)])
+        self._first([remove_unused_parts(self.best)])
         self._remove()
         self._own = False
         self._repeat(self._simplify)
 
     def _remove(self) -> None:
         """Less of everything, the largest cuts first."""
-        self._choose(shrink_passes.sooner_over)
-        self._thin(shrink_passes.families(self.best), shrink_passes.with_families)
-        self._thin(self.best.faults, lambda start, left: replaced(start, faults=tuple(left)))
-        self._choose(shrink_passes.smaller_clusters)
-        self._thin(shrink_passes.workers(self.best), shrink_passes.with_workers)
-        self._choose(shrink_passes.merged_clients)
+        self._choose(shrink_passes.shorter_run_candidates)
+        self._thin(shrink_passes.fault_types_by_count(self.best), shrink_passes.keep_fault_types)
+        self._thin(self.best.faults, lambda start, left: replace_scenario_fields(start, faults=tuple(left)))
+        self._choose(shrink_passes.smaller_cluster_candidates)
+        self._thin(shrink_passes.active_workers(self.best), shrink_passes.keep_workers)
+        self._choose(shrink_passes.client_merge_candidates)
         self._thin(
-            shrink_passes.operations(self.best), lambda start, left: tidied(replaced(start, operations=tuple(left)))
+            shrink_passes.planned_operations(self.best),
+            lambda start, left: remove_unused_parts(replace_scenario_fields(start, operations=tuple(left))),
         )
 
     def _simplify(self) -> None:
         """What is left when nothing more can be removed, made plainer."""
         self._repeat(self._remove)
-        self._settle(shrink_passes.simpler_conditions(self.best))
-        self._settle(shrink_passes.simpler_faults(self.best))
-        for edits in shrink_passes.shorter_faults(self.best):
+        self._settle(shrink_passes.default_condition_edits(self.best))
+        self._settle(shrink_passes.simpler_fault_edits(self.best))
+        for edits in shrink_passes.shorter_fault_edits(self.best):
             self._settle(edits)
         # Faults that follow events recur in other worlds, those at times do not (27 % against 4 %).
-        for fault in shrink_passes.timed(self.best):
-            self._best_of(shrink_passes.keyed(self.best, fault, watched(self.best).moments))
-        self._settle(shrink_passes.usual_patience(self.best))
-        for edits in shrink_passes.rounder_times(self.best):
+        for fault in shrink_passes.faults_with_fixed_start(self.best):
+            self._best_of(
+                shrink_passes.event_trigger_candidates(self.best, fault, simulate_with_events(self.best).moments)
+            )
+        self._settle(shrink_passes.default_timeout_edits(self.best))
+        for edits in shrink_passes.time_rounding_edits(self.best):
             self._settle(edits)
 
     def _repeat(self, step: Callable[[], None]) -> None:
         """Again and again, until nothing changes any more."""
         before = b""
-        while before != (before := digest(self.best)):
+        while before != (before := scenario_digest(self.best)):
             step()
 
     def _thin(self, things: Sequence[Thing], without: Callable[[Scenario, list[Thing]], Scenario]) -> None:
@@ -342,7 +351,7 @@ class _Search:
 
     def _best_of(self, candidates: Iterable[Scenario]) -> None:
         """The candidate that fails in the most worlds, if it passes; of equals the first."""
-        tried = [each for candidate in candidates if (each := sane(candidate)) is not None]
+        tried = [each for candidate in candidates if (each := normalize_candidate(candidate)) is not None]
         self.tried += len(tried)
         runs = [self._cores.submit(chances, each, self.failure) for each in tried]
         best, most = self.best, -1
@@ -354,15 +363,17 @@ class _Search:
 
     def _first(self, candidates: Iterable[Scenario]) -> int | None:
         """The place of the first candidate that passes; it is the best from now on. One that changes nothing is none."""
-        same = digest(self.best)
-        sound = ((place, sane(each)) for place, each in enumerate(candidates))
-        coming = ((place, each, key) for place, each in sound if each is not None and (key := digest(each)) != same)
+        same = scenario_digest(self.best)
+        sound = ((place, normalize_candidate(each)) for place, each in enumerate(candidates))
+        coming = (
+            (place, each, key) for place, each in sound if each is not None and (key := scenario_digest(each)) != same
+        )
         window: deque[tuple[int, Scenario, bytes, Future[bool] | None]] = deque()
         try:
             while True:
                 while len(window) < AHEAD * self._cores.processes and (following := next(coming, None)) is not None:
                     place, scenario, key = following
-                    scenario = replaced(scenario, salt=self.best.salt)
+                    scenario = replace_scenario_fields(scenario, salt=self.best.salt)
                     window.append((place, scenario, key, self._submitted(scenario, key)))
                 if not window:
                     return None
@@ -373,7 +384,7 @@ class _Search:
                 window.popleft()
                 salt = self._known[self._own, key]
                 if salt is not None:
-                    self.best = replaced(scenario, salt=salt)
+                    self.best = replace_scenario_fields(scenario, salt=salt)
                     return place
         finally:
             for *_, future in window:
@@ -385,15 +396,15 @@ class _Search:
         if (self._own, key) in self._known:
             return None
         self.tried += 1
-        return self._cores.submit(fails, scenario, self.failure)
+        return self._cores.submit(reproduces_failure, scenario, self.failure)
 
     def _tried(self, scenario: Scenario, own: bool) -> int | None:  # noqa: FBT001 - whether it fails in its own world
         """The salt of the world that a candidate gets if it passes."""
         if self._own and not own:
             return None
-        trial = Acceptance(self.asked, self._order)
-        while worlds := trial.wanted():
-            trial.take(self._in_worlds(scenario, worlds, self._state()))
+        trial = AcceptanceRule(self.asked, self._order)
+        while worlds := trial.next_salts():
+            trial.record_results(self._in_worlds(scenario, worlds, self._state()))
         self.runs += trial.tried
         if not trial.passed:
             return None
@@ -402,20 +413,22 @@ class _Search:
     def _in_worlds(self, scenario: Scenario, salts: Sequence[int], state: str) -> list[bool]:
         """For each world whether it fails in it, on all cores."""
         parts = [salts[start : start + PART] for start in range(0, len(salts), PART)]
-        runs = [self._cores.submit(failed_in, scenario, self.failure, part) for part in parts]
+        runs = [self._cores.submit(reproduces_per_salt, scenario, self.failure, part) for part in parts]
         return [failed for run in runs for failed in self._cores.result(run, state)]
 
     def _state(self) -> str:
-        return f"{size_of(self.best)} after {counted(self.tried, 'candidate')}"
+        return f"{scenario_size(self.best)} after {format_count(self.tried, 'candidate')}"
 
 
-def sane(scenario: Scenario) -> Scenario | None:
+def normalize_candidate(scenario: Scenario) -> Scenario | None:
     """The candidate without references to faults that are gone; None where no Raft needs to survive it."""
-    if beyond_raft(scenario):
+    if explain_unsurvivable_faults(scenario):
         return None
-    return replaced(scenario, faults=grounded(scenario.faults, scenario.plan.faults_end))
+    return replace_scenario_fields(
+        scenario, faults=remove_dangling_references(scenario.faults, scenario.plan.faults_end_ns)
+    )
 
 
-def digest(scenario: Scenario) -> bytes:
+def scenario_digest(scenario: Scenario) -> bytes:
     """Of everything but the world."""
-    return blake2b(msgspec.json.encode(replaced(scenario, salt=0)), digest_size=16).digest()
+    return blake2b(msgspec.json.encode(replace_scenario_fields(scenario, salt=0)), digest_size=16).digest()

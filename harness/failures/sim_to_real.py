@@ -19,7 +19,7 @@ import msgspec
 
 from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.cluster import Fault, Trigger
-from splitbrain.harness.faults.catalog import FAMILIES
+from splitbrain.harness.faults.catalog import FAULT_TYPES
 
 # An invariant of the simulator that nodes' own events cannot show -> the one that they show in its place.
 SHOWN_AS = {"match-is-true": "commit-on-quorum", "release-order": "promise-kept"}
@@ -30,7 +30,7 @@ SEEN_BY_CLIENTS = frozenset(("election-safety", "one-vote-a-term", "up-to-date-v
 )
 
 
-class Translated(msgspec.Struct, frozen=True):
+class TranslatedSchedule(msgspec.Struct, frozen=True):
     """A schedule for a real cluster, and in a sentence each what is not as it was."""
 
     faults: tuple[Fault, ...]
@@ -38,14 +38,18 @@ class Translated(msgspec.Struct, frozen=True):
     left_out: tuple[str, ...]
 
 
-def translated(faults: Sequence[Fault], nodes: int) -> Translated:
+def translate_faults(faults: Sequence[Fault], nodes: int) -> TranslatedSchedule:
     """The faults that a real cluster of so many nodes can do; what depends on others goes with them."""
     kept: list[Fault] = []
     changed: dict[str, list[str]] = {}
     left_out: dict[str, list[str]] = {}
     for fault in faults:
-        family = FAMILIES[fault.family]
-        counterpart, why = (None, family.alone) if nodes < 2 and family.alone else family.stand_in(fault)
+        family = FAULT_TYPES[fault.family]
+        counterpart, why = (
+            (None, family.single_node_unsupported_reason)
+            if nodes < 2 and family.single_node_unsupported_reason
+            else family.to_real_fault(fault)
+        )
         if counterpart is None:
             left_out.setdefault(f"{fault.family}: {why}", []).append(fault.id)
             continue
@@ -56,10 +60,10 @@ def translated(faults: Sequence[Fault], nodes: int) -> Translated:
         for name, needed in orphans.items():
             left_out.setdefault(f"waits for {needed}, which is left out", []).append(name)
         kept = [fault for fault in kept if fault.id not in orphans]
-    return Translated(tuple(kept), _told(changed), _told(left_out))
+    return TranslatedSchedule(tuple(kept), _told(changed), _told(left_out))
 
 
-def recurs(expected: Failure | None, found: Sequence[Failure]) -> bool:
+def is_failure_reproduced(expected: Failure | None, found: Sequence[Failure]) -> bool:
     """Whether the expected failure of a simulated run is among those of one on a real cluster; any, where none is expected.
 
     An invariant is the same one there, judged from nodes' events, or a wrong history that comes of it; which workload's is
@@ -78,7 +82,7 @@ def recurs(expected: Failure | None, found: Sequence[Failure]) -> bool:
     return expected in found
 
 
-def node_error(finding: Finding) -> str | None:
+def node_error_signature(finding: Finding) -> str | None:
     """Returns the signature of the error that a node has logged or exited with.
 
     The same panic may end a node in one run, and appear only in its log in the next, where a fault kills it first.

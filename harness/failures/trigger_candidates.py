@@ -14,9 +14,9 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from splitbrain.harness.cluster import Fault, Moment, Trigger
-from splitbrain.harness.failures.summary import WatchedRun
-from splitbrain.harness.faults.targets import nodes_hit
+from splitbrain.harness.cluster import Fault, FaultTime, Trigger
+from splitbrain.harness.failures.failure_summary import TracedSimulation
+from splitbrain.harness.faults.targets import affected_nodes
 from splitbrain.harness.sim.env.config import MILLISECOND
 
 NEAR = 50 * MILLISECOND
@@ -33,7 +33,7 @@ class Moments(msgspec.Struct, frozen=True):
     nodes: tuple[str, ...]
 
 
-def choices(fault: Fault, told: WatchedRun) -> Iterator[Fault]:
+def generate_trigger_variants(fault: Fault, told: TracedSimulation) -> Iterator[Fault]:
     """The fault under every key that it may have, the best guess first and its time last; itself if it has a key that stays."""
     moments = moments_of(fault, told)
     if moments is None:
@@ -45,21 +45,21 @@ def choices(fault: Fault, told: WatchedRun) -> Iterator[Fault]:
             yield msgspec.structs.replace(fault, at=at, until=until, targets=targets)
 
 
-def moments_of(fault: Fault, told: WatchedRun) -> Moments | None:
+def moments_of(fault: Fault, told: TracedSimulation) -> Moments | None:
     """None if it never came."""
-    steps = {step.phase: step for step in told.simulated.log.progress if step.fault == fault.id}
+    steps = {step.phase: step for step in told.simulated.log.fault_steps if step.fault == fault.id}
     if "installed" not in steps:
         return None
     start = steps["installed"].at
     end = steps["healed"].at if "healed" in steps else start
-    return Moments(start, end, nodes_hit(steps["installed"].resolved))
+    return Moments(start, end, affected_nodes(steps["installed"].resolved))
 
 
-def _stays(moment: Moment) -> bool:
+def _stays(moment: FaultTime) -> bool:
     return isinstance(moment, Trigger) and moment.on not in FREQUENT
 
 
-def _starts(fault: Fault, moments: Moments, told: WatchedRun) -> Iterator[tuple[Moment, tuple[str, ...]]]:
+def _starts(fault: Fault, moments: Moments, told: TracedSimulation) -> Iterator[tuple[FaultTime, tuple[str, ...]]]:
     if _stays(fault.at):
         yield fault.at, fault.targets
         return
@@ -73,7 +73,7 @@ def _starts(fault: Fault, moments: Moments, told: WatchedRun) -> Iterator[tuple[
     yield moments.start, named
 
 
-def _ends(fault: Fault, moments: Moments, told: WatchedRun) -> Iterator[Moment]:
+def _ends(fault: Fault, moments: Moments, told: TracedSimulation) -> Iterator[FaultTime]:
     if _stays(fault.until):
         yield fault.until
         return
@@ -82,7 +82,7 @@ def _ends(fault: Fault, moments: Moments, told: WatchedRun) -> Iterator[Moment]:
     yield from (of_anybody for _, of_anybody in _rare(end, moments.nodes, told))
 
 
-def _without_actor(fault: Fault, moments: Moments, told: WatchedRun) -> tuple[str, ...]:
+def _without_actor(fault: Fault, moments: Moments, told: TracedSimulation) -> tuple[str, ...]:
     """The targets for a fault that follows nobody's event any more: the leader, or whom it hit by name."""
     if "actor" not in fault.targets:
         return fault.targets
@@ -91,7 +91,7 @@ def _without_actor(fault: Fault, moments: Moments, told: WatchedRun) -> tuple[st
     return ("leader",) if moments.nodes == (leader,) else moments.nodes
 
 
-def _rare(moment: int, nodes: Sequence[str], told: WatchedRun) -> Iterator[tuple[Trigger, Trigger]]:
+def _rare(moment: int, nodes: Sequence[str], told: TracedSimulation) -> Iterator[tuple[Trigger, Trigger]]:
     """The nearest rare event of these nodes before a moment, by the count of its node and by that of all; none if there is none so near."""
     near = [
         place
@@ -105,7 +105,7 @@ def _rare(moment: int, nodes: Sequence[str], told: WatchedRun) -> Iterator[tuple
         yield own, msgspec.structs.replace(own, node="", nth=_count(told, place, ""))
 
 
-def _count(told: WatchedRun, place: int, node: str) -> int:
+def _count(told: TracedSimulation, place: int, node: str) -> int:
     """The number of an event among those of its kind since the start of the run, of this node or ("") of all."""
     kind = told.events[place]["kind"]
     return sum(
@@ -113,7 +113,7 @@ def _count(told: WatchedRun, place: int, node: str) -> int:
     )
 
 
-def _asked(moment: int, told: WatchedRun) -> Iterator[Trigger]:
+def _asked(moment: int, told: TracedSimulation) -> Iterator[Trigger]:
     """The nearest operation that was asked, or answered, before a moment."""
     for kind, type_ in ASKED:
         times = [event["t"] for event in told.simulated.history if event["type"] == type_]

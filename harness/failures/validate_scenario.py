@@ -10,28 +10,36 @@ import math
 from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
-from splitbrain.harness.adapters.builtin.builds import is_build
-from splitbrain.harness.adapters.builtin.requests import STEPS
-from splitbrain.harness.adapters.catalog import OWN
+from splitbrain.harness.adapters.builtin.builds import is_valid_build_name
+from splitbrain.harness.adapters.builtin.requests import TRANSACTION_STEPS
+from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.adapters.return_values import ACCOUNTS
-from splitbrain.harness.cluster import Fault, Moment, Trigger
-from splitbrain.harness.config.plan import CHAOS, CLUSTERS, MOST_CONCURRENCY, MOST_NODES, NAME, Plan, adopted
-from splitbrain.harness.config.sim_chaos import MOMENTS
-from splitbrain.harness.driver.loop import HEALED_KEY
-from splitbrain.harness.driver.recorder import TIMELINE
-from splitbrain.harness.driver.scenario import LONGEST_KEY, Scenario
-from splitbrain.harness.faults.catalog import FAMILIES, family_of
+from splitbrain.harness.cluster import Fault, FaultTime, Trigger
+from splitbrain.harness.config.plan import (
+    CHAOS,
+    CLUSTER_TYPES,
+    FOLDER_NAME_PATTERN,
+    MAX_CONCURRENCY,
+    MAX_NODES,
+    Plan,
+    register_user_workloads,
+)
+from splitbrain.harness.config.sim_chaos import TRIGGER_EVENT_STRIDES
+from splitbrain.harness.driver.loop import RECOVERY_PROBE_KEY
+from splitbrain.harness.driver.recorder import TIMELINE_EVENT_KINDS
+from splitbrain.harness.driver.scenario import MAX_KEY_BYTES, Scenario
+from splitbrain.harness.faults.catalog import FAULT_TYPES, fault_type_of
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.faults.crash_parameters import find_crash_problems
-from splitbrain.harness.faults.family import Range
-from splitbrain.harness.faults.triggers import OF_CLIENTS, OF_FAULTS, OWN_START
+from splitbrain.harness.faults.crash_parameters import find_invalid_crash_parameters
+from splitbrain.harness.faults.fault_type import NumberParameter
+from splitbrain.harness.faults.triggers import CLIENT_EVENT_KINDS, OWN_START_EVENT, TRIGGERING_FAULT_PHASES
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program import PROGRAM
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.util.text import format_count
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.scripted import PlannedOp
 
-EVENTS = TIMELINE | OF_CLIENTS | set(MOMENTS) | {"durable"}
+EVENTS = TIMELINE_EVENT_KINDS | CLIENT_EVENT_KINDS | set(TRIGGER_EVENT_STRIDES) | {"durable"}
 SYMBOLS = frozenset({"leader", "followers", "one", "minority", "majority", "all", "actor"})
 WHOLE = {  # parameters that may be there, whole numbers with (least, most)
     "effects": (0, 2**62),
@@ -65,7 +73,7 @@ def _is_transfer(value: Any) -> bool:
 
 def _are_steps(value: Any) -> bool:
     return isinstance(value, list) and all(
-        isinstance(step, list) and len(step) == 3 and step[0] in tuple(STEPS) and isinstance(step[1], str)
+        isinstance(step, list) and len(step) == 3 and step[0] in tuple(TRANSACTION_STEPS) and isinstance(step[1], str)
         for step in value
     )
 
@@ -76,31 +84,31 @@ VALUES: dict[str, tuple[Callable[[Any], bool], str]] = {
         _is_transfer,
         '{"from": account, "to": account, "amount": whole number}; accounts: ' + ", ".join(ACCOUNTS),
     ),
-    "txn": (_are_steps, f"a list of steps, each [{' or '.join(STEPS)}, key, value]"),
+    "txn": (_are_steps, f"a list of steps, each [{' or '.join(TRANSACTION_STEPS)}, key, value]"),
 }
 """Operations whose value has a form, which is expected."""
 
 Problem = tuple[str, object, str]  # where in the scenario, what is there, what is expected
 
 
-def require_sense(scenario: Scenario, name: str) -> Scenario:
+def validate_scenario(scenario: Scenario, name: str) -> Scenario:
     """The scenario itself. Raises UsageError, with the first place that makes no sense, for one that cannot be run."""
-    adopted(scenario.plan)
-    for place, value, expected in problems(scenario):
+    register_user_workloads(scenario.plan)
+    for place, value, expected in find_scenario_problems(scenario):
         raise UsageError(f"{name} is not valid: {place} is {value!r}; expected: {expected}")
     return scenario
 
 
-def require_ours(scenario: Scenario, name: str) -> None:
+def require_builtin_store(scenario: Scenario, name: str) -> None:
     """Raises UsageError for a run of another store, which no simulator knows."""
-    if scenario.plan.system != OWN:
+    if scenario.plan.system != BUILTIN:
         raise UsageError(
             f"{name} tested {scenario.plan.system}, and only the built-in Raft store runs in simulated time:"
             f" `{PROGRAM} replay {name} --cluster {scenario.plan.cluster}` repeats it on real nodes"
         )
 
 
-def problems(scenario: Scenario) -> Iterator[Problem]:
+def find_scenario_problems(scenario: Scenario) -> Iterator[Problem]:
     """Everything that makes no sense, in the order of the file."""
     yield from _of_plan(scenario.plan)
     yield from _of_conditions(scenario)
@@ -117,16 +125,16 @@ def problems(scenario: Scenario) -> Iterator[Problem]:
             yield f"operations[{place}].key", operation.key, f"a key that {owners[operation.key]} does not use"
 
 
-def beyond_raft(scenario: Scenario) -> str:
+def explain_unsurvivable_faults(scenario: Scenario) -> str:
     """Why no Raft needs to survive these faults, in a sentence; "" if it must. A disk that lies is a control of its own.
 
-    Rot costs a copy: of three and more, one may go. `harness/sim/env/disk.py` says why.
+    Rot costs a copy: of three and more, one may go. `harness/sim/env/file_system.py` says why.
     """
     if not _clocks_within(scenario):
         return "lease reads are on, and clocks jump, stop or drift by more than lease_drift"
     rotten = [fault for fault in scenario.faults if fault.family == "rot"]
     if rotten and scenario.plan.nodes < 3:
-        return f"bits rot on one of {counted(scenario.plan.nodes, 'node')}, which is not a minority"
+        return f"bits rot on one of {format_count(scenario.plan.nodes, 'node')}, which is not a minority"
     hit = [target for fault in rotten for target in fault.targets or ("all",)]
     if len(hit) > 1 or set(hit) & {"minority", "majority", "all", "followers"}:
         return f"bits rot on more than one node ({', '.join(hit)})"
@@ -147,25 +155,25 @@ def _clocks_within(scenario: Scenario) -> bool:
 
 
 def _of_plan(plan: Plan) -> Iterator[Problem]:
-    yield from _one_of("plan.cluster", plan.cluster, CLUSTERS)
-    yield from _between("plan.nodes", plan.nodes, 1, MOST_NODES)
+    yield from _one_of("plan.cluster", plan.cluster, CLUSTER_TYPES)
+    yield from _between("plan.nodes", plan.nodes, 1, MAX_NODES)
     if not plan.workloads:
         yield "plan.workloads", plan.workloads, f"at least one of {', '.join(WORKLOADS)}"
     for name in plan.workloads:
         yield from _one_of("plan.workloads", name, WORKLOADS)
     for family in plan.faults:
-        yield from _one_of("plan.faults", family_of(family).removeprefix("-"), (*FAMILIES, CHAOS))
+        yield from _one_of("plan.faults", fault_type_of(family).removeprefix("-"), (*FAULT_TYPES, CHAOS))
     yield from _between("plan.seconds", plan.seconds, 0.001, DAY)
     yield from _between("plan.rate", plan.rate, 0, 100_000)
-    yield from _between("plan.concurrency", plan.concurrency, 1, MOST_CONCURRENCY)
+    yield from _between("plan.concurrency", plan.concurrency, 1, MAX_CONCURRENCY)
     yield from _between("plan.seed", plan.seed, 0, 2**63 - 1)
     yield from _between("plan.operation_timeout_ms", plan.operation_timeout_ms, 1, DAY * 1000)
     yield from _between("plan.attempt_timeout_ms", plan.attempt_timeout_ms, 1, DAY * 1000)
     yield from _between("plan.recovery_seconds", plan.recovery_seconds, 0.001, DAY)
     yield from _between("plan.check_seconds", plan.check_seconds, 0.001, DAY)
-    if not NAME.fullmatch(plan.name):
+    if not FOLDER_NAME_PATTERN.fullmatch(plan.name):
         yield "plan.name", plan.name, "the name of a folder, without slashes and without a dot in front"
-    if plan.system == OWN and not is_build(plan.build):
+    if plan.system == BUILTIN and not is_valid_build_name(plan.build):
         yield "plan.build", plan.build, "current, bug:<one of `list bugs`>, git:<rev> or image:<tag>"
 
 
@@ -196,10 +204,10 @@ def _of_conditions(scenario: Scenario) -> Iterator[Problem]:
 
 
 def _of_fault(where: str, fault: Fault, nodes: Collection[str], faults: Collection[str]) -> Iterator[Problem]:
-    yield from _one_of(f"{where}.family", fault.family, FAMILIES)
-    family = FAMILIES.get(fault.family)
-    if family and family.shapes:
-        yield from _one_of(f"{where}.kind", fault.kind, family.shapes)
+    yield from _one_of(f"{where}.family", fault.family, FAULT_TYPES)
+    family = FAULT_TYPES.get(fault.family)
+    if family and family.valid_kinds:
+        yield from _one_of(f"{where}.kind", fault.kind, family.valid_kinds)
     for target in fault.targets:
         if target.startswith("$"):
             yield from _one_of(f"{where}.targets", target, [f"${each}" for each in faults])
@@ -207,16 +215,16 @@ def _of_fault(where: str, fault: Fault, nodes: Collection[str], faults: Collecti
             yield from _one_of(f"{where}.targets", target, (*nodes, *sorted(SYMBOLS)))
     yield from _of_parameters(f"{where}.parameters", fault, nodes)
     if family is CRASH:
-        for name, value, expected in find_crash_problems(fault):
+        for name, value, expected in find_invalid_crash_parameters(fault):
             yield f"{where}.parameters.{name}", value, expected
     for needed in family.parameters if family else ():
         place, value = f"{where}.parameters.{needed.name}", fault.parameters.get(needed.name)
         if needed.kind not in {"", fault.kind}:
             continue
-        if isinstance(needed, Range):
-            yield from _between(place, value, needed.least, needed.most)
+        if isinstance(needed, NumberParameter):
+            yield from _between(place, value, needed.minimum, needed.maximum)
         else:
-            yield from _one_of(place, value, needed.among)
+            yield from _one_of(place, value, needed.allowed_values)
     for name, moment in (("at", fault.at), ("until", fault.until)):
         yield from _of_moment(f"{where}.{name}", moment, nodes, faults, own=name == "until")
 
@@ -246,17 +254,17 @@ def _some_of(value: Any, nodes: Collection[str]) -> bool:
 
 
 def _of_moment(
-    where: str, moment: Moment, nodes: Collection[str], faults: Collection[str], *, own: bool
+    where: str, moment: FaultTime, nodes: Collection[str], faults: Collection[str], *, own: bool
 ) -> Iterator[Problem]:
     if not isinstance(moment, Trigger):
         yield from _between(where, moment, 0, NANOSECONDS_OF_A_DAY)
         return
     fault, colon, phase = moment.on.rpartition(":")
     if colon:
-        yield from _one_of(f"{where}.on", phase, OF_FAULTS)
+        yield from _one_of(f"{where}.on", phase, TRIGGERING_FAULT_PHASES)
         yield from _one_of(f"{where}.on", fault, faults)
     else:
-        yield from _one_of(f"{where}.on", moment.on, EVENTS | ({OWN_START} if own else frozenset()))
+        yield from _one_of(f"{where}.on", moment.on, EVENTS | ({OWN_START_EVENT} if own else frozenset()))
     if moment.node:
         yield from _one_of(f"{where}.node", moment.node, nodes)
     yield from _between(f"{where}.nth", moment.nth, 1, MOST)
@@ -270,8 +278,8 @@ def _of_operation(where: str, operation: PlannedOp, plan: Plan) -> Iterator[Prob
     yield from _one_of(f"{where}.workload", operation.workload, plan.workloads)
     if operation.workload in WORKLOADS:
         yield from _one_of(f"{where}.f", operation.f, WORKLOADS[operation.workload].kinds)
-    if not 1 <= len(operation.key.encode()) <= LONGEST_KEY or operation.key == HEALED_KEY:
-        yield f"{where}.key", operation.key, f"a key of 1 to {LONGEST_KEY} bytes that is not {HEALED_KEY!r}"
+    if not 1 <= len(operation.key.encode()) <= MAX_KEY_BYTES or operation.key == RECOVERY_PROBE_KEY:
+        yield f"{where}.key", operation.key, f"a key of 1 to {MAX_KEY_BYTES} bytes that is not {RECOVERY_PROBE_KEY!r}"
     fits, expected = VALUES.get(operation.f, (lambda _: True, ""))
     if not fits(operation.value):
         yield f"{where}.value", operation.value, expected

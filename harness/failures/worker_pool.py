@@ -7,7 +7,7 @@ import signal
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 
-from splitbrain.harness.process.pdeathsig import die_with
+from splitbrain.harness.process.pdeathsig import die_with_parent
 
 
 def create_worker_pool(process_count: int) -> ProcessPoolExecutor:
@@ -21,7 +21,7 @@ def create_worker_pool(process_count: int) -> ProcessPoolExecutor:
 
 
 def _initialize_worker(parent_pid: int) -> None:
-    die_with(parent_pid)
+    die_with_parent(parent_pid)
     # Only the parent handles Ctrl-C. The pool uses SIGTERM to stop the remaining workers after one has died.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)

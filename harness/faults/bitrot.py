@@ -1,6 +1,6 @@
 """Rot: a bit flips in what a disk held durably, while its machine has no power. The node must notice, and refuse to start.
 
-Rot costs a copy, so only one node of a cluster that can do without it may be hit. `harness/sim/env/disk.py` says why.
+Rot costs a copy, so only one node of a cluster that can do without it may be hit. `harness/sim/env/file_system.py` says why.
 
 On real nodes the bit flips in the first half of the largest file, far from writes that may never have finished. The
 node may exit when it notices, even long after the fault, but must not serve wrong data. The bit is restored at the end
@@ -19,13 +19,24 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError
-from splitbrain.harness.faults.context import FaultContext, Hit
-from splitbrain.harness.faults.describe import who
-from splitbrain.harness.faults.family import Deck, Family, OnNodes, OnSimulatedNodes, Tempo
+from splitbrain.harness.faults.context import FaultContext, FaultTargets
+from splitbrain.harness.faults.description_helpers import format_nodes
+from splitbrain.harness.faults.fault_type import (
+    FaultTimeRanges,
+    FaultType,
+    RealImplementation,
+    SchedulePolicy,
+    SimulatedImplementation,
+)
 from splitbrain.harness.faults.kill import restart
-from splitbrain.harness.faults.lifecycle import FaultLife, await_serving
-from splitbrain.harness.faults.power import dark
-from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext, die, rotting
+from splitbrain.harness.faults.lifecycle import FaultLifecycle, await_serving
+from splitbrain.harness.faults.power_cut import dark
+from splitbrain.harness.sim.env.fault_context import (
+    SimulatedFault,
+    SimulatedFaultContext,
+    kill_node,
+    list_corruptible_files,
+)
 from splitbrain.harness.util.errors import HostError
 
 LEAST_BYTES = 4096
@@ -36,45 +47,45 @@ START_SECONDS = 15.0  # for a node to notice, or to serve
 LOOK = NANOSECONDS // 20
 
 
-def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
+def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
     """What was flipped is the evidence, and that the node serves its end."""
     each = stage.nodes[hit.nodes[0]]
     flipped: Flipped | None = None
 
     def start_again() -> None:
         end = time.monotonic() + START_SECONDS
-        while flipped and not each.serving and each.machine.ended() is None and time.monotonic() < end:
-            life.rest(LOOK)  # it may not have come to the damage yet
+        while flipped and not each.is_serving and each.runtime.exit_status() is None and time.monotonic() < end:
+            life.sleep_ns(LOOK)  # it may not have come to the damage yet
         if flipped:
             flipped.restore()
-            _write_through(stage, each.node)
+            _write_through(stage, each.name)
             each.claim_unexpected_exit()  # marks the node as down if it has noticed the damage
         each.forbid_exit(life.fault.id)
         each.start()
 
-    with life.undone_by(start_again):
-        if not life.tries(lambda: each.kill_running() or None):
+    with life.heal_on_exit(start_again):
+        if not life.poll_for_result(lambda: each.kill_if_running() or None):
             raise ClusterError("its node was not up until its end")
         each.await_exit()
         flipped = Flipped.in_folder(each.folder / "data", life.fault.parameters.get("place", PLACE))
         if flipped is None:
-            life.tell("not-bitten", reason="the node has next to nothing on its disk")
+            life.report_phase("not-bitten", reason="the node has next to nothing on its disk")
         else:
             each.allow_exit(life.fault.id)
             flipped.flip()
-            _write_through(stage, each.node)
-            life.tell("installed", mechanism="SIGKILL, and a bit of its data is another one")
-            life.tell("bitten", file=flipped.path.name, byte=flipped.byte)
+            _write_through(stage, each.name)
+            life.report_phase("installed", mechanism="SIGKILL, and a bit of its data is another one")
+            life.report_phase("bitten", file=flipped.path.name, byte=flipped.byte)
             each.start()
-            life.wait_for_end()
+            life.wait_for_heal_request()
     await_serving(life, [each])
 
 
 def _write_through(context: FaultContext, node: str) -> None:
     """Makes a change to a node's files durable, so that a later power cut does not undo it."""
-    if context.disk_keeper is not None:
+    if context.optional_disks is not None:
         with contextlib.suppress(HostError):  # syncs cannot be tracked here, so there are no power cuts either
-            context.disks.keep(node)
+            context.disks.start_tracking_syncs(node)
 
 
 def size_without_padding(path: Path) -> int:
@@ -136,43 +147,48 @@ class Flipped(msgspec.Struct):
             return os.pread(file.fileno(), 2 * NEIGHBOURS + 1, max(0, self.byte - NEIGHBOURS))
 
 
-def _rot(scene: SimulatedFaultContext, done: Installed) -> None:
+def _rot(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
     """A bit flips where that is no torn tail.
 
     With less than two records, or where another fault has taken the process, there is nothing to rot.
     """
     for node in done.nodes:
         host = scene.hosts[node]
-        scene.down.setdefault(node, []).append(done.fault.id)
+        scene.down_reasons.setdefault(node, []).append(done.fault.id)
         if not host.up:
             continue
-        die(scene, node, power=True)
-        files, draw = host.disk.files, scene.draws[node]
-        places = rotting(files)
+        kill_node(scene, node, power_cut=True)
+        files, draw = host.disk.files, scene.power_cut_rngs[node]
+        places = list_corruptible_files(files)
         if places:
             path, size = places[int(draw.random() * len(places))]
-            host.rotten = True
-            done.before[node] = files.rot(draw, path, 0, size)
+            host.has_bit_rot = True
+            done.saved_state[node] = files.flip_bit(draw, path, 0, size)
 
 
-def _end(scene: SimulatedFaultContext, done: Installed) -> dict[str, Any]:
+def _end(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
     restart(scene, done)
-    return {"flipped": [[node, *place] for node, place in done.before.items()]}
+    return {"flipped": [[node, *place] for node, place in done.saved_state.items()]}
 
 
-ROT = Family(
+BIT_ROT = FaultType(
     name="rot",
-    says="a bit flips in durable data",
-    fatal=True,
-    on_nodes=OnNodes(_live, there=lambda node: not node.down),
-    simulated=OnSimulatedNodes(_rot, _end),
-    deck=Deck(
-        Tempo(lasts=(2.0, 3.0), gap=(86_400, 86_400), lead=5.0, share=0.4),
-        cards=("one",),
-        draws=lambda whom, draw, _number: ("", (whom,), {"place": round(draw.uniform(0.1, 0.5), 3)}),
-        opening=("one",),
-        on_leader="one",
+    description="a bit flips in durable data",
+    kills_nodes=True,
+    real=RealImplementation(_live, can_target=lambda node: not node.is_down),
+    simulated=SimulatedImplementation(_rot, _end),
+    schedule_policy=SchedulePolicy(
+        FaultTimeRanges(
+            duration_seconds=(2.0, 3.0),
+            gap_seconds=(86_400, 86_400),
+            first_delay_seconds=5.0,
+            max_first_delay_share=0.4,
+        ),
+        variants=("one",),
+        sample_variant=lambda whom, draw, _number: ("", (whom,), {"place": round(draw.uniform(0.1, 0.5), 3)}),
+        opening_variants=("one",),
+        leader_variant="one",
     ),
-    at_random=lambda _draw, _ids: ("", ("one",), {}),
-    begins=lambda _fault, nodes, _resolved: f"{who(nodes)} {dark(nodes)} and a bit flips on the disk",
+    sample_for_chaos=lambda _draw, _ids: ("", ("one",), {}),
+    describe_start=lambda _fault, nodes, _resolved: f"{format_nodes(nodes)} {dark(nodes)} and a bit flips on the disk",
 )

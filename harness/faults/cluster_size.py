@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.faults.catalog import FAMILIES
+from splitbrain.harness.faults.catalog import FAULT_TYPES
 
 # These faults rely on a majority that works without the nodes that they hit.
 NEED_SPARE_NODE = frozenset({"partition", "rot", "members", "replace", "point", "compound"})
 FOLLOWER_KINDS = frozenset({"follower", "followers"})
 
 
-def min_nodes(name: str) -> int:
+def min_nodes_for_fault(name: str) -> int:
     """Returns the smallest cluster for a family such as "kill", or for one of its kinds such as "kill:followers"."""
     family, _, kind = name.partition(":")
     if family in NEED_SPARE_NODE:
         return 3
-    if FAMILIES[family].alone or kind in FOLLOWER_KINDS:
+    if FAULT_TYPES[family].single_node_unsupported_reason or kind in FOLLOWER_KINDS:
         return 2
     return 1
 
 
-def fits_cluster(name: str, node_count: int) -> bool:
+def fault_fits_cluster(name: str, node_count: int) -> bool:
     """Returns whether a cluster of this size can have a family of faults, or one of its kinds."""
-    return node_count >= min_nodes(name)
+    return node_count >= min_nodes_for_fault(name)

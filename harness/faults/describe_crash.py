@@ -7,13 +7,13 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.disk.crash_coverage import Phase, kind_of_method
+from splitbrain.harness.disk.crash_coverage import NodePhase, fault_kind_of_method
 
 
 class Crash(msgspec.Struct, frozen=True, omit_defaults=True):
     """A crash that has happened, with all that a replay needs to repeat it."""
 
-    phase: Phase
+    phase: NodePhase
     method: str
     point: str
     late: bool = False  # the trap was armed only after the node had finished the work of the phase
@@ -32,21 +32,21 @@ CALL_WORDS = {
 }
 KIND_WORDS = {"kill": "was killed", "power": "lost power", "stall": "was stalled", "error": "got an I/O error"}
 PHASE_WORDS = {
-    Phase.FIRST_START: "while it was starting for the first time",
-    Phase.LEADER: "while it was the leader",
-    Phase.FOLLOWER: "while it was a follower",
-    Phase.SERVING: "while it was serving",
-    Phase.MAINTENANCE: "during maintenance",
-    Phase.RESTART: "while it was restarting",
-    Phase.CATCH_UP: "while it was catching up",
-    Phase.QUORUM: "while it was rejoining to complete a majority",
+    NodePhase.FIRST_START: "while it was starting for the first time",
+    NodePhase.LEADER: "while it was the leader",
+    NodePhase.FOLLOWER: "while it was a follower",
+    NodePhase.SERVING: "while it was serving",
+    NodePhase.MAINTENANCE: "during maintenance",
+    NodePhase.RESTART: "while it was restarting",
+    NodePhase.CATCH_UP: "while it was catching up",
+    NodePhase.QUORUM: "while it was rejoining to complete a majority",
 }
 FIRST_START_ADVICE = (
     "if the adapter's own set-up was interrupted, start the node through `sh -c`: a search then spares its first start"
 )
 
 
-def crashes_in(parameters: Mapping[str, Any]) -> list[Crash]:
+def crashes_from_parameters(parameters: Mapping[str, Any]) -> list[Crash]:
     """Returns the crashes that a fault's parameters name, in order; none if the fault has not chosen its point yet."""
     try:
         return msgspec.convert([dict(parameters), *parameters.get("again", ())], list[Crash])
@@ -54,7 +54,7 @@ def crashes_in(parameters: Mapping[str, Any]) -> list[Crash]:
         return []
 
 
-def as_parameters(crashes: Sequence[Crash]) -> dict[str, Any]:
+def crashes_to_parameters(crashes: Sequence[Crash]) -> dict[str, Any]:
     """Returns the parameters with which a fault repeats these crashes."""
     first, *again = msgspec.to_builtins(list(crashes))
     return {**first, "again": again}
@@ -65,18 +65,18 @@ def describe_crashes(node: str, parameters: Mapping[str, Any]) -> str | None:
 
     Returns None if the fault with these parameters has not met a crash point.
     """
-    crashes = crashes_in(parameters)
+    crashes = crashes_from_parameters(parameters)
     if not crashes:
         return None
     first, *again = crashes
-    verb = KIND_WORDS.get(kind_of_method(first.method), "crashed")
+    verb = KIND_WORDS.get(fault_kind_of_method(first.method), "crashed")
     places = [_describe_place(first), *(f"and again {_describe_place(crash)}" for crash in again)]
     return f"{node} {verb} {', '.join(places)}"
 
 
 def label_crashes(parameters: Mapping[str, Any]) -> str | None:
     """Returns a label for progress lines and the timeline, such as "kill before `create snap/*.snap` (catch-up)"."""
-    labels = [f"{crash.method} `{crash.point}` ({crash.phase})" for crash in crashes_in(parameters)]
+    labels = [f"{crash.method} `{crash.point}` ({crash.phase})" for crash in crashes_from_parameters(parameters)]
     return ", then ".join(labels) or None
 
 

@@ -11,15 +11,29 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
-from splitbrain.harness.faults.context import FaultContext, Hit
-from splitbrain.harness.faults.describe import after_effects, are, who
-from splitbrain.harness.faults.family import Deck, Family, OnNodes, OnSimulatedNodes, Tempo, kind_and_targets, without
-from splitbrain.harness.faults.lifecycle import NOBODY_UP, Evidence, FaultLife
-from splitbrain.harness.nodes.node import ClusterNode
+from splitbrain.harness.faults.context import FaultContext, FaultTargets
+from splitbrain.harness.faults.description_helpers import after_effects, format_nodes, is_or_are
+from splitbrain.harness.faults.fault_type import (
+    FaultTimeRanges,
+    FaultType,
+    RealImplementation,
+    SchedulePolicy,
+    SimulatedImplementation,
+    format_kind_and_targets,
+    without_parameters,
+)
+from splitbrain.harness.faults.lifecycle import ALL_TARGETS_DOWN, Evidence, FaultLifecycle
+from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.sim.env.config import MILLISECOND
-from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext, die, end_start, launch
-from splitbrain.harness.util.text import joined
-from splitbrain.harness.util.threads import in_parallel
+from splitbrain.harness.sim.env.fault_context import (
+    SimulatedFault,
+    SimulatedFaultContext,
+    kill_node,
+    kill_starting_node,
+    launch_node,
+)
+from splitbrain.harness.util.text import join_with_and
+from splitbrain.harness.util.threads import map_in_threads
 
 KILLS = ("leader", "all", "followers", "one", "majority", "leader", "minority")
 STAGGER = (0.0, 0.04)  # seconds
@@ -30,14 +44,14 @@ KILLED = -9  # the exit status of a process that signal 9 ended
 def _stand_in(fault: Fault) -> tuple[Fault | None, str]:
     """Which effect of a step was the last cannot be chosen in a real process."""
     if fault.parameters.get("effects"):
-        return without(fault, "effects"), "kill during a step happens between two steps"
+        return without_parameters(fault, "effects"), "kill during a step happens between two steps"
     return fault, ""
 
 
 def end_for_a_while(
-    life: FaultLife,
+    life: FaultLifecycle,
     stage: FaultContext,
-    whom: Hit,
+    whom: FaultTargets,
     mechanism: str = "SIGKILL",
     meanwhile: Callable[[Collection[str]], Evidence] = lambda _nodes: {},
 ) -> None:
@@ -49,38 +63,38 @@ def end_for_a_while(
     hit: dict[str, int] = {}  # node -> process
 
     def start_again() -> None:  # at once: a busy engine takes seconds for each
-        in_parallel(ClusterNode.start, [each for each in targets if each.node in hit])
+        map_in_threads(ClusterNode.start, [each for each in targets if each.name in hit])
 
-    with life.undone_by(start_again):
+    with life.heal_on_exit(start_again):
         excused = _strike(life, targets, hit)
-        life.tell("installed", mechanism=mechanism, pids=dict(hit))
-        codes = {each.node: each.await_exit() for each in targets if each.node in hit}
-        alive = stage.outlived([each for each in targets if codes.get(each.node) is not None])
+        life.report_phase("installed", mechanism=mechanism, pids=dict(hit))
+        codes = {each.name: each.await_exit() for each in targets if each.name in hit}
+        alive = stage.find_kill_survivors([each for each in targets if codes.get(each.name) is not None])
         done = meanwhile([node for node, code in codes.items() if code is not None and node not in alive])
-        spared = sorted(each.node for each in targets if each.node not in hit)
+        spared = sorted(each.name for each in targets if each.name not in hit)
         # A node may exit on its own just before the signal arrives. That is a crash unless another fault excuses it.
         exited = {node for node, code in codes.items() if code not in {KILLED, None}}
         crashed = exited - excused
         if not spared and not alive and not crashed and None not in codes.values():
             statuses = {node: _wait_status(code) for node, code in codes.items()}
-            life.tell("bitten", wait_status=statuses, pids=dict(hit), **done)
+            life.report_phase("bitten", wait_status=statuses, pids=dict(hit), **done)
         else:
-            why = {"reason": f"{joined(alive)} still accepted connections: {OUTSIDE}"} if alive else {}
-            life.tell("not-bitten", exit_status=codes, were_down=spared, **why)
+            why = {"reason": f"{join_with_and(alive)} still accepted connections: {OUTSIDE}"} if alive else {}
+            life.report_phase("not-bitten", exit_status=codes, were_down=spared, **why)
             for each in targets:
-                if each.node in crashed:
-                    stage.died(each)
-        life.wait_for_end()
-    after = {each.node: each.pid for each in targets if each.node in hit}
+                if each.name in crashed:
+                    stage.on_unexpected_exit(each)
+        life.wait_for_heal_request()
+    after = {each.name: each.pid for each in targets if each.name in hit}
     listening: dict[str, int] = {}  # node -> process, once it has listened: the next kill may take it again
 
     def up_again() -> Evidence | None:
         for each in targets:
-            if each.node in hit and each.serving and each.pid != hit[each.node]:
-                listening.setdefault(each.node, each.pid)
+            if each.name in hit and each.is_serving and each.pid != hit[each.name]:
+                listening.setdefault(each.name, each.pid)
         return {"pids_before": hit, "pids_answering": listening} if len(listening) == len(after) else None
 
-    life.until_healed(
+    life.await_recovery(
         up_again, lambda: {"pids_before": hit, "pids_after": after, "pids_answering": listening}, pids=after
     )
 
@@ -89,12 +103,12 @@ def _wait_status(code: int | None) -> str:
     return "killed by signal 9" if code == KILLED else f"exited with status {code} just before the signal"
 
 
-def kill_nodes(life: FaultLife, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
+def kill_nodes(life: FaultLifecycle, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
     """Kills nodes as a step of a script, and returns those that the script has to start again."""
     # A node that has exited by itself belongs to the supervisor, unless a fault allowed the exit.
-    killed = [node for node in nodes if node.kill_running() or node.may_exit]
+    killed = [node for node in nodes if node.kill_if_running() or node.may_exit]
     for node in killed:
-        node.go_down()
+        node.mark_down()
     life.report_step("killed", killed)
     return killed
 
@@ -103,10 +117,10 @@ def await_killed(context: FaultContext, killed: Sequence[ClusterNode]) -> None:
     """Waits until the nodes have exited, and reports those that crashed just before the signal."""
     for node in killed:
         if node.await_exit() not in {KILLED, None} and not node.may_exit:
-            context.died(node)
+            context.on_unexpected_exit(node)
 
 
-def _strike(life: FaultLife, targets: Sequence[ClusterNode], hit: dict[str, int]) -> set[str]:
+def _strike(life: FaultLifecycle, targets: Sequence[ClusterNode], hit: dict[str, int]) -> set[str]:
     """Kills the targets that are running, and waits for the others to start so that they can be killed too.
 
     A node that another kill holds down already has an exit status, which says nothing about this kill.
@@ -118,95 +132,107 @@ def _strike(life: FaultLife, targets: Sequence[ClusterNode], hit: dict[str, int]
     def strike() -> bool | None:
         for each in targets:
             could_exit = each.may_exit
-            if each.node in hit or not (pid := each.kill_running()):
+            if each.name in hit or not (pid := each.kill_if_running()):
                 continue
-            hit[each.node] = pid
+            hit[each.name] = pid
             if could_exit or each.may_exit:
-                excused.add(each.node)
+                excused.add(each.name)
             if len(hit) < len(targets):
-                life.rest(life.fault.parameters.get("stagger_ns", 0))
+                life.sleep_ns(life.fault.parameters.get("stagger_ns", 0))
         return True if len(hit) == len(targets) else None
 
-    if not life.tries(strike) and not hit:
-        life.tell("not-bitten", were_down=sorted(each.node for each in targets))
-        raise ClusterError(NOBODY_UP)
-    life.resolved["nodes"] = [each.node for each in targets if each.node in hit]
+    if not life.poll_for_result(strike) and not hit:
+        life.report_phase("not-bitten", were_down=sorted(each.name for each in targets))
+        raise ClusterError(ALL_TARGETS_DOWN)
+    life.resolved["nodes"] = [each.name for each in targets if each.name in hit]
     return excused
 
 
-def kill(scene: SimulatedFaultContext, done: Installed) -> None:
+def kill(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
     """The process is gone: at once, or in the midst of what it does next (`effects`: after so many effects of its core)."""
     stagger = done.fault.parameters.get("stagger_ns", 0)
     for place, node in enumerate(done.nodes):
-        scene.down.setdefault(node, []).append(done.fault.id)
+        scene.down_reasons.setdefault(node, []).append(done.fault.id)
         if place and stagger:
-            scene.world.at(scene.world.now + place * stagger, _kill_later, scene, (done, node))
+            scene.scheduler.call_at(scene.scheduler.now_ns + place * stagger, _kill_later, scene, (done, node))
         else:
             _kill(scene, done, node)
 
 
-def _kill_later(scene: SimulatedFaultContext, what: tuple[Installed, str]) -> None:
+def _kill_later(scene: SimulatedFaultContext, what: tuple[SimulatedFault, str]) -> None:
     done, node = what
-    if done.fault.id in scene.down[node]:
+    if done.fault.id in scene.down_reasons[node]:
         _kill(scene, done, node)
 
 
-def _kill(scene: SimulatedFaultContext, done: Installed, node: str) -> None:
+def _kill(scene: SimulatedFaultContext, done: SimulatedFault, node: str) -> None:
     host = scene.hosts[node]
     effects = done.fault.parameters.get("effects", 0)
     if host.up and effects:
-        if host.fuse < 0 or effects <= host.fuse:  # of two fuses the shorter one burns down
-            host.fuse, scene.fuses[node] = effects - 1, done
+        if (
+            host.effects_until_crash < 0 or effects <= host.effects_until_crash
+        ):  # of two fuses the shorter one burns down
+            host.effects_until_crash, scene.pending_crashes[node] = effects - 1, done
     elif host.up:
         _end(scene, done, node)
-    elif scene.starting.pop(node, None) is not None:
-        end_start(scene, node, power=done.fault.family == "power")
+    elif scene.starting_since_ns.pop(node, None) is not None:
+        kill_starting_node(scene, node, power_cut=done.fault.family == "power")
 
 
-def burn(scene: SimulatedFaultContext, node: str) -> None:
+def kill_after_last_effect(scene: SimulatedFaultContext, node: str) -> None:
     """The fuse at a node has burnt down."""
-    _end(scene, scene.fuses.pop(node), node)
+    _end(scene, scene.pending_crashes.pop(node), node)
 
 
-def _end(scene: SimulatedFaultContext, done: Installed, node: str) -> None:
-    done.before[node] = scene.hosts[node].life
-    die(scene, node, power=done.fault.family == "power")
+def _end(scene: SimulatedFaultContext, done: SimulatedFault, node: str) -> None:
+    done.saved_state[node] = scene.hosts[node].start_count
+    kill_node(scene, node, power_cut=done.fault.family == "power")
 
 
-def restart(scene: SimulatedFaultContext, done: Installed) -> dict[str, Any]:
+def restart(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
     """Starts the nodes again that no other fault holds down."""
     for node in done.nodes:
-        reasons = scene.down[node]
+        reasons = scene.down_reasons[node]
         if done.fault.id in reasons:
             reasons.remove(done.fault.id)
         host = scene.hosts[node]
-        if scene.fuses.get(node) is done:
-            del scene.fuses[node]
-            host.fuse = -1
+        if scene.pending_crashes.get(node) is done:
+            del scene.pending_crashes[node]
+            host.effects_until_crash = -1
         if not host.up and not reasons:
-            launch(scene, node)
-    return {"killed": list(done.before)}
+            launch_node(scene, node)
+    return {"killed": list(done.saved_state)}
 
 
-KILL = Family(
+KILL = FaultType(
     name="kill",
-    says="kill -9, then a restart from disk",
-    fatal=True,
-    on_nodes=OnNodes(end_for_a_while, there=lambda node: not node.down, elsewhere=frozenset({"kill", "start"})),
-    simulated=OnSimulatedNodes(kill, restart),
-    deck=Deck(
-        Tempo(lasts=(0.4, 0.9), gap=(1.2, 2.4), lead=5.0, share=0.4),
-        cards=KILLS,
-        opening=("followers", "leader", "all"),
-        draws=lambda whom, draw, _number: ("", (whom,), {"stagger_ns": round(draw.uniform(*STAGGER) * NANOSECONDS)}),
+    description="kill -9, then a restart from disk",
+    kills_nodes=True,
+    real=RealImplementation(
+        end_for_a_while, can_target=lambda node: not node.is_down, external_methods=frozenset({"kill", "start"})
     ),
-    at_random=lambda draw, _ids: (
+    simulated=SimulatedImplementation(kill, restart),
+    schedule_policy=SchedulePolicy(
+        FaultTimeRanges(
+            duration_seconds=(0.4, 0.9), gap_seconds=(1.2, 2.4), first_delay_seconds=5.0, max_first_delay_share=0.4
+        ),
+        variants=KILLS,
+        opening_variants=("followers", "leader", "all"),
+        sample_variant=lambda whom, draw, _number: (
+            "",
+            (whom,),
+            {"stagger_ns": round(draw.uniform(*STAGGER) * NANOSECONDS)},
+        ),
+    ),
+    sample_for_chaos=lambda draw, _ids: (
         "",
         (draw.choice(("leader", "leader", "one", "minority", "majority", "all", "followers")),),
         {"stagger_ns": round(draw.uniform(0, 40) * MILLISECOND), "effects": draw.choice((0, 0, 1, 2, 4))},
     ),
-    in_turn=True,
-    stand_in=_stand_in,
-    describe=kind_and_targets,
-    begins=lambda fault, nodes, _resolved: f"{who(nodes)} {are(nodes)} killed{after_effects(fault)}",
+    sequential=True,
+    to_real_fault=_stand_in,
+    format_label=format_kind_and_targets,
+    describe_start=lambda fault, nodes, _resolved: (
+        f"{format_nodes(nodes)} {is_or_are(nodes)} killed{after_effects(fault)}"
+    ),
 )

@@ -7,30 +7,30 @@ from __future__ import annotations
 
 from typing import Any
 
-from splitbrain.harness.faults.family import Family, OnSimulatedNodes
+from splitbrain.harness.faults.fault_type import FaultType, SimulatedImplementation
 from splitbrain.harness.faults.slow_fsync import syncs_since
-from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext
+from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
 
 NAME = "lie"
 
 
-def _lie(scene: SimulatedFaultContext, done: Installed) -> None:
+def _lie(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
     for node in done.nodes:
-        done.before[node] = scene.hosts[node].disk.syncs
-        scene.refusing.setdefault(node, []).append(NAME)
-        scene.hosts[node].disk.files.lying = True
+        done.saved_state[node] = scene.hosts[node].disk.sync_count
+        scene.disk_fault_kinds.setdefault(node, []).append(NAME)
+        scene.hosts[node].disk.files.ignores_syncs = True
 
 
-def _lie_no_more(scene: SimulatedFaultContext, done: Installed) -> dict[str, Any]:
+def _lie_no_more(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
     for node in done.nodes:
-        scene.refusing[node].remove(NAME)
-        scene.hosts[node].disk.files.lying = NAME in scene.refusing[node]
+        scene.disk_fault_kinds[node].remove(NAME)
+        scene.hosts[node].disk.files.ignores_syncs = NAME in scene.disk_fault_kinds[node]
     return {"syncs": syncs_since(scene, done)}
 
 
-LIE = Family(
+LYING_FSYNC = FaultType(
     name=NAME,
-    says="a disk reports syncs that it never did, which no store survives; only `--strategy lying-disk` has it, as a control",
-    simulated=OnSimulatedNodes(_lie, _lie_no_more),
-    stand_in=lambda _fault: (None, "sim only"),
+    description="a disk reports syncs that it never did, which no store survives; only `--strategy lying-disk` has it, as a control",
+    simulated=SimulatedImplementation(_lie, _lie_no_more),
+    to_real_fault=lambda _fault: (None, "sim only"),
 )

@@ -22,7 +22,7 @@ MIN_GAP_NS = NANOSECONDS // 4
 GAP_INTERVALS = 5  # at low rates, a gap is an outage only if it is this many times the usual one
 
 
-class Pacing:
+class FaultPacer:
     """Measures how well a cluster serves under faults, from the updates that it acknowledges."""
 
     def __init__(self) -> None:
@@ -45,15 +45,15 @@ class Pacing:
             self._longest_outage_ns = max(self._longest_outage_ns, gap_ns - available_ns)
         self._last_update_ns = now_ns
 
-    def needs_recovery(self, now_ns: int, faults_start_ns: int, faults_end_ns: int, tempo: float) -> bool:
+    def needs_recovery(self, now_ns: int, faults_start_ns: int, faults_end_ns: int, time_scale: float) -> bool:
         """Returns whether the cluster must serve for a while before the next fault starts."""
         if not self._baseline_updates:
             return False  # the workload has no updates, so there is nothing to measure by
-        elapsed_ns = now_ns - faults_start_ns - GRACE_NS * tempo
+        elapsed_ns = now_ns - faults_start_ns - GRACE_NS * time_scale
         if self._available_ns < MIN_AVAILABLE_SHARE * elapsed_ns:
             return True
         # A store with long outages needs a reserve, because the run may end before it can make up for the next one.
-        reserve_ns = RESERVE_OUTAGES * max(0.0, self._longest_outage_ns - USUAL_OUTAGE_NS * tempo)
-        horizon_ns = min(elapsed_ns + reserve_ns, faults_end_ns - faults_start_ns - GRACE_NS * tempo)
+        reserve_ns = RESERVE_OUTAGES * max(0.0, self._longest_outage_ns - USUAL_OUTAGE_NS * time_scale)
+        horizon_ns = min(elapsed_ns + reserve_ns, faults_end_ns - faults_start_ns - GRACE_NS * time_scale)
         fault_free_updates = self._baseline_updates * horizon_ns / faults_start_ns
         return self._updates_under_faults < MIN_THROUGHPUT_SHARE * fault_free_updates

@@ -28,32 +28,32 @@ from random import Random
 from typing import Any
 
 from splitbrain.harness.cluster import Edge, Fault
-from splitbrain.harness.faults.context import FaultContext, Hit
-from splitbrain.harness.faults.describe import are
-from splitbrain.harness.faults.family import (
-    Choice,
-    Deck,
-    Drawn,
-    Family,
-    OnNodes,
-    OnSimulatedNodes,
-    Range,
-    Tempo,
-    shuffled,
-    without,
+from splitbrain.harness.faults.context import FaultContext, FaultTargets
+from splitbrain.harness.faults.description_helpers import is_or_are
+from splitbrain.harness.faults.fault_type import (
+    ChoiceParameter,
+    FaultTimeRanges,
+    FaultType,
+    NumberParameter,
+    RealImplementation,
+    SampledFault,
+    SchedulePolicy,
+    SimulatedImplementation,
+    shuffled_copy,
+    without_parameters,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLife
-from splitbrain.harness.faults.targets import between, targets_of
-from splitbrain.harness.net.interface import Pair
-from splitbrain.harness.net.partitions import Cuts
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
+from splitbrain.harness.faults.targets import edges_between, resolve_targets
+from splitbrain.harness.net.interface import AddressPair
+from splitbrain.harness.net.partitions import PartitionTracker
 from splitbrain.harness.sim.env.config import MILLISECOND
-from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext
-from splitbrain.harness.util.text import joined
+from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
+from splitbrain.harness.util.text import join_with_and
 
 PARTITIONS = ("isolate-leader", "leaders-apart", "halves", "bridge", "one-way", "majority-ring", "isolate-one")
 MORE = ("majority-minority", "leader-hears-not", "leader-unheard", "partial", "clients-cut", "flapping")
 OF_LEADER = frozenset({"isolate-leader", "leader-hears-not", "leader-unheard", "partial", "clients-cut"})
-WHOLE = frozenset(
+SYMMETRIC_PARTITION_KINDS = frozenset(
     {"halves", "majority-minority", "isolate-one", "isolate-leader", "isolate", "bridge", "leaders-apart"}
 )
 """Those that cut links in both directions for as long as they last, for nodes and their clients alike."""
@@ -69,29 +69,29 @@ def edges(fault: Fault, leader: str, order: Sequence[str], before: str) -> list[
     half = len(order) // 2
     match fault.kind:
         case "halves" | "majority-minority":
-            inside = targets_of(fault, leader, order)[:1]
+            inside = resolve_targets(fault, leader, order)[:1]
             order = _placed(order, inside[0] if inside else leader, 0 if inside else half)
-            return between(order[:half], order[half:])
+            return edges_between(order[:half], order[half:])
         case "isolate-one" | "flapping":
-            return between(order[:1], order[1:])
+            return edges_between(order[:1], order[1:])
         case "leader-hears-not" | "leader-unheard" | "one-way":
             deaf = fault.kind == "leader-hears-not" or fault.parameters.get("direction") == "deaf"
-            targets = targets_of(fault, leader, order)
+            targets = resolve_targets(fault, leader, order)
             out = [(target, other) for target in targets for other in order if other not in targets]
             return [(other, target) for target, other in out] if deaf else out
         case "partial":
-            first = next(iter(targets_of(fault, leader, order)), order[0])
-            return between([first], [node for node in order if node != first][:1])
+            first = next(iter(resolve_targets(fault, leader, order)), order[0])
+            return edges_between([first], [node for node in order if node != first][:1])
         case "isolate-leader" | "isolate" | "clients-cut":
-            alone = targets_of(fault, leader, order)
-            return between(alone, [node for node in order if node not in alone])
+            alone = resolve_targets(fault, leader, order)
+            return edges_between(alone, [node for node in order if node not in alone])
         case "leaders-apart":
             leader = leader if leader in order else order[0]
             other = before if before in order and before != leader else next(node for node in order if node != leader)
-            return between([leader], [other])
+            return edges_between([leader], [other])
         case "bridge":
             order = _placed(order, leader, 0) if order[half] == leader else order
-            return between(order[:half], order[half + 1 :])
+            return edges_between(order[:half], order[half + 1 :])
         case "majority-ring":
             return _majority_ring(order)
         case _:
@@ -119,22 +119,22 @@ def _majority_ring(order: Sequence[str]) -> list[Edge]:
     return found
 
 
-def _aimed(draw: Random, kind: str, parameters: dict[str, Any], *, at_leader: bool) -> Drawn:
+def _aimed(draw: Random, kind: str, parameters: dict[str, Any], *, at_leader: bool) -> SampledFault:
     if kind != "one-way":
         return kind, ("leader",) if at_leader else (), parameters
     parameters["direction"] = draw.choice(DIRECTIONS)
     return kind, (draw.choice(("leader", "one")),), parameters
 
 
-def _card(kind: str, draw: Random, number: int) -> Drawn:
+def _card(kind: str, draw: Random, number: int) -> SampledFault:
     parameters = {"period_ms": draw.randint(*PERIOD_MS)} if kind == "flapping" else {}
     at_leader = kind in OF_LEADER or (kind == "halves" and (number == 1 or draw.random() < LEADER_IN_MINORITY))
     return _aimed(draw, kind, parameters, at_leader=at_leader)
 
 
-def _at_random(draw: Random, ids: tuple[str, ...]) -> Drawn:
+def _at_random(draw: Random, ids: tuple[str, ...]) -> SampledFault:
     kind = draw.choice(PARTITIONS)
-    parameters = {"order": shuffled(draw, ids), "hold": draw.random() < 0.3}
+    parameters = {"order": shuffled_copy(draw, ids), "hold": draw.random() < 0.3}
     return _aimed(draw, kind, parameters, at_leader=kind in {"isolate-leader", "halves"})
 
 
@@ -151,7 +151,7 @@ def _describe(fault: Fault) -> str:
             return kind
 
 
-def silence(links: Sequence[Sequence[str]]) -> str:
+def describe_blocked_links(links: Sequence[Sequence[str]]) -> str:
     """A set of directed links in words: sides that do not hear each other, and whoever hears somebody no longer."""
     silent: dict[str, set[str]] = {}
     for source, to in links:
@@ -162,16 +162,17 @@ def silence(links: Sequence[Sequence[str]]) -> str:
     sides = [(tuple(nodes), others) for others, nodes in deaf.items()]
     if len(sides) == 2 and sides[0][0] == sides[1][1] and sides[1][0] == sides[0][1]:
         small, large = sorted((sides[0][0], sides[1][0]), key=lambda side: (len(side), side))
-        return f"{joined(small)} {are(small)} cut off from {joined(large)}"
+        return f"{join_with_and(small)} {is_or_are(small)} cut off from {join_with_and(large)}"
     return "; ".join(
-        f"{joined(nodes)} no longer hear{'' if len(nodes) > 1 else 's'} {joined(others)}" for nodes, others in sides
+        f"{join_with_and(nodes)} no longer hear{'' if len(nodes) > 1 else 's'} {join_with_and(others)}"
+        for nodes, others in sides
     )
 
 
 def _stand_in(fault: Fault) -> tuple[Fault | None, str]:
     """TCP sends again after the heal what nobody acknowledged."""
     if fault.parameters.get("hold"):
-        return without(fault, "hold"), "what the cut held back until its end is dropped"
+        return without_parameters(fault, "hold"), "what the cut held back until its end is dropped"
     return fault, ""
 
 
@@ -179,73 +180,79 @@ def refusal(stage: FaultContext) -> str:
     """Why the network cannot be touched; "" if it can."""
     if len(stage.nodes) < 2:
         return "there is no link in a cluster of one node"
-    return "" if stage.cuts else stage.refusal
+    return "" if stage.optional_partitions else stage.no_network_reason
 
 
-def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
+def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
     """Probes no longer arrive, and the kernel counts what it drops; at the end they arrive again."""
-    cuts, healed = stage.network, []
-    pairs = cuts.pairs_of(hit.edges, clients_alone=life.fault.kind == "clients-cut")
-    probed = [pair for pair in pairs if pair in cuts.probeable]
+    cuts, healed = stage.partitions, []
+    pairs = cuts.edges_to_address_pairs(hit.edges, clients_only=life.fault.kind == "clients-cut")
+    probed = [pair for pair in pairs if pair in cuts.probeable_pairs]
     more = {}
     if not probed:
-        pairs = cuts.pairs_of(hit.edges)
-        probed = [pair for pair in pairs if pair in cuts.probeable]
+        pairs = cuts.edges_to_address_pairs(hit.edges)
+        probed = [pair for pair in pairs if pair in cuts.probeable_pairs]
         more["clients"] = "they have no addresses of their own here, so the nodes are cut off as well"
-    took = life.timed(lambda: cuts.add(pairs))
+    took = life.measure_duration_ms(lambda: cuts.install_partition(pairs))
     is_cut = list(pairs)
-    with life.undone_by(lambda: healed.append(life.timed(lambda: cuts.take(is_cut)))):
-        life.tell("installed", mechanism=cuts.network.mechanism, took_ms=took, pairs=len(pairs), **more)
-        if life.shows(lambda: _bite(cuts, hit.edges, probed)):
-            _flap(life, cuts, is_cut) if "period_ms" in life.fault.parameters else life.wait_for_end()
-        dropped = cuts.network.dropped()
+    with life.heal_on_exit(lambda: healed.append(life.measure_duration_ms(lambda: cuts.heal_partition(is_cut)))):
+        life.report_phase("installed", mechanism=cuts.network.mechanism, took_ms=took, pairs=len(pairs), **more)
+        if life.await_effect(lambda: _bite(cuts, hit.edges, probed)):
+            _flap(life, cuts, is_cut) if "period_ms" in life.fault.parameters else life.wait_for_heal_request()
+        dropped = cuts.network.dropped_packet_counts()
     packets = sum(dropped.get(pair, 0) for pair in pairs) if dropped else NOT_COUNTED
     _show_passing_again(life, cuts, probed, took_ms=healed[0], packets_dropped=packets)
 
 
-def _flap(life: FaultLife, cuts: Cuts, is_cut: list[Pair]) -> None:
+def _flap(life: FaultLifecycle, cuts: PartitionTracker, is_cut: list[AddressPair]) -> None:
     """Heals and cuts in turns; the list says what is cut at the moment."""
     pairs = tuple(is_cut)
-    while not life.wait_for_end(life.fault.parameters["period_ms"] / 1000):
+    while not life.wait_for_heal_request(life.fault.parameters["period_ms"] / 1000):
         if is_cut:
-            cuts.take(pairs)
+            cuts.heal_partition(pairs)
             is_cut.clear()
         else:
-            cuts.add(pairs)
+            cuts.install_partition(pairs)
             is_cut += pairs
 
 
-def _bite(cuts: Cuts, edges: Sequence[Edge], probed: Sequence[Pair]) -> Evidence | None:
+def _bite(cuts: PartitionTracker, edges: Sequence[Edge], probed: Sequence[AddressPair]) -> Evidence | None:
     """Evidence that no probe arrives over any pair that can be probed now, and that the kernel drops packets, if it counts.
 
     The other way of a one-way cut is probed too, as a control.
     """
-    other_way = cuts.free([(b, a) for a, b in probed if (b, a) not in probed and (b, a) in cuts.probeable])
-    passing = cuts.network.passing([*probed, *other_way])
+    other_way = cuts.filter_unpartitioned(
+        [(b, a) for a, b in probed if (b, a) not in probed and (b, a) in cuts.probeable_pairs]
+    )
+    passing = cuts.network.probe_reachability([*probed, *other_way])
     over_cut = [passing[pair] for pair in probed if pair in passing]
-    dropped = cuts.network.dropped()
-    by_edge = {f"{a}>{b}": sum(dropped.get(pair, 0) for pair in cuts.pairs_of([(a, b)])) for a, b in edges}
+    dropped = cuts.network.dropped_packet_counts()
+    by_edge = {
+        f"{a}>{b}": sum(dropped.get(pair, 0) for pair in cuts.edges_to_address_pairs([(a, b)])) for a, b in edges
+    }
     if not over_cut or any(over_cut) or (dropped and not any(by_edge.values())):
         return None
     evidence: Evidence = {"probes_blocked": len(over_cut), "packets_dropped": by_edge if dropped else NOT_COUNTED}
     if other_way:
         evidence["probes_passed_the_other_way"] = sum(passing.get(pair, False) for pair in other_way)
     a, b = edges[0]
-    if cuts.network.connects(cuts.addresses[a], cuts.addresses[b], cuts.port) is False:
+    if cuts.network.can_connect(cuts.node_addresses[a], cuts.node_addresses[b], cuts.port) is False:
         evidence["connect"] = f"{a} could not connect to {b}"
     return evidence
 
 
-def _show_passing_again(life: FaultLife, cuts: Cuts, probed: Sequence[Pair], **healed: Any) -> None:
+def _show_passing_again(
+    life: FaultLifecycle, cuts: PartitionTracker, probed: Sequence[AddressPair], **healed: Any
+) -> None:
     """Every pair that no other fault cuts must pass; those with an end that stays down are left out at last, and named."""
-    passed: dict[Pair, bool] = {}
-    blocked: list[Pair] = []  # though both ends exist
+    passed: dict[AddressPair, bool] = {}
+    blocked: list[AddressPair] = []  # though both ends exist
 
-    def missing() -> list[Pair]:
-        return sorted(pair for pair in cuts.free(probed) if pair not in passed)
+    def missing() -> list[AddressPair]:
+        return sorted(pair for pair in cuts.filter_unpartitioned(probed) if pair not in passed)
 
     def passes_again() -> Evidence | None:
-        passing = cuts.network.passing(missing())
+        passing = cuts.network.probe_reachability(missing())
         passed.update({pair: True for pair, passes in passing.items() if passes})
         blocked[:] = [pair for pair in passing if pair not in passed]
         return {"probes_passed": len(passed)} if passed and not missing() else None
@@ -255,72 +262,76 @@ def _show_passing_again(life: FaultLife, cuts: Cuts, probed: Sequence[Pair], **h
             return None
         return {"probes_passed": len(passed), "left_out_with_an_end_down": missing()}
 
-    life.until_healed(
+    life.await_recovery(
         passes_again, lambda: {"still_blocked": missing(), "probes_passed": len(passed)}, but_for_ends_down, **healed
     )
 
 
-def cut(scene: SimulatedFaultContext, done: Installed) -> None:
+def cut(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
     """Nothing passes. What is sent meanwhile waits or is lost, as the links have it, or (`hold`) is kept for the heal."""
     hold = done.fault.parameters.get("hold", False)
     for link in done.links:
-        done.before[str(len(done.before))] = link.lost
-        link.change(stops=hold, cuts=not hold)
+        done.saved_state[str(len(done.saved_state))] = link.lost_count
+        link.adjust_impairments(clogs=hold, partitions=not hold)
     if period := done.fault.parameters.get("period_ms"):
-        scene.world.at(scene.world.now + period * MILLISECOND, _flap_simulated, scene, done)
+        scene.scheduler.call_at(scene.scheduler.now_ns + period * MILLISECOND, _flap_simulated, scene, done)
 
 
-def _flap_simulated(scene: SimulatedFaultContext, done: Installed) -> None:
-    if not done.over:
-        done.paused = not done.paused
+def _flap_simulated(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
+    if not done.is_healed:
+        done.is_suspended = not done.is_suspended
         for link in done.links:
-            hold, sign = done.fault.parameters.get("hold", False), -1 if done.paused else 1
-            link.change(stops=sign * hold, cuts=sign * (not hold))
-            link.release()
+            hold, sign = done.fault.parameters.get("hold", False), -1 if done.is_suspended else 1
+            link.adjust_impairments(clogs=sign * hold, partitions=sign * (not hold))
+            link.release_held_messages()
         period = done.fault.parameters["period_ms"] * MILLISECOND
-        scene.world.at(scene.world.now + period, _flap_simulated, scene, done)
+        scene.scheduler.call_at(scene.scheduler.now_ns + period, _flap_simulated, scene, done)
 
 
-def heal(_scene: SimulatedFaultContext, done: Installed) -> dict[str, Any]:
+def heal(_scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
     hold = done.fault.parameters.get("hold", False)
-    lost = sum(link.lost for link in done.links) - sum(done.before.values())
-    done.over = True
+    lost = sum(link.lost_count for link in done.links) - sum(done.saved_state.values())
+    done.is_healed = True
     for link in done.links:
-        if not done.paused:
-            link.change(stops=-hold, cuts=-(not hold))
-        link.release()
+        if not done.is_suspended:
+            link.adjust_impairments(clogs=-hold, partitions=-(not hold))
+        link.release_held_messages()
     return {"messages": lost}
 
 
-PARTITION = Family(
+PARTITION = FaultType(
     name="partition",
-    says="cuts the network between nodes, and between clients and nodes",
-    on_nodes=OnNodes(
+    description="cuts the network between nodes, and between clients and nodes",
+    real=RealImplementation(
         _live,
-        lambda stage: refusal(stage) or stage.network.try_out(),
-        elsewhere=frozenset({"cut", "heal", "hears"}),
+        lambda stage: refusal(stage) or stage.partitions.check_partition_support(),
+        external_methods=frozenset({"cut", "heal", "hears"}),
     ),
-    simulated=OnSimulatedNodes(cut, heal),
-    deck=Deck(
-        Tempo(lasts=(2.2, 3.2), gap=(0.9, 1.5)),
+    simulated=SimulatedImplementation(cut, heal),
+    schedule_policy=SchedulePolicy(
+        FaultTimeRanges(duration_seconds=(2.2, 3.2), gap_seconds=(0.9, 1.5)),
         # A leader is isolated once with an end at once, and once with an end by and by.
-        cards=(*PARTITIONS, "isolate-leader"),
-        opening=("halves", "isolate-leader", "leaders-apart", "isolate-one", "isolate-leader"),
-        draws=_card,
-        on_leader="isolate-leader",
-        more=MORE,
+        variants=(*PARTITIONS, "isolate-leader"),
+        opening_variants=("halves", "isolate-leader", "leaders-apart", "isolate-one", "isolate-leader"),
+        sample_variant=_card,
+        leader_variant="isolate-leader",
+        long_run_variants=MORE,
     ),
-    at_random=_at_random,
-    links=edges,
-    nodes=False,
-    shapes=(*PARTITIONS, *MORE, "isolate"),
-    parameters=(Choice("direction", DIRECTIONS, kind="one-way"), Range("period_ms", 1, 60_000, kind="flapping")),
-    stand_in=_stand_in,
-    describe=_describe,
-    begins=lambda fault, _nodes, resolved: (
-        silence(resolved["edges"]) + (", and what is sent is held" if fault.parameters.get("hold") else "")
+    sample_for_chaos=_at_random,
+    select_edges=edges,
+    targets_nodes=False,
+    valid_kinds=(*PARTITIONS, *MORE, "isolate"),
+    parameters=(
+        ChoiceParameter("direction", DIRECTIONS, kind="one-way"),
+        NumberParameter("period_ms", 1, 60_000, kind="flapping"),
     ),
-    ends=lambda fault, _nodes, _resolved: (
+    to_real_fault=_stand_in,
+    format_label=_describe,
+    describe_start=lambda fault, _nodes, resolved: (
+        describe_blocked_links(resolved["edges"])
+        + (", and what is sent is held" if fault.parameters.get("hold") else "")
+    ),
+    describe_end=lambda fault, _nodes, _resolved: (
         "the cut ends" + (", and what was held arrives" if fault.parameters.get("hold") else "")
     ),
 )

@@ -23,9 +23,9 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.cluster import NANOSECONDS, Fault, Moment
-from splitbrain.harness.faults.catalog import FATAL, SCHEDULED, deck_of, family_of
-from splitbrain.harness.faults.family import Deck, shuffled
+from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultTime
+from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, SCHEDULABLE_TYPES, fault_type_of, schedule_policy_for
+from splitbrain.harness.faults.fault_type import SchedulePolicy, shuffled_copy
 
 
 class Meeting(msgspec.Struct, frozen=True):
@@ -47,8 +47,8 @@ MOST_WAIT = 0.25  # of the time of faults, for a kill to meet a partition
 ISOLATED_THEN_APART = ["isolate-leader", "leaders-apart"]
 
 
-def draw_schedule(
-    seed: int, families: Sequence[str], node_ids: Sequence[str], start: int, end: int, tempo: float = 1.0
+def generate_schedule(
+    seed: int, fault_names: Sequence[str], node_ids: Sequence[str], start_ns: int, end_ns: int, time_scale: float = 1.0
 ) -> tuple[Fault, ...]:
     """The faults of one run between `start` and `end` (ns by the cluster's clock), sorted by their start.
 
@@ -59,25 +59,35 @@ def draw_schedule(
     The schedule depends on its arguments alone. Each family draws from a stream of its own, so that leaving one family
     out does not change what the others do (a choice belongs to a named entity, as in FoundationDB).
     """
-    if tempo != 1.0:
-        quick = draw_schedule(seed, families, node_ids, 0, round((end - start) / tempo))
-        return _moved(quick, lambda time: start + round(time * tempo))
+    if time_scale != 1.0:
+        quick = generate_schedule(seed, fault_names, node_ids, 0, round((end_ns - start_ns) / time_scale))
+        return _moved(quick, lambda time: start_ns + round(time * time_scale))
     faults: list[Fault] = []
 
     def timeline(family: str, outages: Sequence[Fault]) -> Iterator[Fault]:
         draw = Random(f"{seed}/nemesis/{family}")  # noqa: S311 - a schedule, not a secret
         partitions = [fault for fault in faults if fault.family == "partition"]
         return _timeline(
-            family, deck_of(family, families), draw, tuple(node_ids), start, end, partitions, outages, seed
+            family,
+            schedule_policy_for(family, fault_names),
+            draw,
+            tuple(node_ids),
+            start_ns,
+            end_ns,
+            partitions,
+            outages,
+            seed,
         )
 
-    asked = sorted(dict.fromkeys(map(family_of, families)), key=SCHEDULED.index)
+    asked = sorted(dict.fromkeys(map(fault_type_of, fault_names)), key=SCHEDULABLE_TYPES.index)
     for family in asked:  # partitions first: kills wait for some of them
-        outages = [fault for fault in faults if fault.family in FATAL] if family in FATAL else []
+        outages = (
+            [fault for fault in faults if fault.family in NODE_KILLING_TYPES] if family in NODE_KILLING_TYPES else []
+        )
         faults.extend(timeline(family, sorted(outages, key=lambda fault: _time(fault.at))))
-    fatal = [family for family in asked if family in FATAL]
+    fatal = [family for family in asked if family in NODE_KILLING_TYPES]
     if not set(fatal) <= {fault.family for fault in faults}:  # one of them left no time for another: in turns then
-        faults, outages = [fault for fault in faults if fault.family not in FATAL], []
+        faults, outages = [fault for fault in faults if fault.family not in NODE_KILLING_TYPES], []
         first = (seed - 1) % len(fatal)
         coming = [timeline(family, outages) for family in (*fatal[first:], *fatal[:first])]
         while coming:
@@ -90,22 +100,22 @@ def draw_schedule(
     return tuple(sorted(faults, key=lambda fault: (_time(fault.at), fault.id)))
 
 
-def draw_further(
-    seed: int, family: str, deck: Deck, number: int, node_ids: Sequence[str], at: int, tempo: float = 1.0
+def generate_extra_fault(
+    seed: int, family: str, deck: SchedulePolicy, number: int, node_ids: Sequence[str], at: int, time_scale: float = 1.0
 ) -> Fault:
     """One more fault of a family, the `number`th, from `at` on. It acts on the leader, as most requirements ask for that."""
     draw = Random(f"{seed}/nemesis/{family}/further/{number}")  # noqa: S311 - a schedule, not a secret
-    order = shuffled(draw, node_ids)
-    until = at + round(draw.uniform(*deck.tempo.lasts) * tempo * NANOSECONDS)
-    return deck.fault(family, number, deck.on_leader, order, draw, at, until)
+    order = shuffled_copy(draw, node_ids)
+    until = at + round(draw.uniform(*deck.timing.duration_seconds) * time_scale * NANOSECONDS)
+    return deck.build_fault(family, number, deck.leader_variant, order, draw, at, until)
 
 
-def postponed(faults: Sequence[Fault], by: int) -> tuple[Fault, ...]:
+def postpone_faults(faults: Sequence[Fault], delay_ns: int) -> tuple[Fault, ...]:
     """The same faults so many nanoseconds later; those that wait for events still do."""
-    return _moved(faults, lambda time: time + by)
+    return _moved(faults, lambda time: time + delay_ns)
 
 
-def with_parameters(faults: Sequence[Fault], fault_id: str, chosen: Mapping[str, Any]) -> tuple[Fault, ...]:
+def with_chosen_parameters(faults: Sequence[Fault], fault_id: str, chosen: Mapping[str, Any]) -> tuple[Fault, ...]:
     """Returns the schedule with the parameters that one fault chose while it ran, so that a replay repeats them."""
     return tuple(
         msgspec.structs.replace(fault, parameters={**fault.parameters, **chosen}) if fault.id == fault_id else fault
@@ -114,13 +124,13 @@ def with_parameters(faults: Sequence[Fault], fault_id: str, chosen: Mapping[str,
 
 
 def _moved(faults: Sequence[Fault], new_time: Callable[[int], int]) -> tuple[Fault, ...]:
-    def moved(moment: Moment) -> Moment:
+    def moved(moment: FaultTime) -> FaultTime:
         return new_time(moment) if isinstance(moment, int) else moment
 
     return tuple(msgspec.structs.replace(fault, at=moved(fault.at), until=moved(fault.until)) for fault in faults)
 
 
-def _time(moment: Moment) -> int:
+def _time(moment: FaultTime) -> int:
     """A moment of a schedule that is drawn here: these are all times."""
     assert isinstance(moment, int)
     return moment
@@ -128,7 +138,7 @@ def _time(moment: Moment) -> int:
 
 def _timeline(
     family: str,
-    deal: Deck,
+    deal: SchedulePolicy,
     draw: Random,
     node_ids: tuple[str, ...],
     start: int,
@@ -138,22 +148,24 @@ def _timeline(
     seed: int,
 ) -> Iterator[Fault]:
     """The faults of one family. `outages`: those of other families that end processes; nobody dies twice at once."""
-    tempo = deal.tempo
-    kinds = list(dict.fromkeys((*deal.opening, *deal.cards, *deal.more)))
-    another = round((sum(tempo.gap) + sum(tempo.lasts)) / 2 * NANOSECONDS)  # what one more mostly takes
+    tempo = deal.timing
+    kinds = list(dict.fromkeys((*deal.opening_variants, *deal.variants, *deal.long_run_variants)))
+    another = round(
+        (sum(tempo.gap_seconds) + sum(tempo.duration_seconds)) / 2 * NANOSECONDS
+    )  # what one more mostly takes
     deck: list[str] = []
-    lead = min(tempo.lead * NANOSECONDS, tempo.share * (end - start))
+    lead = min(tempo.first_delay_seconds * NANOSECONDS, tempo.max_first_delay_share * (end - start))
     at = start + round(lead + draw.uniform(*FIRST_SECONDS) * NANOSECONDS)
     number = 0
     while True:
         number, quiet = number + 1, 0
         deck = deck or _dealt(draw, deal, first_of_all=number == 1)
-        lasts = round(draw.uniform(*tempo.lasts) * NANOSECONDS)
+        lasts = round(draw.uniform(*tempo.duration_seconds) * NANOSECONDS)
         if at + lasts + another > end:
             if number > 1 and end - start < SHORT:
                 deck = [kinds[(seed + number - 2) % len(kinds)]]
             elif number == 1 and end - start < SINGLE:  # two of three seeds have what shows most
-                deck = [(deal.on_leader, deck[0], kinds[(seed // 3 + 1) % len(kinds)])[seed % 3]]
+                deck = [(deal.leader_variant, deck[0], kinds[(seed // 3 + 1) % len(kinds)])[seed % 3]]
         if family == "kill" and deck[0] in MEETINGS:
             latest = at + round(MOST_WAIT * (end - start))
             at, quiet = _meeting(MEETINGS[deck[0]], draw, at, latest, lasts, partitions)
@@ -163,8 +175,8 @@ def _timeline(
         until = at + lasts
         if until > end:
             return
-        yield deal.fault(family, number, deck[0], shuffled(draw, node_ids), draw, at, until)
-        pause = draw.uniform(*tempo.gap) * NANOSECONDS
+        yield deal.build_fault(family, number, deck[0], shuffled_copy(draw, node_ids), draw, at, until)
+        pause = draw.uniform(*tempo.gap_seconds) * NANOSECONDS
         at = until if deck[:2] == ISOLATED_THEN_APART else max(until + round(pause), quiet)
         deck.pop(0)
 
@@ -185,10 +197,10 @@ def _meeting(
     return at, 0
 
 
-def _dealt(draw: Random, deal: Deck, *, first_of_all: bool) -> list[str]:
+def _dealt(draw: Random, deal: SchedulePolicy, *, first_of_all: bool) -> list[str]:
     """A deck in random order; the run's first one begins with the faults that every run, however short, should see."""
-    opening = deal.opening if first_of_all else ()
-    deck = list(deal.cards if first_of_all else (*deal.cards, *deal.more))
+    opening = deal.opening_variants if first_of_all else ()
+    deck = list(deal.variants if first_of_all else (*deal.variants, *deal.long_run_variants))
     for card in opening:
         deck.remove(card)
     draw.shuffle(deck)

@@ -8,30 +8,39 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from splitbrain.harness.adapters.admin import PATIENCE_SECONDS
-from splitbrain.harness.faults.context import FaultContext, Hit
-from splitbrain.harness.faults.describe import are, who
-from splitbrain.harness.faults.family import Deck, Family, OnNodes, OnSimulatedNodes, Tempo, kind_and_targets
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLife
-from splitbrain.harness.sim.env.admin import ask_for_snapshot, newest_snapshot
-from splitbrain.harness.sim.env.fault_context import Installed, SimulatedFaultContext
+from splitbrain.harness.adapters.cluster_operator import OPERATOR_TIMEOUT_SECONDS
+from splitbrain.harness.faults.context import FaultContext, FaultTargets
+from splitbrain.harness.faults.description_helpers import format_nodes, is_or_are
+from splitbrain.harness.faults.fault_type import (
+    FaultTimeRanges,
+    FaultType,
+    RealImplementation,
+    SchedulePolicy,
+    SimulatedImplementation,
+    format_kind_and_targets,
+)
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
+from splitbrain.harness.sim.env.admin import latest_snapshot_index, request_snapshot
+from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
 
-SHORT_LOGS = {"kept_entries": 100, "segment_bytes": 256 * 1024}  # limits of our own node
+SHORT_LOG_LIMITS = {"kept_entries": 100, "segment_bytes": 256 * 1024}  # limits of our own node
 METHODS = frozenset({"take_snapshot", "position"})
 NOT_TAKEN = "after take_snapshot, position must show a newer snapshot that includes all that was applied before"
 
 
 def _refusal(stage: FaultContext) -> str:
-    return stage.operator.refusal("snapshot", METHODS, stage.operator.take_snapshot, "take_snapshot must return True")
+    return stage.admin.find_unsupported_reason(
+        "snapshot", METHODS, stage.admin.take_snapshot, "take_snapshot must return True"
+    )
 
 
-def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
+def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
     """These nodes take a snapshot each, of all that they had applied: a newer one is durable."""
-    operator = stage.operator
+    operator = stage.admin
     before: dict[str, Mapping[str, Any]] = {}
 
     def told() -> dict[str, Any]:
-        return {node: status for node, status in operator.everywhere("position").items() if node in hit.nodes}
+        return {node: status for node, status in operator.call_on_all_nodes("position").items() if node in hit.nodes}
 
     def taken() -> Evidence | None:
         now = told()
@@ -55,40 +64,45 @@ def _live(life: FaultLife, stage: FaultContext, hit: Hit) -> None:
             "logs_begin_at": {node: now[node]["first"] for node in newer},
         }
 
-    life.tell("installed", mechanism="asked of the nodes")
-    life.until_ended(taken, PATIENCE_SECONDS, reason=NOT_TAKEN)
+    life.report_phase("installed", mechanism="asked of the nodes")
+    life.await_effect_and_heal_request(taken, OPERATOR_TIMEOUT_SECONDS, reason=NOT_TAKEN)
 
     def serve() -> Evidence | None:
         answering = sorted(told())
         return {"answering": answering} if len(answering) == len(hit.nodes) else None
 
-    life.until_healed(serve, lambda: {"answering": sorted(told())})
+    life.await_recovery(serve, lambda: {"answering": sorted(told())})
 
 
-def _want(scene: SimulatedFaultContext, done: Installed) -> None:
+def _want(scene: SimulatedFaultContext, done: SimulatedFault) -> None:
     """Asks these nodes for a snapshot each, as `POST /snapshot` does."""
     for node in done.nodes:
         host = scene.hosts[node]
         if host.up:
-            done.before[node] = newest_snapshot(host)
-            ask_for_snapshot(host)
+            done.saved_state[node] = latest_snapshot_index(host)
+            request_snapshot(host)
 
 
-def _taken(scene: SimulatedFaultContext, done: Installed) -> dict[str, Any]:
+def _taken(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any]:
     """The nodes whose newest snapshot is a later one now."""
-    hosts = [scene.hosts[node] for node in done.before]
-    return {"snapshots": [host.id for host in hosts if host.up and newest_snapshot(host) > done.before[host.id]]}
+    hosts = [scene.hosts[node] for node in done.saved_state]
+    return {
+        "snapshots": [host.id for host in hosts if host.up and latest_snapshot_index(host) > done.saved_state[host.id]]
+    }
 
 
-SNAPSHOT = Family(
+SNAPSHOT = FaultType(
     name="snapshot",
-    says="nodes take snapshots every few seconds and keep short logs, so a node that was away needs the leader's snapshot",
-    on_nodes=OnNodes(_live, _refusal, methods=METHODS, elsewhere=METHODS),
-    simulated=OnSimulatedNodes(_want, _taken),
-    deck=Deck(
-        Tempo(lasts=(0.3, 0.8), gap=(1.5, 3.0), lead=4.0, share=0.35), cards=("leader", "all", "followers", "all")
+    description="nodes take snapshots every few seconds and keep short logs, so a node that was away needs the leader's snapshot",
+    real=RealImplementation(_live, _refusal, adapter_methods=METHODS, external_methods=METHODS),
+    simulated=SimulatedImplementation(_want, _taken),
+    schedule_policy=SchedulePolicy(
+        FaultTimeRanges(
+            duration_seconds=(0.3, 0.8), gap_seconds=(1.5, 3.0), first_delay_seconds=4.0, max_first_delay_share=0.35
+        ),
+        variants=("leader", "all", "followers", "all"),
     ),
-    in_turn=True,
-    describe=kind_and_targets,
-    begins=lambda _fault, nodes, _resolved: f"{who(nodes)} {are(nodes)} asked for a snapshot",
+    sequential=True,
+    format_label=format_kind_and_targets,
+    describe_start=lambda _fault, nodes, _resolved: f"{format_nodes(nodes)} {is_or_are(nodes)} asked for a snapshot",
 )

@@ -16,7 +16,7 @@ import msgspec
 from splitbrain.harness.cluster import Edge, Fault
 
 
-def targets_of(fault: Fault, leader: str, node_ids: Sequence[str]) -> tuple[str, ...]:
+def resolve_targets(fault: Fault, leader: str, node_ids: Sequence[str]) -> tuple[str, ...]:
     """The nodes that a fault acts on, given who leads now ("" = nobody known: the first of the drawn order stands in).
 
     For several nodes the leader, if it is among them, comes last.
@@ -38,17 +38,17 @@ def targets_of(fault: Fault, leader: str, node_ids: Sequence[str]) -> tuple[str,
     return tuple(sorted(dict.fromkeys(chosen), key=lambda node: node == leader))
 
 
-def between(left: Sequence[str], right: Sequence[str]) -> list[Edge]:
+def edges_between(left: Sequence[str], right: Sequence[str]) -> list[Edge]:
     """All links between two sides, in both directions."""
     return [(a, b) for a in left for b in right] + [(b, a) for a in left for b in right]
 
 
-def touching(nodes: Sequence[str], node_ids: Sequence[str]) -> list[Edge]:
+def edges_touching(nodes: Sequence[str], node_ids: Sequence[str]) -> list[Edge]:
     """All links to and from some nodes."""
     return [(a, b) for a in node_ids for b in node_ids if a != b and (a in nodes or b in nodes)]
 
 
-def late_targets(fault: Fault, actor: str, hit: Mapping[str, Sequence[str]]) -> Fault | None:
+def bind_trigger_targets(fault: Fault, actor: str, hit: Mapping[str, Sequence[str]]) -> Fault | None:
     """The fault with node ids in the place of `actor` and `$<fault id>`; None if such a fault has hit nobody yet.
 
     `actor` is the node whose event the fault follows ("" = none: the first of the drawn order stands in), `hit` whom the
@@ -68,7 +68,7 @@ def late_targets(fault: Fault, actor: str, hit: Mapping[str, Sequence[str]]) -> 
     return fault if found == fault.targets else msgspec.structs.replace(fault, targets=found)
 
 
-def nodes_hit(resolved: Mapping[str, Any]) -> tuple[str, ...]:
+def affected_nodes(resolved: Mapping[str, Any]) -> tuple[str, ...]:
     """The nodes that a fault hit, by what it resolved to; of a cut or a delay those that most of its edges touch."""
     if nodes := resolved.get("nodes"):
         return tuple(nodes)

@@ -17,48 +17,48 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress, Moment, Trigger
-from splitbrain.harness.faults.catalog import FAMILIES, describe
-from splitbrain.harness.faults.describe import in_words
-from splitbrain.harness.faults.serialize import Turns
-from splitbrain.harness.faults.targets import late_targets, nodes_hit
+from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress, FaultTime, Trigger
+from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault
+from splitbrain.harness.faults.description_helpers import describe_trigger
+from splitbrain.harness.faults.fault_sequencer import FaultSequencer
+from splitbrain.harness.faults.targets import affected_nodes, bind_trigger_targets
 
 NEVER = 2**63 - 1
-OF_CLIENTS = frozenset({"op-invoked", "op-ok"})
-OWN_START = "installed"
-OF_FAULTS = frozenset({"installed", "healed"})
-TOOK_LONGER = "earlier faults and the recovery from them took longer than planned, and no time was left"
+CLIENT_EVENT_KINDS = frozenset({"op-invoked", "op-ok"})
+OWN_START_EVENT = "installed"
+TRIGGERING_FAULT_PHASES = frozenset({"installed", "healed"})
+NO_TIME_LEFT = "earlier faults and the recovery from them took longer than planned, and no time was left"
 
 
-class Fired(msgspec.Struct, frozen=True):
+class TriggerEvent(msgspec.Struct, frozen=True):
     """The event that a trigger waited for."""
 
     at: int
     node: str  # whose event it was; of a fault the first node that it hit
 
 
-class Start(msgspec.Struct, frozen=True):
+class StartFault(msgspec.Struct, frozen=True):
     """A fault is due to start; its targets are node ids or what clusters resolve."""
 
     fault: Fault
-    fired: Fired | None = None  # None: its start is a time
+    trigger_event: TriggerEvent | None = None  # None: its start is a time
 
 
-class End(msgspec.Struct, frozen=True):
+class EndFault(msgspec.Struct, frozen=True):
     """A fault under way is due to end."""
 
-    fault: str
+    fault_id: str
 
 
-class Missed(msgspec.Struct, frozen=True):
+class MissedFault(msgspec.Struct, frozen=True):
     """What a fault needed to start, or waited for to end, did not come in time."""
 
-    fault: str
+    fault_id: str
     reason: str
-    ends: bool = False
+    is_end_trigger: bool = False
 
 
-Act = Start | End | Missed
+SchedulerAction = StartFault | EndFault | MissedFault
 
 
 @dataclass(slots=True)
@@ -80,16 +80,16 @@ class _Line:
     waiting: list[tuple[int, int, _Wait]] = field(default_factory=list)  # a heap: whose turn comes first
 
 
-class Triggers:
+class FaultScheduler:
     """The starts and ends of the faults of one run. No trigger lets a fault start or last beyond `faults_end`."""
 
-    def __init__(self, schedule: Sequence[Fault], faults_end: int) -> None:
-        self.due = NEVER  # when `take` will next have something, as far as is known now
-        self.under_way: dict[str, Fault] = {}
-        self._faults_end = faults_end
+    def __init__(self, schedule: Sequence[Fault], faults_end_ns: int) -> None:
+        self.next_due_ns = NEVER  # when `take` will next have something, as far as is known now
+        self.active_faults: dict[str, Fault] = {}
+        self._faults_end = faults_end_ns
         self._hit: dict[str, tuple[str, ...]] = {}  # fault -> the nodes that it hit
         self._number = 0  # of whatever was put into a heap last: the earlier goes first
-        self._starts: list[tuple[int, int, Fault, Fired | None]] = []
+        self._starts: list[tuple[int, int, Fault, TriggerEvent | None]] = []
         self._ends: list[tuple[int, str]] = []
         self._limits: list[tuple[int, int, _Wait]] = []
         self._lines: dict[tuple[str, str], _Line] = {}  # (kind of event, whose)
@@ -98,7 +98,7 @@ class Triggers:
                 if isinstance(trigger, Trigger):
                     self._lines[_kind_of(fault, trigger), trigger.node] = _Line()
         self._kinds = {kind for kind, _ in self._lines}
-        self._turns = Turns()
+        self._turns = FaultSequencer()
         self._held_until = 0
         self._planned_ends: dict[str, int] = {}  # of timed faults that have started
         for fault in schedule:
@@ -109,11 +109,11 @@ class Triggers:
         self._look_ahead()
 
     @property
-    def kinds(self) -> frozenset[str]:
+    def awaited_event_kinds(self) -> frozenset[str]:
         """The kinds of nodes' events that somebody waits for."""
-        return frozenset(kind for kind in self._kinds - OF_CLIENTS if ":" not in kind)
+        return frozenset(kind for kind in self._kinds - CLIENT_EVENT_KINDS if ":" not in kind)
 
-    def happened(self, kind: str, node: str, at: int) -> None:
+    def record_event(self, kind: str, node: str, at: int) -> None:
         """An event of a node; or of a client: of the node that it stands beside, or that answered it."""
         if kind not in self._kinds:
             return
@@ -122,22 +122,22 @@ class Triggers:
                 continue
             line.count += 1
             while line.waiting and line.waiting[0][0] <= line.count:
-                self._fire(heapq.heappop(line.waiting)[2], Fired(at, node))
+                self._fire(heapq.heappop(line.waiting)[2], TriggerEvent(at, node))
 
-    def progressed(self, step: FaultProgress) -> None:
+    def record_fault_progress(self, step: FaultProgress) -> None:
         """A step of a fault: others may wait for it, and its own end."""
         if step.resolved:
-            self._hit[step.fault] = nodes_hit(step.resolved)
-        if step.phase in OF_FAULTS:
+            self._hit[step.fault] = affected_nodes(step.resolved)
+        if step.phase in TRIGGERING_FAULT_PHASES:
             node = next(iter(self._hit.get(step.fault, ())), "")
-            self.happened(f"{step.fault}:{step.phase}", node, step.at)
+            self.record_event(f"{step.fault}:{step.phase}", node, step.at)
         for fault in self._turns.progressed(step):
             self._push_start(self._turns.due(fault, 0) or 0, fault, None)
 
-    def take(self, now: int) -> list[Act]:
+    def pop_due_actions(self, now: int) -> list[SchedulerAction]:
         """What is due by now, in order: starts, what was waited for in vain, ends."""
-        acts: list[Act] = []
-        if now < self.due:
+        acts: list[SchedulerAction] = []
+        if now < self.next_due_ns:
             return acts
         while self._starts and self._starts[0][0] <= now:
             _, _, fault, fired = heapq.heappop(self._starts)
@@ -153,12 +153,12 @@ class Triggers:
         self._look_ahead()
         return acts
 
-    def hold(self, now: int, until: int) -> None:
+    def suspend_schedule(self, now: int, until: int) -> None:
         """Stops the schedule's clock from `now` to `until`: timed faults that have not started yet shift by that much."""
         self._turns.postpone(max(0, until - max(now, self._held_until)))
         self._held_until = max(self._held_until, until)
 
-    def due_by(self, now: int) -> list[Fault]:
+    def timed_faults_due_by(self, now: int) -> list[Fault]:
         """Returns the timed faults that `take` would start now."""
         if not self._starts or self._starts[0][0] > now:
             return []
@@ -172,23 +172,23 @@ class Triggers:
         """Returns whether an active fault has reached the time at which it was planned to end."""
         return self._planned_ends.get(fault.id, NEVER) <= now
 
-    def prolong(self, fault: Fault, until: int) -> None:
+    def prolong_fault(self, fault: Fault, until: int) -> None:
         """The end of a fault was due, and comes later: it is asked for again then."""
-        self.under_way[fault.id] = fault
+        self.active_faults[fault.id] = fault
         self._turns.prolonged(fault)
         self._push_end(until, fault.id)
 
-    def finish(self, now: int) -> Iterator[Act]:
+    def end_all_faults(self, now: int) -> Iterator[SchedulerAction]:
         """The time of faults is over: nothing starts any more, and whatever is under way ends."""
         late = [fault for at, _, fault, fired in self._starts if fired is None and fault.at != at]
         for fault in (*self._turns.take_waiting(), *late):
-            yield Missed(fault.id, TOOK_LONGER)
+            yield MissedFault(fault.id, NO_TIME_LEFT)
         self._starts.clear()
         while self._limits:
             limit, _, wait = heapq.heappop(self._limits)
             if limit <= now:
                 yield from self._give_up(wait)
-        for fault_id in list(self.under_way):
+        for fault_id in list(self.active_faults):
             yield from self._end(fault_id)
         self._look_ahead()
 
@@ -201,7 +201,7 @@ class Triggers:
         heapq.heappush(line.waiting, (max(trigger.nth, line.count + 1), self._number, wait))
         heapq.heappush(self._limits, (limit, self._number, wait))
 
-    def _fire(self, wait: _Wait, fired: Fired) -> None:
+    def _fire(self, wait: _Wait, fired: TriggerEvent) -> None:
         due = fired.at + wait.trigger.after
         if fired.at > wait.limit or (due >= self._faults_end and not wait.ends):
             return  # too late: it is given up at its limit
@@ -211,57 +211,57 @@ class Triggers:
         else:
             self._push_start(due, wait.fault, fired)
 
-    def _push_start(self, at: int, fault: Fault, fired: Fired | None) -> None:
+    def _push_start(self, at: int, fault: Fault, fired: TriggerEvent | None) -> None:
         self._number += 1
         heapq.heappush(self._starts, (at, self._number, fault, fired))
-        self.due = min(self.due, at)
+        self.next_due_ns = min(self.next_due_ns, at)
 
     def _push_end(self, at: int, fault_id: str) -> None:
         heapq.heappush(self._ends, (at, fault_id))
-        self.due = min(self.due, at)
+        self.next_due_ns = min(self.next_due_ns, at)
 
-    def _start(self, fault: Fault, fired: Fired | None) -> Act:
-        bound = late_targets(fault, fired.node if fired else "", self._hit)
+    def _start(self, fault: Fault, fired: TriggerEvent | None) -> SchedulerAction:
+        bound = bind_trigger_targets(fault, fired.node if fired else "", self._hit)
         if bound is None:
-            return Missed(fault.id, f"nothing that {', '.join(fault.targets)} names was hit before")
+            return MissedFault(fault.id, f"nothing that {', '.join(fault.targets)} names was hit before")
         late = 0 if fired else self._turns.late[fault.family]
         # An exclusive fault decides on its own end, so only its start has to be in time.
-        must_be_in_time = fault.at if FAMILIES[fault.family].exclusive else fault.until
+        must_be_in_time = fault.at if FAULT_TYPES[fault.family].exclusive else fault.until
         if late and isinstance(must_be_in_time, int) and must_be_in_time + late > self._faults_end:
-            return Missed(fault.id, TOOK_LONGER)
-        self.under_way[fault.id] = bound
+            return MissedFault(fault.id, NO_TIME_LEFT)
+        self.active_faults[fault.id] = bound
         self._turns.started(fault)
         if isinstance(fault.until, Trigger):
             self._wait(fault, fault.until, ends=True)
         else:
             self._planned_ends[fault.id] = fault.until + late
             self._push_end(fault.until + late, fault.id)
-        return Start(bound, fired)
+        return StartFault(bound, fired)
 
-    def _end(self, fault_id: str) -> list[Act]:
-        return [End(fault_id)] if self.under_way.pop(fault_id, None) else []
+    def _end(self, fault_id: str) -> list[SchedulerAction]:
+        return [EndFault(fault_id)] if self.active_faults.pop(fault_id, None) else []
 
-    def _give_up(self, wait: _Wait) -> list[Act]:
-        over = wait.ends and wait.fault.id not in self.under_way
+    def _give_up(self, wait: _Wait) -> list[SchedulerAction]:
+        over = wait.ends and wait.fault.id not in self.active_faults
         if wait.fired or over:
             return []
-        reason = f"{in_words(wait.trigger)} did not come by {wait.limit / NANOSECONDS:g} s"
-        missed = Missed(wait.fault.id, reason, ends=wait.ends)
+        reason = f"{describe_trigger(wait.trigger)} did not come by {wait.limit / NANOSECONDS:g} s"
+        missed = MissedFault(wait.fault.id, reason, is_end_trigger=wait.ends)
         return [missed, *self._end(wait.fault.id)] if wait.ends else [missed]
 
     def _look_ahead(self) -> None:
         while self._limits and self._limits[0][2].fired:
             heapq.heappop(self._limits)
         heads = [heap[0][0] for heap in (self._starts, self._ends, self._limits) if heap]
-        self.due = min(heads, default=NEVER)
+        self.next_due_ns = min(heads, default=NEVER)
 
 
 def _kind_of(fault: Fault, trigger: Trigger) -> str:
     """The kind of event, where a fault's own start is one as any fault's."""
-    return f"{fault.id}:{OWN_START}" if trigger.on == OWN_START else trigger.on
+    return f"{fault.id}:{OWN_START_EVENT}" if trigger.on == OWN_START_EVENT else trigger.on
 
 
-def grounded(faults: Sequence[Fault], faults_end: int) -> tuple[Fault, ...]:
+def remove_dangling_references(faults: Sequence[Fault], faults_end: int) -> tuple[Fault, ...]:
     """The same schedule without references to faults that are not in it: what waits for one of those does so in vain.
 
     A fault that would never start is left out, and one whose end would never come ends where it would be given up.
@@ -269,19 +269,19 @@ def grounded(faults: Sequence[Fault], faults_end: int) -> tuple[Fault, ...]:
     left = list(faults)
     while True:
         ids = {fault.id for fault in left}
-        kept = [fault for fault in left if awaited(fault.at) | _hit_by(fault) <= ids]
+        kept = [fault for fault in left if awaited_fault_ids(fault.at) | _hit_by(fault) <= ids]
         if len(kept) == len(left):
             break
         left = kept
     return tuple(
         fault
-        if awaited(fault.until) <= ids
+        if awaited_fault_ids(fault.until) <= ids
         else msgspec.structs.replace(fault, until=min(_limit(fault.until) or faults_end, faults_end))
         for fault in left
     )
 
 
-def awaited(moment: Moment) -> set[str]:
+def awaited_fault_ids(moment: FaultTime) -> set[str]:
     """The fault that a moment waits for."""
     name, colon, _ = moment.on.rpartition(":") if isinstance(moment, Trigger) else ("", "", "")
     return {name} if colon else set()
@@ -292,11 +292,11 @@ def _hit_by(fault: Fault) -> set[str]:
     return {target[1:] for target in fault.targets if target.startswith("$")}
 
 
-def _limit(moment: Moment) -> int:
+def _limit(moment: FaultTime) -> int:
     return moment.within if isinstance(moment, Trigger) else moment
 
 
-def too_fine(schedule: Sequence[Fault], latency: int) -> str:
+def trigger_latency_warning(schedule: Sequence[Fault], latency: int) -> str:
     """A sentence on triggers that ask for less time than events take to be told (ns); "" if there are none."""
     found = [
         fault
@@ -308,6 +308,6 @@ def too_fine(schedule: Sequence[Fault], latency: int) -> str:
         return ""
     who = f" and {len(found) - 1} more start" if len(found) > 1 else " starts"
     return (
-        f"{found[0].id} ({describe(found[0])}){who} later than planned: this cluster reports an event only after about"
+        f"{found[0].id} ({describe_fault(found[0])}){who} later than planned: this cluster reports an event only after about"
         f" {latency / 1_000_000:g} ms"
     )

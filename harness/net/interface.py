@@ -11,22 +11,22 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
-Pair = tuple[str, str]
+AddressPair = tuple[str, str]
 """Two addresses: from, to."""
 
-FIRST_NODE = 11  # the last byte of the first node's address
-VOLLEY_PACE = 0.002  # seconds between two probes of a volley
-FIRST_HOME = 101  # of the clients of the first node
+FIRST_NODE_OCTET = 11  # the last byte of the first node's address
+PROBE_BURST_INTERVAL_SECONDS = 0.002  # seconds between two probes of a volley
+FIRST_CLIENT_OCTET = 101  # of the clients of the first node
 
 
-Damage = dict[str, float]
+Impairment = dict[str, float]
 """What one fault does to packets, by the names of `harness/net/netns/impairment_daemon.py`."""
 
-Arrival = tuple[int, float]
+ProbeArrival = tuple[int, float]
 """The number of a probe, and after how many milliseconds it came."""
 
 
-def accepts(address: str, seconds: float) -> bool:
+def is_port_open(address: str, seconds: float) -> bool:
     """Whether somebody accepts connections at HOST:PORT."""
     host, _, port = address.partition(":")
     try:
@@ -44,35 +44,35 @@ class Network(Protocol):
         """How cuts are made, for evidence."""
         ...
 
-    def cut(self, pairs: Collection[Pair]) -> None:
+    def install_partition(self, pairs: Collection[AddressPair]) -> None:
         """From now on nothing passes over these pairs, which are not cut yet. Their counters start at 0."""
         ...
 
-    def heal(self, pairs: Collection[Pair]) -> None:
+    def heal_partition(self, pairs: Collection[AddressPair]) -> None:
         """These pairs, which must be cut now, pass again."""
         ...
 
-    def dropped(self) -> dict[Pair, int]:
+    def dropped_packet_counts(self) -> dict[AddressPair, int]:
         """Packets (or pieces of streams) that were kept from passing, by pair that is cut now; empty where nobody counts."""
         ...
 
-    def spoil(self, pairs: Collection[Pair], damage: Damage) -> None:
+    def add_impairment(self, pairs: Collection[AddressPair], damage: Impairment) -> None:
         """From now on packets over these pairs suffer this as well. Delays are possible wherever a network can be cut."""
         ...
 
-    def mend(self, pairs: Collection[Pair], damage: Damage) -> None:
+    def remove_impairment(self, pairs: Collection[AddressPair], damage: Impairment) -> None:
         """Ends one `spoil` of the same damage."""
         ...
 
-    def passing(self, pairs: Collection[Pair]) -> dict[Pair, bool]:
+    def probe_reachability(self, pairs: Collection[AddressPair]) -> dict[AddressPair, bool]:
         """Whether a probe came through, for each pair whose ends both exist; takes well under a second."""
         ...
 
-    def times(self, pairs: Collection[Pair], seconds: float) -> dict[Pair, float]:
+    def probe_latencies_ms(self, pairs: Collection[AddressPair], seconds: float) -> dict[AddressPair, float]:
         """How many milliseconds a probe took one way, for each pair over which one came through within `seconds`."""
         ...
 
-    def connects(self, source: str, target: str, port: int) -> bool | None:
+    def can_connect(self, source: str, target: str, port: int) -> bool | None:
         """Whether a TCP connection from one address to a port of the other opens at once; None if an end does not exist."""
         ...
 
@@ -81,27 +81,29 @@ class Network(Protocol):
 class LossyNetwork(Network, Protocol):
     """One that can also lose the answers of some nodes alone: then operations take effect, and their clients never hear of it."""
 
-    def mute(self, pairs: Collection[Pair], but_first: int) -> None:
+    def drop_responses(self, pairs: Collection[AddressPair], allowed_packets: int) -> None:
         """From now on nothing arrives that the first of a pair says to the second over TCP, but for so many packets of all pairs.
 
         Connections open and break as usual. It has to end before the next one begins.
         """
         ...
 
-    def unmute(self) -> dict[Pair, int]:
+    def stop_dropping_responses(self) -> dict[AddressPair, int]:
         """Ends that: what was said meanwhile still arrives, as TCP has it. How many packets were said; empty where nobody counts."""
         ...
 
-    def break_off(self, pairs: Collection[Pair]) -> int:
+    def reset_connections(self, pairs: Collection[AddressPair]) -> int:
         """Breaks all connections between two addresses, as if the process at the first had been killed; how many there were."""
         ...
 
-    def volley(self, pairs: Collection[Pair], count: int, seconds: float) -> dict[Pair, list[Arrival]]:
+    def send_probe_burst(
+        self, pairs: Collection[AddressPair], count: int, seconds: float
+    ) -> dict[AddressPair, list[ProbeArrival]]:
         """Sends so many probes over each pair whose ends both exist; those that came up to `seconds` after that, in their order."""
         ...
 
 
-class Process(Protocol):
+class ProcessHandle(Protocol):
     """A process that a cluster has started, with all that it has started itself."""
 
     pid: int  # as this machine counts; also of its session and process group
@@ -115,7 +117,7 @@ class Process(Protocol):
         ...
 
 
-class Starter(Protocol):
+class ProcessStarter(Protocol):
     """Whatever starts processes that end with this one, however that dies."""
 
     def start(
@@ -125,7 +127,7 @@ class Starter(Protocol):
         environment: Mapping[str, str],
         folder: Path,
         streams: tuple[int, int, int],
-    ) -> Process:
+    ) -> ProcessHandle:
         """Starts a program at an address, in a folder; `streams` are file descriptors for its standard input, output and errors.
 
         Raises `HostError` with the kernel's words where it cannot be started.

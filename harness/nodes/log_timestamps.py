@@ -16,10 +16,10 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.util.files import DAMAGED
+from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
-LOG_TIMES = "log-times.jsonl"  # in the folder of each node: [log, nanoseconds by the cluster's clock, bytes]
-NOTES_BEGIN = "notes-begin"  # an event of the cluster, with its `clock` at that moment
+LOG_TIMES_FILE = "log-times.jsonl"  # in the folder of each node: [log, nanoseconds by the cluster's clock, bytes]
+LOG_TIMES_START_EVENT = "notes-begin"  # an event of the cluster, with its `clock` at that moment
 CALLED_SO = re.compile(r"\blogs?\b|\.(log|out|err)$", re.IGNORECASE)
 LEFT_OUT = re.compile(
     rb"\n\[(\d+) bytes were left out here\]\n"
@@ -33,7 +33,7 @@ LONGEST_REST_NS = 2_000_000_000  # a busy machine makes searches look slower tha
 Note = tuple[str, int, int]
 
 
-class LogTimes:
+class LogSizeRecorder:
     """Notes the sizes of some nodes' logs: those of their output, and any that they keep with their data."""
 
     def __init__(self, folders: Iterable[Path], now: Callable[[], int], *, with_data: bool = True) -> None:
@@ -43,7 +43,7 @@ class LogTimes:
         self._changed = dict.fromkeys(self._sizes, -1)  # when files were last made among the data
         self._next = 0
 
-    def look(self) -> None:
+    def record_sizes(self) -> None:
         """Notes which logs have grown. A run is as good if that cannot be written, or a log has gone."""
         at = self._now()
         may_search, is_due = at >= self._next, at >= self._next + SEARCH  # files are also made further below
@@ -57,7 +57,7 @@ class LogTimes:
                     sizes[log] = size
                     notes += msgspec.json.encode((log, at, size)) + b"\n"
             if notes:
-                with suppress(OSError), open(f"{folder}/{LOG_TIMES}", "ab", buffering=0) as file:
+                with suppress(OSError), open(f"{folder}/{LOG_TIMES_FILE}", "ab", buffering=0) as file:
                     file.write(notes)
 
     def _search(self, folder: str, sizes: dict[str, int]) -> None:
@@ -85,8 +85,8 @@ def _read_notes(folder: Path) -> dict[str, list[tuple[int, int]]]:
     """Returns the times and sizes that were noted for each of a node's logs."""
     notes: dict[str, list[tuple[int, int]]] = {}
     with suppress(OSError):
-        for line in (folder / LOG_TIMES).read_bytes().splitlines():
-            with suppress(*DAMAGED):
+        for line in (folder / LOG_TIMES_FILE).read_bytes().splitlines():
+            with suppress(*JSON_DECODE_ERRORS):
                 name, at, size = msgspec.json.decode(line, type=Note)
                 known = notes.setdefault(name, [])
                 if known and size < known[-1][1]:
@@ -95,20 +95,20 @@ def _read_notes(folder: Path) -> dict[str, list[tuple[int, int]]]:
     return notes
 
 
-class LineClock:
+class LogTimeIndex:
     """Looks up when the bytes of a node's logs were written."""
 
     def __init__(self, folder: Path) -> None:
         self._notes = _read_notes(folder)
 
-    def time_of(self, name: str, offset: int) -> int | None:
+    def time_of_byte(self, name: str, offset: int) -> int | None:
         """Returns when the byte at `offset` was first seen, by the cluster's clock, or None if it never was."""
         notes = self._notes.get(name, [])
         index = bisect_left(notes, offset + 1, key=lambda note: note[1])
         return notes[index][0] if index < len(notes) else None
 
 
-def timed_lines(folder: Path, since: int, until: int) -> Iterator[tuple[int, str, str]]:
+def read_timestamped_lines(folder: Path, since: int, until: int) -> Iterator[tuple[int, str, str]]:
     """What a node logged between two moments of the cluster's clock: (time, file, line). Nothing if no times were noted."""
     for name, known in _read_notes(folder).items():
         times, sizes = [at for at, _ in known], [size for _, size in known]

@@ -21,7 +21,7 @@ QUOTED_LINES = 3
 MAX_LINE_LENGTH = 400
 
 # A language runtime prints one of these and then stack traces of any length, so the whole tail is searched for them.
-CRASH = re.compile(
+CRASH_LINE = re.compile(
     r"^(panic|fatal error): "  # Go
     r"|^thread .* panicked at "  # Rust
     r"|^Exception in thread \"main\""  # Java
@@ -67,7 +67,7 @@ class NodeOutput:
     def mark_serving(self) -> None:
         self._served = True
 
-    def excuse(self, fault_id: str) -> None:
+    def excuse_errors(self, fault_id: str) -> None:
         """Excuses all further errors of the current process: it may notice a fault long after the fault has ended."""
         with self._lock:
             self._excused_from.setdefault(fault_id, self._sizes())
@@ -94,7 +94,7 @@ class NodeOutput:
         paths = {name: self._folder / name for name in (STDERR, STDOUT)}
         return {name: path.stat().st_size if path.exists() else 0 for name, path in paths.items()}
 
-    def tail(self) -> tuple[str, list[str]]:
+    def last_lines(self) -> tuple[str, list[str]]:
         """Returns the name and the last lines of standard error, or of standard output if standard error is empty."""
         for name in (STDERR, STDOUT):
             if lines := self._read_lines(name):
@@ -103,7 +103,7 @@ class NodeOutput:
 
     def exit_details(self) -> dict[str, Any]:
         """Returns the fields of a `process-exited` event that come from the output."""
-        details: dict[str, Any] = {"last_lines": self.tail()[1]}
+        details: dict[str, Any] = {"last_lines": self.last_lines()[1]}
         for name in (STDERR, STDOUT):
             lines = self._read_lines(name)
             if (error := find_first_error(lines)) is not None:
@@ -119,7 +119,9 @@ class NodeOutput:
         for name in (STDERR, STDOUT):
             lines = self._read_lines(name)
             for index, line in enumerate(lines):
-                if not line.startswith((" ", "\t")) and any(p.search(line) for p in (CRASH, FATAL_LEVEL, ERROR_LEVEL)):
+                if not line.startswith((" ", "\t")) and any(
+                    p.search(line) for p in (CRASH_LINE, FATAL_LEVEL, ERROR_LEVEL)
+                ):
                     errors.append(_whole_message(lines, index))
         return [error for error in errors if not NETWORK_ERROR.search(error)]
 
@@ -140,7 +142,7 @@ def find_first_error(lines: Sequence[str]) -> str | None:
     last = unindented[-TAIL_LINES:]
     if len(last) >= 2 and lines[last[-2]] == TRACEBACK:  # Python also logs harmless ones, but ends with the fatal one
         return _whole_message(lines, last[-1])
-    if (crash := next((index for index in unindented if CRASH.search(lines[index])), None)) is not None:
+    if (crash := next((index for index in unindented if CRASH_LINE.search(lines[index])), None)) is not None:
         return _whole_message(lines, crash)
     fatal = [index for index in last if FATAL_LEVEL.search(lines[index])]
     errors = [index for index in last if ERROR_LEVEL.search(lines[index])]
@@ -189,7 +191,7 @@ def quote_output(details: Mapping[str, Any], separator: str = "; ") -> str | Non
     error = details.get("first_error")
     if error is None:
         return f"its last lines: {' / '.join(last_lines[-QUOTED_LINES:])}" if last_lines else None
-    if CRASH.search(error) or not last_lines or " ".join(last_lines[-1].split()) in error:
+    if CRASH_LINE.search(error) or not last_lines or " ".join(last_lines[-1].split()) in error:
         return f"its first error: {error}"
     # A logged error may be harmless, and the real cause may be the last line, without a telling word.
     return f"its first error: {error}{separator}its last line: {last_lines[-1]}"

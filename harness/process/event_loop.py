@@ -37,11 +37,11 @@ class EventLoop:
         self._timers: list[tuple[float, int, Timer]] = []
         self._numbers = itertools.count()
 
-    def when_readable(self, file: int, action: Action | None) -> None:
+    def set_reader(self, file: int, action: Action | None) -> None:
         """Calls `action` from now on in every turn in which there is something to read, or the other end is gone; None: no longer."""
         self._change(self._readers, file, action)
 
-    def when_writable(self, file: int, action: Action | None) -> None:
+    def set_writer(self, file: int, action: Action | None) -> None:
         """The same for room to write."""
         self._change(self._writers, file, action)
 
@@ -64,13 +64,13 @@ class EventLoop:
     def _events(self, file: int) -> int:
         return (select.EPOLLIN if file in self._readers else 0) | (select.EPOLLOUT if file in self._writers else 0)
 
-    def later(self, seconds: float, action: Action) -> Timer:
+    def call_later(self, seconds: float, action: Action) -> Timer:
         """Calls `action` once after so many seconds, never earlier."""
         timer = Timer(action)
         heapq.heappush(self._timers, (time.monotonic() + seconds, next(self._numbers), timer))
         return timer
 
-    def run(self, over: Callable[[], object]) -> None:
+    def run_until(self, over: Callable[[], object]) -> None:
         """Takes turns until `over`."""
         while not over():
             for file, events in self._epoll.poll(self._patience()):

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.process.orphans import began
+from splitbrain.harness.process.orphans import process_start_ticks
 from splitbrain.harness.util.errors import HostError
 
 # `clock.c` compiled; tests/harness/process/test_faketime.py has the command. Behind it stand the two bends.
@@ -41,14 +41,14 @@ JUMP = b"\xe9"  # the instruction, before how far
 DYNAMIC_SYMBOLS = 11  # a kind of section
 RUNNING = -1
 LOOKS, LOOK_SECONDS = 100, 0.0005
-WALL, MONOTONIC = time.CLOCK_REALTIME, time.CLOCK_MONOTONIC
+CLOCK_REALTIME, CLOCK_MONOTONIC = time.CLOCK_REALTIME, time.CLOCK_MONOTONIC
 
 
-class Busy(HostError):
+class ClockBusyError(HostError):
     """The process is in the midst of asking for the time, or has just ended: let its node go on for a moment, and try again."""
 
 
-class Bend(msgspec.Struct, frozen=True):
+class ClockSkew(msgspec.Struct, frozen=True):
     """What a clock shows: `shown` at `since`, and from there on `rate` / 2**32 for each nanosecond."""
 
     since: int
@@ -63,7 +63,7 @@ class Bend(msgspec.Struct, frozen=True):
         return self.shown <= self.since and self.rate <= ONE
 
 
-class Clocks:
+class ProcessClocks:
     """The clocks of one process, which has to be stopped for as long as this is used."""
 
     def __init__(self, pid: int) -> None:
@@ -76,7 +76,7 @@ class Clocks:
             self._begin, self._end = _place_of(pid)
             self._replace()
         except (FileNotFoundError, ProcessLookupError) as error:
-            raise Busy(f"process {pid} has ended") from error
+            raise ClockBusyError(f"process {pid} has ended") from error
         except OSError as error:
             raise HostError(f"the clocks of process {pid} cannot be replaced: {error.strerror or error}") from error
 
@@ -89,7 +89,7 @@ class Clocks:
                 break
             time.sleep(LOOK_SECONDS)
         if RUNNING in places:
-            raise Busy(f"process {self._pid} has not stopped yet")
+            raise ClockBusyError(f"process {self._pid} has not stopped yet")
         self._caller_places = {place for place in places if self._begin <= place < self._end}
         functions = _functions_in(image)
         at = image.find(CODE)
@@ -100,8 +100,8 @@ class Clocks:
                 raise OSError("this kernel leaves no room beside its own clock functions")
             self._bends = self._begin + at + BENDS
             self._write(self._begin + at, CODE)
-            self._bend(MONOTONIC, Bend(0, 0, ONE))
-            self._bend(WALL, Bend(0, 0, ONE))
+            self._bend(CLOCK_MONOTONIC, ClockSkew(0, 0, ONE))
+            self._bend(CLOCK_REALTIME, ClockSkew(0, 0, ONE))
             for name, place in REPLACED.items():
                 far = at + place - functions[name] - 5
                 self._write(self._begin + functions[name], JUMP + struct.pack("<i", far))
@@ -111,67 +111,67 @@ class Clocks:
     def _require_no_callers(self, except_at: int | None = None) -> None:
         """Raises `Busy` if a thread is inside the clock functions, where it could combine old and new values."""
         if self._caller_places - {except_at}:
-            raise Busy(f"process {self._pid} is asking for the time")
+            raise ClockBusyError(f"process {self._pid} is asking for the time")
 
     def _read(self, place: int, size: int) -> bytes:
         content = os.pread(self._memory, size, place)
         if not content:  # even a stopped process can be killed
-            raise Busy(f"process {self._pid} has ended")
+            raise ClockBusyError(f"process {self._pid} has ended")
         return content
 
     def _write(self, place: int, content: bytes) -> None:
         written = os.pwrite(self._memory, content, place)
         if not written:
-            raise Busy(f"process {self._pid} has ended")
+            raise ClockBusyError(f"process {self._pid} has ended")
         if written != len(content):
             raise OSError("its memory cannot be written")
 
-    def _bend(self, clock: int, bend: Bend) -> None:
+    def _bend(self, clock: int, bend: ClockSkew) -> None:
         self._write(self._bends + BEND.size * clock, BEND.pack(bend.since, bend.shown, bend.rate))
 
-    def bend_of(self, clock: int) -> Bend:
+    def read_skew(self, clock: int) -> ClockSkew:
         """How a clock is bent now."""
-        return Bend(*BEND.unpack(self._read(self._bends + BEND.size * clock, BEND.size)))
+        return ClockSkew(*BEND.unpack(self._read(self._bends + BEND.size * clock, BEND.size)))
 
-    def ahead(self, clock: int) -> int:
+    def offset_ns(self, clock: int) -> int:
         """By how many nanoseconds it shows more than the true one."""
         now = time.clock_gettime_ns(clock)
-        return self.bend_of(clock).at(now) - now
+        return self.read_skew(clock).at(now) - now
 
-    def change(self, clock: int, rate_ppm: int = 0, jump: int = 0) -> None:
+    def skew_clock(self, clock: int, rate_ppm: int = 0, jump_ns: int = 0) -> None:
         """From now on it runs so much faster than the true one, after a jump (ns). Raises `Busy`."""
         self._require_no_callers()
         now = time.clock_gettime_ns(clock)
-        self._bend(clock, Bend(now, self.bend_of(clock).at(now) + jump, ONE + ONE * rate_ppm // 1_000_000))
+        self._bend(clock, ClockSkew(now, self.read_skew(clock).at(now) + jump_ns, ONE + ONE * rate_ppm // 1_000_000))
 
-    def mend(self) -> int:
+    def reset_clocks(self) -> int:
         """Both are true again, but that a monotonic clock never goes back: one that is ahead stands still first.
 
         Returns for how long (ns); then this has to be called again. Raises `Busy`.
         """
         # While a clock is behind, timed waits end at once. Threads then spin, so some are always in the system call.
         # They may return the true time that they have got there, unless the clock has shown a later one.
-        self._require_no_callers(self._after_syscall if self.bend_of(MONOTONIC).is_never_ahead else None)
-        self._bend(WALL, Bend(0, 0, ONE))
-        ahead = max(0, self.ahead(MONOTONIC))
+        self._require_no_callers(self._after_syscall if self.read_skew(CLOCK_MONOTONIC).is_never_ahead else None)
+        self._bend(CLOCK_REALTIME, ClockSkew(0, 0, ONE))
+        ahead = max(0, self.offset_ns(CLOCK_MONOTONIC))
         if ahead:
-            self.change(MONOTONIC, rate_ppm=-1_000_000)
+            self.skew_clock(CLOCK_MONOTONIC, rate_ppm=-1_000_000)
         else:
-            self._bend(MONOTONIC, Bend(0, 0, ONE))
+            self._bend(CLOCK_MONOTONIC, ClockSkew(0, 0, ONE))
         return ahead
 
     def close(self) -> None:
         os.close(self._memory)
 
 
-def with_children(pid: int) -> list[int]:
+def live_process_tree(pid: int) -> list[int]:
     """A process and all that it has started, as far as they are still its own and run."""
     found = [pid]
     for each in found:
         with suppress(FileNotFoundError, ProcessLookupError):
             for task in Path(f"/proc/{each}/task").iterdir():
                 found += [int(child) for child in (task / "children").read_text(encoding="ascii").split()]
-    return [each for each in found if began(each)]
+    return [each for each in found if process_start_ticks(each)]
 
 
 def _place_of(pid: int) -> tuple[int, int]:

@@ -22,7 +22,7 @@ from typing import NoReturn
 
 from splitbrain.harness.adapters import client_daemon
 from splitbrain.harness.process import init, seccomp_launcher
-from splitbrain.harness.process.rpc_server import words_of
+from splitbrain.harness.process.rpc_server import format_os_error
 from splitbrain.harness.process.setns import checked, enter_network
 from splitbrain.harness.util.errors import HostError
 
@@ -35,7 +35,7 @@ Main = Callable[[], int | None]
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def find_main(command: Sequence[bytes]) -> Main | None:
+def find_forkable_main(command: Sequence[bytes]) -> Main | None:
     """Returns a function that does the same as the command, or None if the command has to be executed."""
     match [os.fsdecode(word) for word in command]:
         case [sys.executable, "-P", "-m", client_daemon.__name__]:
@@ -87,8 +87,8 @@ def start_forked(main: Main, streams: Sequence[int], prepare: Callable[[], None]
                     prepare()
                     _detach(streams)
                 except BaseException as error:  # noqa: BLE001 - the child must never return to the parent's code
-                    report.write(words_of(error).encode(errors="replace"))
-                    os._exit(init.NOT_STARTED)
+                    report.write(format_os_error(error).encode(errors="replace"))
+                    os._exit(init.EXIT_NOT_STARTED)
                 _run_and_exit(main)
         if failure := failures.read():  # waits until the child has closed its files
             raise HostError(f"{sys.executable} cannot be started: {failure.decode()}")

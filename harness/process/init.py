@@ -19,8 +19,8 @@ import sys
 from _collections_abc import Callable, Sequence  # `os` has loaded these
 
 PR_SET_PDEATHSIG, PR_SET_DUMPABLE, PR_SET_NAME, PR_SET_CHILD_SUBREAPER = 1, 4, 15, 36
-LEFT = "program-ended"
-NOT_STARTED = 127
+PROGRAM_ENDED_NAME = "program-ended"
+EXIT_NOT_STARTED = 127
 COMMAND_LINE = slice(
     45, 47
 )  # places in /proc/<pid>/stat behind the name: where it begins and ends in the process's memory
@@ -41,7 +41,7 @@ class Suppress:
         return isinstance(error, self._exceptions)
 
 
-def adopt_orphans() -> None:
+def become_subreaper() -> None:
     """From now on what this process's descendants leave behind is its own child."""
     _libc.prctl(PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
@@ -56,22 +56,22 @@ def execute_with_initial_environment(command: Sequence[str]) -> None:
 Execute = Callable[[Sequence[str]], None]
 
 
-def become(command: Sequence[str], parent: int, execute: Execute = execute_with_initial_environment) -> None:
+def exec_node_program(command: Sequence[str], parent: int, execute: Execute = execute_with_initial_environment) -> None:
     """Turns this process into the program, which leads a session and dies with its parent."""
     os.setsid()
     _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:  # it was killed before the line above, so the signal will never come
-        os._exit(NOT_STARTED)
+        os._exit(EXIT_NOT_STARTED)
     for ignored in (signal.SIGPIPE, signal.SIGXFSZ):  # by Python; that would last
         signal.signal(ignored, signal.SIG_DFL)
     try:
         execute(command)
     except OSError as error:
         print(f"{command[0]} cannot be started: {error.strerror}", file=sys.stderr, flush=True)
-    os._exit(NOT_STARTED)
+    os._exit(EXIT_NOT_STARTED)
 
 
-def children(process: str = "self") -> list[str]:
+def list_children(process: str = "self") -> list[str]:
     """What a process has started or adopted, by its id in /proc."""
     found: list[str] = []
     with Suppress(FileNotFoundError, ProcessLookupError):
@@ -81,11 +81,11 @@ def children(process: str = "self") -> list[str]:
     return found
 
 
-def descendants(process: str = "self") -> list[str]:
+def list_descendants(process: str = "self") -> list[str]:
     """The same of all that these have started in turn."""
-    family = children(process)
+    family = list_children(process)
     for each in family:
-        family += children(each)
+        family += list_children(each)
     return family
 
 
@@ -98,7 +98,7 @@ def id_here(process: str) -> int:
 def stop(number: int, _frame: object) -> None:
     """Asks all to stop. Whoever wants that awaits their end."""
     signal.signal(number, signal.SIG_IGN)
-    for each in descendants():
+    for each in list_descendants():
         with Suppress(OSError):
             os.kill(id_here(each), number)
 
@@ -116,17 +116,17 @@ def await_end(program: int) -> int:
     if not status or signal.getsignal(signal.SIGTERM) == signal.SIG_IGN:
         with Suppress(ChildProcessError):  # none is left
             signal.signal(signal.SIGHUP, give_up)
-            _libc.prctl(PR_SET_NAME, LEFT.encode())
+            _libc.prctl(PR_SET_NAME, PROGRAM_ENDED_NAME.encode())
             while True:
                 status = os.wait()[1] or status
     return os.waitstatus_to_exitcode(status)
 
 
-def end_rest() -> None:
+def kill_remaining_children() -> None:
     """Kills what a program has left."""
     with Suppress(OSError):  # none is left
         while True:
-            for child in children():
+            for child in list_children():
                 os.kill(id_here(child), signal.SIGKILL)
             os.wait()  # its own children are ours now
 
@@ -142,15 +142,15 @@ def set_command_line(text: str) -> None:
 
 
 def main(command: Sequence[str], execute: Execute = execute_with_initial_environment) -> None:
-    adopt_orphans()
+    become_subreaper()
     signal.signal(signal.SIGTERM, stop)
     parent = os.getpid()
     program = os.fork()
     if not program:
-        become(command, parent, execute)
+        exec_node_program(command, parent, execute)
     set_command_line("")  # a script that looks for the store by its command line must find the store alone
     status = await_end(program)
-    end_rest()
+    kill_remaining_children()
     if status < 0:  # it ends by the same signal, but leaves no dump of its memory
         _libc.prctl(PR_SET_DUMPABLE, 0)
         with Suppress(OSError):  # SIGKILL has no other effect anyway

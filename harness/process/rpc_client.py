@@ -36,9 +36,9 @@ class RpcClient:
         self._waiting: dict[int, Future[Any]] = {}
         self._lock = threading.Lock()
         self._ended = ""
-        _, self.started = self.expect()  # number 0 says how the start went
+        _, self.startup_reply = self.expect_reply()  # number 0 says how the start went
 
-    def expect(self) -> tuple[int, Future[Any]]:
+    def expect_reply(self) -> tuple[int, Future[Any]]:
         """The number of an answer to come, and what will hold it."""
         future: Future[Any] = Future()
         with self._lock:
@@ -48,23 +48,23 @@ class RpcClient:
             self._waiting[number] = future
         return number, future
 
-    def ask(self, method: str, *arguments: Any, seconds: float = 0.0, files: Sequence[int] = ()) -> Any:
+    def call_method(self, method: str, *arguments: Any, seconds: float = 0.0, files: Sequence[int] = ()) -> Any:
         """Calls a method, which may itself take so many seconds, and awaits its result."""
-        number, future = self.expect()
+        number, future = self.expect_reply()
         try:
             self._send(RpcCall(number, method, list(arguments)), *([files] if files else []))
         except OSError as error:
             raise HostError(f"{self._name} cannot be reached: {error.strerror}") from error
-        return self.result_of(future, seconds)
+        return self.await_reply(future, seconds)
 
-    def result_of(self, future: Future[Any], seconds: float = 0.0) -> Any:
+    def await_reply(self, future: Future[Any], seconds: float = 0.0) -> Any:
         """Awaits an answer."""
         try:
             return future.result(ANSWER_SECONDS + seconds)
         except TimeoutError as error:
             raise HostError(f"{self._name} did not answer in {ANSWER_SECONDS + seconds:g} s") from error
 
-    def answered(self, reply: RpcReply) -> None:
+    def deliver_reply(self, reply: RpcReply) -> None:
         """Hands an answer to the one that waits for it."""
         with self._lock:
             future = self._waiting.pop(reply.number, None)
@@ -73,7 +73,7 @@ class RpcClient:
         elif future:
             future.set_result(reply.result)
 
-    def end(self, words: str) -> None:
+    def fail_all_calls(self, words: str) -> None:
         """The process is gone: says so to all that wait or will ask."""
         with self._lock:
             self._ended = words
@@ -83,22 +83,22 @@ class RpcClient:
             future.set_exception(HostError(words))
 
 
-class RpcServerProcess:
+class DaemonProcess:
     """A process that lives as long as the harness, with one end of a socket as its standard input. Methods may be called from any thread."""
 
-    def __init__(self, name: str, module: str, errors: IO[bytes], broken: Callable[[BaseException], None]) -> None:
+    def __init__(self, name: str, module: str, errors: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
         """`name` says in messages what it is; what it has to complain about goes to `errors`.
 
         `broken` hears if it ends before it was closed, or reports trouble that nobody asked for.
         """
-        self._name, self._log, self._broken = name, errors.name, broken
+        self._name, self._log, self._broken = name, errors.name, on_error
         self._closed = False
         self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         # The kernel doubles this: what is longer than is read at once is refused here.
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, CALL_BYTES // 2)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
         self._receiver = Receiver(self._socket)
-        self.calls = RpcClient(name, self.send)
+        self.rpc = RpcClient(name, self.send)
         with theirs:
             self.pid, self._await_exit = FORK_SERVER.fork(module, theirs.fileno(), errors)  # as this machine counts
         self._reader = threading.Thread(target=self._read, name=module.rpartition(".")[2], daemon=True)
@@ -115,11 +115,11 @@ class RpcServerProcess:
             if reply.number == 0 and begun:
                 self._broken(ClusterError(reply.refusal))
             begun = begun or not reply.refusal
-            self.calls.answered(reply)
+            self.rpc.deliver_reply(reply)
         words = f"{self._name} has ended (exit status {self._await_exit()}); see {self._log}"
         if begun and not self._closed:
             self._broken(ClusterError(words))
-        self.calls.end(words)
+        self.rpc.fail_all_calls(words)
 
     def _next(self) -> RpcReply | None:
         """The next answer; None once there will be none. The kernel translates the ids of processes, which may be others in there."""

@@ -48,12 +48,12 @@ class RpcReply(msgspec.Struct):
     process: int = 0  # the result is the id of this process, which may be another one where the harness is
 
 
-def to_line(message: RpcCall | RpcReply) -> bytes:
+def encode_line(message: RpcCall | RpcReply) -> bytes:
     """For a channel that has no messages of its own."""
     return base64.b64encode(msgspec.msgpack.encode(message)) + b"\n"
 
 
-def from_line(line: bytes, kind: type[Message]) -> Message:
+def decode_line(line: bytes, kind: type[Message]) -> Message:
     return msgspec.msgpack.decode(base64.b64decode(line), type=kind)
 
 
@@ -62,7 +62,7 @@ def answer(number: int, act: Callable[[], Any], tell: Callable[[RpcReply], objec
     try:
         result = act()
     except (HostError, OSError, ValueError) as error:
-        result = RpcReply(number, refusal=words_of(error))
+        result = RpcReply(number, refusal=format_os_error(error))
     if result is not LATER:
         tell(result if isinstance(result, RpcReply) else RpcReply(number, result))
 
@@ -73,7 +73,7 @@ def answer_apart(number: int, act: Callable[[], Any], tell: Callable[[RpcReply],
     return LATER
 
 
-def words_of(error: BaseException) -> str:
+def format_os_error(error: BaseException) -> str:
     """The kernel's words, and the file that they are about."""
     if not isinstance(error, OSError) or not error.strerror:
         return str(error)
@@ -130,8 +130,8 @@ class RpcServer:
                 for file in files:
                     os.close(file)
 
-        self.loop.when_readable(self._control.fileno(), read)
-        self.loop.run(lambda: self._gone)
+        self.loop.set_reader(self._control.fileno(), read)
+        self.loop.run_until(lambda: self._gone)
 
 
 class Launcher(RpcServer):
@@ -145,7 +145,7 @@ class Launcher(RpcServer):
             each.setblocking(False)
         signal.signal(signal.SIGCHLD, lambda *_: None)  # else nobody is woken
         signal.set_wakeup_fd(waking.detach())
-        self.loop.when_readable(woken.fileno(), lambda: self._reap(woken))
+        self.loop.set_reader(woken.fileno(), lambda: self._reap(woken))
 
     def _reap(self, woken: socket.socket) -> None:
         """Takes the exit status of all that have ended, also of those whose parents ended before them."""

@@ -71,7 +71,7 @@ AARCH64_CALLS = {
     "tkill": 130,
     "renameat2": 276,
 }
-PROCESSORS = {
+ARCHITECTURES = {
     "x86_64": Numbers(
         0xC000003E,
         dict(zip(CALLS, (317, 42, 257, 74, 75, 26, 162, 306, 328, 209), strict=True)) | NEW_CALLS | X86_64_CALLS,
@@ -117,7 +117,7 @@ CONTINUE = 1
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def filter_for(numbers: Numbers, reported: Mapping[str, Condition]) -> bytes:
+def build_bpf_filter(numbers: Numbers, reported: Mapping[str, Condition]) -> bytes:
     """The filter's program: which system calls are reported, refused or end their process."""
     steps = [(LOAD, 0, 0, PROCESSOR), (EQUALS, 1, 0, numbers.audit), (RETURN, 0, 0, KILL), (LOAD, 0, 0, NUMBER)]
     for name, (place, bits) in reported.items():
@@ -132,10 +132,10 @@ def filter_for(numbers: Numbers, reported: Mapping[str, Condition]) -> bytes:
 
 def filter_message(reported: Mapping[str, Condition]) -> bytes:
     """Returns what `seccomp_launcher.py` needs in order to have these calls reported."""
-    numbers = PROCESSORS.get(platform.machine())
+    numbers = ARCHITECTURES.get(platform.machine())
     if numbers is None:
         return SYSCALL_NUMBER.pack(0)
-    return SYSCALL_NUMBER.pack(numbers.calls["seccomp"]) + filter_for(numbers, reported)
+    return SYSCALL_NUMBER.pack(numbers.calls["seccomp"]) + build_bpf_filter(numbers, reported)
 
 
 def report(reported: Mapping[str, Condition]) -> int:
@@ -160,18 +160,18 @@ def stop_after_call(call: SystemCall) -> None:
 
     The signal must go to that very thread. Before Linux 5.19 it interrupts the call, so the process stops before it.
     """
-    tkill = PROCESSORS[platform.machine()].calls["tkill"]
+    tkill = ARCHITECTURES[platform.machine()].calls["tkill"]
     _libc.syscall(*map(ctypes.c_long, (tkill, call.thread, signal.SIGSTOP)))
 
 
-class Listener:
+class SeccompListener:
     """The reported calls of one program and of all that it has started."""
 
     def __init__(self, file: int) -> None:
         self.file = file
         self._poll = select.poll()
         self._poll.register(file, select.POLLIN)
-        self._names = {number: name for name, number in PROCESSORS[platform.machine()].calls.items()}
+        self._names = {number: name for name, number in ARCHITECTURES[platform.machine()].calls.items()}
 
     def next(self) -> SystemCall | None:
         """The next call that waits; None if there is none now. Raises `EOFError` if there will never be one again."""

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from splitbrain.harness.process.init import LEFT, descendants
+from splitbrain.harness.process.init import PROGRAM_ENDED_NAME, list_descendants
 
 FOR_ALL = {signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL}
 """Signals that no program can answer. Others are for the group alone: its programs pass on what they want to."""
@@ -22,7 +22,7 @@ AT_REST = GONE | {"T", "t", "D"}
 """States of a thread that does nothing; one that waits for a disk (D) stops before it goes on."""
 
 
-def send(root: int, number: int) -> set[int]:
+def signal_tree(root: int, number: int) -> set[int]:
     """Sends a signal; to which processes. What is to be killed is stopped first, so that it starts nothing meanwhile."""
     if number not in FOR_ALL:
         with suppress(ProcessLookupError):  # it has just ended
@@ -33,7 +33,7 @@ def send(root: int, number: int) -> set[int]:
     while found:
         _send_each(found, first)
         reached |= found
-        found = below(root) - reached
+        found = descendant_pids(root) - reached
     if number == signal.SIGKILL:
         _send_each(reached, number)
     return reached
@@ -45,28 +45,28 @@ def _send_each(pids: Iterable[int], number: int) -> None:
             os.kill(pid, number)
 
 
-def below(root: int) -> set[int]:
+def descendant_pids(root: int) -> set[int]:
     """The processes that one has started, and those that they have started."""
     if os.readlink("/proc/self") != str(os.getpid()):  # noqa: PTH115 - pathlib would take longer than all the rest
         return set()  # nobody could mount /proc here: it has the ids of outside
-    return set(map(int, descendants(str(root))))
+    return set(map(int, list_descendants(str(root))))
 
 
-def program_ended(root: int) -> bool:
+def has_program_ended(root: int) -> bool:
     """Whether a node's first process goes on for what its program has left behind."""
     try:
         with open(f"/proc/{root}/comm", "rb", buffering=0) as file:
-            return file.read() == f"{LEFT}\n".encode()
+            return file.read() == f"{PROGRAM_ENDED_NAME}\n".encode()
     except (FileNotFoundError, ProcessLookupError):
         return False
 
 
-def stopped(root: int) -> bool:
+def is_tree_stopped(root: int) -> bool:
     """Whether it is stopped, and all that it has started rests, too."""
-    return _state(f"/proc/{root}") == "T" and _all_are(AT_REST, below(root))
+    return _state(f"/proc/{root}") == "T" and _all_are(AT_REST, descendant_pids(root))
 
 
-def ended(pids: Iterable[int]) -> bool:
+def have_all_exited(pids: Iterable[int]) -> bool:
     """Whether none of them does anything any more: one that was killed may need a while to give its memory back."""
     return _all_are(GONE, pids)
 

@@ -17,9 +17,9 @@ from altair.utils.schemapi import debug_mode
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.process.orphans import cache_folder
-from splitbrain.harness.reports.loader import Operation, RunFiles
+from splitbrain.harness.reports.run_loader import RecordedOperation, RunFiles
 from splitbrain.harness.reports.timeline import FAMILY_COLOURS, OTHER_FAMILY
-from splitbrain.harness.util.files import write_whole
+from splitbrain.harness.util.files import write_atomically
 
 SECOND = 1_000_000_000
 MOST_POINTS = 2_500
@@ -32,7 +32,7 @@ POWERS = (0.1, 1, 10, 100, 1_000, 10_000, 100_000)
 IMPOSSIBLE = "#B8152E"
 
 
-def vega_bundle() -> str:
+def load_vega_bundle() -> str:
     """Vega, Vega-Lite and Vega-Embed as one script. To make it takes two seconds, so it is kept in the cache, if there is one."""
     name, unkept = f"vega-{version('vl-convert-python')}.js", contextlib.suppress(OSError, ClusterError)
     with unkept:
@@ -42,20 +42,20 @@ def vega_bundle() -> str:
     bundle = f"(() => {{{vl_convert.javascript_bundle('window.vegaEmbed = vegaEmbed;')}\n}})();"
     with unkept:
         cache_folder().mkdir(parents=True, exist_ok=True)
-        write_whole(cache_folder() / name, bundle)
+        write_atomically(cache_folder() / name, bundle)
     return bundle
 
 
 @debug_mode(False)
-def charts(run: RunFiles) -> dict[str, Any]:
+def build_charts(run: RunFiles) -> dict[str, Any]:
     """Two charts as Vega-Lite specifications; empty where no operation ended.
 
     Altair would check each part against the schema, which takes longer than all else on the page: a test does it instead.
     """
-    ended = [operation for operation in run.operations if operation.end is not None]
+    ended = [operation for operation in run.operations if operation.end_ns is not None]
     if not ended:
         return {}
-    end = run.end / SECOND
+    end = run.end_ns / SECOND
     behind = [_bands(run, end), *_moment(run, end)]
     return {
         "rate": _specification(*behind, _rate(ended, end)),
@@ -81,10 +81,10 @@ def _bands(run: RunFiles, end: float) -> alt.Chart:
     """One rectangle a fault, from its installation to its heal."""
     rows = [
         {
-            "t": fault.start / SECOND,
-            "until": end if fault.end is None else fault.end / SECOND,
+            "t": fault.start_ns / SECOND,
+            "until": end if fault.end_ns is None else fault.end_ns / SECOND,
             "family": fault.family,
-            "fault": f"{fault.id}: {fault.says}",
+            "fault": f"{fault.id}: {fault.description}",
         }
         for fault in run.faults
     ]
@@ -98,11 +98,11 @@ def _bands(run: RunFiles, end: float) -> alt.Chart:
 
 def _moment(run: RunFiles, end: float) -> list[alt.Chart]:
     """A line where the first impossible operation was asked."""
-    first = ((run.violated or {}).get("first_impossible") or {}).get("invoke_index")
+    first = ((run.invalid_verdict or {}).get("first_impossible") or {}).get("invoke_index")
     rows = [
-        {"t": round(operation.start / SECOND, 3), "what": "the first impossible operation"}
+        {"t": round(operation.start_ns / SECOND, 3), "what": "the first impossible operation"}
         for operation in run.operations
-        if operation.asked.i == first
+        if operation.invocation.i == first
     ]
     line = alt.MarkDef("rule", color=IMPOSSIBLE, strokeWidth=2)
     return [_layer(line, rows, end, tooltip=["what:N", "t:Q"])] if rows else []
@@ -117,14 +117,14 @@ def _by_type(
     return _layer(mark, rows, end, y=y.axis(minExtent=EXTENT, maxExtent=EXTENT, **axis), color=colour, tooltip=tooltip)
 
 
-def _rate(ended: list[Operation], end: float) -> alt.Chart:
+def _rate(ended: list[RecordedOperation], end: float) -> alt.Chart:
     """Completions a second, in slices of a quarter of a second (of more in a long run)."""
     width = max(0.25, round(end / 240, 2))
     slices = int(end / width) + 1
     counts = {type_: [0] * slices for type_ in TYPES}
     for operation in ended:
-        if operation.type in counts and operation.end is not None:
-            counts[operation.type][min(slices - 1, max(0, int(operation.end / SECOND / width)))] += 1
+        if operation.type in counts and operation.end_ns is not None:
+            counts[operation.type][min(slices - 1, max(0, int(operation.end_ns / SECOND / width)))] += 1
     rows = [
         {"t": round((place + 0.5) * width, 3), "type": WORDS[type_], "rate": round(count / width, 1)}
         for type_ in TYPES
@@ -135,19 +135,19 @@ def _rate(ended: list[Operation], end: float) -> alt.Chart:
     return _by_type(line, rows, end, y, ["type:N", "t:Q", "rate:Q"])
 
 
-def _latency(ended: list[Operation], end: float) -> alt.Chart:
+def _latency(ended: list[RecordedOperation], end: float) -> alt.Chart:
     """One point an operation: all slow ones, and of the others a sample that is the same for the same run."""
     points = [
-        (operation.start / SECOND, max(0.001, operation.latency / 1e6), operation)
+        (operation.start_ns / SECOND, max(0.001, operation.latency_ns / 1e6), operation)
         for operation in ended
-        if operation.latency is not None
+        if operation.latency_ns is not None
     ]
     if len(points) > MOST_POINTS:
         points.sort(key=lambda point: -point[1])
         slow = MOST_POINTS // 3
         points = points[:slow] + Random(1).sample(points[slow:], MOST_POINTS - slow)  # noqa: S311 - a sample for the eye
     rows = [
-        {"t": round(t, 3), "ms": round(ms, 3), "type": WORDS.get(each.type, each.type), "f": each.asked.f}
+        {"t": round(t, 3), "ms": round(ms, 3), "type": WORDS.get(each.type, each.type), "f": each.invocation.f}
         for t, ms, each in points
     ]
     y = alt.Y("ms:Q").title("latency, ms").scale(type="log")

@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 from splitbrain.harness.cluster import NANOSECONDS
-from splitbrain.harness.faults.compound.catalog import COMPOUND, MOVES
-from splitbrain.harness.faults.compound.script import parse_step
-from splitbrain.harness.reports.loader import RunFiles
+from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
+from splitbrain.harness.faults.compound.script import parse_script_step
+from splitbrain.harness.reports.run_loader import RunFiles
 
 MAX_STEPS = 8
 
 
-def explain_move(run: RunFiles, at_ns: int) -> list[str]:
+def explain_compound_fault(run: RunFiles, at_ns: int) -> list[str]:
     """Returns sentences about the move that was under way at that time, or that was the last fault before it."""
-    started = [fault for fault in run.faults if fault.bit and fault.start <= at_ns]
-    fault = max(started, key=lambda fault: fault.start, default=None)
-    if fault is None or fault.family != COMPOUND.name or fault.kind not in MOVES:
+    started = [fault for fault in run.faults if fault.took_effect and fault.start_ns <= at_ns]
+    fault = max(started, key=lambda fault: fault.start_ns, default=None)
+    if fault is None or fault.family != COMPOUND.name or fault.kind not in COMPOUND_FAULTS:
         return []
-    move, elapsed_seconds = MOVES[fault.kind], (at_ns - fault.start) / NANOSECONDS
+    move, elapsed_seconds = COMPOUND_FAULTS[fault.kind], (at_ns - fault.start_ns) / NANOSECONDS
     sentences = [f"{fault.id} ({move.name}) had begun {elapsed_seconds:.2f} s before: {move.summary}."]
-    timed_steps = map(parse_step, fault.evidence("healed").get("steps", []))
+    timed_steps = map(parse_script_step, fault.phase_evidence("healed").get("steps", []))
     steps = [step for seconds, step in timed_steps if seconds <= elapsed_seconds]
     if steps:
         which = "steps" if len(steps) <= MAX_STEPS else f"last {MAX_STEPS} steps"

@@ -10,7 +10,7 @@ import msgspec
 
 from splitbrain.harness.disk.crash_coverage import PointSummary
 from splitbrain.harness.search.coverage import SearchCoverage
-from splitbrain.harness.search.memory import Totals
+from splitbrain.harness.search.memory import SearchTotals
 
 
 class TileState(StrEnum):
@@ -54,12 +54,12 @@ class TileRow(msgspec.Struct, frozen=True):
 
 
 class CoverageMap(msgspec.Struct, frozen=True):
-    recent: Totals  # of the run or campaign that is shown
-    so_far: Totals
+    recent: SearchTotals  # of the run or campaign that is shown
+    so_far: SearchTotals
     phases: list[TileRow]
     families: list[TileRow]
     ruled_out: list[str]
-    since_change: Totals | None = None
+    since_change: SearchTotals | None = None
     on_request: list[str] = []
 
     @property
@@ -104,7 +104,7 @@ def map_coverage(coverage: SearchCoverage, crash_points: Sequence[PointSummary])
     families: dict[str, list[Tile]] = {}
     for kind in coverage.kinds:
         state = _state(kind.total_tries, has_failed=kind.failures > 0)
-        families.setdefault(kind.family, []).append(Tile(kind.kind, state, kind.total_tries, kind.tries))
+        families.setdefault(kind.fault_type, []).append(Tile(kind.kind, state, kind.total_tries, kind.tries))
     return CoverageMap(
         recent=coverage.this_run,
         so_far=coverage.so_far,

@@ -11,10 +11,10 @@ from typing import Any
 
 import pandas as pd
 
-from splitbrain.harness.reports.index import Shelf, table_of
-from splitbrain.harness.reports.loader import read_run
+from splitbrain.harness.reports.run_index import RunIndex, table_of
+from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.tables import operations_table, typed
-from splitbrain.harness.util.files import DAMAGED
+from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
 FAULT_COLUMNS = {
     "id": "str",
@@ -47,7 +47,7 @@ class Run:
     @property
     def facts(self) -> dict[str, Any]:
         """What `run.json` says."""
-        return self._files.run
+        return self._files.metadata
 
     @cached_property
     def operations(self) -> pd.DataFrame:
@@ -58,7 +58,7 @@ class Run:
     def faults(self) -> pd.DataFrame:
         """One row a fault that was installed."""
         rows = [
-            (each.id, each.family, each.kind, each.nodes, each.start, each.end, each.bit, each.healed)
+            (each.id, each.family, each.kind, each.nodes, each.start_ns, each.end_ns, each.took_effect, each.recovered)
             for each in self._files.faults
         ]
         return typed(rows, FAULT_COLUMNS)
@@ -66,7 +66,7 @@ class Run:
     @cached_property
     def cluster(self) -> pd.DataFrame:
         """One row an event of the cluster; a column that an event does not have is missing there."""
-        found = pd.DataFrame(self._files.cluster)
+        found = pd.DataFrame(self._files.cluster_events)
         return found if "t" in found else pd.DataFrame(columns=["t", "kind", "node"])
 
     @cached_property
@@ -87,7 +87,7 @@ def run(folder: str | Path) -> Run:
         return Run(place)
     except FileNotFoundError:
         raise ValueError(f"{folder} is no folder of a run: it has no run.json") from None
-    except DAMAGED as error:
+    except JSON_DECODE_ERRORS as error:
         raise ValueError(f"{place / 'run.json'} is damaged: {error}") from error
 
 
@@ -100,4 +100,4 @@ def runs(results: str | Path = "results") -> pd.DataFrame:
     place = Path(results)
     if not place.is_dir():
         raise ValueError(f"there is no folder {results}")
-    return table_of(Shelf(place).entries())
+    return table_of(RunIndex(place).list_runs())

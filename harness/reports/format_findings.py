@@ -8,17 +8,17 @@ import msgspec
 
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.consistency import EVENTUAL, LINEARIZABLE
-from splitbrain.harness.analysis.findings import INTERRUPTED, MISSED, Finding
-from splitbrain.harness.faults.power import UNSYNCED_NAMES
+from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
+from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
 
-EXPECTED = (
+EXPECTED_VIOLATION_NOTE = (
     "expected: a disk lied about its syncs, which no protocol of this kind survives; what follows shows that it is seen"
 )
-STRICT_NAMES = (
+UNSYNCED_NAMES_NOTE = (
     f"note: power:{UNSYNCED_NAMES} undid creations, renames or removals of files whose directory was not synced;"
     " POSIX allows that, but ext4 and XFS save them with the next sync of any file"
 )
-OF_CHECK = {
+REASON_TEMPLATES = {
     "invariant": "safety: {rule}: {evidence}",
     "assertion": "safety: {evidence}",
     "log": "safety: log: {evidence}",
@@ -27,19 +27,19 @@ OF_CHECK = {
     "events": "events of {node} may be missing, since they were not read in time: {evidence}",
     "heal": "{subject} could not be ended: {evidence}",
     "requirement": "not earned: {subject}: {evidence}",
-    "interrupted": INTERRUPTED,
+    "interrupted": INTERRUPTED_MESSAGE,
     "stopped": "stopped before the end, at the first violation",
     "ended": "the run ended early",
-    "control": EXPECTED,
+    "control": EXPECTED_VIOLATION_NOTE,
     "kept": "{promise}; {evidence}, and every coverage requirement was met",
 }
 
 
-RULES = {
+RULE_PHRASES = {
     rules.STALE: "a stale read",
     rules.LOST: "an acknowledged update was lost",
     rules.LOST_WRITE: "an acknowledged write was lost",
-    MISSED: "a transaction that missed what another one did",
+    MISSED_UPDATE: "a transaction that missed what another one did",
     rules.REFUSED: "an update that was refused took effect",
     rules.TWICE: "an update took effect twice",
     rules.REPLACED_TWICE: "two updates took the same value away, so one of them was lost",
@@ -54,9 +54,9 @@ RULES = {
     "log": "a node logged an error",
     "replicas": "the replicas differ",
 }
-UNORDERED = frozenset({"echo", "kafka", "set", "unique-ids", "unordered-work-queue", "work-queue"})
+UNORDERED_WORKLOADS = frozenset({"echo", "kafka", "set", "unique-ids", "unordered-work-queue", "work-queue"})
 """Workloads whose answers are judged by rules, not by whether they fit one order."""
-PARTS = {
+NODE_ROLE_PHRASES = {
     "follower": "by a follower that lagged",
     "deposed-leader": "by a deposed leader",
     "restarted": "by a node that had just restarted",
@@ -65,17 +65,17 @@ PARTS = {
 }
 
 
-def named(signature: str) -> str:
+def describe_signature(signature: str) -> str:
     """A signature as people call such a failure; behind the name of its store, if it is not the built-in one."""
     system, colon, own = signature.partition(": ")
     if not colon or "/" in system:
         system, colon, own = "", "", signature
     rule, slash, part = own.partition("/")
-    words = f"{RULES.get(rule, rule)}{' ' + PARTS[part] if part in PARTS else f': {part}' if slash else ''}"
+    words = f"{RULE_PHRASES.get(rule, rule)}{' ' + NODE_ROLE_PHRASES[part] if part in NODE_ROLE_PHRASES else f': {part}' if slash else ''}"
     return f"{system}{colon}{words}"
 
 
-def reason(finding: Finding) -> str:
+def format_reason(finding: Finding) -> str:
     """Returns a finding as one entry of a run's `reasons`."""
     return "; ".join(verdict_lines(finding))
 
@@ -89,27 +89,27 @@ def verdict_lines(finding: Finding) -> list[str]:
 def _with_kind(finding: Finding) -> str:
     """Returns the evidence after the words that say which kind of finding it is."""
     if finding.check == "history":
-        broken = "gave wrong answers" if finding.subject in UNORDERED else f"is not {finding.promise}"
+        broken = "gave wrong answers" if finding.subject in UNORDERED_WORKLOADS else f"is not {finding.promise}"
         if finding.promise not in {LINEARIZABLE, EVENTUAL}:
             broken = f"is not as promised ({finding.promise})"
         return f"safety: {finding.subject} {broken}: {finding.evidence}"
-    if finding.check == "kept" and finding.subject in UNORDERED and finding.promise == LINEARIZABLE:
-        return OF_CHECK["kept"].format(promise="right answers", evidence=finding.evidence)
+    if finding.check == "kept" and finding.subject in UNORDERED_WORKLOADS and finding.promise == LINEARIZABLE:
+        return REASON_TEMPLATES["kept"].format(promise="right answers", evidence=finding.evidence)
     if finding.check == "control" and finding.subject == UNSYNCED_NAMES:
-        return STRICT_NAMES
+        return UNSYNCED_NAMES_NOTE
     if finding.check == "liveness":
         return f"liveness: {'' if finding.rule == 'reads' else f'{finding.rule}: '}{finding.evidence}"
     if finding.check == "exit" and finding.outcome == "violation":
         return f"safety: exit: {finding.evidence}"
-    return OF_CHECK.get(finding.check, "{evidence}").format(
+    return REASON_TEMPLATES.get(finding.check, "{evidence}").format(
         **{name: getattr(finding, name) for name in finding.__struct_fields__}
     )
 
 
-def reasons(findings: Iterable[Finding]) -> list[str]:
-    return [reason(each) for each in findings]
+def format_reasons(findings: Iterable[Finding]) -> list[str]:
+    return [format_reason(each) for each in findings]
 
 
-def said(finding: Finding) -> str:
+def format_headline(finding: Finding) -> str:
     """A finding without the words that only say of which kind it is, for a headline."""
-    return "; ".join(finding.lines) if finding.outcome == "violation" and finding.evidence else reason(finding)
+    return "; ".join(finding.lines) if finding.outcome == "violation" and finding.evidence else format_reason(finding)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
-from splitbrain.harness.analysis.findings import Finding, causes_first
-from splitbrain.harness.reports.causes import by_whom
-from splitbrain.harness.reports.format_findings import reason, said
-from splitbrain.harness.reports.loader import RunFiles
+from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
+from splitbrain.harness.reports.format_findings import format_headline, format_reason
+from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.violation_causes import describe_responding_node
 
-WORDS = {
+OUTCOME_LABELS = {
     "pass": "Pass",
     "violation": "Violation",
     "inconclusive": "Inconclusive",
@@ -20,26 +20,26 @@ LONG_HEADLINE = 160  # characters
 EXAMPLE = re.compile(r"(Not [^\n]+)\n[\w-]+: ([^\n]+)(.*)", re.DOTALL)  # of transactions, behind the broken level
 
 
-def outcome_of(run: RunFiles) -> str:
+def recorded_outcome(run: RunFiles) -> str:
     """The outcome as it was judged; a run that was never judged proved nothing."""
-    outcome = str(run.run.get("outcome"))
-    return outcome if outcome in WORDS else "inconclusive"
+    outcome = str(run.metadata.get("outcome"))
+    return outcome if outcome in OUTCOME_LABELS else "inconclusive"
 
 
-def sentences_of(run: RunFiles) -> list[str]:
+def explain_outcome(run: RunFiles) -> list[str]:
     """Why a run has its outcome. The first sentence is the headline: the cause, if the nodes show it; then follows what clients saw of it."""
     if not run.findings:
-        return _parted(f"the run stopped in the phase {run.run.get('phase', '?')!r}, before it was evaluated")
-    seen = str((run.violated or {}).get("explanation") or "") if _histories(run) else ""
+        return _parted(f"the run stopped in the phase {run.metadata.get('phase', '?')!r}, before it was evaluated")
+    seen = str((run.invalid_verdict or {}).get("explanation") or "") if _histories(run) else ""
     cause, told = _sentences_of_cause(run.findings), _parted(seen) if seen else []
-    who = [found] if seen and (found := by_whom(run)) else []
+    who = [found] if seen and (found := describe_responding_node(run)) else []
     return [*cause[:1], *who, *cause[1:]] if cause == told else [*cause, *who, *told]
 
 
 def _sentences_of_cause(findings: Sequence[Finding]) -> list[str]:
-    cause = causes_first(findings)[0]
+    cause = sort_root_causes_first(findings)[0]
     if cause.outcome != "violation" or len(cause.lines) == 1:
-        return _parted(said(cause))
+        return _parted(format_headline(cause))
     return [_as_sentence(line) for line in cause.lines]  # quoted log lines must not be split
 
 
@@ -50,18 +50,18 @@ def _as_sentence(text: str) -> str:
 
 def first_of(findings: Sequence[Finding]) -> str:
     """What to say first of a run."""
-    return said(causes_first(findings)[0])
+    return format_headline(sort_root_causes_first(findings)[0])
 
 
 def further_reasons(run: RunFiles) -> list[str]:
     """Those that the sentences do not tell."""
-    told = _histories(run)[:1] if run.violated else []
-    return [reason(each) for each in causes_first(run.findings)[1:] if each not in told]
+    told = _histories(run)[:1] if run.invalid_verdict else []
+    return [format_reason(each) for each in sort_root_causes_first(run.findings)[1:] if each not in told]
 
 
 def _histories(run: RunFiles) -> list[Finding]:
     """What clients saw, the worst first."""
-    return [each for each in causes_first(run.findings) if each.check == "history"]
+    return [each for each in sort_root_causes_first(run.findings) if each.check == "history"]
 
 
 def _parted(text: str) -> list[str]:

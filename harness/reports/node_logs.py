@@ -17,11 +17,11 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from splitbrain.harness.nodes.log_timestamps import timed_lines
-from splitbrain.harness.reports.loader import RunFiles
-from splitbrain.harness.reports.steps import SceneEvent
-from splitbrain.harness.util.files import DAMAGED, UNREADABLE
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.nodes.log_timestamps import read_timestamped_lines
+from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.visualiser_steps import VisualiserEvent
+from splitbrain.harness.util.files import JSON_DECODE_ERRORS, JSON_READ_ERRORS
+from splitbrain.harness.util.text import format_count
 
 T = TypeVar("T")
 Named = tuple[str, str]
@@ -84,11 +84,11 @@ def log_lines(
     Nobody knows the words of a store. So near lines count, and those that speak of leaders, starts or trouble also from further away.
     Of lines that differ in their numbers alone, each node has one.
     """
-    if (begun := run.begun) is None:
+    if (begun := run.log_clock_start_ns) is None:
         return []
     found: dict[tuple[str, object], list[LogLine]] = {}
     for node in run.nodes:
-        for at, file, text in timed_lines(run.folder / "nodes" / node, since + begun, until + begun):
+        for at, file, text in read_timestamped_lines(run.folder / "nodes" / node, since + begun, until + begun):
             named = next((each for each in sought if all(_has(text, word) for word in each)), None)
             weight = 6 if CHANGES.search(text) else 3 if TROUBLE.search(text) else 0 if file.startswith("data/") else 1
             # What lies with the data may be data, and what is indented belongs to the line before it.
@@ -127,7 +127,7 @@ def _readable(text: str, sought: Collection[Named]) -> str:
         said = EVENT.decode(text)
         first = [str(said.pop(name)) for name in ("level", "msg", "message") if name in said]
         text = " ".join([*first, *(f"{name}={value}" for name, value in said.items() if name not in OWN_TIME)])
-    except DAMAGED:
+    except JSON_DECODE_ERRORS:
         pass
     if len(text) <= MOST_CHARACTERS:
         return text
@@ -144,7 +144,7 @@ def clock_offset(run: RunFiles, logs: dict[str, list[dict[str, Any]]]) -> int | 
 
     An event may reach the run a little after it was stamped, which makes the difference smaller: the greatest one is right.
     """
-    won = [line for line in run.cluster if line.get("kind") == "leader-elected"]
+    won = [line for line in run.cluster_events if line.get("kind") == "leader-elected"]
     seen = {(line.get("node"), line.get("term")): line["t"] for line in won}
     elected = [(node, each) for node, events in logs.items() for each in events if each.get("kind") == "leader-elected"]
     keyed = [((node, each.get("term")), each["t"]) for node, each in elected]
@@ -159,7 +159,7 @@ def decoded(path: Path, kind: type[T], is_read: Callable[[bytes], object] = bool
             for line in filter(is_read, file):
                 try:
                     yield decoder.decode(line)
-                except DAMAGED:
+                except JSON_DECODE_ERRORS:
                     continue
 
 
@@ -167,7 +167,7 @@ def unpacked(path: Path, kind: type[T]) -> list[T]:
     """The lines of a compressed file; none if it is missing or damaged, since pages can do without."""
     try:
         return [msgspec.json.decode(line, type=kind) for line in gzip.decompress(path.read_bytes()).splitlines()]
-    except (*UNREADABLE, EOFError, zlib.error):
+    except (*JSON_READ_ERRORS, EOFError, zlib.error):
         return []
 
 
@@ -186,11 +186,11 @@ def last_words(folder: Path) -> list[str]:
     return words[-LAST_LINES:]
 
 
-def last_letters(folder: Path, node: str, offset: int) -> list[SceneEvent]:
+def last_letters(folder: Path, node: str, offset: int) -> list[VisualiserEvent]:
     """What led to the last step of that node ("": of any), oldest first; nothing where no trace was kept."""
     records = unpacked(folder / TRACE, dict[str, Any])
     ahead = [next((each["i"] for each in reversed(records) if node in {"", each["n"]}), -1)]
-    found: list[SceneEvent] = []
+    found: list[VisualiserEvent] = []
     arrived: dict[int, int] = {}  # a message -> when it took effect
     for _ in range(DEEP):
         if not ahead or len(found) == MOST_LETTERS:
@@ -208,15 +208,15 @@ def last_letters(folder: Path, node: str, offset: int) -> list[SceneEvent]:
     return found[::-1]
 
 
-def _told(record: Mapping[str, Any], arrived: int, offset: int) -> SceneEvent:
+def _told(record: Mapping[str, Any], arrived: int, offset: int) -> VisualiserEvent:
     """One that was held for long is told when it arrives."""
     kind, *numbers = record["m"]
     says = SAYS.get(kind, kind).format(*numbers)
     if kind == "append":
         term, previous, previous_term, count, commit = numbers
-        what = counted(count, "entry", "entries") if count else "a heartbeat"
+        what = format_count(count, "entry", "entries") if count else "a heartbeat"
         after = f" after entry {previous} of term {previous_term}" if previous else ""
         says = f"{what} of term {term}{after}; committed up to entry {commit}"
     late = arrived - record["t"] > LATE
     fields = {"to": record["to"], "says": says, "late": (arrived - record["t"]) / 1e9 if late else 0.0}
-    return SceneEvent((arrived - 1 if late else record["t"]) - offset, record["n"], "message", fields)
+    return VisualiserEvent((arrived - 1 if late else record["t"]) - offset, record["n"], "message", fields)

@@ -24,8 +24,8 @@ from typing import Any
 import msgspec
 import pandas as pd
 
-from splitbrain.harness.reports import loader
-from splitbrain.harness.reports.loader import UPDATES, Event, FaultSpan, Operation, RunFiles
+from splitbrain.harness.reports import run_loader
+from splitbrain.harness.reports.run_loader import UPDATES, RecordedEvent, RecordedFault, RecordedOperation, RunFiles
 from splitbrain.harness.reports.timeline import text_of
 
 SECOND = 1_000_000_000
@@ -54,7 +54,7 @@ def write_tables(folder: Path) -> None:
         FileNotFoundError: the folder has no run.json.
         OSError: the tables cannot be written.
     """
-    run = loader.read_run(folder)
+    run = run_loader.read_run(folder)
     place = folder / "tables"
     place.mkdir(exist_ok=True)
     table = operations_table(run.operations)
@@ -72,13 +72,13 @@ def typed(rows: Iterable[Sequence[Any]], columns: dict[str, str]) -> pd.DataFram
     return pd.DataFrame(rows, columns=list(columns)).astype(columns)
 
 
-def operations_table(operations: list[Operation]) -> pd.DataFrame:
+def operations_table(operations: list[RecordedOperation]) -> pd.DataFrame:
     """One row an operation, in the order of their invocations; times in nanoseconds."""
     return typed([_operation_row(operation) for operation in operations], OPERATION_COLUMNS)
 
 
-def _operation_row(operation: Operation) -> tuple[Any, ...]:
-    asked, done = operation.asked, operation.done
+def _operation_row(operation: RecordedOperation) -> tuple[Any, ...]:
+    asked, done = operation.invocation, operation.completion
     return (
         asked.i,
         str(asked.process),
@@ -90,17 +90,17 @@ def _operation_row(operation: Operation) -> tuple[Any, ...]:
         _json(done.value) if done and done.type == "ok" else "null",
         operation.type,
         asked.t,
-        operation.end,
-        operation.latency,
+        operation.end_ns,
+        operation.latency_ns,
         operation.node,
-        operation.attempts,
+        operation.attempt_count,
         operation.error,
     )
 
 
-def history_table(events: list[Event]) -> pd.DataFrame:
+def history_table(events: list[RecordedEvent]) -> pd.DataFrame:
     """One row an event."""
-    fields = Event.__struct_fields__
+    fields = RecordedEvent.__struct_fields__
     table = pd.DataFrame(map(msgspec.structs.astuple, events), columns=fields, dtype="object")[list(EVENT_COLUMNS)]
     for name, written in (("key", text_of), ("value", _json), ("error", _json), ("attempts", _json)):
         table[name] = table[name].map(written)
@@ -129,12 +129,12 @@ def latency_table(table: pd.DataFrame, run: RunFiles) -> pd.DataFrame:
     return pd.DataFrame(rows, columns=["phase", "f", "count", *QUANTILES])
 
 
-def phases(moments: pd.Series[int], faults: list[FaultSpan]) -> pd.Series[str]:
+def phases(moments: pd.Series[int], faults: list[RecordedFault]) -> pd.Series[str]:
     """before, during or after the faults, for each moment: from the first one installed to the last one healed."""
     found = pd.Series("before", index=moments.index, dtype="str")
     if faults:
-        first = min(fault.start for fault in faults)
-        ends = [fault.end for fault in faults]
+        first = min(fault.start_ns for fault in faults)
+        ends = [fault.end_ns for fault in faults]
         found[moments >= first] = "during"
         last = max((end for end in ends if end is not None), default=first)
         found[moments > last] = "during" if None in ends else "after"
@@ -170,25 +170,33 @@ def unavailability_table(run: RunFiles) -> pd.DataFrame:
     `longest` is the longest one of the run. After each kill of a leader the stretch ends with the first write that was
     answered later, but for answers of the killed leader that were still on their way.
     """
-    updates = [operation for operation in run.operations if operation.asked.f in UPDATES]
-    writes = sorted((each.end, each.start, each.node) for each in updates if each.type == "ok" and each.end is not None)
+    updates = [operation for operation in run.operations if operation.invocation.f in UPDATES]
+    writes = sorted(
+        (each.end_ns, each.start_ns, each.node) for each in updates if each.type == "ok" and each.end_ns is not None
+    )
     rows: list[tuple[str, str, str, int, int, int | None]] = []
     # A store that stops answering for good must show as a gap, too: the time until the last write was asked counts.
-    asked = max((operation.start for operation in updates), default=0)
+    asked = max((operation.start_ns for operation in updates), default=0)
     ends = [0, *(end for end, _, _ in writes)]
     since, until = max(itertools.pairwise([*ends, max(asked, ends[-1])]), key=lambda pair: pair[1] - pair[0])
     if until > since:
         rows.append(("longest", "", "", 0, since, until))
     for fault in run.faults:
-        kills = [span for span in loader.outages(run, "kill") if fault.family == "kill" and span.node in fault.nodes]
-        kills = [span for span in kills if fault.start <= span.start and (fault.end is None or span.start <= fault.end)]
+        kills = [
+            span for span in run_loader.outages(run, "kill") if fault.family == "kill" and span.node in fault.nodes
+        ]
+        kills = [
+            span
+            for span in kills
+            if fault.start_ns <= span.start_ns and (fault.end_ns is None or span.start_ns <= fault.end_ns)
+        ]
         for kill in kills:
-            leader = loader.leader_at(run, kill.start - 1)
+            leader = run_loader.leader_at(run, kill.start_ns - 1)
             if leader is not None and leader.node == kill.node:
                 # Not the answers that the killed leader had sent before.
-                new = [end for end, start, node in writes if node != kill.node or start >= kill.start]
-                later = [end for end in new if end > kill.start]
-                rows.append(("leader-kill", fault.id, kill.node, len(kills), kill.start, min(later, default=None)))
+                new = [end for end, start, node in writes if node != kill.node or start >= kill.start_ns]
+                later = [end for end in new if end > kill.start_ns]
+                rows.append(("leader-kill", fault.id, kill.node, len(kills), kill.start_ns, min(later, default=None)))
     table = []
     for *what, start, end in rows:
         table.append((*what, _seconds(start), _seconds(end), _seconds(None if end is None else end - start)))
@@ -204,7 +212,7 @@ def summary_table(table: pd.DataFrame, gaps: pd.DataFrame, run: RunFiles) -> pd.
     counts = {type_: int((table["type"] == type_).sum()) for type_ in TYPES}
     answered = table[table["type"] == "ok"]
     latency = answered["latency"].astype("float64") / MILLISECOND
-    seconds = run.end / SECOND
+    seconds = run.end_ns / SECOND
     after_kills = gaps[gaps["kind"] == "leader-kill"]["seconds"].astype("float64")
     longest = gaps[gaps["kind"] == "longest"]["seconds"].astype("float64")
     figures: list[tuple[str, float | None, str]] = [
@@ -219,9 +227,9 @@ def summary_table(table: pd.DataFrame, gaps: pd.DataFrame, run: RunFiles) -> pd.
         ("unavailable_after_leader_kill_median", _round(float(after_kills.median())), "s"),
         ("unavailable_after_leader_kill_max", _round(float(after_kills.max())), "s"),
         ("faults", len(run.faults), "faults"),
-        ("faults_not_reached", len(run.not_reached), "faults"),
-        ("faults_shown_to_bite", sum(fault.bit for fault in run.faults), "faults"),
-        ("elections", len(loader.elections(run)), "elections"),
+        ("faults_not_reached", len(run.unreached_faults), "faults"),
+        ("faults_shown_to_bite", sum(fault.took_effect for fault in run.faults), "faults"),
+        ("elections", len(run_loader.list_elections(run)), "elections"),
     ]
     return pd.DataFrame(figures, columns=["name", "value", "unit"])
 

@@ -14,9 +14,9 @@ import jinja2
 import msgspec
 from markupsafe import Markup
 
-from splitbrain.harness.reports.coverage import coverage_headline, failed_names, format_duration
-from splitbrain.harness.reports.loader import shorten
-from splitbrain.harness.util.text import counted, markdown, markdown_code
+from splitbrain.harness.reports.coverage_text import coverage_headline, failed_names, format_duration
+from splitbrain.harness.reports.run_loader import shorten
+from splitbrain.harness.util.text import escape_markdown, format_count, format_markdown_code
 
 PAGE = Path(__file__).parent / "page"
 COLOURS = {"pass": "#1b7a46", "violation": "#b8152e", "inconclusive": "#9a5b00", "infrastructure": "#56606e"}
@@ -32,7 +32,11 @@ def environment() -> jinja2.Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    found.filters |= {"counted": counted, "value": shorten, "code": lambda text: Markup(markdown_code(text))}  # noqa: S704
+    found.filters |= {
+        "counted": format_count,
+        "value": shorten,
+        "code": lambda text: Markup(format_markdown_code(text)),
+    }  # noqa: S704
     found.filters |= {"duration": format_duration, "coverage_headline": coverage_headline, "failed_names": failed_names}
     return found
 
@@ -42,17 +46,17 @@ def _of_documents() -> jinja2.Environment:
     """The same for Markdown."""
 
     def escaped(value: Any) -> str:
-        return value if isinstance(value, Markup) else markdown(str(value))
+        return value if isinstance(value, Markup) else escape_markdown(str(value))
 
     return environment().overlay(autoescape=False, finalize=escaped, keep_trailing_newline=True)
 
 
-def document_of(template: str, **values: Any) -> str:
+def render_markdown_document(template: str, **values: Any) -> str:
     """A document in Markdown, in which the words of others stand as they are."""
     return _of_documents().get_template(template).render(values)
 
 
-def page_of(
+def render_html_page(
     template: str, outcome: str = "pass", styles: Sequence[str] = (), scripts: Sequence[str] = (), **values: Any
 ) -> str:
     """The page as one string, in the colour of an outcome; `styles` come after those that all pages have."""

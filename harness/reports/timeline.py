@@ -13,8 +13,8 @@ from typing import Any, Literal
 
 import msgspec
 
-from splitbrain.harness.reports import loader
-from splitbrain.harness.reports.loader import FaultSpan, Operation, RunFiles, Span, shorten
+from splitbrain.harness.reports import run_loader
+from splitbrain.harness.reports.run_loader import NodeInterval, RecordedFault, RecordedOperation, RunFiles, shorten
 
 FAMILY_COLOURS = {"partition": "#E9DCA0", "kill": "#E9A4A0", "pause": "#A0B1E9"}
 OTHER_FAMILY = "#D1E8A0"
@@ -38,26 +38,28 @@ def timeline(run: RunFiles, most: int = MOST_OPERATIONS, *, core_only: bool = Fa
     It opens at the first impossible operation, or where an invariant broke, else on the whole run. With `core_only` nothing but
     the operations of the counterexample is sent.
     """
-    verdict = run.violated or {}
+    verdict = run.invalid_verdict or {}
     first = (verdict.get("first_impossible") or {}).get("invoke_index")
     core = {op.get("invoke_index") for op in verdict.get("core") or []} | ({first} - {None})
     key = verdict.get("key") if verdict else None
-    told = [operation for operation in run.operations if operation.asked.i in core]
-    focus = next((operation for operation in told if operation.asked.i == first), told[-1] if told else None)
+    told = [operation for operation in run.operations if operation.invocation.i in core]
+    focus = next((operation for operation in told if operation.invocation.i == first), told[-1] if told else None)
     wanted = told if core_only else run.operations
-    at = focus.start if focus else run.broken.t if run.broken else 0
+    at = focus.start_ns if focus else run.broken_invariant.at_ns if run.broken_invariant else 0
     chosen, window = choose(wanted, focus, key, core, most, at)
     notes: dict[str, int] = {}  # strings that occur often are sent once: text -> its place
     keys: dict[str, int] = {}
-    rows = [_row(operation, keys, notes, long=operation.asked.i in core) for operation in chosen]
+    rows = [_row(operation, keys, notes, long=operation.invocation.i in core) for operation in chosen]
     columns = {name: [row[place] for row in rows] for place, name in enumerate(COLUMNS)}
-    broken = run.broken
+    broken = run.broken_invariant
     return {
-        "end": run.end // MICROSECOND,
+        "end": run.end_ns // MICROSECOND,
         "whole": len(chosen) == len(wanted),
         "window": window,
-        "open": opening(run, focus, [operation for operation in chosen if core_only or operation.asked.i in core]),
-        "broken": {"at": broken.t // MICROSECOND, "node": broken.node, "sentence": broken.sentence} if broken else None,
+        "open": opening(run, focus, [operation for operation in chosen if core_only or operation.invocation.i in core]),
+        "broken": {"at": broken.at_ns // MICROSECOND, "node": broken.node, "sentence": broken.message}
+        if broken
+        else None,
         "first": columns["index"].index(first) if first in columns["index"] else -1,
         "core": [place for place, index in enumerate(columns["index"]) if index in core],
         "key": keys.get(text_of(key), -1) if verdict else -1,
@@ -65,37 +67,42 @@ def timeline(run: RunFiles, most: int = MOST_OPERATIONS, *, core_only: bool = Fa
         "keys": list(keys),
         "notes": list(notes),
         "operations": columns,
-        "density": density(run.operations, run.end),
+        "density": density(run.operations, run.end_ns),
         **lanes(run),
     }
 
 
-def _count(operations: Iterable[Operation], key: Any) -> int:
-    return sum(operation.asked.key == key for operation in operations)
+def _count(operations: Iterable[RecordedOperation], key: Any) -> int:
+    return sum(operation.invocation.key == key for operation in operations)
 
 
 def choose(
-    operations: list[Operation], focus: Operation | None, key: Any, core: set[Any], most: int, moment: int
-) -> tuple[list[Operation], list[int]]:
+    operations: list[RecordedOperation],
+    focus: RecordedOperation | None,
+    key: Any,
+    core: set[Any],
+    most: int,
+    moment: int,
+) -> tuple[list[RecordedOperation], list[int]]:
     """At most `most` operations (those of the counterexample always), and the stretch of time that they cover whole.
 
     `moment` (ns) is what the others are to be near to.
     """
     if len(operations) <= most:
         return operations, [0, LATEST]
-    told = [operation for operation in operations if operation.asked.i in core]
-    near = sorted(operations, key=lambda operation: abs(operation.start - moment))
-    on_key = [operation for operation in near if focus and operation.asked.key == key]
+    told = [operation for operation in operations if operation.invocation.i in core]
+    near = sorted(operations, key=lambda operation: abs(operation.start_ns - moment))
+    on_key = [operation for operation in near if focus and operation.invocation.key == key]
     nearest = near[: max(0, most - len(on_key)) or most // 2]
-    reach = max((abs(operation.start - moment) for operation in nearest), default=0)
+    reach = max((abs(operation.start_ns - moment) for operation in nearest), default=0)
     taken = {id(operation) for group in (told, on_key[: most - len(nearest)], nearest) for operation in group}
     window = [max(0, moment - reach) // MICROSECOND, (moment + reach) // MICROSECOND]
     return [operation for operation in operations if id(operation) in taken], window
 
 
-def _row(operation: Operation, keys: dict[str, int], notes: dict[str, int], *, long: bool) -> tuple[Any, ...]:
+def _row(operation: RecordedOperation, keys: dict[str, int], notes: dict[str, int], *, long: bool) -> tuple[Any, ...]:
     """One operation, as `COLUMNS` says; with `long` its note has its values in full."""
-    asked, end = operation.asked, operation.end
+    asked, end = operation.invocation, operation.end_ns
     short, whole = label(operation), label(operation, MOST_CHARACTERS) if long else ""
     told = "\n".join(filter(None, (whole if whole != short else "", note(operation))))
     return (
@@ -116,11 +123,11 @@ def text_of(key: Any) -> str:
     return key if isinstance(key, str) else msgspec.json.encode(key).decode()
 
 
-def label(operation: Operation, most: int = 48) -> str:
+def label(operation: RecordedOperation, most: int = 48) -> str:
     """An operation in a few words: what was asked, and what came back."""
-    asked, done = operation.asked, operation.done
+    asked, done = operation.invocation, operation.completion
     told = question(asked.f, asked.value, most)
-    if done and operation.answered:
+    if done and operation.has_result:
         told += f" \N{RIGHTWARDS ARROW} {returned(operation, most)}"
     return told
 
@@ -147,10 +154,10 @@ def _steps(value: Any) -> list[tuple[str, str, Any]]:
     return [(kind, text_of(key), found) for kind, key, found in steps]
 
 
-def returned(operation: Operation, most: int = 48) -> str:
+def returned(operation: RecordedOperation, most: int = 48) -> str:
     """What came back; of a transaction what it read."""
-    value = operation.done.value if operation.done else None
-    if operation.asked.f == "txn" and (steps := _steps(value)):
+    value = operation.completion.value if operation.completion else None
+    if operation.invocation.f == "txn" and (steps := _steps(value)):
         return ", ".join(f"{key}: {answer(found, most)}" for kind, key, found in steps if kind == "r") or "ok"
     return answer(value, most)
 
@@ -160,9 +167,9 @@ def answer(value: Any, most: int = 48) -> str:
     return "nil" if value is None else shorten(value, most)
 
 
-def note(operation: Operation) -> str:
+def note(operation: RecordedOperation) -> str:
     """Where it was answered, what went wrong, and the attempts, for those who point at an operation."""
-    done = operation.done
+    done = operation.completion
     if done is None:
         return "no answer was recorded"
     lines = [f"answered by {done.node}" if done.type == "ok" else f"last asked: {done.node}"] if done.node else []
@@ -175,27 +182,31 @@ def note(operation: Operation) -> str:
     return "\n".join(lines)
 
 
-def opening(run: RunFiles, focus: Operation | None, core: list[Operation]) -> list[int]:
+def opening(run: RunFiles, focus: RecordedOperation | None, core: list[RecordedOperation]) -> list[int]:
     """The stretch of time that is seen first: the counterexample with room about it, else the whole run.
 
     Of a counterexample whose operations lie far apart the end is shown, where the impossible one is.
     """
     if focus is None:
-        whole = run.end // MICROSECOND
-        return [0, whole] if run.broken is None else [max(0, run.broken.t // MICROSECOND - MOST_BEFORE), whole]
-    end = (focus.end or focus.start) // MICROSECOND
-    start = min(operation.start for operation in [focus, *core]) // MICROSECOND
+        whole = run.end_ns // MICROSECOND
+        return (
+            [0, whole]
+            if run.broken_invariant is None
+            else [max(0, run.broken_invariant.at_ns // MICROSECOND - MOST_BEFORE), whole]
+        )
+    end = (focus.end_ns or focus.start_ns) // MICROSECOND
+    start = min(operation.start_ns for operation in [focus, *core]) // MICROSECOND
     start = max(start, end - MOST_BEFORE)
     room = max(LEAST_VIEW, end - start)
     return [max(0, start - room // 6), end + room // 4]
 
 
-def density(operations: list[Operation], end: int) -> dict[str, Any]:
+def density(operations: list[RecordedOperation], end: int) -> dict[str, Any]:
     """How many operations ended in each slice of the run, by type."""
     width = max(1, -(-(end + 1) // SLICES))
     counts = {type_: [0] * SLICES for type_ in TYPES}
     for operation in operations:
-        moment = operation.start if operation.end is None else operation.end
+        moment = operation.start_ns if operation.end_ns is None else operation.end_ns
         counts.get(operation.type, counts["info"])[min(SLICES - 1, max(0, moment // width))] += 1
     return {"width": width // MICROSECOND, **counts}
 
@@ -204,38 +215,38 @@ def lanes(run: RunFiles) -> dict[str, Any]:
     """Faults, leaders and nodes; a missing end is null."""
     return {
         "nodes": run.nodes,
-        "terms": run.raft,
+        "terms": run.has_raft_events,
         "faults": [_fault(fault) for fault in run.faults],
-        "outages": [_span(each, family=name) for name in ("kill", "pause") for each in loader.outages(run, name)],
-        "leaders": [_span(span, term=span.term) for span in loader.leaderships(run)],
+        "outages": [_span(each, family=name) for name in ("kill", "pause") for each in run_loader.outages(run, name)],
+        "leaders": [_span(span, term=span.term) for span in run_loader.leaderships(run)],
         "elected": [_span(span, term=span.term) for span in reigns(run)],
     }
 
 
-def _span(span: Span, **what: Any) -> dict[str, Any]:
-    return {"node": span.node, **what, "start": _micro(span.start), "end": _micro(span.end)}
+def _span(span: NodeInterval, **what: Any) -> dict[str, Any]:
+    return {"node": span.node, **what, "start": _micro(span.start_ns), "end": _micro(span.end_ns)}
 
 
-def reigns(run: RunFiles) -> list[Span]:
+def reigns(run: RunFiles) -> list[NodeInterval]:
     """Who led the latest term, with gaps where nobody did: from an election to the next one or to the leader's end."""
-    lost = {(span.node, span.term): span.end for span in loader.leaderships(run)}
+    lost = {(span.node, span.term): span.end_ns for span in run_loader.leaderships(run)}
     found = []
-    for span in loader.elections(run):
-        ends = [end for end in (span.end, lost.get((span.node, span.term))) if end is not None]
-        found.append(Span(span.node, span.start, min(ends, default=None), span.term))
+    for span in run_loader.list_elections(run):
+        ends = [end for end in (span.end_ns, lost.get((span.node, span.term))) if end is not None]
+        found.append(NodeInterval(span.node, span.start_ns, min(ends, default=None), span.term))
     return found
 
 
-def _fault(fault: FaultSpan) -> dict[str, Any]:
+def _fault(fault: RecordedFault) -> dict[str, Any]:
     return {
         "id": fault.id,
         "family": fault.family,
-        "says": fault.says,
+        "says": fault.description,
         "who": who(fault),
-        "start": _micro(fault.start),
-        "end": _micro(fault.end),
-        "bit": fault.bit,
-        "healed": fault.healed,
+        "start": _micro(fault.start_ns),
+        "end": _micro(fault.end_ns),
+        "bit": fault.took_effect,
+        "healed": fault.recovered,
     }
 
 
@@ -243,7 +254,7 @@ def _micro(moment: int | None) -> int | None:
     return None if moment is None else moment // MICROSECOND
 
 
-def who(fault: FaultSpan) -> str:
+def who(fault: RecordedFault) -> str:
     """What a fault acted on, in a few words: nodes, or the two sides of a cut."""
     edges = {(str(a), str(b)) for a, b in fault.resolved.get("edges") or []}
     if not edges:

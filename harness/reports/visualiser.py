@@ -4,25 +4,30 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from splitbrain.harness.reports.headline import outcome_of, sentences_of
-from splitbrain.harness.reports.highlights import Play, played
-from splitbrain.harness.reports.loader import read_run
-from splitbrain.harness.reports.report import STEPS
-from splitbrain.harness.reports.templates import as_data, page_of
-from splitbrain.harness.util.files import write_whole
+from splitbrain.harness.reports.headline import explain_outcome, recorded_outcome
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.run_report import VISUALISER_FILE
+from splitbrain.harness.reports.templates import as_data, render_html_page
+from splitbrain.harness.reports.visualiser_chapters import Walkthrough, build_walkthrough
+from splitbrain.harness.util.files import write_atomically
 
 
 def write_visualiser(folder: Path) -> Path:
     """Draws the page into a run folder and returns its path. Raises as `read_run` does, and OSError."""
     run = read_run(folder)
-    outcome = outcome_of(run)
-    sentence = sentences_of(run)[0] if outcome == "violation" else ""
-    return write_whole(folder / STEPS, drawn(played(run), "Step by step", folder.name, outcome, sentence))
+    outcome = recorded_outcome(run)
+    sentence = explain_outcome(run)[0] if outcome == "violation" else ""
+    return write_atomically(
+        folder / VISUALISER_FILE,
+        render_visualiser(build_walkthrough(run), "Step by step", folder.name, outcome, sentence),
+    )
 
 
-def drawn(play: Play, heading: str, name: str, outcome: str, sentence: str = "", *, by_itself: bool = False) -> str:
+def render_visualiser(
+    play: Walkthrough, heading: str, name: str, outcome: str, sentence: str = "", *, autoplay: bool = False
+) -> str:
     """The page of some chapters; `by_itself`: it plays them one after the other when it is opened."""
-    return page_of(
+    return render_html_page(
         "play.html",
         outcome,
         ["play.css"],
@@ -32,7 +37,7 @@ def drawn(play: Play, heading: str, name: str, outcome: str, sentence: str = "",
         name=name,
         sentence=sentence,
         play=play,
-        logs=any(node.cells for chapter in play.chapters for scene in chapter.scenes for node in scene.nodes),
-        report="" if by_itself else "report.html",
-        data=as_data({"chapters": play.chapters, "broken": play.broken, "byItself": by_itself}),
+        logs=any(node.cells for chapter in play.chapters for scene in chapter.steps for node in scene.nodes),
+        report="" if autoplay else "report.html",
+        data=as_data({"chapters": play.chapters, "broken": play.broken, "byItself": autoplay}),
     )

@@ -16,9 +16,9 @@ import msgspec
 from splitbrain.checker import HistoryError, Verdict
 from splitbrain.checker.formats.convert import convert, load_events_for_json
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.driver.recorder import recorded_events
-from splitbrain.harness.reports.index import write_index
-from splitbrain.harness.reports.report import write_counterexample, write_report
+from splitbrain.harness.driver.recorder import read_json_lines
+from splitbrain.harness.reports.run_index import write_index
+from splitbrain.harness.reports.run_report import write_counterexample, write_report
 from splitbrain.harness.reports.tables import write_tables
 from splitbrain.harness.run_dir import RunFolder
 
@@ -29,7 +29,7 @@ STEP = 1_000_000  # ns between two events of a history without times
 LONGEST = 10 * 86_400 * 10**9  # ns: what begins later counts from 1970, and not from its own start
 
 
-def begin(file: Path, out: Path, format_: str | None, *, allow_torn_tail: bool) -> tuple[RunFolder, Path]:
+def import_history(file: Path, out: Path, format_: str | None, *, allow_torn_tail: bool) -> tuple[RunFolder, Path]:
     """Copies the history into a folder of its own, each event with a number, by which the verdict on it names operations.
 
     Also returns the copy to be judged. JSON has no sets, nor maps with numbers as keys: a history with these is judged as EDN, and drawn with
@@ -44,7 +44,7 @@ def begin(file: Path, out: Path, format_: str | None, *, allow_torn_tail: bool) 
     try:
         try:
             convert(file, copy, format_, "jsonl", allow_torn_tail=allow_torn_tail)
-            events = recorded_events(copy)
+            events = read_json_lines(copy)
         except HistoryError:
             copy = copy.with_suffix(".edn")
             convert(file, copy, format_, "edn", allow_torn_tail=allow_torn_tail)
@@ -56,16 +56,16 @@ def begin(file: Path, out: Path, format_: str | None, *, allow_torn_tail: bool) 
     return folder, copy
 
 
-def finish(folder: RunFolder, file: Path, verdict: Verdict, promise: str, command: str) -> Path:
+def write_imported_report(folder: RunFolder, file: Path, verdict: Verdict, promise: str, command: str) -> Path:
     """Draws the page of what was found, and returns it. Raises OSError."""
-    events = recorded_events(folder.path / HISTORY)
+    events = read_json_lines(folder.path / HISTORY)
     _write(folder, _timed(events))
     types = Counter(event["type"] for event in events)
     outcome = OUTCOMES[verdict.verdict]
     says = verdict.explanation or verdict.reason or promise
     check = "history" if outcome == "violation" else "said"
-    folder.write("checks/history.json", verdict.as_dict())
-    folder.write(
+    folder.write_json("checks/history.json", verdict.as_dict())
+    folder.write_json(
         "run.json",
         {
             "history_of": str(file),
@@ -88,7 +88,7 @@ def finish(folder: RunFolder, file: Path, verdict: Verdict, promise: str, comman
     if outcome == "violation":
         write_counterexample(folder.path)
     page = write_report(folder.path)
-    folder.publish(outcome)
+    folder.update_latest_links(outcome)
     write_index(folder.out)
     return page
 

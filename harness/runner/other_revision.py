@@ -17,19 +17,19 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.builtin.builds import LOADED, ROOT, resolve_build
+from splitbrain.harness.adapters.builtin.builds import LOADED_REVISION_VARIABLE, PROJECT_ROOT, resolve_build
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.process import pdeathsig
 
 NODE = "raftnode"
 
 
-def is_elsewhere(build: str) -> bool:
+def is_other_revision(build: str) -> bool:
     """Whether a build is the node of another revision than the one that this process has loaded."""
-    return build.startswith("git:") and os.environ.get(LOADED) != build
+    return build.startswith("git:") and os.environ.get(LOADED_REVISION_VARIABLE) != build
 
 
-def answer(build: str, words: Sequence[str], *, quiet: bool = False) -> Any:
+def run_json_command_in_revision(build: str, words: Sequence[str], *, quiet: bool = False) -> Any:
     """What a command prints with `--json` where that build is loaded; its progress goes to standard error, unless that is to be `quiet`.
 
     Raises:
@@ -47,9 +47,9 @@ def answer(build: str, words: Sequence[str], *, quiet: bool = False) -> Any:
         raise ClusterError(f"the simulator with the node of {build} returned no result ({why})") from error
 
 
-def hand_over(build: str, words: Sequence[str]) -> int:
+def delegate_to_revision(build: str, words: Sequence[str]) -> int:
     """Runs a command where that build is loaded, in the place of this process's own; returns its exit status. Raises what `must_fit` raises."""
-    must_fit(build)
+    require_compatible_revision(build)
     # The child has its own process group, so it gets each interrupt exactly once: from this process.
     with (
         _called(build) as (start, environment),
@@ -63,7 +63,7 @@ def hand_over(build: str, words: Sequence[str]) -> int:
 
 
 @functools.cache
-def must_fit(build: str) -> None:
+def require_compatible_revision(build: str) -> None:
     """Loads the simulator with that node once, before anything is run. Raises what `answer` raises."""
     with _called(build) as (start, environment):
         words = ["-c", "import splitbrain.harness.runner.run"]
@@ -86,8 +86,11 @@ def _called(build: str) -> Iterator[tuple[list[str], dict[str, str]]]:
     with tempfile.TemporaryDirectory(prefix="splitbrain-") as folder:
         package = Path(folder, "splitbrain")
         package.mkdir()
-        for part in (ROOT / "packaging" / "splitbrain").iterdir():
+        for part in (PROJECT_ROOT / "packaging" / "splitbrain").iterdir():
             if part.name != "__pycache__":
                 (package / part.name).symlink_to(source / NODE if part.name == NODE else part)
         dies_with_us = [sys.executable, "-I", "-S", pdeathsig.__file__, str(os.getpid())]
-        yield [*dies_with_us, sys.executable, "-P"], {**os.environ, "PYTHONPATH": folder, LOADED: build}
+        yield (
+            [*dies_with_us, sys.executable, "-P"],
+            {**os.environ, "PYTHONPATH": folder, LOADED_REVISION_VARIABLE: build},
+        )

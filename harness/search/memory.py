@@ -7,11 +7,11 @@ from typing import Literal
 
 import msgspec
 
-from splitbrain.harness.disk.crash_coverage import CoverageRecord, Phase, Visit
-from splitbrain.harness.faults.catalog import family_of
+from splitbrain.harness.disk.crash_coverage import CoverageRecord, CrashAttempt, NodePhase
+from splitbrain.harness.faults.catalog import fault_type_of
 
 
-class Totals(msgspec.Struct, frozen=True):
+class SearchTotals(msgspec.Struct, frozen=True):
     """How much testing was done."""
 
     runs: int = 0
@@ -20,8 +20,8 @@ class Totals(msgspec.Struct, frozen=True):
     elections: int = 0
     restarts: int = 0
 
-    def __add__(self, other: Totals) -> Totals:
-        return Totals(
+    def __add__(self, other: SearchTotals) -> SearchTotals:
+        return SearchTotals(
             runs=self.runs + other.runs,
             seconds=round(self.seconds + other.seconds, 3),
             faults=self.faults + other.faults,
@@ -39,24 +39,24 @@ class FaultAttempt(msgspec.Struct, frozen=True):
     failed: bool = False  # it was the last fault to take effect before a violation
 
 
-class FailedPoint(msgspec.Struct, frozen=True):
+class FailedCrashPoint(msgspec.Struct, frozen=True):
     """A crash point that was the last fault before a violation."""
 
-    phase: Phase
+    phase: NodePhase
     point: str
 
 
-class RunRecord(msgspec.Struct, frozen=True):
+class SearchRunRecord(msgspec.Struct, frozen=True):
     """What one run has tried."""
 
-    totals: Totals
+    totals: SearchTotals
     attempts: list[FaultAttempt]
-    crash_visits: list[Visit] = []
-    failed_point: FailedPoint | None = None
+    crash_visits: list[CrashAttempt] = []
+    failed_point: FailedCrashPoint | None = None
     fingerprint: str = ""  # of the adapter and the store's version
 
 
-class KindRecord(msgspec.Struct, omit_defaults=True):
+class FaultKindStats(msgspec.Struct, omit_defaults=True):
     """The attempts with one kind of fault."""
 
     attempts: int = 0
@@ -69,32 +69,32 @@ class SearchMemory(msgspec.Struct):
     """The sum of all runs with one store."""
 
     version: Literal[1] = 1
-    totals: Totals = Totals()
+    totals: SearchTotals = SearchTotals()
     fingerprint: str = ""  # in the last run
-    since_change: Totals = Totals()  # of the runs with that fingerprint
-    kinds: dict[str, KindRecord] = {}
+    since_change: SearchTotals = SearchTotals()  # of the runs with that fingerprint
+    kinds: dict[str, FaultKindStats] = {}
     crash_points: CoverageRecord = msgspec.field(default_factory=CoverageRecord)
-    failed_points: list[FailedPoint] = []
+    failed_points: list[FailedCrashPoint] = []
 
-    def add(self, run: RunRecord) -> None:
+    def add_run(self, run: SearchRunRecord) -> None:
         if run.fingerprint != self.fingerprint:
             self._note_change(run.fingerprint)
         self.totals += run.totals
         self.since_change += run.totals
         for attempt in run.attempts:
-            record = self.kinds.setdefault(attempt.kind, KindRecord())
+            record = self.kinds.setdefault(attempt.kind, FaultKindStats())
             record.attempts += 1
             record.tries += attempt.took_effect
             record.failures += attempt.failed
             record.seconds = round(record.seconds + attempt.seconds, 3)
         for visit in run.crash_visits:
-            self.crash_points.add(visit)
+            self.crash_points.add_attempt(visit)
         if run.failed_point is not None and run.failed_point not in self.failed_points:
             self.failed_points.append(run.failed_point)
 
     def _note_change(self, fingerprint: str) -> None:
         """The search continues with a changed store, but the failures of the old one may be fixed."""
-        self.fingerprint, self.since_change = fingerprint, Totals()
+        self.fingerprint, self.since_change = fingerprint, SearchTotals()
         self.failed_points = []
         self.crash_points.forget_failures()
         for record in self.kinds.values():
@@ -103,10 +103,10 @@ class SearchMemory(msgspec.Struct):
     def attempts_by_kind(self) -> Counter[str]:
         return Counter({kind: record.attempts for kind, record in self.kinds.items()})
 
-    def family_record(self, family: str) -> KindRecord:
+    def stats_of_fault_type(self, family: str) -> FaultKindStats:
         """Returns the sum over all kinds of a family."""
-        records = [record for kind, record in self.kinds.items() if family_of(kind) == family]
-        return KindRecord(
+        records = [record for kind, record in self.kinds.items() if fault_type_of(kind) == family]
+        return FaultKindStats(
             attempts=sum(record.attempts for record in records),
             tries=sum(record.tries for record in records),
             failures=sum(record.failures for record in records),

@@ -10,57 +10,57 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.search.memory import RunRecord, SearchMemory
-from splitbrain.harness.util.files import DAMAGED, locked, write_whole
+from splitbrain.harness.search.memory import SearchMemory, SearchRunRecord
+from splitbrain.harness.util.files import JSON_DECODE_ERRORS, lock_folder, write_atomically
 
 FOLDER = ".search"  # campaigns and runs cannot have a name that starts with a dot
 RUN_RECORD_FILE = "search.json"  # in the folder of a run
 MAX_NAME_LENGTH = 80
 
 
-def path_for(plan: Plan) -> Path:
+def memory_file_path(plan: Plan) -> Path:
     """Returns the file for the plan's store. Each adapter, build, set of options and cluster has its own."""
-    store = f"{plan.tested} {plan.nodes} nodes"
+    store = f"{plan.target_name} {plan.nodes} nodes"
     readable = re.sub(r"[^\w=-]+", "-", store, flags=re.ASCII)[:MAX_NAME_LENGTH]
     identity = " ".join([str(Path(plan.system)), store, plan.cluster, *plan.at])
     digest = hashlib.sha256(identity.encode(errors="replace")).hexdigest()[:8]
     return Path(plan.out, FOLDER, f"{readable}-{digest}.json")
 
 
-def load(plan: Plan) -> SearchMemory:
+def load_memory(plan: Plan) -> SearchMemory:
     """Returns the saved memory, or an empty one. Raises `ClusterError` if the file cannot be read."""
-    path = path_for(plan)
+    path = memory_file_path(plan)
     try:
         return msgspec.json.decode(path.read_bytes(), type=SearchMemory)
     except (FileNotFoundError, NotADirectoryError):
         return SearchMemory()
     except OSError as error:
         raise ClusterError(f"{path} cannot be read: {error.strerror}") from error
-    except DAMAGED as error:
+    except JSON_DECODE_ERRORS as error:
         raise ClusterError(
             f"{path} is damaged, or from a later release ({error}); delete it to start the search anew"
         ) from error
 
 
-def save(plan: Plan, memory: SearchMemory) -> None:
-    path = path_for(plan)
+def save_memory(plan: Plan, memory: SearchMemory) -> None:
+    path = memory_file_path(plan)
     path.parent.mkdir(parents=True, exist_ok=True)
-    write_whole(path, msgspec.json.format(msgspec.json.encode(memory)).decode())
+    write_atomically(path, msgspec.json.format(msgspec.json.encode(memory)).decode())
 
 
-def add_run(plan: Plan, run: RunRecord) -> SearchMemory:
+def add_run_to_memory(plan: Plan, run: SearchRunRecord) -> SearchMemory:
     """Adds one run to the saved memory and returns the result. Other runs may do the same concurrently."""
-    folder = path_for(plan).parent
+    folder = memory_file_path(plan).parent
     folder.mkdir(parents=True, exist_ok=True)
-    with locked(folder, wait=True):
-        memory = load(plan)
-        memory.add(run)
-        save(plan, memory)
+    with lock_folder(folder, wait=True):
+        memory = load_memory(plan)
+        memory.add_run(run)
+        save_memory(plan, memory)
     return memory
 
 
-def add_remote_run(plan: Plan, run_folder: Path) -> None:
+def add_remote_run_to_memory(plan: Plan, run_folder: Path) -> None:
     """Adds a run that another machine has made, if that run was part of a search."""
     path = run_folder / RUN_RECORD_FILE
     if path.is_file():
-        add_run(plan, msgspec.json.decode(path.read_bytes(), type=RunRecord))
+        add_run_to_memory(plan, msgspec.json.decode(path.read_bytes(), type=SearchRunRecord))

@@ -16,13 +16,18 @@ import msgspec
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_coverage import Phase
-from splitbrain.harness.faults.catalog import FAMILIES, FATAL, deck_of, family_of
+from splitbrain.harness.disk.crash_coverage import NodePhase
+from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, fault_type_of, schedule_policy_for
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.faults.family import shuffled, without
+from splitbrain.harness.faults.fault_type import shuffled_copy, without_parameters
 from splitbrain.harness.faults.pause import PAUSE
-from splitbrain.harness.faults.schedule import postponed
-from splitbrain.harness.search.kinds import CARD, added_kinds, allowed_kinds, excluded_families
+from splitbrain.harness.faults.schedule import postpone_faults
+from splitbrain.harness.search.fault_kinds import (
+    VARIANT_PARAMETER,
+    added_kinds,
+    allowed_fault_kinds,
+    excluded_fault_types,
+)
 from splitbrain.harness.search.memory import SearchMemory
 
 MIXTURE = "mixture"
@@ -51,19 +56,19 @@ SPARE_FACTOR = 1.5
 
 def plan_chaos(plan: Plan, memory: SearchMemory, unavailable: Collection[str] = ()) -> tuple[Fault, ...]:
     """Returns the schedule of a run, without the families that the cluster cannot do."""
-    faults = _Planner(plan, memory, allowed_kinds(plan, unavailable)).plan_run(added_kinds(plan, unavailable))
-    if PAUSE.name in excluded_families(plan, unavailable):  # a crashed node is promoted by pausing leaders
-        faults = [without(fault, "promote") if fault.family == CRASH.name else fault for fault in faults]
+    faults = _Planner(plan, memory, allowed_fault_kinds(plan, unavailable)).plan_run(added_kinds(plan, unavailable))
+    if PAUSE.name in excluded_fault_types(plan, unavailable):  # a crashed node is promoted by pausing leaders
+        faults = [without_parameters(fault, "promote") if fault.family == CRASH.name else fault for fault in faults]
     return tuple(sorted(faults, key=lambda fault: (fault.at, fault.id)))
 
 
 def _episode_type(family: str) -> str:
-    return family if FAMILIES[family].exclusive else MIXTURE
+    return family if FAULT_TYPES[family].exclusive else MIXTURE
 
 
 def _time_shares(memory: SearchMemory) -> Mapping[str, float]:
     # Points of a first start need no share: each run tries one before its load begins.
-    phases = [record for phase, record in memory.crash_points.phases.items() if phase is not Phase.FIRST_START]
+    phases = [record for phase, record in memory.crash_points.phases.items() if phase is not NodePhase.FIRST_START]
     if memory.totals.seconds >= BREADTH_SECONDS and any(record.has_untried_points for record in phases):
         return SHARES_WITH_UNTRIED_POINTS
     return TIME_SHARES
@@ -76,7 +81,7 @@ def _usage_so_far(memory: SearchMemory, families: Iterable[str], max_lag_seconds
     for family in families:
         episode_type = _episode_type(family)
         overlap = FAMILIES_PER_MIXTURE if episode_type == MIXTURE else 1
-        usage[episode_type] += memory.family_record(family).seconds / overlap / shares[episode_type]
+        usage[episode_type] += memory.stats_of_fault_type(family).seconds / overlap / shares[episode_type]
     highest = max(usage.values(), default=0.0)
     return {name: max(value, highest - max_lag_seconds / shares[name]) for name, value in usage.items()}
 
@@ -105,7 +110,7 @@ class _Planner:
             else:
                 episode = [self._draw(episode_type, start_ns)]
             end_ns = max((fault.until for fault in episode if isinstance(fault.until, int)), default=start_ns)
-            if end_ns > self._plan.faults_end:
+            if end_ns > self._plan.faults_end_ns:
                 return faults or self._cut_short(episode)
             faults += episode
             if episode_type == MIXTURE:
@@ -123,7 +128,7 @@ class _Planner:
         candidates = [
             family
             for family in self._kinds_by_family
-            if not FAMILIES[family].exclusive and not (family in ONCE_PER_RUN and self._family_counts[family])
+            if not FAULT_TYPES[family].exclusive and not (family in ONCE_PER_RUN and self._family_counts[family])
         ]
         faults: list[Fault] = []
         while candidates and len(faults) < FAMILIES_PER_MIXTURE:
@@ -132,9 +137,11 @@ class _Planner:
             delay_ns = self._to_ns(self._rng.uniform(0.0, 1.0))
             faults.append(self._draw(family, start_ns + delay_ns))
             # No node can be killed twice at the same time.
-            candidates = [other for other in candidates if other != family and not {family, other} <= FATAL]
+            candidates = [
+                other for other in candidates if other != family and not {family, other} <= NODE_KILLING_TYPES
+            ]
         first_ns = min((fault.at for fault in faults if isinstance(fault.at, int)), default=start_ns)
-        return list(postponed(faults, start_ns - first_ns))
+        return list(postpone_faults(faults, start_ns - first_ns))
 
     def _draw(self, family: str, start_ns: int) -> Fault:
         """Draws a fault of the family's least tried kind."""
@@ -147,38 +154,38 @@ class _Planner:
         family, _, card = kind.partition(":")
         self._attempts[kind] += 1
         self._family_counts[family] += 1
-        deck = deck_of(family, ())
-        end_ns = start_ns + self._to_ns(self._rng.uniform(*deck.tempo.lasts))
-        order = shuffled(self._rng, self._plan.node_ids)
-        fault = deck.fault(family, self._family_counts[family], card, order, self._rng, start_ns, end_ns)
-        return msgspec.structs.replace(fault, parameters={**fault.parameters, CARD: card})
+        deck = schedule_policy_for(family, ())
+        end_ns = start_ns + self._to_ns(self._rng.uniform(*deck.timing.duration_seconds))
+        order = shuffled_copy(self._rng, self._plan.node_ids)
+        fault = deck.build_fault(family, self._family_counts[family], card, order, self._rng, start_ns, end_ns)
+        return msgspec.structs.replace(fault, parameters={**fault.parameters, VARIANT_PARAMETER: card})
 
     def _family_attempts(self) -> Counter[str]:
         attempts: Counter[str] = Counter()
         for kind, count in self._attempts.items():
-            attempts[family_of(kind)] += count
+            attempts[fault_type_of(kind)] += count
         for family in attempts:
-            record = self._memory.family_record(family)
+            record = self._memory.stats_of_fault_type(family)
             if record.attempts and not record.tries:
                 attempts[family] *= NO_EFFECT_WEIGHT
         return attempts
 
     def _least(self, names: Iterable[str], counts: Mapping[str, float]) -> str:
         """Returns the name with the lowest count. The seed breaks ties."""
-        return min(shuffled(self._rng, list(names)), key=counts.__getitem__)
+        return min(shuffled_copy(self._rng, list(names)), key=counts.__getitem__)
 
     def _expected_seconds(self, family: str) -> float:
-        record = self._memory.family_record(family)
+        record = self._memory.stats_of_fault_type(family)
         if not record.attempts:
-            return SCRIPT_SECONDS * self._plan.tempo
+            return SCRIPT_SECONDS * self._plan.time_scale
         return record.seconds / record.attempts
 
     def _cut_short(self, episode: Sequence[Fault]) -> list[Fault]:
         """Fits the first episode into a run that is too short for it."""
-        end_ns = self._plan.faults_end
+        end_ns = self._plan.faults_end_ns
         started = [fault for fault in episode if isinstance(fault.at, int) and fault.at < end_ns]
         return [msgspec.structs.replace(fault, until=end_ns) for fault in started]
 
     def _to_ns(self, seconds: float) -> int:
         """Converts a duration, and scales it by the store's tempo."""
-        return round(seconds * self._plan.tempo * NANOSECONDS)
+        return round(seconds * self._plan.time_scale * NANOSECONDS)

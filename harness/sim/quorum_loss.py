@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from splitbrain.harness.cluster import NANOSECONDS
-from splitbrain.harness.sim.env.fault_context import SimulatedFaultContext, die, launch
-from splitbrain.harness.sim.env.host import Host, Watching
-from splitbrain.harness.sim.invariants.shadow_state import BrokenInvariant
+from splitbrain.harness.sim.env.fault_context import SimulatedFaultContext, kill_node, launch_node
+from splitbrain.harness.sim.env.host import SimulatedHost, StepObserver
+from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation
 from splitbrain.raftnode.configuration import ORIGIN
 from splitbrain.raftnode.replica import LEADER
 
@@ -24,55 +24,55 @@ Copies = dict[str, tuple[int, str]]
 
 def strike(
     scene: SimulatedFaultContext, count: int, let: Callable[[Callable[[], object]], None]
-) -> BrokenInvariant | None:
+) -> InvariantViolation | None:
     """The first `count` nodes lose their disks. `let` lets something happen to the cluster. Returns the first lost copy."""
-    world, copies = scene.world, _restarted(scene, count)
-    until = world.now + LASTS
-    while copies and world.now < until:
-        let(lambda: world.run(until, [], AT_ONCE))
+    world, copies = scene.scheduler, _restarted(scene, count)
+    until = world.now_ns + LASTS
+    while copies and world.now_ns < until:
+        let(lambda: world.run_until(until, [], AT_ONCE))
     return _taken(scene, copies)
 
 
 def _restarted(scene: SimulatedFaultContext, count: int) -> Copies:
     """Starts all nodes anew. Returns the copies that must stay: those of nodes that know the lost directories."""
-    ids = scene.network.ids
+    ids = scene.network.node_ids
     lost = ids[: min(count, len(ids) - 1)]
     copies: Copies = {}
     for node, host in scene.hosts.items():
-        host.watch, host.onlooker = Watching(), None
+        host.observer, host.probe = StepObserver(), None
         if not host.up:
             continue
         core = host.core
         index = min(core.commit, core.durable)
         if node not in lost and core.configured_at <= index and core.known.keys() >= {*lost, ORIGIN}:
             copies[node] = index, core.log.digest_at(index)
-        die(scene, node, power=True)
+        kill_node(scene, node, power_cut=True)
     for node in lost:
         scene.hosts[node].disk.replace()
-        scene.hosts[node].rotten, scene.down[node] = False, []
+        scene.hosts[node].has_bit_rot, scene.down_reasons[node] = False, []
     for node in ids:
-        if not scene.down.setdefault(node, []):
-            launch(scene, node)
+        if not scene.down_reasons.setdefault(node, []):
+            launch_node(scene, node)
     return copies
 
 
-def _taken(scene: SimulatedFaultContext, copies: Copies) -> BrokenInvariant | None:
+def _taken(scene: SimulatedFaultContext, copies: Copies) -> InvariantViolation | None:
     """The first copy that is gone, or is about to go; None if all are there."""
     for node, (index, digest) in copies.items():
         host = scene.hosts[node]
         if not host.up:
-            return BrokenInvariant(RULE, f"{node}, which has kept its disk, does not run any more", node, "gone")
+            return InvariantViolation(RULE, f"{node}, which has kept its disk, does not run any more", node, "gone")
         log, leader = host.core.log, host.core.leader
         if leader and _obeys(host, scene.hosts[leader]):
             sentence = f"{node}, which has kept its disk, follows {leader}, which it knows to have lost its own"
-            return BrokenInvariant(RULE, sentence, node, "follows")
+            return InvariantViolation(RULE, sentence, node, "follows")
         if log.last_index < index or log.digest_at(index) != digest:
             sentence = f"{node} has kept its disk, and lost what was committed up to index {index}"
-            return BrokenInvariant(RULE, sentence, node, "lost")
+            return InvariantViolation(RULE, sentence, node, "lost")
     return None
 
 
-def _obeys(host: Host, leader: Host) -> bool:
+def _obeys(host: SimulatedHost, leader: SimulatedHost) -> bool:
     """Whether it follows one that it knows to have lost its disk, and not what was still on its way from before that."""
     own = leader.disk.incarnation
     leads = leader.core.role == LEADER and leader.core.term == host.core.term

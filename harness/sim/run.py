@@ -11,25 +11,25 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.analysis.analyze import Judgement, judge
-from splitbrain.harness.analysis.findings import Failure, Finding, failures_of
-from splitbrain.harness.analysis.run_log import RunLog, new_log
-from splitbrain.harness.driver.loop import Loop, drive, new_loop
-from splitbrain.harness.driver.recorder import Memory
+from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
+from splitbrain.harness.analysis.findings import Failure, Finding, extract_failures
+from splitbrain.harness.analysis.run_log import RunLog, create_run_log
+from splitbrain.harness.driver.loop import LoopState, create_loop, run_loop
+from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.coverage.counters import Coverage
-from splitbrain.harness.sim.env.host import Watching
-from splitbrain.harness.sim.setup import open_scenario
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.sim.env.host import StepObserver
+from splitbrain.harness.sim.setup import create_simulated_cluster
+from splitbrain.harness.util.progress import SilentProgress
 
 
 class SimulatedRun(msgspec.Struct, frozen=True):
     """What a simulated run came to."""
 
     log: RunLog
-    judgement: Judgement
-    events: int  # of the simulation
+    judgement: RunAnalysis
+    event_count: int  # of the simulation
 
     @property
     def outcome(self) -> str:
@@ -38,7 +38,7 @@ class SimulatedRun(msgspec.Struct, frozen=True):
     @property
     def failure(self) -> Failure | None:
         """What a replay must come to again."""
-        return next(iter(failures_of(self.judgement.findings)), None)
+        return next(iter(extract_failures(self.judgement.findings)), None)
 
     @property
     def history(self) -> list[dict[str, Any]]:
@@ -48,9 +48,9 @@ class SimulatedRun(msgspec.Struct, frozen=True):
 
 def simulate(
     scenario: Scenario,
-    watch: Watching | None = None,
+    observer: StepObserver | None = None,
     coverage: Coverage | None = None,
-    keep: Callable[[str, bytes], None] | None = None,
+    save_events: Callable[[str, bytes], None] | None = None,
 ) -> SimulatedRun:
     """Runs a scenario and judges it. `watch` None: with all invariants; `keep` is told each node's event lines at the end.
 
@@ -61,27 +61,29 @@ def simulate(
 
     def told(node: str, text: bytes) -> None:
         lines[node] = text
-        if keep is not None:
-            keep(node, text)
+        if save_events is not None:
+            save_events(node, text)
 
-    cluster = open_scenario(scenario, told if scenario.by_lines else keep, watch, coverage)
-    log, memory = new_log(scenario.plan, scenario.faults, scenario.periods), Memory()
-    drive_simulated(new_loop(scenario.plan, cluster, memory, log, Quiet(), scenario.operations), cluster, scenario)
+    cluster = create_simulated_cluster(scenario, told if scenario.black_box else save_events, observer, coverage)
+    log, memory = create_run_log(scenario.plan, scenario.faults, scenario.periods), MemoryRecording()
+    drive_simulated(
+        create_loop(scenario.plan, cluster, memory, log, SilentProgress(), scenario.operations), cluster, scenario
+    )
     cluster.close()
-    log.history, log.lines = memory.events, lines
-    return SimulatedRun(log, judge(log), cluster.world.events)
+    log.history, log.node_events = memory.events, lines
+    return SimulatedRun(log, analyze_run(log), cluster.scheduler.event_count)
 
 
-def drive_simulated(loop: Loop, cluster: SimulatedCluster, scenario: Scenario) -> None:
+def drive_simulated(loop: LoopState, cluster: SimulatedCluster, scenario: Scenario) -> None:
     """The whole run on a simulated cluster, and a last look at everything. What is judged by lines cannot be looked into."""
-    loop.insight = None if scenario.by_lines else cluster
+    loop.introspection = None if scenario.black_box else cluster
     log = loop.log
     try:
-        drive(loop)
+        run_loop(loop)
     finally:
-        log.trace_hash, log.simulated_ns = cluster.digest, cluster.simulated
-    if broken := cluster.last_look():
-        evidence = broken.sentence
+        log.trace_hash, log.simulated_ns = cluster.trace_hash, cluster.simulated_ns
+    if broken := cluster.run_final_checks():
+        evidence = broken.message
         log.findings.append(
-            Finding("violation", "invariant", broken.name, broken.cause, node=broken.node, evidence=evidence)
+            Finding("violation", "invariant", broken.rule, broken.cause, node=broken.node, evidence=evidence)
         )

@@ -6,13 +6,13 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from splitbrain.harness.adapters.builtin.builds import LOADED
+from splitbrain.harness.adapters.builtin.builds import LOADED_REVISION_VARIABLE
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.coverage.counters import Coverage
-from splitbrain.harness.sim.env.host import Watching
-from splitbrain.harness.sim.invariants.step import InvariantWatch
+from splitbrain.harness.sim.env.host import StepObserver
+from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.build import CURRENT, Build
 from splitbrain.raftnode.log import Log
@@ -23,35 +23,35 @@ CLOSED_LOOP = (
 )
 
 
-def build_named(text: str) -> Build:
+def resolve_build(text: str) -> Build:
     """The node of that name, from the code that this process has loaded. Raises ClusterError for one that it has not."""
     if text.startswith("bug:"):
         return BUGS[text.removeprefix("bug:")].build
-    if text not in {CURRENT.name, os.environ.get(LOADED)}:
+    if text not in {CURRENT.name, os.environ.get(LOADED_REVISION_VARIABLE)}:
         raise ClusterError(
             f"this simulator runs the node of this tree, not {text}: `run` and `replay` take revisions, too"
         )
     return CURRENT
 
 
-def open_simulated(scenario: Scenario, folder: Path, say: Callable[[str], None]) -> SimulatedCluster:
+def open_simulated_cluster(scenario: Scenario, folder: Path, log_message: Callable[[str], None]) -> SimulatedCluster:
     """A cluster that keeps its nodes' events in the run's folder."""
-    say("simulated time: everything depends on the seed alone")
+    log_message("simulated time: everything depends on the seed alone")
     if scenario.operations is None and not scenario.plan.rate:
-        say(CLOSED_LOOP)
+        log_message(CLOSED_LOOP)
 
     def keep(node: str, lines: bytes) -> None:
         place = folder / "nodes" / node
         place.mkdir(parents=True, exist_ok=True)
         (place / "events.jsonl").write_bytes(lines)
 
-    return open_scenario(scenario, keep)
+    return create_simulated_cluster(scenario, keep)
 
 
-def open_scenario(
+def create_simulated_cluster(
     scenario: Scenario,
-    keep: Callable[[str, bytes], None] | None,
-    watch: Watching | None = None,
+    save_events: Callable[[str, bytes], None] | None,
+    observer: StepObserver | None = None,
     coverage: Coverage | None = None,
 ) -> SimulatedCluster:
     """The cluster that a scenario runs on. `watch` None: who watches by default, all invariants or, by lines, nobody.
@@ -65,15 +65,15 @@ def open_scenario(
         workers=plan.concurrency,
         seed=plan.seed,
         conditions=scenario.conditions,
-        build=build_named(plan.build),
-        watch=watch or (Watching() if scenario.by_lines else InvariantWatch()),
+        build=resolve_build(plan.build),
+        observer=observer or (StepObserver() if scenario.black_box else InvariantChecker()),
         salt=scenario.salt,
-        keep=keep,
+        save_events=save_events,
         coverage=coverage,
-        other=build_named(plan.other_build) if plan.other_build else None,
+        other_build=resolve_build(plan.other_build) if plan.other_build else None,
     )
 
 
-def logs_of(cluster: SimulatedCluster) -> list[Log]:
+def collect_raft_logs(cluster: SimulatedCluster) -> list[Log]:
     """Those of all nodes that ever ran."""
-    return [host.core.log for host in cluster.hosts.values() if host.life]
+    return [host.core.log for host in cluster.hosts.values() if host.start_count]

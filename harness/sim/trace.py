@@ -23,7 +23,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.sim.env.host import Host, Watching
+from splitbrain.harness.sim.env.host import SimulatedHost, StepObserver
 from splitbrain.raftnode.messages import (
     AppendEntries,
     AppendReply,
@@ -48,10 +48,10 @@ _STATE = ("role", "term", "vote", "leader", "last", "commit", "applied", "durabl
 _state = attrgetter("role", "term", "vote", "leader", "log.last_index", "commit", "applied", "durable")  # of a core
 
 
-class Trace(Watching):
+class TraceRecorder(StepObserver):
     """Keeps a record of everything that the watch inside of it is told."""
 
-    def __init__(self, inside: Watching) -> None:
+    def __init__(self, inside: StepObserver) -> None:
         self.records: list[dict[str, Any]] = []
         self._inside = inside
         self._sent: dict[bytes, int] = {}  # message, its receiver with it -> its last send
@@ -59,15 +59,15 @@ class Trace(Watching):
         self._step: dict[str, int] = {}  # node -> its last step
         self._asked: dict[tuple[str, int], int] = {}  # (node, persist) -> the step that asked for it
 
-    def _add(self, host: Host, kind: str, cause: Sequence[int], **more: Any) -> int:
+    def _add(self, host: SimulatedHost, kind: str, cause: Sequence[int], **more: Any) -> int:
         number = len(self.records)
-        record: dict[str, Any] = {"i": number, "t": host.world.now, "n": host.id, "k": kind}
+        record: dict[str, Any] = {"i": number, "t": host.scheduler.now_ns, "n": host.id, "k": kind}
         if cause:
             record["c"] = list(cause)
         self.records.append({**record, **more})
         return number
 
-    def after(self, host: Host, event: Event, effects: list[Effect]) -> None:
+    def on_step(self, host: SimulatedHost, event: Event, effects: list[Effect]) -> None:
         causes = []
         kinds = [type(event).__name__]
         if isinstance(event, Arrived):
@@ -84,47 +84,47 @@ class Trace(Watching):
         for effect in effects:
             if isinstance(effect, Persist):
                 self._asked[host.id, effect.number] = number
-        self._inside.after(host, event, effects)
+        self._inside.on_step(host, event, effects)
 
-    def durable(self, host: Host, batch: Sequence[Persist]) -> None:
+    def on_durable(self, host: SimulatedHost, batch: Sequence[Persist]) -> None:
         last = batch[-1].number
         self._add(host, "durable", [self._asked[host.id, last]] if (host.id, last) in self._asked else [], p=last)
-        self._inside.durable(host, batch)
+        self._inside.on_durable(host, batch)
 
-    def left(self, host: Host, effects: Sequence[Send | Reply]) -> None:
+    def on_send(self, host: SimulatedHost, effects: Sequence[Send | Reply]) -> None:
         cause = [self._step[host.id]] if host.id in self._step else []
         for effect in effects:
             if isinstance(effect, Send):
-                number = self._add(host, "send", cause, to=effect.to, m=shown(effect.message))
+                number = self._add(host, "send", cause, to=effect.to, m=summarize_message(effect.message))
                 self._sent[_letter(effect.to, effect.message)] = number
             else:
                 self._add(host, "answer", cause, a=type(effect.outcome).__name__)
-        self._inside.left(host, effects)
+        self._inside.on_send(host, effects)
 
-    def crashed(self, host: Host) -> None:
+    def on_crash(self, host: SimulatedHost) -> None:
         self._add(host, "down", [])
-        self._inside.crashed(host)
+        self._inside.on_crash(host)
 
-    def restarted(self, host: Host, recovered: Recovered) -> None:
+    def on_restart(self, host: SimulatedHost, recovered: Recovered) -> None:
         state = _state(host.core)
         self._before[host.id] = state
         self._step[host.id] = self._add(host, "up", [], d=dict(zip(_STATE, state, strict=True)))
-        self._inside.restarted(host, recovered)
+        self._inside.on_restart(host, recovered)
 
-    def replaced(self, host: Host) -> None:
+    def on_disk_replaced(self, host: SimulatedHost) -> None:
         """What it does next it does as another node."""
-        self._inside.replaced(host)
+        self._inside.on_disk_replaced(host)
 
-    def everything(self) -> None:
+    def run_full_check(self) -> None:
         """The last look is the inside's."""
-        self._inside.everything()
+        self._inside.run_full_check()
 
 
 def _letter(to: str, message: Message) -> bytes:
     return _key([to, message])
 
 
-def shown(message: Message) -> list[Any]:
+def summarize_message(message: Message) -> list[Any]:
     """A message as its kind and its numbers: terms, indexes, rounds; entries by their count."""
     match message:
         case RequestVote():

@@ -14,7 +14,7 @@ class HostError(Exception):
     """The kernel refused a request, or a helper process has ended. The message says what to do about it."""
 
 
-def known(what: str, name: str, names: Collection[str], listed: Collection[str] = ()) -> str:
+def require_known_name(what: str, name: str, names: Collection[str], listed: Collection[str] = ()) -> str:
     """`name`, if it is one of `names`; else a UsageError that names the nearest ones, or those that are to be listed."""
     if name in names:
         return name

@@ -12,31 +12,31 @@ from uuid import uuid4
 
 import msgspec
 
-DAMAGED = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+JSON_DECODE_ERRORS = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 """What it raises to decode JSON that is damaged."""
-UNREADABLE = (OSError, *DAMAGED)
+JSON_READ_ERRORS = (OSError, *JSON_DECODE_ERRORS)
 
-LOCK = ".lock"
+LOCK_FILE_NAME = ".lock"
 
 
-def draft_of(path: Path) -> Path:
+def temporary_path_for(path: Path) -> Path:
     """Where to write what will replace a file; two runs that end at the same moment do not meet there."""
     return path.with_name(f"{path.name}.{uuid4().hex}.new")
 
 
-def write_whole(path: Path, text: str) -> Path:
+def write_atomically(path: Path, text: str) -> Path:
     """Writes a file so that a reader sees the old one or the new one."""
-    draft = draft_of(path)
+    draft = temporary_path_for(path)
     draft.write_text(text, encoding="utf-8")
     return draft.replace(path)
 
 
-def open_to_all(folder: Path) -> bool:
+def is_traversable_by_all_users(folder: Path) -> bool:
     """Whether every user may pass through a folder, and through those above it."""
     return all(each.stat().st_mode & stat.S_IXOTH for each in (folder, *folder.parents))
 
 
-def put_in_place(draft: Path, folder: Path) -> None:
+def rename_folder_unless_exists(draft: Path, folder: Path) -> None:
     """Gives a finished folder its name, unless another process was faster."""
     try:
         draft.rename(folder)
@@ -45,13 +45,13 @@ def put_in_place(draft: Path, folder: Path) -> None:
             raise
 
 
-def as_text(path: Path | str) -> str:
+def path_to_text(path: Path | str) -> str:
     """A path with a question mark for each byte that is no text."""
     return str(path).encode(errors="replace").decode()
 
 
 @contextlib.contextmanager
-def locked(folder: Path, *, wait: bool) -> Iterator[bool]:
+def lock_folder(folder: Path, *, wait: bool) -> Iterator[bool]:
     """Holds the lock of a folder; gives False if another process holds it and `wait` is off.
 
     The system releases the lock when its process dies. If the file system has no locks, everybody gets True.
@@ -59,7 +59,7 @@ def locked(folder: Path, *, wait: bool) -> Iterator[bool]:
     Raises:
         OSError: there is no such folder, or nothing can be written there.
     """
-    file = _opened(folder / LOCK)
+    file = _opened(folder / LOCK_FILE_NAME)
     try:
         yield _taken(file, wait=wait)
     finally:

@@ -15,11 +15,11 @@ from rich.text import Text
 
 from splitbrain.harness.util.text import escape_for_terminal
 
-LONGEST_SILENCE = 10.0  # seconds of wall clock; a simulated second can take longer than one
+MAX_SILENCE_SECONDS = 10.0  # seconds of wall clock; a simulated second can take longer than one
 OF_SECONDS = "{task.completed:4.1f} of {task.total:g} s {task.description}"
 
 
-class Screen(Console):
+class EscapingConsole(Console):
     """A console for text that others wrote, and whose reader may leave (`| head`)."""
 
     def render_str(self, text: str, **options: Any) -> Text:
@@ -38,21 +38,21 @@ class EscapingFormatter(logging.Formatter):
         return escape_for_terminal(super().format(record))
 
 
-class Watcher:
+class ProgressReporter:
     """Who watches a run."""
 
-    def say(self, sentence: str) -> None:
+    def print_message(self, sentence: str) -> None:
         """Something worth a line happened."""
 
-    def clock(self, seconds: float, whole: float, state: str) -> None:
+    def update_progress(self, seconds: float, whole: float, state: str) -> None:
         """So far of so many seconds are over; `state` says what is going on."""
 
 
-class Quiet(Watcher):
+class SilentProgress(ProgressReporter):
     """Nobody watches."""
 
 
-class Lines(Watcher):
+class LineProgress(ProgressReporter):
     """Plain lines, for a log: every sentence, and the state of things every five seconds of the run's clock or ten of ours."""
 
     def __init__(self, console: Console) -> None:
@@ -60,19 +60,19 @@ class Lines(Watcher):
         self._next = 5.0
         self._spoken = time.monotonic()
 
-    def say(self, sentence: str) -> None:
+    def print_message(self, sentence: str) -> None:
         self._next = 5.0 if "waiting for the first leader" in sentence else self._next
         self._spoken = time.monotonic()
         self._console.print(sentence, markup=False, highlight=False, soft_wrap=True)
 
-    def clock(self, seconds: float, whole: float, state: str) -> None:
-        if seconds >= self._next or time.monotonic() >= self._spoken + LONGEST_SILENCE:
+    def update_progress(self, seconds: float, whole: float, state: str) -> None:
+        if seconds >= self._next or time.monotonic() >= self._spoken + MAX_SILENCE_SECONDS:
             self._next, self._spoken = seconds - seconds % 5 + 5, time.monotonic()
             text = f"{seconds:5.1f} of {round(whole, 1):g} s: {state}"
             self._console.print(text, markup=False, highlight=False, soft_wrap=True)
 
 
-class Bar(Watcher):
+class ProgressBar(ProgressReporter):
     """A progress bar for a terminal; it is gone when the work is done. `threaded`: a thread of its own draws it."""
 
     def __init__(self, console: Console, text: str = OF_SECONDS, *, threaded: bool = True) -> None:
@@ -82,11 +82,11 @@ class Bar(Watcher):
         self._task: TaskID | None = None
         self._console = console
 
-    def say(self, sentence: str) -> None:
+    def print_message(self, sentence: str) -> None:
         self.stop()
         self._console.print(sentence, markup=False, highlight=False, soft_wrap=True)
 
-    def clock(self, seconds: float, whole: float | None, state: str) -> None:
+    def update_progress(self, seconds: float, whole: float | None, state: str) -> None:
         """`whole` None: nobody knows how much there is to do."""
         total = whole and round(whole, 1)
         if self._task is None:
@@ -102,7 +102,7 @@ class Bar(Watcher):
             self._task = None
 
 
-def watcher() -> Watcher:
+def make_progress_reporter() -> ProgressReporter:
     """A bar where standard error is a terminal, else plain lines."""
-    console = Screen(stderr=True)
-    return Bar(console) if console.is_terminal else Lines(console)
+    console = EscapingConsole(stderr=True)
+    return ProgressBar(console) if console.is_terminal else LineProgress(console)

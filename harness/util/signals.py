@@ -12,7 +12,7 @@ import signal
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 @dataclass
@@ -25,19 +25,19 @@ class _Wish:
 _wish = _Wish()
 
 
-def listen() -> None:
+def install_signal_handlers() -> None:
     """From now on each of the signals is a wish to stop, unless this process was started to ignore it (nohup).
 
     One that came while this process started was kept by `./splitbrain`, and is heard now.
     """
     _wish.terminals = tuple(stream for stream in (1, 2) if os.isatty(stream))
-    for number in SIGNALS:
+    for number in STOP_SIGNALS:
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, _heard)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
 
 
-def forked() -> None:
+def reset_interrupts_after_fork() -> None:
     """Called in a process that was forked: what its parent holds back is not its own."""
     _wish.holders, _wish.waiting = 0, False
 
@@ -46,7 +46,7 @@ def _heard(number: int, _frame: object) -> None:
     if number == signal.SIGHUP:
         # The terminal is gone: what is still said to it must not fail, since things remain to be taken down.
         for stream in _wish.terminals:
-            write_to_nobody(stream)
+            redirect_to_devnull(stream)
     if _wish.holders:
         _wish.waiting = True
         return
@@ -54,7 +54,7 @@ def _heard(number: int, _frame: object) -> None:
 
 
 @contextlib.contextmanager
-def held_back() -> Iterator[None]:
+def defer_interrupts() -> Iterator[None]:
     """While this lasts a wish to stop waits; at the end it is heard (once, however often it was made)."""
     _wish.holders += 1
     try:
@@ -66,7 +66,7 @@ def held_back() -> Iterator[None]:
             raise KeyboardInterrupt
 
 
-def write_to_nobody(stream: int) -> None:
+def redirect_to_devnull(stream: int) -> None:
     """Lets what is written to a file descriptor, whose reader is gone, go nowhere from now on."""
     nobody = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nobody, stream)

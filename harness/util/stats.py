@@ -17,7 +17,7 @@ class Estimate(msgspec.Struct, frozen=True):
     high: float | None = None
 
 
-def wilson(hits: int, tries: int) -> Estimate:
+def wilson_interval(hits: int, tries: int) -> Estimate:
     """The rate hits / tries with Wilson's score interval, which also holds for 0 of 5 and 5 of 5.
 
     E. B. Wilson, "Probable inference, the law of succession, and statistical inference", JASA 22 (1927).
@@ -33,7 +33,7 @@ def wilson(hits: int, tries: int) -> Estimate:
     return Estimate(rate, low if hits else 0.0, high if hits < tries else 1.0)  # not 3e-17, by rounding
 
 
-def more_often(hits: tuple[int, int], tries: tuple[int, int]) -> float:
+def fisher_exact_p_value(hits: tuple[int, int], tries: tuple[int, int]) -> float:
     """How likely it is by chance alone that the second side has so many more hits than the first: Fisher's exact test, one-sided."""
     both = sum(hits)
     ways = math.comb(sum(tries), both)
@@ -43,11 +43,11 @@ def more_often(hits: tuple[int, int], tries: tuple[int, int]) -> float:
 
 OFTEN, SELDOM = 0.8, 0.4  # rates that few runs can tell apart
 MISTAKEN = 0.15  # how often at most that goes wrong
-UNMEASURED = 10  # runs of what fails nobody knows how often
+DEFAULT_RUNS_TO_REPRODUCE = 10  # runs of what fails nobody knows how often
 ENOUGH = 8  # runs after which the likelier of the two counts
 
 
-def is_often(failed: int, tried: int) -> bool | None:
+def is_frequent_failure(failed: int, tried: int) -> bool | None:
     """Whether something fails often rather than seldom; None: more runs are needed. Three failures in a row are enough, or two runs without any.
 
     A. Wald, "Sequential tests of statistical hypotheses", Annals of Mathematical Statistics 16 (1945).
@@ -56,7 +56,7 @@ def is_often(failed: int, tried: int) -> bool | None:
     return None if tried < ENOUGH and abs(evidence) < math.log((1 - MISTAKEN) / MISTAKEN) else evidence > 0
 
 
-def runs_to_show(failed: int, tried: int, error: float = 0.01) -> int:
+def runs_needed_to_reproduce(failed: int, tried: int, error: float = 0.01) -> int:
     """How many runs show a failure again that came in `failed` of `tried` runs, but for `error` of all cases.
 
     The rate itself is known from few runs only. So this is the chance of so many passes in a row over all rates that fit them (Laplace's rule

@@ -16,11 +16,11 @@ MARKUP = re.compile(r"[\\`*<&|~]|(?<![^\W_])_|_(?![^\W_])|\](?=[(\[:])")
 # have a backslash before the bracket.
 WORKFLOW_COMMAND = re.compile(r"^[^\S\n]*:(?=:[A-Za-z][\w-]*(?: .*)?::)|#(?=#\\*\[)", re.MULTILINE)
 
-KEPT = {True: "kept", False: "broken", None: "not seen"}
+PROPERTY_STATUS_LABELS = {True: "kept", False: "broken", None: "not seen"}
 """Whether a property of consensus held in a run."""
 
 
-def counted(number: int, noun: str, plural: str = "") -> str:
+def format_count(number: int, noun: str, plural: str = "") -> str:
     """`1 seed`, `12,000 seeds`; `plural`: that of a noun that takes more than an s."""
     return f"{number:,} {noun if number == 1 else plural or f'{noun}s'}"
 
@@ -30,23 +30,23 @@ def escape_for_terminal(text: str) -> str:
     return WORKFLOW_COMMAND.sub(lambda match: f"{match[0][:-1]}\\x{ord(match[0][-1]):02x}", escape_controls(text))
 
 
-def markdown(text: str) -> str:
+def escape_markdown(text: str) -> str:
     """Text of others as Markdown shows it unchanged, on one line: no HTML, no links and no cells of a table."""
     return MARKUP.sub(r"\\\g<0>", " ".join(escape_controls(text).split()))
 
 
-def markdown_code(text: str) -> str:
+def format_markdown_code(text: str) -> str:
     """The same for a command: as code, between more backticks than it has itself."""
     fence = "`" * (1 + max(map(len, re.findall("`+", text)), default=0))
     space = " " if "`" in text else ""
     return f"{fence}{space}{' '.join(escape_controls(text).split())}{space}{fence}"
 
 
-def toml(value: Any) -> str:
+def format_toml_value(value: Any) -> str:
     """A number, a string or a list of one of them as TOML has it: JSON's escapes are some of those, but that DEL must be one."""
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
 
 
-def joined(names: Sequence[str]) -> str:
+def join_with_and(names: Sequence[str]) -> str:
     """`n1, n2 and n3`."""
     return ", ".join(names[:-1]) + (f" and {names[-1]}" if len(names) > 1 else (names[-1] if names else ""))

@@ -13,7 +13,7 @@ LOOK_SECONDS = 0.01
 SOON = SECOND // 10  # after both are there: until then each has seen the other
 
 
-def in_parallel(function: Callable[[Any], Any], items: Sequence[Any]) -> list[Any]:
+def map_in_threads(function: Callable[[Any], Any], items: Sequence[Any]) -> list[Any]:
     """`function` of every item; the first exception is raised after all have ended."""
     if not items:
         return []
@@ -21,10 +21,10 @@ def in_parallel(function: Callable[[Any], Any], items: Sequence[Any]) -> list[An
         return [future.result() for future in [threads.submit(function, item) for item in items]]
 
 
-def meet(mine: Path, other: Path, seconds: float) -> bool:
+def wait_at_file_barrier(mine: Path, other: Path, timeout_seconds: float) -> bool:
     """Waits for the other one, which calls this with the same files, and returns with it; False: it has not come in time."""
     mine.touch()
-    end = time.monotonic() + seconds
+    end = time.monotonic() + timeout_seconds
     while not other.exists():
         if time.monotonic() > end:
             return False

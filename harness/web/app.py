@@ -23,16 +23,16 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from splitbrain.harness.campaigns.compare.result import Comparison, render_page
-from splitbrain.harness.reports.index import CHOICES, UNFINISHED, Entry, choices, tally
-from splitbrain.harness.reports.templates import page_of
-from splitbrain.harness.util.files import UNREADABLE, as_text
-from splitbrain.harness.web.live_runs import Live, kinds, trends
+from splitbrain.harness.campaigns.compare.result import Comparison, render_comparison_page
+from splitbrain.harness.reports.run_index import CHOICES, UNFINISHED, RunIndexRow, choices, tally
+from splitbrain.harness.reports.templates import render_html_page
+from splitbrain.harness.util.files import JSON_READ_ERRORS, path_to_text
+from splitbrain.harness.web.live_runs import LiveRunIndex, kinds, trends
 
-PAGE = 100  # runs of one page
+RUNS_PER_PAGE = 100  # runs of one page
 BEAT = 1.0  # seconds between two looks at what is under way
 COOKIE = "splitbrain"
-LOOPBACK = ["localhost", "127.0.0.1", "[::1]"]
+LOOPBACK_HOSTS = ["localhost", "127.0.0.1", "[::1]"]
 """The names by which a browser may call a site without a token; another one would be somebody else's page that leads here."""
 
 
@@ -62,16 +62,16 @@ class Guard:
         return secrets.compare_digest(given.encode(), self._token.encode())
 
 
-def site(results: Path, token: str = "", host: str = "localhost") -> Starlette:
+def create_results_app(results: Path, token: str = "", host: str = "localhost") -> Starlette:
     """The application; without a token it answers only who calls it by a name of this machine itself, or by `host`."""
-    shelf = Live(results)
-    shelf.entries()  # reading them all takes a moment, which the first page should not
+    shelf = LiveRunIndex(results)
+    shelf.list_runs()  # reading them all takes a moment, which the first page should not
 
     def listed(request: Request) -> Response:
         return HTMLResponse(_list(shelf, dict(request.query_params)))
 
     def rows(request: Request) -> Response:
-        return JSONResponse(msgspec.to_builtins(_chosen(shelf.entries(), dict(request.query_params))))
+        return JSONResponse(msgspec.to_builtins(_chosen(shelf.list_runs(), dict(request.query_params))))
 
     def live(request: Request) -> Response:
         return StreamingResponse(_live(shelf, request.is_disconnected), media_type="text/event-stream")
@@ -89,18 +89,18 @@ def site(results: Path, token: str = "", host: str = "localhost") -> Starlette:
         middleware=[
             Middleware(Guard, token=token)
             if token
-            else Middleware(TrustedHostMiddleware, allowed_hosts=[*LOOPBACK, host])
+            else Middleware(TrustedHostMiddleware, allowed_hosts=[*LOOPBACK_HOSTS, host])
         ],
     )
 
 
-def _chosen(entries: list[Entry], asked: dict[str, str]) -> list[Entry]:
+def _chosen(entries: list[RunIndexRow], asked: dict[str, str]) -> list[RunIndexRow]:
     """Those that all filters of an address let through."""
     words = asked.get("search", "").lower().split()
     fields = {field: asked[field] for field in CHOICES.values() if asked.get(field)}
     kind = asked.get("kind", "")
 
-    def fits(entry: Entry) -> bool:
+    def fits(entry: RunIndexRow) -> bool:
         if any(value not in getattr(entry, field).split(", ") for field, value in fields.items()):
             return False
         if kind and entry.kind != kind:
@@ -111,22 +111,22 @@ def _chosen(entries: list[Entry], asked: dict[str, str]) -> list[Entry]:
     return [entry for entry in entries if fits(entry)] if words or fields or kind else entries
 
 
-def _list(shelf: Live, asked: dict[str, str]) -> str:
-    entries = shelf.entries()
+def _list(shelf: LiveRunIndex, asked: dict[str, str]) -> str:
+    entries = shelf.list_runs()
     found = _chosen(entries, asked)
     page = int(asked["page"][:9]) if asked.get("page", "").isdecimal() else 1
-    last = max(1, -(-len(found) // PAGE))
+    last = max(1, -(-len(found) // RUNS_PER_PAGE))
     page = min(max(page, 1), last)
     kept = {name: value for name, value in asked.items() if value and name != "page"}
     comparisons = sorted((path.parent.name for path in shelf.results.glob("compare-*/compare.json")), reverse=True)
-    return page_of(
+    return render_html_page(
         "serve.html",
         styles=["serve.css"],
         scripts=["serve.js"],
         title="Splitbrain runs",
         asked=asked,
         mark=_mark(entries),
-        runs=found[(page - 1) * PAGE : page * PAGE],
+        runs=found[(page - 1) * RUNS_PER_PAGE : page * RUNS_PER_PAGE],
         found=len(found),
         whole=len(entries),
         page=page,
@@ -140,16 +140,16 @@ def _list(shelf: Live, asked: dict[str, str]) -> str:
     )
 
 
-def _mark(entries: list[Entry]) -> str:
+def _mark(entries: list[RunIndexRow]) -> str:
     """Another one when a run has come, or has ended."""
     return f"{len(entries)}-{sum(entry.outcome == UNFINISHED for entry in entries)}"
 
 
-async def _live(shelf: Live, gone: Callable[[], Awaitable[bool]]) -> AsyncIterator[str]:
+async def _live(shelf: LiveRunIndex, gone: Callable[[], Awaitable[bool]]) -> AsyncIterator[str]:
     """What is under way, whenever that changes, and whether there are other runs than before."""
     before = b""
     while not await gone():
-        now = await asyncio.to_thread(lambda: {"underway": shelf.underway(), "mark": _mark(shelf.entries())})
+        now = await asyncio.to_thread(lambda: {"underway": shelf.underway(), "mark": _mark(shelf.list_runs())})
         told = msgspec.json.encode(now)
         yield f"data: {told.decode()}\n\n" if told != before else ": nothing new\n\n"
         before = told
@@ -168,9 +168,9 @@ def _place(results: Path, *names: str) -> Path:
 def _comparison(results: Path, name: str) -> str:
     try:
         found = msgspec.json.decode((_place(results, name) / "compare.json").read_bytes(), type=Comparison)
-    except UNREADABLE as error:
+    except JSON_READ_ERRORS as error:
         raise HTTPException(404, f"there is no comparison {name}") from error
-    return render_page(found, f"/files/{name}/")
+    return render_comparison_page(found, f"/files/{name}/")
 
 
 def _folder(results: Path, path: str) -> str:
@@ -179,8 +179,8 @@ def _folder(results: Path, path: str) -> str:
     if not place.is_dir():
         raise HTTPException(404)
     names = sorted(f"{each.name}/" if each.is_dir() else each.name for each in place.iterdir())
-    named = [(as_text(name), quote(os.fsencode(name))) for name in names]
-    return page_of("folder.html", title=as_text(path), names=named)
+    named = [(path_to_text(name), quote(os.fsencode(name))) for name in names]
+    return render_html_page("folder.html", title=path_to_text(path), names=named)
 
 
 def _zip(results: Path, group: str, run: str) -> Response:

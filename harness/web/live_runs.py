@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.campaigns.failure_groups import FACTS, JOURNAL, outline
-from splitbrain.harness.reports.index import UNFINISHED, Entry, Shelf
-from splitbrain.harness.util.files import UNREADABLE
+from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE, METADATA_FILE, read_campaign_outline
+from splitbrain.harness.reports.run_index import UNFINISHED, RunIndex, RunIndexRow
+from splitbrain.harness.util.files import JSON_READ_ERRORS
 
 LIVELY = 20.0  # seconds: a run that has written nothing for so long is not under way any more
 TAIL = 8192  # bytes of a history in which its last event stands
@@ -26,7 +26,7 @@ class Underway(msgspec.Struct, frozen=True):
     share: float | None = None  # of what there is to do
 
 
-class Live(Shelf):
+class LiveRunIndex(RunIndex):
     """The runs below a folder, and what is being done there at the moment."""
 
     def __init__(self, results: Path) -> None:
@@ -36,10 +36,10 @@ class Live(Shelf):
 
     def underway(self) -> list[Underway]:
         """What is being done at the moment."""
-        unfinished = [entry for entry in self.entries() if entry.outcome == UNFINISHED]
+        unfinished = [entry for entry in self.list_runs() if entry.outcome == UNFINISHED]
         runs = [(entry.campaign, told) for entry in unfinished if (told := _run(self.results / entry.run, entry))]
         lively = {campaign for campaign, _ in runs}
-        folders = [place.parent for place in self.results.glob(f"*/{FACTS}") if not place.parent.is_symlink()]
+        folders = [place.parent for place in self.results.glob(f"*/{METADATA_FILE}") if not place.parent.is_symlink()]
         campaigns = [self._campaign(each) for each in folders if each.name in lively or _is_lively(each)]
         return [*filter(None, campaigns), *(told for _, told in runs)]
 
@@ -48,20 +48,30 @@ class Live(Shelf):
         read, done, spent = self._journals.get(folder, (0, 0, 0.0))
         last = b""
         try:
-            facts = outline(folder)
-            with (folder / JOURNAL).open("rb") as journal:
+            facts = read_campaign_outline(folder)
+            with (folder / JOURNAL_FILE).open("rb") as journal:
                 journal.seek(read)
                 for line in journal:
                     if line.endswith(b"\n"):
                         read, done, last = read + len(line), done + 1, line
             spent = msgspec.json.decode(last, type=dict[str, Any])["at"] if last else spent
-        except (*UNREADABLE, KeyError):
+        except (*JSON_READ_ERRORS, KeyError):
             return None
         self._journals[folder] = read, done, spent
         if facts.ended:
             return None
-        share = spent / facts.seconds if facts.seconds else done / facts.asked if facts.asked else None
-        says = f"{done} of {facts.asked} runs" if facts.asked and not facts.seconds else f"{done} runs"
+        share = (
+            spent / facts.budget_seconds
+            if facts.budget_seconds
+            else done / facts.planned_jobs
+            if facts.planned_jobs
+            else None
+        )
+        says = (
+            f"{done} of {facts.planned_jobs} runs"
+            if facts.planned_jobs and not facts.budget_seconds
+            else f"{done} runs"
+        )
         return Underway(folder.name, says, share)
 
 
@@ -73,7 +83,7 @@ def _is_lively(folder: Path) -> bool:
         return False
 
 
-def _run(folder: Path, entry: Entry) -> Underway | None:
+def _run(folder: Path, entry: RunIndexRow) -> Underway | None:
     if not _is_lively(folder):
         return None
     says = f"{entry.build} on {entry.cluster}, seed {entry.seed}"
@@ -82,19 +92,19 @@ def _run(folder: Path, entry: Entry) -> Underway | None:
             file.seek(max(0, file.seek(0, os.SEEK_END) - TAIL))
             last = msgspec.json.decode(file.read().splitlines()[-2], type=dict[str, Any])
         says += f": {last['i'] + 1:,} events in {last['t'] / 1e9:.0f} s"
-    except (*UNREADABLE, IndexError, KeyError, TypeError):
+    except (*JSON_READ_ERRORS, IndexError, KeyError, TypeError):
         pass  # it has asked for nothing yet
     return Underway(entry.name, says)
 
 
-def kinds(entries: list[Entry]) -> list[tuple[str, int]]:
+def kinds(entries: list[RunIndexRow]) -> list[tuple[str, int]]:
     """The kinds of violations, the most frequent first."""
     return Counter(each.kind for each in entries if each.outcome == "violation").most_common(12)
 
 
-def trends(entries: list[Entry]) -> list[tuple[str, list[Entry]]]:
+def trends(entries: list[RunIndexRow]) -> list[tuple[str, list[RunIndexRow]]]:
     """The last runs of each build in the order in which they were made; the build that was run last comes first."""
-    by_build: dict[str, list[Entry]] = {}
+    by_build: dict[str, list[RunIndexRow]] = {}
     for each in sorted(entries, key=lambda each: each.name, reverse=True):
         by_build.setdefault(each.build, []).append(each)
     return [(build, runs[:40][::-1]) for build, runs in list(by_build.items())[:20]]

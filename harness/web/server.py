@@ -13,7 +13,7 @@ from splitbrain.harness.util.errors import UsageError
 LAST_WORDS_SECONDS = 1  # for pages that are open when it ends: some listen for ever
 
 
-def listen(app: ASGIApp, host: str, port: int, tell: str) -> None:
+def serve_until_interrupted(app: ASGIApp, host: str, port: int, tell: str) -> None:
     """Serves until it is interrupted; `tell` is said once it listens, with its address in the place of `{}`.
 
     Raises:

@@ -41,7 +41,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path, history: Any) -> Ite
     testing = importlib.import_module("splitbrain.harness.testing")
     with contextlib.ExitStack() as held:
         try:
-            started = held.enter_context(testing.leased(wanted, tmp_path, history))
+            started = held.enter_context(testing.open_test_cluster(wanted, tmp_path, history))
         except testing.UsageError as error:
             pytest.fail(f"@pytest.mark.splitbrain: {error}", pytrace=False)
         yield started
@@ -55,7 +55,7 @@ def replay(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[..., None
         __tracebackhide__ = True
         module = importlib.import_module("splitbrain.harness.failures.replay")
         try:
-            module.must_hold(request.path.parent / scenario, times, tmp_path, **more)
+            module.assert_scenario_passes(request.path.parent / scenario, times, tmp_path, **more)
         except module.UsageError as error:
             pytest.fail(str(error), pytrace=False)
 

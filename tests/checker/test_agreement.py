@@ -7,11 +7,8 @@ from collections.abc import Sequence
 from random import Random
 
 import pytest
-import referee
-import simulate
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from share import drawn, seeds
 
 from splitbrain.checker import algorithms
 from splitbrain.checker.budget import Budget, BudgetMeter
@@ -27,6 +24,9 @@ from splitbrain.checker.search.dispatch import ObjectSearch
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.search.sweep import Reductions, Sweep
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome, Valid
+from tests.support.checker import brute_force as referee
+from tests.support.checker import random_histories as simulate
+from tests.support.sampling import drawn, seeds
 
 REGISTER_SHAPES: list[simulate.Shape] = [
     ("read", None, None),

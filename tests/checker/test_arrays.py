@@ -6,8 +6,6 @@ from random import Random
 
 import numpy as np
 import pytest
-import simulate
-from share import seeds, some
 
 from splitbrain.checker.history import History, HistoryBuilder, HistoryError, Op
 from splitbrain.checker.models.base import Effect, Model, State, validate_operations
@@ -17,6 +15,8 @@ from splitbrain.checker.search import arrays
 from splitbrain.checker.search.arrays import TransitionTable, make_step_arrays
 from splitbrain.checker.search.kernels import step
 from splitbrain.checker.search.problem import Problem
+from tests.support.checker import random_histories as simulate
+from tests.support.sampling import seeds, some
 
 
 class _StepOnlyRegister(Model):

@@ -7,8 +7,6 @@ from typing import Any
 
 import msgspec
 import pytest
-import simulate
-from share import seeds
 
 from splitbrain.checker import Budget, History, Progress, check, make_model
 from splitbrain.checker.budget import BudgetMeter
@@ -17,6 +15,8 @@ from splitbrain.checker.history import OK, HistoryBuilder
 from splitbrain.checker.scheduling import batching, key_check
 from splitbrain.checker.search import batch
 from splitbrain.checker.verdict import VALID, Valid
+from tests.support.checker import random_histories as simulate
+from tests.support.sampling import seeds
 
 MODEL = make_model("cas-register")
 

@@ -9,11 +9,11 @@ import numpy as np
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from simulate import register_history
 
 from splitbrain.checker.columns import NEVER, OK_CODE, UNKNOWN
 from splitbrain.checker.history import History, HistoryBuilder, Op, freeze
 from splitbrain.checker.values import ValueTable, thaw
+from tests.support.checker.random_histories import register_history
 
 SCALARS = st.one_of(st.none(), st.booleans(), st.integers(-3, 3), st.sampled_from(["", "1", "nil", "map"]))
 VALUES: st.SearchStrategy[Any] = st.recursive(

@@ -17,7 +17,6 @@ from random import Random
 from typing import Any, Self
 
 import pytest
-import simulate
 
 from splitbrain import checker
 from splitbrain.checker import Interrupted, Op, Verdict, make_model
@@ -26,6 +25,7 @@ from splitbrain.checker.command import parse_memory_size
 from splitbrain.checker.formats import files
 from splitbrain.checker.verify_witness import find_witness_error
 from splitbrain.harness.__main__ import run_command_line
+from tests.support.checker import random_histories as simulate
 
 INVOKE = '{"i":0,"t":5,"type":"invoke","process":0,"f":"write","key":"k","value":1}\n'
 OK = '{"i":1,"t":6,"type":"ok","process":0,"f":"write","key":"k","value":1}\n'

@@ -10,14 +10,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 
-import forced
 import msgspec
 import pytest
-import referee
-import simulate
-import tables
 import test_agreement
-from share import seeds, some
 from test_agreement import LIST_SHAPES, LOCK_SHAPES, REGISTER_SHAPES, STRING_SHAPES
 
 from splitbrain.checker import algorithms, by_key, check
@@ -37,6 +32,11 @@ from splitbrain.checker.search.dispatch import ObjectSearch
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.transactions.jit import compile_threshold
 from splitbrain.checker.verdict import GaveUp, Invalid, Valid
+from tests.support.checker import brute_force as referee
+from tests.support.checker import compiled_path as forced
+from tests.support.checker import random_histories as simulate
+from tests.support.checker import random_models as tables
+from tests.support.sampling import seeds, some
 
 
 def make_meter() -> BudgetMeter:
@@ -298,8 +298,8 @@ def _stderr_of(program: str, **environment: str) -> str:
 _CHECK_RANDOM_HISTORY = """
 import sys
 from random import Random
-import simulate
-import tables
+from tests.support.checker import random_histories as simulate
+from tests.support.checker import random_models as tables
 import test_agreement
 from splitbrain.checker import check, make_model
 history = simulate.register_history(Random(1), operations={operations}, clients=4, unanswered=0.05, values=3)

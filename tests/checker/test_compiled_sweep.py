@@ -9,9 +9,6 @@ from random import Random
 import msgspec
 import numpy as np
 import pytest
-import referee
-import simulate
-from share import seeds
 from test_agreement import LIST_SHAPES, LOCK_SHAPES, REGISTER_SHAPES, STRING_SHAPES
 from test_compiled import make_meter
 
@@ -28,6 +25,9 @@ from splitbrain.checker.search.compiled_sweep import CompiledSweep
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.search.sweep import ALL_REDUCTIONS, Reductions
 from splitbrain.checker.verdict import GaveUp
+from tests.support.checker import brute_force as referee
+from tests.support.checker import random_histories as simulate
+from tests.support.sampling import seeds
 
 MODELS: list[Model] = [Register(), Register(), AppendList(), KeyValueStrings(), Mutex()]
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-import families
 import pytest
-import referee
-import simulate
-from share import seeds, some
 
 from splitbrain.checker import Budget, check
 from splitbrain.checker.explain import phrases
 from splitbrain.checker.history import History, Op
 from splitbrain.checker.models.catalog import make_model
+from tests.support.checker import brute_force as referee
+from tests.support.checker import model_operations as families
+from tests.support.checker import random_histories as simulate
+from tests.support.sampling import seeds, some
 
 
 @pytest.mark.parametrize(

@@ -5,14 +5,14 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-import atomic
 import msgspec
 import pytest
-import referee
-from share import seeds
 
 from splitbrain.checker import Budget, History, HistoryError, Op, check, make_model
 from splitbrain.checker.models.etcd import Etcd, EtcdState, comparable_value, to_register_operations
+from tests.support.checker import atomic_histories as atomic
+from tests.support.checker import brute_force as referee
+from tests.support.sampling import seeds
 
 Request = tuple[str, dict[str, Any]]
 """A function and its argument."""

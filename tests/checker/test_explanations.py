@@ -10,9 +10,6 @@ from typing import Any
 
 import msgspec
 import pytest
-import referee
-import simulate
-from share import seeds, some
 
 from splitbrain.checker import History, Op, Verdict, check
 from splitbrain.checker.explain import explanation, phrases
@@ -23,6 +20,9 @@ from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.strings import KeyValueStrings
+from tests.support.checker import brute_force as referee
+from tests.support.checker import random_histories as simulate
+from tests.support.sampling import seeds, some
 
 MODELS: list[Model] = [Register(), Register(0), AppendList(), KeyValueStrings(), Mutex()]
 

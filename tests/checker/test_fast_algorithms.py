@@ -6,11 +6,7 @@ import itertools
 from collections.abc import Callable, Sequence
 from random import Random
 
-import families
 import pytest
-import referee
-import simulate
-from share import seeds, some
 
 from splitbrain.checker import check
 from splitbrain.checker.budget import Budget, BudgetMeter, OutOfBudgetError
@@ -22,6 +18,10 @@ from splitbrain.checker.search import depth
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.search.sweep import Sweep
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome, Valid
+from tests.support.checker import brute_force as referee
+from tests.support.checker import model_operations as families
+from tests.support.checker import random_histories as simulate
+from tests.support.sampling import seeds, some
 
 
 def make_meter() -> BudgetMeter:

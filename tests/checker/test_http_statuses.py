@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from concurrent_clients import sequential_events
 
 from splitbrain.checker import HistoryError
 from splitbrain.checker.command import check_file
+from tests.support.checker.concurrent_clients import sequential_events
 
 Row = tuple[str, Any, Any, Any]
 """The function, its argument, its result and its status."""

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 import typer
-from source_tree import ROOT
 
 from splitbrain.checker import History, HistoryError, ModelError, Verdict, check
 from splitbrain.checker.__main__ import main
@@ -21,6 +20,7 @@ from splitbrain.checker.models.catalog import make_model
 from splitbrain.checker.tail import FollowOptions, follow_file
 from splitbrain.checker.unused_fields import find_unused_fields
 from splitbrain.harness.commands import check as check_command
+from tests.support.source_tree import ROOT
 
 EVENTS: list[dict[str, Any]] = [
     {"process": 0, "type": "invoke", "f": "write", "value": 1, "ttl": 30},

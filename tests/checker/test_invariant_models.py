@@ -7,11 +7,11 @@ from random import Random
 from typing import Any
 
 import pytest
-from plainly import REFERENCE_CHECKERS
-from share import seeds
 
 from splitbrain.checker import Budget, Checker, History, ModelError, Op, check, make_model
 from splitbrain.checker.models.catalog import infer_model_name
+from tests.support.checker.naive_checkers import REFERENCE_CHECKERS
+from tests.support.sampling import seeds
 
 
 def event_history(*events: tuple[int, str, str, Any]) -> History:

@@ -9,11 +9,11 @@ from typing import Any
 
 import msgspec
 import pytest
-from share import seeds
 
 from splitbrain.checker import History, HistoryError, Op, Verdict, check, make_model
 from splitbrain.checker.formats.files import FORMATS, loads
 from splitbrain.checker.models.catalog import infer_model_name
+from tests.support.sampling import seeds
 
 
 def send(*messages: tuple[str, int | None, int]) -> tuple[str, list[Any]]:

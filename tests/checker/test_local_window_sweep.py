@@ -5,13 +5,13 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-import referee
-import simulate
-from share import seeds, some
 
 from splitbrain.checker import History, Op, Verdict, check
 from splitbrain.checker.explain import explanation
 from splitbrain.checker.models.registers import Register
+from tests.support.checker import brute_force as referee
+from tests.support.checker import random_histories as simulate
+from tests.support.sampling import seeds, some
 
 
 @pytest.fixture(autouse=True)

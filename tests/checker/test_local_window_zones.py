@@ -9,14 +9,14 @@ from typing import Any
 
 import msgspec
 import pytest
-import simulate
-from share import seeds, some
 
 from splitbrain.checker import Budget, History, Op, Verdict, by_key, check
 from splitbrain.checker.explain import explanation, local_window, phrases
 from splitbrain.checker.history import FAIL, OK, HistoryBuilder
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.sessions import guarantees
+from tests.support.checker import random_histories as simulate
+from tests.support.sampling import seeds, some
 
 
 def written_value(op: Op) -> Any:

@@ -13,11 +13,8 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any
 
-import atomic
 import msgspec
 import pytest
-import referee
-from atomic import DEPENDENCY_GRAPH_MODELS, MACHINES, HistorySize, Machine
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
@@ -25,6 +22,9 @@ from splitbrain.checker import Budget, History, Op, check
 from splitbrain.checker.check import find_witness
 from splitbrain.checker.history import FAIL, INFO, OK
 from splitbrain.checker.models.base import State
+from tests.support.checker import atomic_histories as atomic
+from tests.support.checker import brute_force as referee
+from tests.support.checker.atomic_histories import DEPENDENCY_GRAPH_MODELS, MACHINES, HistorySize, Machine
 
 pytestmark = pytest.mark.thorough
 

@@ -9,11 +9,8 @@ from typing import Any
 
 import msgspec
 import pytest
-import referee
-import simulate
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from share import seeds, some
 
 from splitbrain.checker import MODELS as CATALOG
 from splitbrain.checker import Budget, History, HistoryError, ModelError, Op, Verdict, check, make_model
@@ -27,6 +24,9 @@ from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.strings import KeyValueStrings
 from splitbrain.checker.search.arrays import Refuted
+from tests.support.checker import brute_force as referee
+from tests.support.checker import random_histories as simulate
+from tests.support.sampling import seeds, some
 
 MODELS: list[Model] = [Register(), Register(0), AppendList(), KeyValueStrings(), Mutex()]
 

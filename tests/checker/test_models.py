@@ -7,8 +7,6 @@ from random import Random
 from typing import Any
 
 import pytest
-import simulate
-from share import seeds
 
 from splitbrain.checker.history import History, HistoryError, Op
 from splitbrain.checker.models.base import NOTHING, Model, ModelError, needs_whole_history, validate_operations
@@ -23,6 +21,8 @@ from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.sets import ElementSet, GrowOnlySet
 from splitbrain.checker.models.strings import KeyValueStrings
 from splitbrain.checker.search.problem import Problem
+from tests.support.checker import random_histories as simulate
+from tests.support.sampling import seeds
 
 SINGLE = sorted(name for name, model in MODELS.items() if not needs_whole_history(model))
 """The models of single objects; those that check whole histories have separate tests."""

@@ -8,10 +8,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-import mutants
 import pytest
-from share import THOROUGH, drawn
-from source_tree import ROOT
+
+from tests.support.checker import checker_mutants as mutants
+from tests.support.sampling import THOROUGH, drawn
+from tests.support.source_tree import ROOT
 
 HERE = Path(__file__).parent
 pytestmark = pytest.mark.timeout(7200)  # Takes two minutes on an idle core.

@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-import published
 import pytest
 
 from splitbrain.checker.budget import Budget
+from tests.support.checker import published_histories as published
 
 PORCUPINE_LOGS = Path(__file__).parent / "porcupine"
 """The etcd and key-value logs from Porcupine's tests. The folder includes their MIT licence."""

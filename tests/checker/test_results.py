@@ -8,9 +8,7 @@ from itertools import count
 from random import Random
 from typing import Any
 
-import forced
 import pytest
-from concurrent_clients import Event, record_history, sequential_events
 
 from splitbrain.checker import Budget, Checker, History, Model, ModelError, Op, Verdict, check, make_model
 from splitbrain.checker.budget import BudgetMeter
@@ -22,6 +20,8 @@ from splitbrain.checker.models.catalog import infer_model_name
 from splitbrain.checker.models.results import interpretations
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.verdict import Invalid, Valid
+from tests.support.checker import compiled_path as forced
+from tests.support.checker.concurrent_clients import Event, record_history, sequential_events
 
 Step = tuple[str, Any, Any]
 

@@ -9,7 +9,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from share import seeds, some
 
 from splitbrain.checker import History, Op, check
 from splitbrain.checker.history import FAIL, INFO, OK
@@ -23,6 +22,7 @@ from splitbrain.checker.sessions.definitions import (
     WRITES_FOLLOW_READS,
 )
 from splitbrain.checker.sessions.guarantees import analyze_object
+from tests.support.sampling import seeds, some
 
 FOREVER = 10**6
 """A time after every operation of the random histories."""

@@ -7,11 +7,8 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Any
 
-import families
 import msgspec
 import pytest
-import simulate
-from share import seeds, some
 
 from splitbrain.checker import Budget, Checker, History, HistoryError, Model, Op, Verdict, check, make_model, streaming
 from splitbrain.checker.models.base import needs_whole_history
@@ -20,6 +17,9 @@ from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.strings import KeyValueStrings
+from tests.support.checker import model_operations as families
+from tests.support.checker import random_histories as simulate
+from tests.support.sampling import seeds, some
 
 Event = dict[str, Any]
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import fuzz
 import pytest
 import test_agreement
 import test_compiled
@@ -16,6 +15,7 @@ from splitbrain.checker.search import arrays
 from splitbrain.checker.search.compiled_sweep import CompiledSweep
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.verdict import GaveUp
+from tests.support.checker import fuzz_algorithms as fuzz
 
 Step = tuple[str, Any, int, int | None]
 """(function, argument or the result of a read, invocation, return or None for an info operation)."""

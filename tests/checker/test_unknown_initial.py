@@ -5,15 +5,15 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-import families
 import pytest
-import referee
-import simulate
-from share import seeds
 
 from splitbrain.checker import Budget, History, HistoryError, ModelError, Op, check, make_model
 from splitbrain.checker.command import parse_initial_value
 from splitbrain.checker.models.base import Start
+from tests.support.checker import brute_force as referee
+from tests.support.checker import model_operations as families
+from tests.support.checker import random_histories as simulate
+from tests.support.sampling import seeds
 
 SMALL_LISTS = [[], [1], [2], [1, 2], [2, 1], [0], [0, 1], [1, 0], [0, 2], [2, 0]]
 INITIAL_VALUES: dict[str, list[Any]] = {

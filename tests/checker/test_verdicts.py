@@ -10,12 +10,12 @@ from random import Random
 from typing import Any
 
 import pytest
-import referee
-import simulate
 
 from splitbrain.checker import Budget, History, Op, Verdict, check, make_model
 from splitbrain.checker.check import find_witness
 from splitbrain.checker.models.base import Model, State
+from tests.support.checker import brute_force as referee
+from tests.support.checker import random_histories as simulate
 
 HISTORIES = sorted((Path(__file__).parent / "histories").glob("*.jsonl"))
 

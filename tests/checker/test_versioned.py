@@ -7,11 +7,11 @@ from random import Random
 from typing import Any
 
 import pytest
-from concurrent_clients import Event, record_history, sequential_events
 
 from splitbrain.checker import History, ModelError, Verdict, check, make_model
 from splitbrain.checker.models.base import Start
 from splitbrain.checker.models.catalog import infer_model_name
+from tests.support.checker.concurrent_clients import Event, record_history, sequential_events
 
 Call = tuple[Event, Event]
 REFUSED = {"type": "fail", "error": "412 Precondition Failed"}

@@ -14,7 +14,6 @@ from random import Random
 from typing import Any
 
 import pytest
-import simulate
 
 from splitbrain.checker import (
     Budget,
@@ -31,6 +30,7 @@ from splitbrain.checker import (
 )
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.scheduling import pool
+from tests.support.checker import random_histories as simulate
 
 ROOT = Path(__file__).resolve().parents[2]
 PARENT_PID = os.getpid()

@@ -7,25 +7,25 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from command_line import Splitbrain, command_line
-from local_runs import Watched, open_in
-from stage import Stage
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.containers.client import connect
+from splitbrain.harness.containers.docker_engine import connect_to_engine
+from tests.support.harness.cli import RunCli, make_cli_runner
+from tests.support.harness.fault_fixture import FaultFixture
+from tests.support.harness.local_clusters import ClusterObserver, open_cluster_in
 
 
 @pytest.fixture
-def splitbrain(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Splitbrain:
+def splitbrain(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> RunCli:
     """The command line."""
-    return command_line(capsys, monkeypatch)
+    return make_cli_runner(capsys, monkeypatch)
 
 
 @pytest.fixture(scope="session")
 def engine() -> Iterator[Any]:
     """The Docker engine of this machine."""
     try:
-        connected = connect()
+        connected = connect_to_engine()
     except ClusterError as error:
         pytest.skip(str(error))
     yield connected
@@ -42,26 +42,26 @@ def cache(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 @pytest.fixture(scope="module")
-def opened(cache: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Watched]:
+def opened(cache: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterObserver]:
     """Three nodes with clients."""
-    cluster = open_in(tmp_path_factory.mktemp("run"))
+    cluster = open_cluster_in(tmp_path_factory.mktemp("run"))
     try:
-        yield Watched(cluster)
+        yield ClusterObserver(cluster)
     finally:
         cluster.close()
 
 
 @pytest.fixture
-def watched(opened: Watched) -> Iterator[Watched]:
+def watched(opened: ClusterObserver) -> Iterator[ClusterObserver]:
     """The same, once all nodes agree on a leader."""
-    opened.leader()
+    opened.await_leader()
     yield opened
-    opened.mend()
+    opened.restore_cluster()
 
 
 @pytest.fixture
-def stage(monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
+def stage(monkeypatch: pytest.MonkeyPatch) -> Iterator[FaultFixture]:
     """Two nodes and a network that are played."""
-    made = Stage(monkeypatch)
+    made = FaultFixture(monkeypatch)
     yield made
     made.close()

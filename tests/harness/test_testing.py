@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.adapters import skeleton
-from splitbrain.harness.testing import leased
+from splitbrain.harness.testing import open_test_cluster
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.testing import NotDone, Recorder, Unknown, assert_linearizable
 
@@ -57,7 +57,7 @@ def test_values_come_back_as_they_were_written(tmp_path: Path) -> None:
     """Adapters get texts, and 5 may be an answer for "5": a correct store was accused."""
     write_store(tmp_path)
     history = Recorder()
-    with leased({"system": str(tmp_path / "my_store.py"), "nodes": 1}, tmp_path, history) as cluster:
+    with open_test_cluster({"system": str(tmp_path / "my_store.py"), "nodes": 1}, tmp_path, history) as cluster:
         for value in ("5", "007", 6, 1.5, True):
             cluster.write("x", value)
             assert cluster.read("x") == value
@@ -149,7 +149,7 @@ def test_the_mark_takes_settings_and_a_workload_file_beside_the_test(tmp_path: P
     ],
 )
 def test_a_wrong_mark_is_explained(tmp_path: Path, mark: dict[str, object], message: str) -> None:
-    with pytest.raises(UsageError, match=message), leased(mark, tmp_path, Recorder()):
+    with pytest.raises(UsageError, match=message), open_test_cluster(mark, tmp_path, Recorder()):
         pass
 
 
@@ -199,7 +199,7 @@ def test_threads_are_clients_of_their_own() -> None:
 def test_a_fault_hits_a_leader_whose_stale_answers_are_seen(tmp_path: Path, build: str, *, right: bool) -> None:
     """The test itself begins with the fault, and never reads: who leads is awaited, and every node is read before the cut ends."""
     history = Recorder()
-    with leased({"build": build}, tmp_path, history) as cluster, cluster.fault("isolate-leader"):
+    with open_test_cluster({"build": build}, tmp_path, history) as cluster, cluster.fault("isolate-leader"):
         for value, node in enumerate(cluster.nodes):
             with suppress(NotDone, Unknown):
                 cluster.write("x", value, node=node)

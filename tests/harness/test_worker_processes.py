@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.process.orphans import began
+from splitbrain.harness.process.orphans import process_start_ticks
 
 TIMEOUT_SECONDS = 60
 
@@ -70,7 +70,7 @@ def test_workers_end_when_their_parent_is_killed(name: str, tmp_path: Path) -> N
             worker_pid = int(parent.stdout.readline())
         finally:
             parent.kill()
-    has_ended = wait_until(lambda: not began(worker_pid))
+    has_ended = wait_until(lambda: not process_start_ticks(worker_pid))
     if not has_ended:
         os.kill(worker_pid, signal.SIGKILL)
     assert has_ended

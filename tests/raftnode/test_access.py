@@ -17,7 +17,7 @@ from splitbrain.raftnode import wire
 from splitbrain.raftnode.access import PUBLIC_PATHS, check_authorization, get_dns_names
 from splitbrain.raftnode.client import Client, KvError
 from splitbrain.raftnode.routes import ROUTES
-from tests.raftnode.nodes import TIMEOUT_SECONDS, LoopbackCluster
+from tests.support.raftnode.loopback_cluster import TIMEOUT_SECONDS, LoopbackCluster
 
 TOKEN = "s3cret-of-this-cluster"
 
@@ -27,12 +27,12 @@ class SecuredCluster:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.authority = dev_cluster_tls.make_authority(directory)
+        self.authority = dev_cluster_tls.create_certificate_authority(directory)
         token = directory / "token"
         token.write_text(f"{TOKEN}\n")
         self.nodes = LoopbackCluster(directory / "nodes", 3)
         for node in self.nodes:
-            certificate, key = dev_cluster_tls.certify(directory, node.name)
+            certificate, key = dev_cluster_tls.issue_node_certificate(directory, node.name)
             node.arguments += ["--tls-certificate", str(certificate), "--tls-key", str(key)]
             node.arguments += ["--tls-authority", str(self.authority), "--token-file", str(token)]
             node.arguments = [argument.replace("=http://", "=https://") for argument in node.arguments]
@@ -116,10 +116,10 @@ def test_client_without_the_authority_or_without_tls_cannot_connect(secured_clus
 def test_peer_port_rejects_invalid_certificates_and_hellos(secured_cluster: SecuredCluster) -> None:
     """A certificate is rejected if it is missing, comes from another authority, or names another node."""
     hello = wire.Hello(wire.VERSION, "test", "n2", "n1")
-    n2_certificate = dev_cluster_tls.certify(secured_cluster.directory, "n2")
-    n3_certificate = dev_cluster_tls.certify(secured_cluster.directory, "n3")
-    dev_cluster_tls.make_authority(secured_cluster.directory, "stranger")
-    foreign_certificate = dev_cluster_tls.certify(secured_cluster.directory, "n4", "stranger")
+    n2_certificate = dev_cluster_tls.issue_node_certificate(secured_cluster.directory, "n2")
+    n3_certificate = dev_cluster_tls.issue_node_certificate(secured_cluster.directory, "n3")
+    dev_cluster_tls.create_certificate_authority(secured_cluster.directory, "stranger")
+    foreign_certificate = dev_cluster_tls.issue_node_certificate(secured_cluster.directory, "n4", "stranger")
     assert b"welcome" in send_hello(secured_cluster, secured_cluster.make_tls_context(n2_certificate), "n1", hello)
     for certificate in (None, foreign_certificate, n3_certificate):
         assert send_hello(secured_cluster, secured_cluster.make_tls_context(certificate), "n1", hello) == b""

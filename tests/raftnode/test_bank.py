@@ -16,7 +16,7 @@ from random import Random
 import pytest
 
 from splitbrain.raftnode.client import AsyncClient, Client, Condition, GetOp, KvError, PutOp
-from tests.raftnode.nodes import LoopbackCluster
+from tests.support.raftnode.loopback_cluster import LoopbackCluster
 
 ACCOUNTS = ("a", "b", "c")
 TOTAL = 300

@@ -10,12 +10,12 @@ import re
 from pathlib import Path
 
 import pytest
-from scenario import run_scenario
-from wrong_nodes import record_deviations, replaced_functions
 
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.build import CURRENT
 from splitbrain.raftnode.messages import Entry, Put, Txn
+from tests.support.raftnode.buggy_builds import record_deviations, replaced_functions
+from tests.support.raftnode.scenario_runner import run_scenario
 
 BUG_SCENARIOS = Path(__file__).parent / "scenarios" / "bugs"
 SCENARIO_BY_BUG = {

@@ -1,7 +1,7 @@
 """Checks the core under random schedules: the safety properties, durability, reads, exactly-once writes and recovery.
 
 Figure 3 of the paper guarantees "that each of these properties is true at all times", so
-`harness/sim/invariants/step.py` checks them after every step. The same seeds must also detect buggy cores, or they
+`harness/sim/invariants/step_checks.py` checks them after every step. The same seeds must also detect buggy cores, or they
 would prove nothing about the correct one.
 """
 
@@ -9,17 +9,17 @@ from __future__ import annotations
 
 from typing import Any
 
-import memory_cluster
 import pytest
-from random_schedule import run_seed
-from share import seeds, some
-from wrong_nodes import replaced_functions
 
-from splitbrain.harness.sim.invariants.step import BrokenInvariant
+from splitbrain.harness.sim.invariants.step_checks import InvariantViolation
 from splitbrain.raftnode import core, elections, reads, replication
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.messages import Effect, Event
 from splitbrain.raftnode.replica import LEADER, Core
+from tests.support.raftnode import memory_cluster
+from tests.support.raftnode.buggy_builds import replaced_functions
+from tests.support.raftnode.random_schedule import run_seed
+from tests.support.sampling import seeds, some
 
 SEEDS = 400
 PARTS = 4
@@ -35,8 +35,8 @@ def test_every_property_holds_after_every_step(part: int) -> None:
     committed = elections_held = acknowledged = 0
     for seed in seeds(SEEDS)[part::PARTS]:
         schedule = run_seed(seed)
-        committed += len(schedule.watch.record.entries) - 1
-        elections_held += len(schedule.watch.record.leaders)
+        committed += len(schedule.watch.shadow.entries) - 1
+        elections_held += len(schedule.watch.shadow.leaders)
         acknowledged += sum(len(client.acknowledged) for client in schedule.clients)
     # A schedule that is too harsh would pass only because nothing happens in it.
     assert committed > some(200)
@@ -118,12 +118,12 @@ def bug_parameter(name: str) -> Any:
 )
 def test_a_planted_bug_is_found(name: str) -> None:
     build = BUGS[name].build
-    with pytest.raises((AssertionError, BrokenInvariant)):
+    with pytest.raises((AssertionError, InvariantViolation)):
         run_seeds(rules=build.rules, machine=build.machine, keep=build.storage.recover_hard_state)
 
 
 @pytest.mark.parametrize("module", [core, elections, reads, replication])
 def test_message_sent_before_its_persist_is_detected(module: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "persist_to_await", lambda *_: 0)
-    with pytest.raises(BrokenInvariant, match="promise-kept"):
+    with pytest.raises(InvariantViolation, match="promise-kept"):
         run_seeds()

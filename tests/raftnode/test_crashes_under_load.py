@@ -19,9 +19,9 @@ from typing import Any, Self
 import pytest
 
 from splitbrain.checker import Budget, History, check, make_model
-from splitbrain.harness.clusters.dev_cluster_tls import certify, make_authority
+from splitbrain.harness.clusters.dev_cluster_tls import create_certificate_authority, issue_node_certificate
 from splitbrain.raftnode.client import Client, KvError, NodeBody, PutOp
-from tests.raftnode.nodes import HTTP, TIMEOUT_SECONDS, LoopbackCluster, LoopbackNode, wait_until
+from tests.support.raftnode.loopback_cluster import HTTP, TIMEOUT_SECONDS, LoopbackCluster, LoopbackNode, wait_until
 
 KEYS = ("a", "b", "c")
 SHORT_LOG_LIMITS = "kept_entries=50,snapshot_entries=200,segment_bytes=20000"
@@ -220,11 +220,11 @@ def test_secured_cluster_is_linearizable_under_kills_transfers_and_membership_ch
         pytest.skip("no openssl command here: certificates cannot be made")
     secrets = tmp_path / "secrets"
     secrets.mkdir()
-    authority, token = make_authority(secrets), secrets / "token"
+    authority, token = create_certificate_authority(secrets), secrets / "token"
     token.write_text("a-token-that-nobody-guesses")
     nodes = LoopbackCluster(tmp_path / "nodes", 3, SHORT_LOG_LIMITS)
     for node in nodes:
-        certificate, key = certify(secrets, node.name)
+        certificate, key = issue_node_certificate(secrets, node.name)
         node.arguments += ["--tls-certificate", str(certificate), "--tls-key", str(key), "--token-file", str(token)]
         node.arguments += ["--tls-authority", str(authority)]
     endpoints = {node.name: node.url.replace("http:", "https:") for node in nodes}

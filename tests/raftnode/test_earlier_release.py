@@ -7,12 +7,12 @@ from typing import Any
 
 import msgspec
 import pytest
-from earlier_release import MixedReleases
-from memory_cluster import MemoryCluster
 
 from splitbrain.raftnode.configuration import ORIGIN, SESSIONS
 from splitbrain.raftnode.messages import Answer, Change, Identity, Limits, Member, Put, Read, Register, Transfer
 from splitbrain.raftnode.storage import Recovered
+from tests.support.raftnode.earlier_release import MixedReleases
+from tests.support.raftnode.memory_cluster import MemoryCluster
 
 IDS = ("n1", "n2", "n3")
 

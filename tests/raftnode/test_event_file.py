@@ -19,7 +19,14 @@ import pytest
 from splitbrain.raftnode import event_file
 from splitbrain.raftnode.__main__ import main
 from splitbrain.raftnode.event_file import EventFile
-from tests.raftnode.nodes import HTTP, ROOT, TIMEOUT_SECONDS, LoopbackCluster, LoopbackNode, wait_until
+from tests.support.raftnode.loopback_cluster import (
+    HTTP,
+    ROOT,
+    TIMEOUT_SECONDS,
+    LoopbackCluster,
+    LoopbackNode,
+    wait_until,
+)
 
 
 class EventPipe:

@@ -12,10 +12,10 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
-from splitbrain.harness.faults.failpoint import ACTS, POINTS
+from splitbrain.harness.faults.failpoint import FAILPOINT_ACTIONS, FAILPOINTS
 from splitbrain.raftnode.bodies import PointBody
 from splitbrain.raftnode.failpoints import ENVIRONMENT_VARIABLE, STALL_SECONDS
-from tests.raftnode.nodes import HTTP, LoopbackCluster, LoopbackNode, wait_for
+from tests.support.raftnode.loopback_cluster import HTTP, LoopbackCluster, LoopbackNode, wait_for
 
 
 @pytest.fixture
@@ -81,5 +81,5 @@ def test_failpoints_are_disabled_by_default(tmp_path: Path) -> None:
 
 def test_harness_knows_every_point_and_action() -> None:
     field_types = {field.name: field.type for field in msgspec.structs.fields(PointBody)}
-    assert set(get_args(field_types["point"])) == set(POINTS)
-    assert set(get_args(field_types["act"])) == set(ACTS)
+    assert set(get_args(field_types["point"])) == set(FAILPOINTS)
+    assert set(get_args(field_types["act"])) == set(FAILPOINT_ACTIONS)

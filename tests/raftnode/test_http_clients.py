@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.raftnode.nodes import TIMEOUT_SECONDS, LoopbackCluster, LoopbackNode
+from tests.support.raftnode.loopback_cluster import TIMEOUT_SECONDS, LoopbackCluster, LoopbackNode
 
 
 @pytest.fixture(scope="module")

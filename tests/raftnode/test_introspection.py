@@ -9,7 +9,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from memory_cluster import MemoryCluster
 from prometheus_client.parser import text_string_to_metric_families
 
 from splitbrain.raftnode.answers import readiness_response
@@ -39,7 +38,8 @@ from splitbrain.raftnode.messages import (
     Txn,
 )
 from splitbrain.raftnode.metrics import BUCKET_BOUNDS_SECONDS, Histogram, Metrics, render_metrics
-from tests.raftnode.nodes import HTTP, LoopbackCluster, LoopbackNode
+from tests.support.raftnode.loopback_cluster import HTTP, LoopbackCluster, LoopbackNode
+from tests.support.raftnode.memory_cluster import MemoryCluster
 
 
 def make_cluster() -> MemoryCluster:

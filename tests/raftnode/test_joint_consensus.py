@@ -6,12 +6,12 @@ The change replaces n1, n2, n3 with n3, n4, n5, so the new voters contain no maj
 from __future__ import annotations
 
 import pytest
-from invariant_monitor import InvariantMonitor
-from memory_cluster import MemoryCluster
-from random_schedule import run_until_stable, stop_removed_nodes
 
 from splitbrain.raftnode.messages import Answer, Change, Limits, Member, Put
 from splitbrain.raftnode.replica import LEADER
+from tests.support.raftnode.invariant_monitor import InvariantMonitor
+from tests.support.raftnode.memory_cluster import MemoryCluster
+from tests.support.raftnode.random_schedule import run_until_stable, stop_removed_nodes
 
 OLD, NEW = {"n1", "n2", "n3"}, {"n3", "n4", "n5"}
 CHANGE = Change((Member("n4"), Member("n5")), (), ("n1", "n2"))

@@ -21,7 +21,7 @@ import pytest
 
 from splitbrain.checker import Budget, History, check, make_model
 from splitbrain.raftnode.client import AsyncClient, Client, KvError, NodeBody
-from tests.raftnode import nodes as real
+from tests.support.raftnode import loopback_cluster as real
 
 LONG_TIMEOUTS = "election_min=1000000000,election_max=2000000000,check_quorum=2000000000,request_timeout=4000000000"
 

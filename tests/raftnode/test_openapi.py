@@ -22,7 +22,7 @@ from splitbrain.raftnode.failpoints import ENVIRONMENT_VARIABLE
 from splitbrain.raftnode.http_api import Call, LocalRequest, read_call
 from splitbrain.raftnode.openapi import render_openapi_document
 from splitbrain.raftnode.routes import ROUTES, Route
-from tests.raftnode.nodes import HTTP, LoopbackCluster, LoopbackNode
+from tests.support.raftnode.loopback_cluster import HTTP, LoopbackCluster, LoopbackNode
 
 # Long election timeouts prevent spontaneous elections, and a short request timeout makes 504s quick.
 STABLE_LIMITS = "election_min=2000000000,election_max=4000000000,check_quorum=0,request_timeout=300000000"

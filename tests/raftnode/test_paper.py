@@ -6,8 +6,6 @@ import itertools
 from dataclasses import replace
 from pathlib import Path
 
-from memory_cluster import MILLISECOND, MemoryCluster
-
 from splitbrain.raftnode.build import CURRENT
 from splitbrain.raftnode.core import step
 from splitbrain.raftnode.messages import (
@@ -27,6 +25,7 @@ from splitbrain.raftnode.messages import (
 )
 from splitbrain.raftnode.replica import CANDIDATE, LEADER, PRE_CANDIDATE
 from splitbrain.raftnode.server import Settings, draw_timeout
+from tests.support.raftnode.memory_cluster import MILLISECOND, MemoryCluster
 
 SETTINGS = Settings("n1", "", ("", 0), ("", 0), ("n1",), {}, {}, "c", seed=7)
 

@@ -10,7 +10,7 @@ from splitbrain.raftnode import peers
 from splitbrain.raftnode.messages import AppendEntries, Configuration, Entry, Put
 from splitbrain.raftnode.metrics import Metrics
 from splitbrain.raftnode.wire import VERSION, Welcome, encode
-from tests.raftnode.nodes import find_free_ports
+from tests.support.raftnode.loopback_cluster import find_free_ports
 
 BUFFER_LIMIT_BYTES = 2_000_000
 

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import NoReturn
 
 import pytest
-from memory_cluster import MemoryCluster
 
 from splitbrain.raftnode import readiness_probe, server
 from splitbrain.raftnode.answers import HONEST, Asked, answer_for
@@ -21,6 +20,7 @@ from splitbrain.raftnode.messages import Answer, Change, Limits, Member, NotLead
 from splitbrain.raftnode.readiness_probe import ReadinessProbe
 from splitbrain.raftnode.server import EXIT_ASSERTION, RunningNode, Settings, make_node, run_turn
 from splitbrain.raftnode.storage import DURABLE, DamagedError, open_log
+from tests.support.raftnode.memory_cluster import MemoryCluster
 
 
 def make_cluster() -> MemoryCluster:

@@ -8,7 +8,6 @@ from itertools import combinations, product
 from typing import Any
 
 import pytest
-from wrong_nodes import BUGGY_RULES
 
 from splitbrain.raftnode.messages import (
     Append,
@@ -25,6 +24,7 @@ from splitbrain.raftnode.messages import (
     Txn,
 )
 from splitbrain.raftnode.rules import RAFT, Rules, majority, quorum_value
+from tests.support.raftnode.buggy_builds import BUGGY_RULES
 
 MS = 1_000_000
 THREE_VOTERS = (("a", "b", "c"),)

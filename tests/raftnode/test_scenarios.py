@@ -8,8 +8,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from scenario import COMMANDS, ScenarioError, run_scenario
-from wrong_nodes import buggy_build
+
+from tests.support.raftnode.buggy_builds import buggy_build
+from tests.support.raftnode.scenario_runner import COMMANDS, ScenarioError, run_scenario
 
 FOLDER = Path(__file__).parent / "scenarios"
 FILES = sorted(FOLDER.rglob("*.txt"))

@@ -26,7 +26,15 @@ from splitbrain.raftnode.http_api import HEADER_LIMIT
 from splitbrain.raftnode.messages import Entry, Identity, Limits, ReadIndex, Register
 from splitbrain.raftnode.peers import MAX_ANONYMOUS_CONNECTIONS
 from splitbrain.raftnode.storage import FIRST_SEGMENT_NAME
-from tests.raftnode.nodes import HTTP, ROOT, TIMEOUT_SECONDS, LoopbackCluster, LoopbackNode, wait_for, wait_until
+from tests.support.raftnode.loopback_cluster import (
+    HTTP,
+    ROOT,
+    TIMEOUT_SECONDS,
+    LoopbackCluster,
+    LoopbackNode,
+    wait_for,
+    wait_until,
+)
 
 
 @pytest.fixture

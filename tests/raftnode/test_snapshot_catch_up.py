@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from memory_cluster import MemoryCluster, Node
-
 from splitbrain.raftnode.messages import InstallSnapshot, Limits, Put, SnapshotWanted
+from tests.support.raftnode.memory_cluster import MemoryCluster, Node
 
 KEYS = 200
 LIMITS = Limits(snapshot_part=1, snapshot_entries=100, kept_entries=10, snapshot_bytes=1 << 20)

@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.harness.sim.env.disk import PowerCut, SimulatedFiles
+from splitbrain.harness.sim.env.file_system import PowerCut, SimulatedFiles
 from splitbrain.raftnode import snapshot_file
 from splitbrain.raftnode.messages import (
     Base,
@@ -150,9 +150,9 @@ def test_power_failure_at_any_operation_loses_no_acknowledged_entry(seed: int) -
     """Covers torn records, segments not yet renamed, partial snapshots, and partly deleted segments."""
     for operation in itertools.count():
         files = SimulatedFiles()
-        files.cut_after = operation
+        files.operations_until_power_cut = operation
         acknowledged, completed = write_until_failure(files)
-        files.crash(Random(f"{seed}/{operation}"))
+        files.cut_power(Random(f"{seed}/{operation}"))
         assert_acknowledged_entries_survive(files, acknowledged)
         if completed:
             break
@@ -168,7 +168,7 @@ def test_any_failed_fsync_loses_no_acknowledged_entry() -> None:
         failing_files.failing_sync = failing_sync
         acknowledged, completed = write_until_failure(failing_files)
         assert not completed
-        failing_files.kill()
+        failing_files.on_process_killed()
         failing_files.failing_sync = -1
         assert_acknowledged_entries_survive(failing_files, acknowledged)
 
@@ -181,7 +181,7 @@ def test_disk_usage_and_recovered_log_stay_bounded() -> None:
         if index == 3 * SNAPSHOT_INTERVAL:
             baseline_bytes = size
         assert not baseline_bytes or size < 2 * baseline_bytes
-    files.kill()
+    files.on_process_killed()
     assert len(open_test_log(files)[1].entries) <= 2 * SNAPSHOT_INTERVAL
 
 
@@ -189,20 +189,20 @@ def test_flipped_bit_outside_the_last_record_stops_the_node() -> None:
     """Covers old segments, the snapshot and the start count. Recovery never returns data that was not written."""
     files = SimulatedFiles()
     assert list(write_entries(files))[-1] == ENTRY_COUNT
-    files.kill()
+    files.on_process_killed()
     names = [f"data/{name}" for name in files.names("data") if name != "lock"]
     assert len(names) >= 4, "a snapshot, the count of starts, and more than one segment"
     newest = max(name for name in names if name.endswith(".wal"))
     for name in names:
         if name == newest:
-            size = files.settled(newest)  # excludes the last record
+            size = files.settled_size(newest)  # excludes the last record
         else:
             size = len(files.read(name))
         for byte in range(size):
-            _, bit = files.rot(Random(byte), name, byte, byte + 1)
+            _, bit = files.flip_bit(Random(byte), name, byte, byte + 1)
             with pytest.raises(StorageError):
                 open_test_log(files)
-            files.kill()
+            files.on_process_killed()
             medium = files._named(name)  # flip the bit back
             medium.durable[byte] ^= 1 << bit
             medium.cached[byte] ^= 1 << bit
@@ -214,7 +214,7 @@ VALUES = (
     | st.booleans()
     | st.integers(-(2**63), 2**63 - 1)
     | st.text(max_size=5)
-    | st.lists(st.integers(0, 9), max_size=3)
+    | st.keys_hold_lists(st.integers(0, 9), max_size=3)
 )
 DATA = st.dictionaries(st.text(max_size=5), VALUES, max_size=8)
 SESSIONS = st.dictionaries(
@@ -266,7 +266,7 @@ def test_corrupt_part_is_not_sent() -> None:
     assert dict(decode_parts(part for part in parts_sent if part)[0]) == {"a": 1, "b": 2}
     (name,) = (name for name in files.names("data") if name.endswith(".snap"))
     offset = files.read(f"data/{name}").index(parts_sent[1] or b"")
-    files.rot(Random(1), f"data/{name}", offset, offset + 1)
+    files.flip_bit(Random(1), f"data/{name}", offset, offset + 1)
     assert log.snapshots.read_part(saved.snapshot.id, 0) == parts_sent[0]
     with pytest.raises(DamagedError, match=f"damaged at byte {offset}"):
         log.snapshots.read_part(saved.snapshot.id, 1)
@@ -279,10 +279,10 @@ def test_snapshot_that_is_durable_before_the_log_raises_the_term() -> None:
     log.write([Persist(1, HardState(1, "n1"))])
     (saved,) = filter(None, log.snapshots.save(SaveSnapshot(Base(3, 2, bytes(8)), CONFIGURED, {"a": 1}, {}), 9))
     assert isinstance(saved, SnapshotReady)
-    files.kill()
+    files.on_process_killed()
     for _ in range(2):
         assert open_test_log(files)[1].hard_state == HardState(2, "")
-        files.kill()
+        files.on_process_killed()
 
 
 @given(DATA, SESSIONS, st.data())

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from meeting_watch import LazyInvariantWatch
-from memory_cluster import MemoryCluster
-
 from splitbrain.raftnode.messages import KeepSnapshot, Limits, Put, SnapshotWanted
 from splitbrain.raftnode.replica import LEADER
+from tests.support.raftnode.lazy_invariant_checker import LazyInvariantWatch
+from tests.support.raftnode.memory_cluster import MemoryCluster
 
 NODES = ("n1", "n2", "n3")
 

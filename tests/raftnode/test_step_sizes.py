@@ -6,7 +6,6 @@ import tracemalloc
 from itertools import pairwise
 
 import pytest
-from memory_cluster import MemoryCluster, Node, Watcher
 
 from splitbrain.raftnode import replication
 from splitbrain.raftnode.log import Log
@@ -30,6 +29,7 @@ from splitbrain.raftnode.messages import (
     Scan,
 )
 from splitbrain.raftnode.reads import SCANS_PER_STEP
+from tests.support.raftnode.memory_cluster import MemoryCluster, Node, Watcher
 
 
 class StepRecorder(Watcher):

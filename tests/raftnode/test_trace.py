@@ -9,7 +9,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from memory_cluster import MILLISECOND, MemoryCluster, Node, Watcher
 
 from splitbrain.raftnode.messages import (
     Command,
@@ -24,7 +23,8 @@ from splitbrain.raftnode.messages import (
     Request,
 )
 from splitbrain.raftnode.trace import MAX_STEPS, RequestTrace, add_trace_to_body, record_step
-from tests.raftnode import nodes as real
+from tests.support.raftnode import loopback_cluster as real
+from tests.support.raftnode.memory_cluster import MILLISECOND, MemoryCluster, Node, Watcher
 
 StepSummaries = list[tuple[Any, ...]]
 

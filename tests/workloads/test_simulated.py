@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import pytest
-from share import seeds
 
 from splitbrain.harness.adapters.builtin.requests import OPERATIONS
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import Scenario, scenario_of
-from splitbrain.harness.sim.env.host import Watching
+from splitbrain.harness.driver.scenario import Scenario, generate_scenario
+from splitbrain.harness.sim.env.host import StepObserver
 from splitbrain.harness.sim.run import simulate
 from splitbrain.workloads.catalog import WORKLOADS
+from tests.support.sampling import seeds
 
 # Eventually consistent workloads are left out because their exact check can take long.
 SUPPORTED_WORKLOADS = [
@@ -34,8 +34,10 @@ SOURCES = (
 
 
 def chaos_scenario(workload: str, seed: int, build: str = "current") -> Scenario:
-    plan = Plan(cluster="sim", workloads=(workload,), faults=("chaos",), seed=seed, build=build, given=("workloads",))
-    return scenario_of(plan)
+    plan = Plan(
+        cluster="sim", workloads=(workload,), faults=("chaos",), seed=seed, build=build, explicit_fields=("workloads",)
+    )
+    return generate_scenario(plan)
 
 
 def assert_passes(workload: str, seed: int) -> None:
@@ -61,7 +63,7 @@ def test_correct_build_passes_under_chaos_with_many_seeds(workload: str) -> None
 @pytest.mark.thorough
 def test_history_alone_exposes_a_buggy_build(workload: str) -> None:
     build = f"bug:{BUG_BY_WORKLOAD.get(workload, 'quorum-half')}"
-    runs = (simulate(chaos_scenario(workload, seed, build), Watching()) for seed in range(1, 30))
+    runs = (simulate(chaos_scenario(workload, seed, build), StepObserver()) for seed in range(1, 30))
     findings = (finding for run in runs for finding in run.judgement.findings)
     assert any((finding.check, finding.subject) == ("history", workload) for finding in findings)
 

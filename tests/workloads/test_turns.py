@@ -11,7 +11,7 @@ from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.mix import WorkloadMix
 from splitbrain.workloads.turns import LATENCY_PHASE_FRACTION, THROUGHPUT_TURN_NS, AlternatingLoad
 
-TURNS_END_NS = Plan(side="a").calibration
+TURNS_END_NS = Plan(side="a").baseline_ns
 LATENCY_TURN_NS = THROUGHPUT_TURN_NS // 5
 LATENCY_END_NS = round(LATENCY_PHASE_FRACTION * TURNS_END_NS)
 TURN_STARTS_NS = [*range(0, LATENCY_END_NS, LATENCY_TURN_NS), *range(LATENCY_END_NS, TURNS_END_NS, THROUGHPUT_TURN_NS)]

@@ -20,17 +20,17 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.adapters.container_image import image_name_in_build, run_in_system_image, system_image_id
 from splitbrain.harness.adapters.git_builds import Repository
-from splitbrain.harness.adapters.image import id_inside, image_named, said_inside
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.process.orphans import cache_folder
-from splitbrain.harness.util.errors import UsageError, known
-from splitbrain.harness.util.files import put_in_place
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.files import rename_folder_unless_exists
 from splitbrain.raftnode.bugs import BUGS, Bug
 from splitbrain.raftnode.build import CURRENT
 from splitbrain.raftnode.messages import Limits
 
-ROOT = Path(__file__).resolve().parents[3]
+PROJECT_ROOT = Path(__file__).resolve().parents[3]
 NODE_PARTS = ("raftnode", "requirements")  # what a revision gives: the node, and the pins of its libraries
 # The versions of what crosses between the harness and a node, the newest one last. A revision may have frames and files of its
 # own, since all nodes of one run come from one build.
@@ -50,30 +50,30 @@ SIMULATOR_PARTS = (
 )
 SYSTEMS = {"Darwin": "macOS"}  # as their users call them
 # The variable that names the revision whose node this process has in the place of this tree's.
-LOADED = "SPLITBRAIN_LOADED"
+LOADED_REVISION_VARIABLE = "SPLITBRAIN_LOADED"
 UNDER_TEST = {"RAFTNODE_POINTS": "1"}  # it may be set off at points of its work
 KINDS = (CURRENT.name, "git", "bug", "image")
 FORMATS_SECONDS = 30
 
 
-def planted() -> Collection[Bug]:
+def planted_bugs() -> Collection[Bug]:
     """The bugs that can be planted into the node of this tree."""
     return BUGS.values()
 
 
-def is_build(text: str) -> bool:
+def is_valid_build_name(text: str) -> bool:
     """Whether a text names a build that there may be: revisions and images are not looked for."""
     kind, _, name = text.partition(":")
     return kind in KINDS and bool(name) != (kind == CURRENT.name) and (kind != "bug" or name in BUGS)
 
 
-def require_simulated(build: str) -> None:
+def require_simulator_build(build: str) -> None:
     """The simulator runs nodes in its own process, so they must be of our own code. Raises `UsageError` for another one."""
     kind, _, name = build.partition(":")
     if kind == "bug":
-        known("bug", name, BUGS)
+        require_known_name("bug", name, BUGS)
     elif kind == "git" and name:
-        _clone().commit(name)
+        _clone().resolve_commit(name)
     elif build != CURRENT.name:
         raise UsageError(
             f"simulated time takes the builds current, bug:<name> and git:<rev>; {build} needs another --cluster"
@@ -87,7 +87,7 @@ def prepared(text: str, settings: Mapping[str, Any]) -> dict[str, Any]:
     """
     build = resolve_build(text, settings["cluster"])
     if limits := settings.get("limits"):
-        build = under_limits(build, msgspec.convert(limits, Limits))
+        build = apply_limits(build, msgspec.convert(limits, Limits))
     program = build.argv if settings["cluster"] == "local" else ("python3", "-m", "raftnode", *build.node_options)
     return {
         "program": [*program, *build.events],
@@ -100,10 +100,10 @@ def prepared(text: str, settings: Mapping[str, Any]) -> dict[str, Any]:
 
 def _clone() -> Repository:
     """This tree. A repository around it is the user's own, with other revisions."""
-    return Repository(ROOT, "Splitbrain", at_its_top=True)
+    return Repository(PROJECT_ROOT, "Splitbrain", must_be_top_level=True)
 
 
-class Build(msgspec.Struct, frozen=True):
+class NodeBuild(msgspec.Struct, frozen=True):
     """One build, ready to be started: `[*argv, "--id", "n1", ...]` with `env` on top of the environment."""
 
     text: str  # as the user named it
@@ -118,7 +118,7 @@ class Build(msgspec.Struct, frozen=True):
     events: tuple[str, ...] = ASKS_FOR_EVENTS  # the options with which a node writes its events to standard output
 
 
-def resolve_build(text: str, cluster: str) -> Build:
+def resolve_build(text: str, cluster: str) -> NodeBuild:
     """The build that a user named, for a cluster of a kind (`local` or `docker`).
 
     Raises:
@@ -132,7 +132,7 @@ def resolve_build(text: str, cluster: str) -> Build:
             " Linux machine or container, or use --cluster sim, which works here with the built-in Raft store"
         )
     kind, _, name = text.partition(":")
-    known("build", kind, KINDS)
+    require_known_name("build", kind, KINDS)
     if kind == "current" and name:
         raise UsageError(f"the build `current` takes no name, {text!r} has one")
     if kind != "current" and not name:
@@ -142,39 +142,44 @@ def resolve_build(text: str, cluster: str) -> Build:
     return _revision(text, name) if kind == "git" else _this_tree(text, name)
 
 
-def _this_tree(text: str, name: str) -> Build:
+def _this_tree(text: str, name: str) -> NodeBuild:
     if name:
-        known("bug", name, BUGS)
-    return _from_source(text, ROOT, ("--build", text) if name else (), {**this_tree(), "digest": digest_of(ROOT)})
+        require_known_name("bug", name, BUGS)
+    return _from_source(
+        text,
+        PROJECT_ROOT,
+        ("--build", text) if name else (),
+        {**working_tree_state(), "digest": source_digest(PROJECT_ROOT)},
+    )
 
 
-def _image(text: str, name: str, cluster: str) -> Build:
-    image_named(text, cluster)  # refused where nodes are no containers
-    image = id_inside(name)
-    events = _agree_on_formats(text, said_inside(image, ("", "--formats"), FORMATS_SECONDS))
+def _image(text: str, name: str, cluster: str) -> NodeBuild:
+    image_name_in_build(text, cluster)  # refused where nodes are no containers
+    image = system_image_id(name)
+    events = _agree_on_formats(text, run_in_system_image(image, ("", "--formats"), FORMATS_SECONDS))
     facts = {"name": text, "revision": None, "dirty": None, "digest": image.removeprefix("sha256:")[:12]}
     # By its id and not its tag: what was looked at is what will run, wherever the tag moves meanwhile.
-    return Build(text=text, argv=(), env={}, source=None, node_options=(), image=image, facts=facts, events=events)
+    return NodeBuild(text=text, argv=(), env={}, source=None, node_options=(), image=image, facts=facts, events=events)
 
 
-def _revision(text: str, name: str) -> Build:
-    commit = _clone().commit(name)
-    present = _clone().git("ls-tree", "--name-only", commit, "--", *NODE_PARTS).stdout.split()
+def _revision(text: str, name: str) -> NodeBuild:
+    commit = _clone().resolve_commit(name)
+    present = _clone().run_git("ls-tree", "--name-only", commit, "--", *NODE_PARTS).stdout.split()
     if "raftnode" not in present:
         raise UsageError(f"revision {name!r} ({commit[:12]}) has no Raft store: it lacks the folder raftnode/")
-    trees = [_clone().git("rev-parse", f"{commit}:{part}").stdout.strip() for part in present]
+    trees = [_clone().run_git("rev-parse", f"{commit}:{part}").stdout.strip() for part in present]
     folder = cache_folder() / "builds" / "-".join(tree[:20] for tree in trees)
     if not folder.is_dir():
         _unpack(commit, present, folder)
-    facts = {"revision": commit, "dirty": False, "digest": digest_of(folder)}
+    facts = {"revision": commit, "dirty": False, "digest": source_digest(folder)}
     build = _from_source(text, folder, (), facts)
     return msgspec.structs.replace(build, events=_agree_on_formats(text, _said_by_process(build)))
 
 
-def _from_source(text: str, source: Path, node_options: tuple[str, ...], facts: dict[str, Any]) -> Build:
+def _from_source(text: str, source: Path, node_options: tuple[str, ...], facts: dict[str, Any]) -> NodeBuild:
     # -P keeps the working directory off the module path, so that the node comes from `source` wherever we stand.
     argv = (sys.executable, "-P", "-m", "raftnode", *node_options)
-    return Build(
+    return NodeBuild(
         text=text,
         argv=argv,
         env={"PYTHONPATH": str(source), "PYTHONDONTWRITEBYTECODE": ""},  # as the set-up does
@@ -185,7 +190,7 @@ def _from_source(text: str, source: Path, node_options: tuple[str, ...], facts: 
     )
 
 
-def digest_of(source: Path, parts: Sequence[str] = ("raftnode",)) -> str:
+def source_digest(source: Path, parts: Sequence[str] = ("raftnode",)) -> str:
     """Twelve hexadecimal digits of the names and contents of the modules in `parts`: by default the node's."""
     digest = hashlib.sha256()
     for path in sorted(path for part in parts for path in _modules(source / part)):
@@ -201,10 +206,10 @@ def _modules(part: Path) -> Iterator[Path]:
 
 def simulator_digest() -> str:
     """The same of what decides, beside the node and the scenario, which way a simulated run goes."""
-    return digest_of(ROOT, SIMULATOR_PARTS)
+    return source_digest(PROJECT_ROOT, SIMULATOR_PARTS)
 
 
-def under_limits(build: Build, limits: Limits) -> Build:
+def apply_limits(build: NodeBuild, limits: Limits) -> NodeBuild:
     """The build with these limits on its nodes' command lines; those that a planted bug brings for its own sake stay.
 
     Raises:
@@ -228,15 +233,19 @@ def under_limits(build: Build, limits: Limits) -> Build:
     return msgspec.structs.replace(build, argv=argv, node_options=(*build.node_options, *words))
 
 
-def this_tree() -> dict[str, Any]:
+def working_tree_state() -> dict[str, Any]:
     """Revision and dirtiness of this tree; both None where it is no clone or git is missing."""
-    state = {} if shutil.which("git") is None or _clone().why_no_clone() else _clone().state(NODE_PARTS)
+    state = (
+        {}
+        if shutil.which("git") is None or _clone().explain_missing_clone()
+        else _clone().describe_working_tree(NODE_PARTS)
+    )
     return {name: state.get(name) for name in ("revision", "dirty")}
 
 
-def commits_of_node(good: str, bad: str) -> list[tuple[str, str]]:
+def list_node_commits(good: str, bad: str) -> list[tuple[str, str]]:
     """See `Repository.commits`."""
-    return _clone().commits(good, bad, NODE_PARTS)
+    return _clone().list_commits(good, bad, NODE_PARTS)
 
 
 def _unpack(commit: str, parts: list[str], folder: Path) -> None:
@@ -245,14 +254,14 @@ def _unpack(commit: str, parts: list[str], folder: Path) -> None:
         folder.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix=".new-", dir=folder.parent) as draft:
             packed, unpacked = Path(draft, "packed.zip"), Path(draft, "unpacked")
-            _clone().git("archive", f"--output={packed}", commit, "--", *parts)
+            _clone().run_git("archive", f"--output={packed}", commit, "--", *parts)
             shutil.unpack_archive(packed, unpacked)
-            put_in_place(unpacked, folder)
+            rename_folder_unless_exists(unpacked, folder)
     except OSError as error:
         raise ClusterError(f"cannot keep the node of {commit[:12]} in {folder}: {error.strerror}") from error
 
 
-def _said_by_process(build: Build, option: str = "--formats") -> str:
+def _said_by_process(build: NodeBuild, option: str = "--formats") -> str:
     """What the build's node answers to an option; "" if it does not in time."""
     try:
         return subprocess.run(

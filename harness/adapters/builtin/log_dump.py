@@ -31,21 +31,21 @@ MOST_CHARACTERS = 100
 Logs = Iterable[Log]
 
 
-def keep_contents(folder: Path, logs: Logs) -> None:
+def write_log_dump(folder: Path, logs: Logs) -> None:
     """Writes a line for each entry of all logs: index, term and what it says. Raises OSError."""
     found: dict[tuple[int, int], str] = {}
     for log in logs:
         first = max(log.base + 1, log.last_index - MOST_ENTRIES + 1)
         for index, entry in enumerate(log.entries_from(first), first):
             if (index, entry.term) not in found:
-                found[index, entry.term] = in_words(entry.command)
+                found[index, entry.term] = format_command(entry.command)
     lines = b"".join(msgspec.json.encode([*place, says]) + b"\n" for place, says in sorted(found.items()))
     draft = folder / f"{NAME}.new"
     draft.write_bytes(gzip.compress(lines, 6, mtime=0))
     draft.replace(folder / NAME)
 
 
-def in_words(command: Any) -> str:
+def format_command(command: Any) -> str:
     """A command as people write it down."""
     match command:
         case Put(key, value):
@@ -60,9 +60,9 @@ def in_words(command: Any) -> str:
             text = f"read {key}"
         case Txn():
             conditions = " and ".join(f"{each.key} {each.how} {_value(each.value)}" for each in command.compares)
-            text = (f"if {conditions}: " if conditions else "") + ", ".join(map(in_words, command.then))
+            text = (f"if {conditions}: " if conditions else "") + ", ".join(map(format_command, command.then))
         case Batch():
-            text = ", ".join(map(in_words, command.operations))
+            text = ", ".join(map(format_command, command.operations))
         case Noop():
             text = "start of a term"
         case Register():

@@ -12,8 +12,8 @@ from urllib.parse import quote
 
 import msgspec
 
-from splitbrain.harness.adapters.return_values import ACCOUNTS, OPENING
-from splitbrain.harness.cluster import NANOSECONDS, Attempt, Request
+from splitbrain.harness.adapters.return_values import ACCOUNTS, OPENING_BALANCE
+from splitbrain.harness.cluster import NANOSECONDS, OperationAttempt, OperationRequest
 from splitbrain.raftnode.attempts import Asker, Got, HttpRequest, KnownNodes, Plan, understood
 
 OTHERWISE = frozenset({"key-not-found", "conditions-failed", "cas-mismatch"})
@@ -58,7 +58,7 @@ def _put(key: str, value: Any) -> dict[str, Any]:
     return {"op": "put", "key": key, "value": value}
 
 
-STEPS: dict[str, Callable[[str, Any], dict[str, Any]]] = {
+TRANSACTION_STEPS: dict[str, Callable[[str, Any], dict[str, Any]]] = {
     "r": lambda key, _value: {"op": "get", "key": key},
     "w": _put,
     "append": lambda key, element: {"op": "append", "key": key, "element": element},
@@ -108,7 +108,7 @@ def _cas_pair(pair: str, value: Any) -> HttpRequest:
 
 
 def _transact(_key: str, steps: Any) -> Program:
-    done = yield _transaction([STEPS[what](key, value) for what, key, value in steps])
+    done = yield _transaction([TRANSACTION_STEPS[what](key, value) for what, key, value in steps])
     return [
         [what, key, result.get("value") if what == "r" else value]
         for (what, key, value), result in zip(steps, done["results"], strict=True)
@@ -176,7 +176,7 @@ def _release(key: str, holder: Any) -> Program:
 
 def _acquire_fenced(key: str, _value: Any) -> Program:
     """The token is the number of times that the lock was acquired."""
-    then = [_put(key, HELD), STEPS["append"](f"{key}/tokens", HELD)]
+    then = [_put(key, HELD), TRANSACTION_STEPS["append"](f"{key}/tokens", HELD)]
     done = yield _transaction(then, _is(key, None))
     if not done:
         raise Vain("held")
@@ -201,7 +201,7 @@ def _deeper(by: int) -> Callable[[str, Any], Program]:
 def _balances(key: str, _value: Any) -> Program:
     found = yield HttpRequest("GET", f"/kv?prefix={quote(key, safe='')}%2F")
     kept = {item["key"].rpartition("/")[2]: item["value"] for item in found["items"]}
-    return {account: kept.get(account, OPENING) for account in ACCOUNTS}
+    return {account: kept.get(account, OPENING_BALANCE) for account in ACCOUNTS}
 
 
 def _transfer(key: str, order: Any) -> Program:
@@ -211,7 +211,7 @@ def _transfer(key: str, order: Any) -> Program:
         present = {}
         for account in (source, target):
             present[account] = yield from _read(account)
-        left = {account: OPENING if balance is None else balance for account, balance in present.items()}
+        left = {account: OPENING_BALANCE if balance is None else balance for account, balance in present.items()}
         if left[source] < amount:
             raise Vain("too-little")
         then = [_put(source, left[source] - amount), _put(target, left[target] + amount)]
@@ -263,7 +263,7 @@ def _path(key: str) -> str:
     return "/kv/" + quote(key, safe="")
 
 
-def answer_of(node: str, status: int, content: bytes) -> Got:
+def parse_response(node: str, status: int, content: bytes) -> Got:
     """An HTTP answer; a transaction whose conditions did not hold did nothing."""
     got = understood(node, status, content)
     if got.status == 200 and got.body.get("succeeded") is False:
@@ -276,8 +276,10 @@ def _without_effect(made: Sequence[Got]) -> list[Got]:
     return [msgspec.structs.replace(each, sent=False, definite=each.status > 0) for each in made]
 
 
-def _recorded(made: Sequence[Got]) -> tuple[Attempt, ...]:
-    return tuple(Attempt(each.node, each.status, each.error, each.sent, each.definite, each.body) for each in made)
+def _recorded(made: Sequence[Got]) -> tuple[OperationAttempt, ...]:
+    return tuple(
+        OperationAttempt(each.node, each.status, each.error, each.sent, each.definite, each.body) for each in made
+    )
 
 
 class StoreSession(Asker):
@@ -289,11 +291,11 @@ class StoreSession(Asker):
         self._home = home
         self._name, self._sequence, self._seen = "", 0, 1
 
-    def operate(self, request: Request) -> Plan[tuple[Attempt, ...]]:
+    def plan_operation(self, request: OperationRequest) -> Plan[tuple[OperationAttempt, ...]]:
         """Does an operation, and returns all attempts; the last one says what came of it."""
-        end, tried = self.clock() + request.deadline, list[Got]()
+        end, tried = self.clock() + request.deadline_ns, list[Got]()
         if request.f not in READS and not self._name:
-            first = request.prefer or self.nodes.leader or self._home
+            first = request.preferred_node or self.nodes.leader or self._home
             opened = yield from self.attempts(SESSION, first, SESSION_TIME, end)
             tried = _without_effect(opened)
             if not tried or tried[-1].status != 200:
@@ -322,14 +324,14 @@ class StoreSession(Asker):
             elif asked is not before:  # else it was done before, whatever became of the repetition
                 return _recorded(tried)
 
-    def _send(self, asked: HttpRequest, request: Request, end: int, *, again: bool) -> Plan[list[Got]]:
+    def _send(self, asked: HttpRequest, request: OperationRequest, end: int, *, again: bool) -> Plan[list[Got]]:
         """One request of an operation: an update under the session and its next number, or `again` under the same one."""
         key, first = "", self._home
         if asked.method != "GET":
             self._sequence += not again
             key, first = f"{self._name}:{self._sequence}", self.nodes.leader or self._home
         http = HttpRequest(asked.method, asked.path.replace(SEEN, str(self._seen)), asked.content, key)
-        made = yield from self.attempts(http, request.prefer or first, request.attempt_timeout, end)
+        made = yield from self.attempts(http, request.preferred_node or first, request.attempt_timeout_ns, end)
         if any(each.error == "unknown-session" for each in made):
             self._name = ""  # the next update opens a new one
         if made and made[-1].status == 200:

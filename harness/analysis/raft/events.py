@@ -47,11 +47,11 @@ class EventLine(msgspec.Struct, rename={"cut_from": "from", "own_term": "in"}, g
     lost: int = 0  # lines of this life that were dropped since nobody took them
 
 
-Source = Path | bytes
+EventSource = Path | bytes
 """What a node wrote: in a file, or in memory."""
 
 
-def lines_of(source: Source) -> Iterator[EventLine]:
+def read_event_lines(source: EventSource) -> Iterator[EventLine]:
     """The events of one node, in the order in which it wrote them."""
     decode = msgspec.json.Decoder(EventLine).decode
     with source.open("rb") if isinstance(source, Path) else io.BytesIO(source) as lines:
@@ -62,27 +62,27 @@ def lines_of(source: Source) -> Iterator[EventLine]:
                 continue
 
 
-def in_order(sources: Mapping[str, Source]) -> Iterator[tuple[int, str, EventLine]]:
+def merge_events_by_time(sources: Mapping[str, EventSource]) -> Iterator[tuple[int, str, EventLine]]:
     """(time, node, event) of all nodes, by the clock that they share."""
 
-    def told(node: str, source: Source) -> Iterator[tuple[int, str, EventLine]]:
-        for line in lines_of(source):
+    def told(node: str, source: EventSource) -> Iterator[tuple[int, str, EventLine]]:
+        for line in read_event_lines(source):
             yield line.t, node, line
 
     return heapq.merge(*(told(node, source) for node, source in sources.items()), key=itemgetter(0))
 
 
-class Known:
+class CommitIndex:
     """What was committed, by all that all nodes have told, whenever that was."""
 
-    def __init__(self, sources: Mapping[str, Source]) -> None:
+    def __init__(self, sources: Mapping[str, EventSource]) -> None:
         self.digests: dict[int, tuple[str, str]] = {}  # index -> digest, and who told it first
         self.parted: tuple[int, str] | None = None  # the first index at which committed logs differ, and who has what
         self.gaps: list[str] = []  # nodes of whose lines some may be missing
         reach: dict[int, int] = {}  # term -> the highest index that a node in this term told as committed
         for node, source in sources.items():
             late = missing = False
-            for line in lines_of(source):
+            for line in read_event_lines(source):
                 if line.kind == "committed" and line.digest:
                     self._committed(node, line)
                     reach[line.own_term] = max(line.index, reach.get(line.own_term, 0))

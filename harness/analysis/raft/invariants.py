@@ -38,8 +38,8 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.raft.events import UNKNOWN, EventLine, Known, Source, in_order
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.analysis.raft.events import UNKNOWN, CommitIndex, EventLine, EventSource, merge_events_by_time
+from splitbrain.harness.util.text import format_count
 
 LEADER, CANDIDATE, FOLLOWER = "leader", "candidate", "follower"
 REMEMBERED = 1_000  # the last so many places in a node's log: cuts and elections concern its end
@@ -47,12 +47,12 @@ PROVED_BY_TWO_LINES = frozenset({"election-safety", "one-vote-a-term", "log-matc
 MOST_PLACES = 200_000  # more, before those are forgotten that all nodes have left behind
 
 
-class Moment(msgspec.Struct, frozen=True):
+class RaftEventMarker(msgspec.Struct, frozen=True):
     """When a node wrote something, by the clock that all of them share (ns)."""
 
     t: int
     node: str
-    says: str  # the sentence on what broke; of an election its term
+    message: str = msgspec.field(name="says")  # the sentence on what broke; of an election its term
     rule: str = ""
 
 
@@ -64,12 +64,16 @@ class RaftCheck(msgspec.Struct):
     leaders: int = 0
     commits: int = 0
     findings: list[Finding] = []
-    broken: list[str] = []  # the same in sentences
-    gaps: list[str] = []  # nodes of whose lines some may be missing
+    messages: list[str] = msgspec.field(default=[], name="broken")  # the same in sentences
+    nodes_with_gaps: list[str] = msgspec.field(default=[], name="gaps")  # nodes of whose lines some may be missing
     committed: tuple[int, str] = (0, "")  # the last entry that any node has told as committed: index and digest
     disks: int = 0  # that were read in the end, and agree
-    moments: list[Moment] = []  # of each of `broken` that one line showed, in their order
-    election: Moment | None = None  # the first one, which relates the clock to that of the run
+    violation_events: list[RaftEventMarker] = msgspec.field(
+        default=[], name="moments"
+    )  # of each of `broken` that one line showed, in their order
+    first_election: RaftEventMarker | None = msgspec.field(
+        default=None, name="election"
+    )  # the first one, which relates the clock to that of the run
 
 
 class Point(msgspec.Struct, frozen=True):
@@ -107,7 +111,7 @@ class NodeRecord:
 class Judge:
     """Takes the lines of all nodes in the order of their times; the first sentence on each broken invariant stays."""
 
-    def __init__(self, nodes: list[str], known: Known) -> None:
+    def __init__(self, nodes: list[str], known: CommitIndex) -> None:
         self.nodes = {name: NodeRecord(name) for name in nodes}
         self.all = (tuple(nodes),)
         self.known = known
@@ -118,15 +122,15 @@ class Judge:
         self.lines = self.commits = 0
         self._most_places = MOST_PLACES
         self._line: tuple[int, str] | None = None  # the one that is judged: its time and node
-        self.moments: list[Moment] = []
-        self.election: Moment | None = None
+        self.moments: list[RaftEventMarker] = []
+        self.election: RaftEventMarker | None = None
         if known.parted is not None:
             index, who = known.parted
             self.breaks("state-machine-safety", f"committed logs differ at index {index}: {who}")
 
     def breaks(self, name: str, sentence: str) -> None:
         if name not in self.broken and self._line:
-            self.moments.append(Moment(*self._line, f"{name}: {sentence}", name))
+            self.moments.append(RaftEventMarker(*self._line, f"{name}: {sentence}", name))
         self.broken.setdefault(name, Finding("violation", "invariant", name, evidence=sentence))
 
     def take(self, name: str, line: EventLine) -> None:
@@ -136,7 +140,7 @@ class Judge:
             self.lines += 1
             self._line = line.t, name
             if line.kind == "leader-elected" and self.election is None:
-                self.election = Moment(line.t, name, str(line.term))
+                self.election = RaftEventMarker(line.t, name, str(line.term))
             judge(self, self.nodes[name], line)
 
     def sees_term(self, node: NodeRecord, term: int) -> None:
@@ -262,7 +266,7 @@ def _elected(judge: Judge, node: NodeRecord, line: EventLine) -> None:
     if node.stood == line.term:
         voters = [voter for voter, candidate in judge.votes.get(line.term, {}).items() if candidate == node.id]
         if not judge.agree(node, voters):
-            who = f"{', '.join(sorted(voters))} of {counted(len(judge.nodes), 'node')}"
+            who = f"{', '.join(sorted(voters))} of {format_count(len(judge.nodes), 'node')}"
             judge.breaks("vote-quorum", f"{node.id} leads term {line.term} with the votes of {who}")
     for voter in line.votes:
         if (each := judge.nodes.get(voter)) and each.sworn[0] < line.term:
@@ -442,17 +446,17 @@ JUDGES: dict[str, Callable[[Judge, NodeRecord, EventLine], None]] = {
 }
 
 
-def lines_below(nodes: Path) -> dict[str, Source]:
+def find_event_files(nodes: Path) -> dict[str, EventSource]:
     """`<nodes>/<node>/events.jsonl` of every node; each node of the cluster has a folder there."""
     names = sorted(path.name for path in nodes.iterdir() if path.is_dir())
     files = {name: nodes / name / "events.jsonl" for name in names}
     return {name: file if file.is_file() else b"" for name, file in files.items()}
 
 
-def judge_lines(sources: Mapping[str, Source]) -> RaftCheck:
+def check_raft_events(sources: Mapping[str, EventSource]) -> RaftCheck:
     """The finding on what all nodes of a cluster wrote."""
-    judge = Judge(list(sources), Known(sources))
-    for _, name, line in in_order(sources):
+    judge = Judge(list(sources), CommitIndex(sources))
+    for _, name, line in merge_events_by_time(sources):
         judge.take(name, line)
     leaders = sum(map(len, judge.leaders.values()))
     gaps = judge.known.gaps
@@ -465,9 +469,9 @@ def judge_lines(sources: Mapping[str, Source]) -> RaftCheck:
         leaders=leaders,
         commits=judge.commits,
         findings=list(judge.broken.values()),
-        broken=[f"{each.rule}: {each.evidence}" for each in judge.broken.values()],
-        gaps=gaps,
+        messages=[f"{each.rule}: {each.evidence}" for each in judge.broken.values()],
+        nodes_with_gaps=gaps,
         committed=judge.known.last(),
-        moments=[moment for moment in judge.moments if moment.rule in judge.broken],
-        election=judge.election,
+        violation_events=[moment for moment in judge.moments if moment.rule in judge.broken],
+        first_election=judge.election,
     )

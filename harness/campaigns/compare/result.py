@@ -15,18 +15,18 @@ from urllib.parse import quote
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import OUTCOMES, promises_broken, worst
-from splitbrain.harness.analysis.legacy import findings_in, is_interrupted
-from splitbrain.harness.campaigns.compare.intervals import WRONG, Ratio, mean, ratio
-from splitbrain.harness.campaigns.compare.metrics import FIGURES, Figure, Sample
-from splitbrain.harness.reports.templates import document_of, page_of
-from splitbrain.harness.runner.results import RunResult
-from splitbrain.harness.util.stats import Estimate, more_often, wilson
-from splitbrain.harness.util.text import counted, joined
+from splitbrain.harness.analysis.findings import OUTCOMES, broken_guarantees, worst_outcome
+from splitbrain.harness.analysis.legacy import is_interrupted, load_stored_findings
+from splitbrain.harness.campaigns.compare.intervals import ALPHA, Ratio, estimate_geometric_mean, estimate_paired_ratio
+from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
+from splitbrain.harness.reports.templates import render_html_page, render_markdown_document
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value, wilson_interval
+from splitbrain.harness.util.text import format_count, join_with_and
 
 PROVED = {"pass", "violation"}
-KEYS = [figure.key for figure in FIGURES]
-MAIN = "p50"  # the figure whose smallest visible difference the sentence tells
+METRIC_KEYS = [figure.key for figure in METRICS]
+PRIMARY_METRIC = "p50"  # the figure whose smallest visible difference the sentence tells
 LEAST_PAIRS = 8  # fewer may agree by chance
 LEAST_SPREAD = 0.025  # of the times of real clusters that are started anew; pairs that agree better do so by chance
 MOST_TOLD = 3  # figures that differ, in the sentence
@@ -52,7 +52,7 @@ class Comparison(msgspec.Struct, frozen=True):
     """What a comparison came to; `compare --json` prints it."""
 
     outcome: str
-    sentence: str
+    message: str = msgspec.field(name="sentence")
     a: str
     b: str
     seeds: list[int]
@@ -70,11 +70,13 @@ class Comparison(msgspec.Struct, frozen=True):
 class Side:
     """The runs of one build, and what they came to."""
 
-    def __init__(self, name: str, samples: Sequence[Sample]) -> None:
+    def __init__(self, name: str, samples: Sequence[RunMetrics]) -> None:
         self.name, self.samples, self.runs = name, samples, len(samples)
         records = [sample.record for sample in samples]
         violations = [record for record in records if record.outcome == "violation"]
-        self.broken = sorted({promise for record in violations for promise in promises_broken(findings_in(record))})
+        self.broken = sorted(
+            {promise for record in violations for promise in broken_guarantees(load_stored_findings(record))}
+        )
         self.violations = len(violations)
         self.proved = sum(record.outcome in PROVED for record in records)
         self.silent = sum(map(_is_silent, samples))
@@ -83,7 +85,7 @@ class Side:
 NewIn = Callable[[RunResult], Sequence[str]]
 
 
-class Pairs(msgspec.Struct, frozen=True):
+class PairedRuns(msgspec.Struct, frozen=True):
     """The runs so far, with the names of the builds.
 
     A campaign has a list of known failures. `new_in` names those of a run that are not in it; then these count against B, whatever A does.
@@ -91,10 +93,10 @@ class Pairs(msgspec.Struct, frozen=True):
 
     a: str
     b: str
-    runs: Sequence[tuple[str, Sample]]  # "a" or "b", and what was seen
+    runs: Sequence[tuple[str, RunMetrics]]  # "a" or "b", and what was seen
     new_in: NewIn | None = None
 
-    def side(self, which: str) -> list[Sample]:
+    def side(self, which: str) -> list[RunMetrics]:
         return [sample for side, sample in self.runs if side == which]
 
     @property
@@ -104,23 +106,23 @@ class Pairs(msgspec.Struct, frozen=True):
         return Side(names[0], self.side("a")), Side(names[1], self.side("b"))
 
     @property
-    def matched(self) -> list[tuple[Sample, Sample]]:
+    def matched(self) -> list[tuple[RunMetrics, RunMetrics]]:
         """The runs of both sides with the same seed; an interrupted comparison may lack the second of the last pair."""
         by_seed = {sample.record.seed: sample for sample in self.side("b")}
         return [(sample, by_seed[sample.record.seed]) for sample in self.side("a") if sample.record.seed in by_seed]
 
 
-def judge(
-    pairs: Pairs, folder: Path, limits: Mapping[str, float], rate: float = 0.0, see: float = math.inf
+def analyze_comparison(
+    pairs: PairedRuns, folder: Path, limits: Mapping[str, float], rate: float = 0.0, target_difference: float = math.inf
 ) -> Comparison:
     """The outcome, the sentence and the table; `limits`: by how much each figure may be worse, 0.2 for a fifth; `see`: what was to show."""
     records, (a, b) = [sample.record for _, sample in pairs.runs], pairs.sides
-    ratios = ratios_of(pairs)
-    outcome, sentence = _judged(pairs, ratios, limits, see)
+    ratios = estimate_ratios(pairs)
+    outcome, sentence = _judged(pairs, ratios, limits, target_difference)
     interrupted = any(map(is_interrupted, records))
     return Comparison(
         outcome=outcome,
-        sentence=f"{sentence}; it was interrupted" if interrupted else sentence,
+        message=f"{sentence}; it was interrupted" if interrupted else sentence,
         a=pairs.a,
         b=pairs.b,
         seeds=list(dict.fromkeys(record.seed for record in records)),
@@ -136,34 +138,34 @@ def judge(
     )
 
 
-def ratios_of(pairs: Pairs) -> dict[str, Ratio]:
+def estimate_ratios(pairs: PairedRuns) -> dict[str, Ratio]:
     """Each figure of B against A. They share the chance of a false alarm, and the main one gets most, so that it sees most.
 
     A sixth of that chance is left over for the early end: a comparison ends sooner if its pairs happen to agree, and its intervals are then a little too narrow.
     """
     matched = [pair for pair in pairs.matched if not any(map(_is_silent, pair))]
-    a, b = ([pair[side].figures for pair in matched] for side in (0, 1))
+    a, b = ([pair[side].metrics for pair in matched] for side in (0, 1))
     real, found = any(sample.record.cluster != "sim" for _, sample in pairs.runs), {}
-    for key in KEYS:
-        wrong = WRONG / 3 if key == MAIN else WRONG / 2 / (len(KEYS) - 1)
+    for key in METRIC_KEYS:
+        wrong = ALPHA / 3 if key == PRIMARY_METRIC else ALPHA / 2 / (len(METRIC_KEYS) - 1)
         least = LEAST_SPREAD if real and key not in {"availability", "written"} else 0.0
-        found[key] = ratio([each[key] for each in a], [each[key] for each in b], wrong, least)
+        found[key] = estimate_paired_ratio([each[key] for each in a], [each[key] for each in b], wrong, least)
     return found
 
 
-def is_decided(pairs: Pairs, limits: Mapping[str, float], see: float) -> bool:
+def is_comparison_decided(pairs: PairedRuns, limits: Mapping[str, float], target_difference: float) -> bool:
     """Whether a difference of size `see` would have shown, and each limit is kept or broken. Whether the builds differ plays no part."""
     if len(pairs.matched) < LEAST_PAIRS:
         return False
-    ratios = ratios_of(pairs)
-    seen = (ratios[MAIN].visible or math.inf) <= 1 + see
+    ratios = estimate_ratios(pairs)
+    seen = (ratios[PRIMARY_METRIC].min_detectable or math.inf) <= 1 + target_difference
     return seen and None not in _kept(*pairs.sides, ratios, limits).values()
 
 
 # --- the sentence -----------------------------------------------------------------------------------------------------------
 
 
-def _judged(pairs: Pairs, ratios: Mapping[str, Ratio], limits: Mapping[str, float], see: float) -> tuple[str, str]:
+def _judged(pairs: PairedRuns, ratios: Mapping[str, Ratio], limits: Mapping[str, float], see: float) -> tuple[str, str]:
     """The outcome and the sentence."""
     a, b = pairs.sides
     other = [promise for promise in b.broken if promise not in a.broken]
@@ -175,53 +177,59 @@ def _judged(pairs: Pairs, ratios: Mapping[str, Ratio], limits: Mapping[str, floa
         outcome = "violation"
     else:
         outcome = "inconclusive" if None in kept.values() or (limits and not kept) else "pass"
-    differing = sorted((each for each in FIGURES if ratios[each.key].differs), key=lambda each: each.key != MAIN)
+    differing = sorted(
+        (each for each in METRICS if ratios[each.key].differs), key=lambda each: each.key != PRIMARY_METRIC
+    )
     verdict, said = _verdict(a, b, ratios, differing), [_safety(a, b, other)]
     if pairs.new_in and b.broken:
         verdict = f"{b.name} has a new failure" if new else verdict
         said.append(f"not marked as known: {', '.join(new)}" if new else f"those of {b.name} are known")
-    said += [*_differences(a, b, ratios, differing), *_limits(kept, limits), *_unseen(pairs, ratios[MAIN], see)]
+    said += [
+        *_differences(a, b, ratios, differing),
+        *_limits(kept, limits),
+        *_unseen(pairs, ratios[PRIMARY_METRIC], see),
+    ]
     return outcome, f"{verdict}: {'; '.join(said)}"
 
 
-def _differences(a: Side, b: Side, ratios: Mapping[str, Ratio], differing: Sequence[Figure]) -> Iterator[str]:
+def _differences(a: Side, b: Side, ratios: Mapping[str, Ratio], differing: Sequence[ComparisonMetric]) -> Iterator[str]:
     if a.silent or b.silent:
-        runs = counted(a.runs, "run")
+        runs = format_count(a.runs, "run")
         yield f"{a.name} answered hardly anything in {a.silent} of {runs}, {b.name} in {b.silent} of {b.runs}"
     for figure in differing[:MOST_TOLD]:
         found = ratios[figure.key]
         yield f"{figure.name} is {found.value:.3g} times that of {a.name} [{found.low:.3g}, {found.high:.3g}]"
     if more := differing[MOST_TOLD:]:
-        yield f"the table has {counted(len(more), 'more difference')}"
+        yield f"the table has {format_count(len(more), 'more difference')}"
     else:
         yield "nothing else differs" if differing else "no figure differs"
 
 
 def _limits(kept: Mapping[str, bool | None], limits: Mapping[str, float]) -> Iterator[str]:
     if beyond := [name for name, held in kept.items() if held is False]:
-        yield f"beyond the limit: {joined(beyond)}"
+        yield f"beyond the limit: {join_with_and(beyond)}"
     if undecided := [name for name, held in kept.items() if held is None]:
-        yield f"more seeds are needed to decide the limit of {joined(undecided)}"
-    lacking = [figure.key for figure in FIGURES if figure.key in limits and figure.name not in kept]
-    if lacking and (not kept or len(limits) < len(KEYS)):  # a limit for all figures asks for none of them
-        yield f"no run has a figure for the limit of {joined(lacking)}"
+        yield f"more seeds are needed to decide the limit of {join_with_and(undecided)}"
+    lacking = [figure.key for figure in METRICS if figure.key in limits and figure.name not in kept]
+    if lacking and (not kept or len(limits) < len(METRIC_KEYS)):  # a limit for all figures asks for none of them
+        yield f"no run has a figure for the limit of {join_with_and(lacking)}"
 
 
-def _unseen(pairs: Pairs, found: Ratio, see: float) -> Iterator[str]:
+def _unseen(pairs: PairedRuns, found: Ratio, see: float) -> Iterator[str]:
     """What would not have shown, and how much longer it takes until `see` does: half the difference needs four times as many pairs."""
     if found.value and found.pairs < LEAST_PAIRS and not found.differs:
         yield f"the median latency was {found.value:.3g} times that of A, but it takes {LEAST_PAIRS} pairs of runs to tell"
-    if found.visible is None or found.pairs < LEAST_PAIRS:
+    if found.min_detectable is None or found.pairs < LEAST_PAIRS:
         return
     yield f"a difference of less than {_seen(found)} in the median latency would not show"
-    if found.visible > 1 + see and not pairs.new_in:  # a campaign has no such option
-        needed = math.ceil(found.pairs * (math.log(found.visible) / math.log1p(see)) ** 2)
+    if found.min_detectable > 1 + see and not pairs.new_in:  # a campaign has no such option
+        needed = math.ceil(found.pairs * (math.log(found.min_detectable) / math.log1p(see)) ** 2)
         seconds = fmean(max(a.record.wall_seconds, b.record.wall_seconds) for a, b in pairs.matched)
-        minutes = counted(math.ceil(needed * seconds / 60), "minute")
+        minutes = format_count(math.ceil(needed * seconds / 60), "minute")
         yield f"{_percent(see)} would show after {needed} pairs of runs, in some {minutes}: --seeds {needed}"
 
 
-def _verdict(a: Side, b: Side, ratios: Mapping[str, Ratio], differing: Sequence[Figure]) -> str:
+def _verdict(a: Side, b: Side, ratios: Mapping[str, Ratio], differing: Sequence[ComparisonMetric]) -> str:
     """Which of the two is the better one, in a few words."""
     more, less = zip(_chances(a, b, "violations"), _chances(a, b, "silent"), strict=True)
     slower = [((ratios[figure.key].value or 1) < 1) == figure.more_is_better for figure in differing]
@@ -230,13 +238,13 @@ def _verdict(a: Side, b: Side, ratios: Mapping[str, Ratio], differing: Sequence[
     better = "is better" if min(less) < SELDOM or False in slower else "may be better" if gone else ""
     if worse and better:
         return f"{b.name} {worse} in one way and {better} in another"
-    alike = "no difference shown" if 0 < ratios[MAIN].pairs < LEAST_PAIRS else "no difference"
+    alike = "no difference shown" if 0 < ratios[PRIMARY_METRIC].pairs < LEAST_PAIRS else "no difference"
     return f"{b.name} {worse or better}" if worse or better else alike
 
 
 def _safety(a: Side, b: Side, new: Sequence[str]) -> str:
     """Who has broken promises, in how many runs."""
-    in_a, in_b = (f"{side.violations} of {counted(side.runs, 'run')}" for side in (a, b))
+    in_a, in_b = (f"{side.violations} of {format_count(side.runs, 'run')}" for side in (a, b))
     if not a.broken and not b.broken:
         return f"neither {a.name} nor {b.name} had a violation"
     if not b.broken:
@@ -253,14 +261,14 @@ def _safety(a: Side, b: Side, new: Sequence[str]) -> str:
 def _chances(a: Side, b: Side, what: Literal["violations", "silent"]) -> tuple[float, float]:
     """How likely it is that B has so many more of them than A by chance alone; and A than B."""
     hits, tries = (getattr(a, what), getattr(b, what)), (a.runs, b.runs)
-    return more_often(hits, tries), more_often(hits[::-1], tries[::-1])
+    return fisher_exact_p_value(hits, tries), fisher_exact_p_value(hits[::-1], tries[::-1])
 
 
 def _percent(share: float) -> str:
     return f"{100 * share:.2g} %" if share < 1 else f"{100 * share:.0f} %"
 
 
-def _unproved(pairs: Pairs) -> tuple[str, str] | None:
+def _unproved(pairs: PairedRuns) -> tuple[str, str] | None:
     """What to say instead of a pass unless more than half of the pairs of runs were conclusive on both sides."""
     a, b = pairs.sides
     for side in (a, b):
@@ -273,12 +281,12 @@ def _unproved(pairs: Pairs) -> tuple[str, str] | None:
     wanted = max(a.runs, b.runs)
     if 2 * both > wanted:
         return None
-    only = f"only {both} of {counted(wanted, 'pair')} of runs were"
+    only = f"only {both} of {format_count(wanted, 'pair')} of runs were"
     failed = [each.record for each in (*a.samples, *b.samples) if each.record.outcome not in PROVED]
     if not failed:
         return "inconclusive", f"{only} made on both sides: too few to compare"
-    return worst(record.outcome for record in failed), (
-        f"{only} conclusive on both sides ({a.proved} of {counted(a.runs, 'run')} of {a.name}, {b.proved} of {b.runs} of"
+    return worst_outcome(record.outcome for record in failed), (
+        f"{only} conclusive on both sides ({a.proved} of {format_count(a.runs, 'run')} of {a.name}, {b.proved} of {b.runs} of"
         f" {b.name}): too few to compare; one of the reasons: {failed[0].reasons[0]}"
     )
 
@@ -286,8 +294,8 @@ def _unproved(pairs: Pairs) -> tuple[str, str] | None:
 def _kept(a: Side, b: Side, ratios: Mapping[str, Ratio], limits: Mapping[str, float]) -> dict[str, bool | None]:
     """Whether B keeps each limit, None where that is not shown. What no run has, as a failover without a killed leader, has none."""
     found: dict[str, bool | None] = {}
-    for figure in (each for each in FIGURES if each.key in limits):
-        first, second = ({sample.figures[figure.key] for sample in side.samples} for side in (a, b))
+    for figure in (each for each in METRICS if each.key in limits):
+        first, second = ({sample.metrics[figure.key] for sample in side.samples} for side in (a, b))
         if not any(value > 0 for value in first | second):
             continue
         if {0} in (first, second):  # no ratio says how much more something is than nothing
@@ -299,7 +307,7 @@ def _kept(a: Side, b: Side, ratios: Mapping[str, Ratio], limits: Mapping[str, fl
     return found
 
 
-def _keeps(figure: Figure, found: Ratio, limit: float) -> bool | None:
+def _keeps(figure: ComparisonMetric, found: Ratio, limit: float) -> bool | None:
     """Whether a figure is at most so much worse; None where that is not shown either way."""
     if found.low is None or found.high is None:
         return None
@@ -307,12 +315,12 @@ def _keeps(figure: Figure, found: Ratio, limit: float) -> bool | None:
     return False if least > 1 + limit else True if most <= 1 + limit else None
 
 
-def _is_silent(sample: Sample) -> bool:
+def _is_silent(sample: RunMetrics) -> bool:
     """Whether a run answered next to nothing, or has no figures at all."""
-    return not sample.figures["availability"] >= SILENT
+    return not sample.metrics["availability"] >= SILENT
 
 
-def _schedule(sample: Sample) -> bytes:
+def _schedule(sample: RunMetrics) -> bytes:
     try:
         return (Path(sample.record.run) / "schedule.json").read_bytes()
     except OSError:
@@ -326,14 +334,20 @@ def _rows(a: Side, b: Side, ratios: Mapping[str, Ratio]) -> list[ComparisonRow]:
     rows = [ComparisonRow("runs", "", Estimate(a.runs), Estimate(b.runs))]
     for outcome in OUTCOMES:
         counts = [sum(sample.record.outcome == outcome for sample in side.samples) for side in (a, b)]
-        rows.append(ComparisonRow(outcome, "share of runs", wilson(counts[0], a.runs), wilson(counts[1], b.runs)))
-    for figure in FIGURES:
-        first, second = (mean([sample.figures[figure.key] for sample in side.samples]) for side in (a, b))
+        rows.append(
+            ComparisonRow(
+                outcome, "share of runs", wilson_interval(counts[0], a.runs), wilson_interval(counts[1], b.runs)
+            )
+        )
+    for figure in METRICS:
+        first, second = (
+            estimate_geometric_mean([sample.metrics[figure.key] for sample in side.samples]) for side in (a, b)
+        )
         rows.append(ComparisonRow(figure.name, figure.unit, first, second, ratios[figure.key]))
     return rows
 
 
-def table_of(result: Comparison, *, brief: bool = False) -> list[tuple[str, str, str, str, str]]:
+def format_comparison_table(result: Comparison, *, brief: bool = False) -> list[tuple[str, str, str, str, str]]:
     """The table as text, its head first: what, A, B, B against A, and from which difference on it would have been seen.
 
     `brief`: for a terminal, where only the ratios have room for their intervals.
@@ -348,9 +362,9 @@ def table_of(result: Comparison, *, brief: bool = False) -> list[tuple[str, str,
 
 def _seen(found: Ratio | None) -> str:
     """From which difference on it would have been seen; with two or three pairs that may be any number."""
-    if found is None or found.visible is None:
+    if found is None or found.min_detectable is None:
         return ""
-    return _percent(found.visible - 1) if found.visible < TENFOLD else "over tenfold"
+    return _percent(found.min_detectable - 1) if found.min_detectable < TENFOLD else "over tenfold"
 
 
 def _shown(estimate: Estimate | None) -> str:
@@ -361,12 +375,12 @@ def _shown(estimate: Estimate | None) -> str:
     return f"{estimate.value:.4g}  [{estimate.low:.4g}, {estimate.high:.4g}]"
 
 
-def render_table(result: Comparison) -> str:
+def render_comparison_markdown(result: Comparison) -> str:
     """The comparison in Markdown."""
-    return document_of("comparison.markdown", found=result, table=table_of(result))
+    return render_markdown_document("comparison.markdown", found=result, table=format_comparison_table(result))
 
 
-def render_page(result: Comparison, runs: str = "") -> str:
+def render_comparison_page(result: Comparison, runs: str = "") -> str:
     """The comparison as a page; `runs`: where `splitbrain serve` shows the folders of its runs; "": they lie beside it."""
     drawn = [row for row in result.rows if row.ratio and row.ratio.value]
     ends = [abs(math.log(end)) for row in drawn if row.ratio for end in (row.ratio.low, row.ratio.high) if end]
@@ -376,7 +390,7 @@ def render_page(result: Comparison, runs: str = "") -> str:
         """Where it stands on a line of 100, in whose middle is 1."""
         return 50 + 50 * max(-1.0, min(1.0, math.log(factor) / reach))
 
-    return page_of(
+    return render_html_page(
         "comparison.html",
         result.outcome,
         ["serve.css"],
@@ -385,8 +399,8 @@ def render_page(result: Comparison, runs: str = "") -> str:
         drawn=drawn,
         place=place,
         reach=math.exp(reach),
-        worse={figure.name: not figure.more_is_better for figure in FIGURES},
-        table=table_of(result),
+        worse={figure.name: not figure.more_is_better for figure in METRICS},
+        table=format_comparison_table(result),
         shown=_shown,
         served=bool(runs),
         runs=[(run, f"{runs}{quote(Path(run.run).name)}/report.html") for run in result.runs],

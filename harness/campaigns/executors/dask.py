@@ -19,16 +19,16 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.builtin.builds import ROOT
-from splitbrain.harness.adapters.dependencies import Say, installed
+from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
+from splitbrain.harness.adapters.dependencies import LogMessage, install_libraries
 from splitbrain.harness.campaigns.executors import dask_task
 from splitbrain.harness.campaigns.executors.local import LOOK_SECONDS, WorkerPool, limit_of, without_result
 from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.run_dir import new_folder
+from splitbrain.harness.run_dir import create_unique_folder
 from splitbrain.harness.search import memory_file
-from splitbrain.harness.search.kinds import is_search
+from splitbrain.harness.search.fault_kinds import uses_search_memory
 from splitbrain.harness.util.program import PROGRAM
 
 LIBRARIES = ("distributed==2026.11.0",)  # the same on all machines
@@ -37,27 +37,27 @@ PARTS = ("harness", "checker", "workloads", "raftnode", "docker", "requirements"
 POLL_SECONDS = 0.02
 
 
-def load(name: str, say: Say, libraries: Sequence[str] = LIBRARIES) -> Any:
+def install_and_import(name: str, say: LogMessage, libraries: Sequence[str] = LIBRARIES) -> Any:
     """A module whose libraries are installed when they are needed first. Raises `UsageError`."""
-    folder = installed(list(libraries), "this", say)
+    folder = install_libraries(list(libraries), "this", say)
     if folder not in sys.path:
         sys.path.append(folder)  # what we bring ourselves comes first
     return importlib.import_module(name)
 
 
-class Workers(WorkerPool):
+class DaskPool(WorkerPool):
     """The workers that one scheduler has."""
 
-    def __init__(self, address: str, out: Path, say: Say, timeout: float = 0.0) -> None:
+    def __init__(self, address: str, out: Path, say: LogMessage, timeout: float = 0.0) -> None:
         """Raises `ClusterError` if nobody answers there."""
         self._timeout = timeout
-        distributed = load("distributed", say)
-        load("cloudpickle", say).register_pickle_by_value(dask_task)
+        distributed = install_and_import("distributed", say)
+        install_and_import("cloudpickle", say).register_pickle_by_value(dask_task)
         try:
             self._client = distributed.Client(address, timeout=10, set_as_default=False)
         except (OSError, ValueError) as error:
             raise ClusterError(f"no scheduler answers at {address}: {error}") from error
-        packed = tree()
+        packed = zip_source_tree()
         self._digest = hashlib.sha256(packed).hexdigest()[:16]
         self._tree = self._client.scatter(packed, broadcast=True)
         self._out = out
@@ -69,11 +69,11 @@ class Workers(WorkerPool):
     def _workers(self) -> list[dict[str, Any]]:
         return list(self._client.scheduler_info(n_workers=-1)["workers"].values())
 
-    def threads(self) -> int:
+    def count_threads(self) -> int:
         """How many errands the workers can do at once."""
         return sum(worker["nthreads"] for worker in self._workers())
 
-    def lacks(self, cluster: str) -> bool:
+    def lacks_cluster(self, cluster: str) -> bool:
         """Says it once if no worker runs such clusters: one may come yet."""
         lacking = not any(cluster in worker["resources"] for worker in self._workers())
         if lacking and cluster not in self._lacking:
@@ -82,11 +82,11 @@ class Workers(WorkerPool):
             self._say(f"no worker runs {cluster} clusters: waiting for one ({how})")
         return lacking
 
-    def has_room(self, _errand: Job) -> bool:
-        return len(self._under_way) < max(1, AHEAD * self.threads())
+    def has_capacity_for(self, _errand: Job) -> bool:
+        return len(self._under_way) < max(1, AHEAD * self.count_threads())
 
-    def begin(self, errand: Job) -> None:
-        memory = memory_file.load(errand.plan) if is_search(errand.plan) else None
+    def submit_job(self, errand: Job) -> None:
+        memory = memory_file.load_memory(errand.plan) if uses_search_memory(errand.plan) else None
         future = self._client.submit(
             dask_task.do,
             self._tree,
@@ -98,7 +98,7 @@ class Workers(WorkerPool):
         )
         self._under_way[future] = errand
 
-    def ended(self) -> list[JobResult]:
+    def poll_results(self) -> list[JobResult]:
         until = time.monotonic() + LOOK_SECONDS
         while not (ready := [future for future in self._under_way if future.done()]) and time.monotonic() < until:
             time.sleep(POLL_SECONDS)
@@ -126,7 +126,7 @@ class Workers(WorkerPool):
     def _remember(self, plan: Plan, run: Path) -> None:
         """Adds a run to the memory of the search. If that fails, the run's result still counts."""
         try:
-            memory_file.add_remote_run(plan, run)
+            memory_file.add_remote_run_to_memory(plan, run)
         except (OSError, ClusterError, msgspec.DecodeError) as error:
             self._say(f"later runs will not know what {run.name} has tried: {error}")
 
@@ -136,19 +136,19 @@ class Workers(WorkerPool):
         with tempfile.TemporaryDirectory(prefix=".new-", dir=campaign.parent) as draft:
             zipfile.ZipFile(io.BytesIO(packed)).extractall(draft)
             for run in Path(draft, campaign.name).glob("*/"):
-                place = run.rename(new_folder(campaign / run.name))
+                place = run.rename(create_unique_folder(campaign / run.name))
         return place
 
-    def give_up(self) -> list[Job]:
-        futures = [each for each, errand in self._under_way.items() if self.lacks(errand.plan.cluster)]
+    def cancel_unrunnable_jobs(self) -> list[Job]:
+        futures = [each for each, errand in self._under_way.items() if self.lacks_cluster(errand.plan.cluster)]
         for future in futures:
             future.cancel()
         return [self._under_way.pop(future) for future in futures]
 
-    def busy(self) -> int:
+    def count_active_jobs(self) -> int:
         return len(self._under_way)
 
-    def interrupt(self) -> None:
+    def interrupt_jobs(self) -> None:
         self._interrupted = True
         with contextlib.suppress(OSError, RuntimeError):  # the scheduler may be gone
             self._client.cancel(list(self._under_way))
@@ -157,15 +157,15 @@ class Workers(WorkerPool):
         self._client.close()
 
 
-def tree() -> bytes:
+def zip_source_tree() -> bytes:
     """The source tree as a zip file of one package; the same tree gives the same bytes."""
     packed = io.BytesIO()
     with zipfile.ZipFile(packed, "w", zipfile.ZIP_DEFLATED) as file:
-        package = ROOT / "packaging" / "splitbrain"
+        package = PROJECT_ROOT / "packaging" / "splitbrain"
         places = [(path, path.name) for path in sorted(package.glob("*.py"))]
         for part in PARTS:
-            files = [path for path in sorted((ROOT / part).rglob("*")) if path.is_file()]
-            places += [(path, str(path.relative_to(ROOT))) for path in files if "__pycache__" not in path.parts]
+            files = [path for path in sorted((PROJECT_ROOT / part).rglob("*")) if path.is_file()]
+            places += [(path, str(path.relative_to(PROJECT_ROOT))) for path in files if "__pycache__" not in path.parts]
         for path, name in places:
             file.writestr(zipfile.ZipInfo(f"splitbrain/{name}"), path.read_bytes(), zipfile.ZIP_DEFLATED)
     return packed.getvalue()

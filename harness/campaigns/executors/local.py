@@ -20,10 +20,10 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.harness.analysis.findings import INTERRUPTED
-from splitbrain.harness.campaigns.jobs import Job, JobResult, carry_out, failed, is_interrupted, row_of
-from splitbrain.harness.process.pdeathsig import die_with
-from splitbrain.harness.run_dir import StoreError
+from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE
+from splitbrain.harness.campaigns.jobs import Job, JobResult, is_interrupted, make_empty_result, run_job, to_seed_result
+from splitbrain.harness.process.pdeathsig import die_with_parent
+from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.util import signals as interrupts
 from splitbrain.harness.util.text import escape_for_terminal
 
@@ -33,33 +33,33 @@ LOOK_SECONDS = 0.5
 SPARE_SECONDS = 600.0  # beyond what a run is planned to take
 STATISTICS = Path("/proc/stat")
 
-Work = Callable[[Job], JobResult]
+JobRunner = Callable[[Job], JobResult]
 
 
 class WorkerPool(Protocol):
     """Whoever carries out errands."""
 
-    def lacks(self, _cluster: str) -> bool:
+    def lacks_cluster(self, _cluster: str) -> bool:
         """Whether nobody here can run such clusters at the moment."""
         return False
 
-    def has_room(self, errand: Job) -> bool:
+    def has_capacity_for(self, errand: Job) -> bool:
         """Whether this one may begin now."""
 
-    def begin(self, errand: Job) -> None:
+    def submit_job(self, errand: Job) -> None:
         """Has it done."""
 
-    def ended(self) -> list[JobResult]:
+    def poll_results(self) -> list[JobResult]:
         """What has come of errands since the last call; waits for a moment if there is nothing. Raises `StoreError`."""
 
-    def give_up(self) -> list[Job]:
+    def cancel_unrunnable_jobs(self) -> list[Job]:
         """The campaign is over: returns the errands that nobody can begin, which are no longer under way."""
         return []
 
-    def busy(self) -> int:
+    def count_active_jobs(self) -> int:
         """How many errands are under way."""
 
-    def interrupt(self) -> None:
+    def interrupt_jobs(self) -> None:
         """Somebody wants it all to end: runs that are under way heal, and are judged by what they have seen."""
 
 
@@ -76,25 +76,25 @@ class _Worker(msgspec.Struct):
     interrupted: bool = False
 
 
-class Processes(WorkerPool):
+class LocalProcessPool(WorkerPool):
     """A process for each errand."""
 
-    def __init__(self, timeout: float = 0.0, cores: int = 0, work: Work = carry_out) -> None:
+    def __init__(self, timeout: float = 0.0, cores: int = 0, job_runner: JobRunner = run_job) -> None:
         self._cores = cores or os.cpu_count() or 1
         self._timeout = timeout
-        self._work = work
+        self._work = job_runner
         self._workers: list[_Worker] = []
         self._costs: dict[str, float] = {"sim": 1.0}  # by cluster, in cores
-        self._trouble: StoreError | None = None  # that one of them had, and nobody has heard of yet
+        self._trouble: ResultsWriteError | None = None  # that one of them had, and nobody has heard of yet
 
     def _cost(self, errand: Job) -> float:
         return self._costs.get(errand.plan.cluster, float(self._cores))
 
-    def has_room(self, errand: Job) -> bool:
+    def has_capacity_for(self, errand: Job) -> bool:
         taken = sum(worker.cost for worker in self._workers)
         return not self._workers or taken + self._cost(errand) <= self._cores + ROUNDING
 
-    def begin(self, errand: Job) -> None:
+    def submit_job(self, errand: Job) -> None:
         # Forked: it has everything imported already, and this process has no threads.
         context = get_context("fork")
         mine, theirs = context.Pipe(duplex=False)
@@ -105,7 +105,7 @@ class Processes(WorkerPool):
         limit, now = limit_of(errand, self._timeout), time.monotonic()
         self._workers.append(_Worker(errand, process, mine, self._cost(errand), now, limit, machine))
 
-    def ended(self) -> list[JobResult]:
+    def poll_results(self) -> list[JobResult]:
         if self._trouble is not None:
             trouble, self._trouble = self._trouble, None
             raise trouble
@@ -118,7 +118,7 @@ class Processes(WorkerPool):
             if late or worker.pipe in ready:
                 try:
                     done.append(self._result(worker, late=late))
-                except StoreError as error:
+                except ResultsWriteError as error:
                     self._trouble = error  # told next time: what the others have found comes first
         return [each for each in done if each is not None]
 
@@ -142,13 +142,13 @@ class Processes(WorkerPool):
             self._costs[worker.errand.plan.cluster] = min(max(share, LEAST_COST), float(self._cores))
         return done  # type: ignore[no-any-return]
 
-    def busy(self) -> int:
+    def count_active_jobs(self) -> int:
         return len(self._workers) + (self._trouble is not None)
 
-    def interrupt(self) -> None:
+    def interrupt_jobs(self) -> None:
         for worker in self._workers:
             worker.interrupted = True
-            if worker.errand.whole:
+            if worker.errand.keeps_folder:
                 os.kill(worker.process.pid, signal.SIGINT)
             else:
                 worker.process.kill()
@@ -161,8 +161,8 @@ def limit_of(errand: Job, timeout: float) -> float:
 
 def without_result(errand: Job, why: str, outcome: str = "infrastructure") -> JobResult:
     """What came of an errand of which nothing came."""
-    record = failed(errand.plan, why, outcome)
-    return JobResult(errand.cell, errand.number, record, [row_of(record)], witness=errand.witness)
+    record = make_empty_result(errand.plan, why, outcome)
+    return JobResult(errand.cell, errand.number, record, [to_seed_result(record)], is_rerun=errand.is_rerun)
 
 
 def _fate(process: BaseProcess) -> str:
@@ -171,21 +171,21 @@ def _fate(process: BaseProcess) -> str:
     return killed if code < 0 else f"ended by itself with status {code}"
 
 
-def _run_worker(errand: Job, work: Work, pipe: connection.Connection, parent_pid: int) -> None:
+def _run_worker(errand: Job, work: JobRunner, pipe: connection.Connection, parent_pid: int) -> None:
     """Runs one job in a forked process. Ctrl-C on the terminal reaches only the parent, which forwards it."""
     os.setpgid(0, 0)
-    die_with(parent_pid)
+    die_with_parent(parent_pid)
     status = 1
     try:
-        interrupts.forked()
+        interrupts.reset_interrupts_after_fork()
         pipe.send(work(errand))
         status = 0
-    except StoreError as error:
+    except ResultsWriteError as error:
         pipe.send(error)
     except KeyboardInterrupt:  # nothing came of it
         for each in (signal.SIGINT, signal.SIGTERM):
             signal.signal(each, signal.SIG_IGN)  # it is told once more where a whole group is
-        pipe.send(without_result(errand, INTERRUPTED, "inconclusive"))
+        pipe.send(without_result(errand, INTERRUPTED_MESSAGE, "inconclusive"))
     except BaseException:  # noqa: BLE001 - the other side hears that it ended; here stands why
         sys.stderr.write(escape_for_terminal(traceback.format_exc()))
     finally:

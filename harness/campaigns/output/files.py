@@ -12,18 +12,18 @@ import msgspec
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from splitbrain.harness.campaigns.failure_groups import SUMMARY, Earlier
+from splitbrain.harness.campaigns.failure_groups import SUMMARY_FILE, CampaignSummary
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.journal import read_journal
 from splitbrain.harness.campaigns.output.html import render_page
 from splitbrain.harness.campaigns.output.junit import render_junit
 from splitbrain.harness.campaigns.output.markdown import render_summary
-from splitbrain.harness.campaigns.report import CampaignReport, found_in
-from splitbrain.harness.config.plan import again
-from splitbrain.harness.reports.index import Entry, started, write_index
-from splitbrain.harness.util.files import draft_of, write_whole
+from splitbrain.harness.campaigns.report import CampaignReport, summarize_groups
+from splitbrain.harness.config.plan import format_standalone_command
+from splitbrain.harness.reports.run_index import RunIndexRow, format_start_time, write_index
+from splitbrain.harness.util.files import temporary_path_for, write_atomically
 
-COLUMNS = (*Entry.__struct_fields__, "simulated_seconds")
+COLUMNS = (*RunIndexRow.__struct_fields__, "simulated_seconds")
 TYPES = {
     **dict.fromkeys(("seed", "ok", "fail", "info"), pa.int64()),
     **dict.fromkeys(("wall_seconds", "simulated_seconds"), pa.float64()),
@@ -34,29 +34,31 @@ AT_ONCE = 100_000  # rows
 def write_results(night: CampaignReport) -> None:
     """Writes summary.md, index.html, junit.xml and runs.parquet of a campaign, and the list of all runs above it."""
     folder = night.folder
-    found = found_in(night)
-    write_whole(folder / "summary.md", render_summary(night, found))
-    write_whole(folder / "junit.xml", render_junit(night))
-    write_whole(folder / "index.html", render_page(night, found))
+    found = summarize_groups(night)
+    write_atomically(folder / "summary.md", render_summary(night, found))
+    write_atomically(folder / "junit.xml", render_junit(night))
+    write_atomically(folder / "index.html", render_page(night, found))
     _write_table(night, folder / "runs.parquet")
     if night.ended:
-        tallies = night.findings.tallies
-        kept = Earlier(
-            night.facts.began,
-            night.facts.revision,
-            night.findings.runs,
+        tallies = night.results.tallies
+        kept = CampaignSummary(
+            night.metadata.began,
+            night.metadata.revision,
+            night.results.runs,
             found,
             without_result=sum(each.outcomes["infrastructure"] + each.outcomes["inconclusive"] for each in tallies),
-            why=next((reason for each in tallies for reason in each.why), ""),
+            why=next((reason for each in tallies for reason in each.no_result_reasons), ""),
             worse=night.failed_comparisons,
         )
-        write_whole(folder / SUMMARY, msgspec.json.format(msgspec.json.encode(kept), indent=1).decode() + "\n")
+        write_atomically(
+            folder / SUMMARY_FILE, msgspec.json.format(msgspec.json.encode(kept), indent=1).decode() + "\n"
+        )
     write_index(folder.parent)
 
 
 def _write_table(night: CampaignReport, path: Path) -> None:
     """A row for each seed, so many at a time: a large campaign has more than fit into memory."""
-    draft, rows = draft_of(path), _rows(night)
+    draft, rows = temporary_path_for(path), _rows(night)
     schema = pa.schema([(name, TYPES.get(name, pa.string())) for name in COLUMNS])
     with pq.ParquetWriter(draft, schema) as writer:
         while some := list(islice(rows, AT_ONCE)):
@@ -66,23 +68,29 @@ def _write_table(night: CampaignReport, path: Path) -> None:
 
 def _rows(night: CampaignReport) -> Iterator[dict[str, Any]]:
     """One for each seed, as the list of all runs has them."""
-    shown = {(done.cell, done.number): done.rows[0].run for done in read_journal(night.folder) if done.witness}
+    shown = {(done.cell, done.number): done.rows[0].run for done in read_journal(night.folder) if done.is_rerun}
     for done in read_journal(night.folder):
-        if not done.witness:
+        if not done.is_rerun:
             for row in done.rows:
                 run = row.run or shown.get((done.cell, row.seed), "")
                 yield _row(night, done, msgspec.structs.replace(row, run=run) if run else row)
 
 
 def _row(night: CampaignReport, done: JobResult, row: SeedResult) -> dict[str, Any]:
-    record, cell = done.record, night.facts.cells[done.cell]
-    command = record.command if row.run else "" if row.outcome == "pass" else again(cell.with_seed(row.seed))
+    record, cell = done.record, night.metadata.cells[done.cell]
+    command = (
+        record.command
+        if row.run
+        else ""
+        if row.outcome == "pass"
+        else format_standalone_command(cell.with_seed(row.seed))
+    )
     page = night.folder / row.run / "report.html" if row.run else None
-    entry = Entry(
+    entry = RunIndexRow(
         outcome=row.outcome,
         campaign=night.folder.name,
         name=row.run,
-        started=started(row.run),
+        started=format_start_time(row.run),
         build=record.build,
         cluster=record.cluster,
         workloads=", ".join(record.workload),

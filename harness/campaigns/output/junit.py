@@ -12,15 +12,15 @@ from pathlib import Path
 from xml.etree import ElementTree as ET
 
 from splitbrain.checker.printable import escape_controls
-from splitbrain.harness.analysis.legacy import findings_in
+from splitbrain.harness.analysis.legacy import load_stored_findings
 from splitbrain.harness.campaigns.aggregate import CellTally
 from splitbrain.harness.campaigns.failure_groups import KNOWN
 from splitbrain.harness.campaigns.jobs import reasons_of
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.report import CampaignReport
-from splitbrain.harness.config.plan import unusual
+from splitbrain.harness.config.plan import describe_non_default_fields
 from splitbrain.harness.failures.replay import repeat_command
-from splitbrain.harness.util.text import counted
+from splitbrain.harness.util.text import format_count
 
 # What XML 1.0 cannot hold, not even escaped.
 FORBIDDEN = re.compile("[^\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
@@ -34,14 +34,14 @@ def render_junit(night: CampaignReport) -> str:
     suite = ET.Element("testsuite")
     suite.extend(_cases(night))
     counts = {
-        "name": night.facts.campaign,
+        "name": night.metadata.campaign,
         "tests": str(len(suite)),
         "failures": str(len(suite.findall("*/failure"))),
         "errors": str(len(suite.findall("*/error"))),
         "skipped": str(len(suite.findall("*/skipped"))),
         "time": f"{sum(float(case.get('time', 0)) for case in suite):.3f}",
     }
-    suite.attrib.update(counts, timestamp=night.facts.began.replace(" ", "T"))
+    suite.attrib.update(counts, timestamp=night.metadata.began.replace(" ", "T"))
     whole = ET.Element("testsuites", counts)
     whole.append(suite)
     ET.indent(whole)
@@ -51,33 +51,35 @@ def render_junit(night: CampaignReport) -> str:
 
 def _cases(night: CampaignReport) -> Iterator[ET.Element]:
     """One for each run with a seed that the campaign's file names, and one for each cell of others."""
-    for place, (cell, tally) in enumerate(zip(night.facts.cells, night.findings.tallies, strict=True)):
+    for place, (cell, tally) in enumerate(zip(night.metadata.cells, night.results.tallies, strict=True)):
         if cell.in_memory or cell.fresh:
             if tally.runs:
                 yield _of_cell(night, place, tally)
             continue
         known = night.expected(place)
-        for record in night.findings.of_cell[place]:
-            failures = reasons_of(findings_in(record))
-            new = [reason for name, reason in failures.items() if night.findings.signature(place, name) not in known]
+        for record in night.results.records_by_cell[place]:
+            failures = reasons_of(load_stored_findings(record))
+            new = [
+                reason for name, reason in failures.items() if night.results.qualify_signature(place, name) not in known
+            ]
             command = repeat_command(cell.plan, Path(record.run), record.command) if record.run else record.command
             said = [*dict.fromkeys([*new, *record.reasons]), f"run: {record.run}", f"again: {command}"]
             outcome = KNOWN if failures and not new else record.outcome
             yield _case(night, cell, f"seed {record.seed}", record.wall_seconds, outcome, said)
     for cell, found in ((each.cell, each.found) for each in night.comparisons):
-        yield _case(night, cell, f"against {found.a}", found.wall_seconds, found.outcome, [found.sentence])
+        yield _case(night, cell, f"against {found.a}", found.wall_seconds, found.outcome, [found.message])
 
 
 def _of_cell(night: CampaignReport, place: int, tally: CellTally) -> ET.Element:
-    cell = night.facts.cells[place]
+    cell = night.metadata.cells[place]
     known = night.expected(place) & tally.violations.keys()
     outcome = tally.outcome(cell, known)
     violations = tally.violations.most_common()
     # What decided the outcome comes first: what is new, then what proved nothing.
-    counts = [each for each in violations if each[0] not in known] + tally.why.most_common()
+    counts = [each for each in violations if each[0] not in known] + tally.no_result_reasons.most_common()
     counts += [each for each in violations if each[0] in known]
-    said = [f"{counted(count, 'run')}: {what}" for what, count in counts]
-    examples = [strain.example for strain in night.findings.strains.values() if strain.cell == place]
+    said = [f"{format_count(count, 'run')}: {what}" for what, count in counts]
+    examples = [strain.example for strain in night.results.buckets.values() if strain.cell == place]
     said += [f"again: {example.command}" for example in examples if example.command]
     seeds = "fresh seeds" if cell.fresh else f"seeds {cell.plan.seed}..{cell.plan.seed + cell.count - 1}"
     return _case(night, cell, seeds, tally.wall_seconds, KNOWN if outcome == "pass" and known else outcome, said)
@@ -88,8 +90,10 @@ def _case(
 ) -> ET.Element:
     """One test case. `outcome`: that of a run, or `known` for a violation that is expected."""
     plan, kept = cell.plan, " regression" if cell.regression else ""
-    name = f"{'+'.join(plan.workloads)} {'+'.join(plan.faults) or 'none'} {seeds}{unusual(plan)}{kept}"
-    classname = f"{night.facts.campaign}.{plan.cluster}.{plan.tested}"
+    name = (
+        f"{'+'.join(plan.workloads)} {'+'.join(plan.faults) or 'none'} {seeds}{describe_non_default_fields(plan)}{kept}"
+    )
+    classname = f"{night.metadata.campaign}.{plan.cluster}.{plan.target_name}"
     case = ET.Element("testcase", classname=_clean(classname), name=_clean(name), time=f"{seconds:.3f}")
     if outcome == KNOWN:
         ET.SubElement(case, "skipped", message=_clean(said[0]))

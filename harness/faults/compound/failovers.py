@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.faults.compound.move import Move
-from splitbrain.harness.faults.compound.script import DELAY_STEP_SHARE, SLOW_LINK_SHARE, Effect, Script
+from splitbrain.harness.faults.compound.definition import CompoundFault
+from splitbrain.harness.faults.compound.script import DELAY_STEP_SHARE, SLOW_LINK_SHARE, ActiveInjection, Script
 
 HANDOVER_ROUNDS = 3
 LAGGING_ROUNDS = 2  # with pre-vote, it is a matter of luck which node asks for votes first
@@ -13,7 +13,7 @@ VISIBLE_UPDATES = 10  # if so many are lost, a later read almost certainly shows
 async def handover(script: Script) -> None:
     """Leaves entries of several terms half replicated, and interrupts requests that are about to commit."""
     leader = await script.wait_for_stable_leader()
-    previous_strike: Effect | None = None
+    previous_strike: ActiveInjection | None = None
     for _ in range(HANDOVER_ROUNDS):
         strike = script.rng.choice((script.isolate, script.mute))(leader)
         if previous_strike is not None:
@@ -100,35 +100,35 @@ async def swizzle(script: Script) -> None:
 
 
 MOVES = (
-    Move(
+    CompoundFault(
         name="handover",
         summary="each new leader is cut off at once, and its predecessor comes back",
-        play=handover,
-        families=frozenset({"partition"}),
+        run=handover,
+        fault_types=frozenset({"partition"}),
     ),
-    Move(
+    CompoundFault(
         name="deposed-leader",
         summary="a deposed leader returns with many uncommitted entries, and is then made the leader again",
-        play=deposed_leader,
-        families=frozenset({"partition", "delay"}),
+        run=deposed_leader,
+        fault_types=frozenset({"partition", "delay"}),
     ),
-    Move(
+    CompoundFault(
         name="lagging-follower",
         summary="a follower that has missed updates gets the best chance to replace the leader",
-        play=lagging_follower,
-        families=frozenset({"partition"}),
+        run=lagging_follower,
+        fault_types=frozenset({"partition"}),
     ),
-    Move(
+    CompoundFault(
         name="late-connection",
         summary="one connection of the leader is held back, and delivered when the leader is gone",
-        play=late_connection,
-        families=frozenset({"partition", "clog", "pause"}),
+        run=late_connection,
+        fault_types=frozenset({"partition", "clog", "pause"}),
     ),
-    Move(
+    CompoundFault(
         name="swizzle",
         summary="all links are held back one by one, and released in another order",
-        play=swizzle,
-        families=frozenset({"partition", "clog"}),
+        run=swizzle,
+        fault_types=frozenset({"partition", "clog"}),
         needs_leader=False,
     ),
 )

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
-from splitbrain.harness.faults.compound.disk_holds import cut_power_in_sync
+from splitbrain.harness.faults.compound.definition import CompoundFault
 from splitbrain.harness.faults.compound.failovers import VISIBLE_UPDATES
-from splitbrain.harness.faults.compound.move import Move
 from splitbrain.harness.faults.compound.script import Script
+from splitbrain.harness.faults.compound.sync_blocker import cut_power_in_sync
 
 MISSED_UPDATES = 150  # with a small snapshot threshold, a node that has missed so many needs a snapshot
 MAX_ABSENCE_FAILOVERS = 4
@@ -58,19 +58,19 @@ async def relapse(script: Script) -> None:
 
 
 MOVES = (
-    Move(
+    CompoundFault(
         name="followers-lose-power",
         summary="all followers lose power, and restart while the leader is cut off",
-        play=partial(followers_lose_power, in_sync=True),
-        families=frozenset({"partition", "delay", "kill", "power", "stall"}),
+        run=partial(followers_lose_power, in_sync=True),
+        fault_types=frozenset({"partition", "delay", "kill", "power", "stall"}),
         needs_leader=False,
-        simulated_play=followers_lose_power,
+        simulated_run=followers_lose_power,
     ),
-    Move(
+    CompoundFault(
         name="relapse",
         summary="a node is killed again as soon as it has caught up, and is then made the leader",
-        play=relapse,
-        families=frozenset({"partition", "delay", "kill"}),
+        run=relapse,
+        fault_types=frozenset({"partition", "delay", "kill"}),
         needs_leader=False,
     ),
 )

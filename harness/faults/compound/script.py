@@ -17,9 +17,9 @@ from itertools import combinations
 from random import Random
 
 from splitbrain.harness.cluster import Edge, Fault
-from splitbrain.harness.faults.compound.controls import Controls, Injection
-from splitbrain.harness.faults.targets import touching
-from splitbrain.harness.util.text import joined
+from splitbrain.harness.faults.compound.cluster_controls import ClusterControls, Injection
+from splitbrain.harness.faults.targets import edges_touching
+from splitbrain.harness.util.text import join_with_and
 
 POLL_SECONDS = 0.002
 LONGEST_BLOCK_SECONDS = 0.1  # the driver has to notice when the run ends
@@ -47,7 +47,7 @@ class NoLeaderError(GaveUpError):
 
 
 @dataclass(eq=False)
-class Effect:
+class ActiveInjection:
     """A simple fault of a move. Pass it to `Script.end` to undo it before the move is over."""
 
     injection: Injection
@@ -56,7 +56,7 @@ class Effect:
     isolated_nodes: Sequence[str] = ()
 
 
-def parse_step(line: str) -> tuple[float, str]:
+def parse_script_step(line: str) -> tuple[float, str]:
     """Splits an entry of `Script.steps` into the seconds since the start of the move, and the text."""
     seconds, _, step = line.partition(" s: ")
     return float(seconds), step
@@ -70,13 +70,13 @@ def _suspend(seconds: float) -> Generator[float, None, None]:
 class Script:
     """One execution of a move. All of its random choices follow from the parameters of the fault."""
 
-    def __init__(self, fault: Fault, controls: Controls, node_ids: Collection[str]) -> None:
+    def __init__(self, fault: Fault, controls: ClusterControls, node_ids: Collection[str]) -> None:
         self.controls = controls
         self.rng = Random(fault.parameters.get("seed", 0))  # noqa: S311 - a schedule, not a secret
         self.nodes = [node for node in dict.fromkeys([*fault.parameters["order"], *node_ids]) if node in node_ids]
         self.steps: list[str] = []
         self.verified: dict[str, bool] = {}  # mechanism -> whether it was seen to be effective
-        self._effects: list[Effect] = []
+        self._effects: list[ActiveInjection] = []
         self._claims: set[tuple[str, int]] = set()  # (node, term) of the leaders that were seen
         self._obsolete_claims: set[tuple[str, int]] = set()
         self._start_seconds = controls.now_seconds()
@@ -92,7 +92,9 @@ class Script:
     @property
     def failover_seconds(self) -> float:
         """How long the store usually takes to replace its leader. Moves derive their durations from this."""
-        return statistics.median(self.controls.failover_seconds or [ASSUMED_FAILOVER_SECONDS * self.controls.tempo])
+        return statistics.median(
+            self.controls.failover_seconds or [ASSUMED_FAILOVER_SECONDS * self.controls.time_scale]
+        )
 
     def record(self, step: str) -> None:
         self.steps.append(f"+{self.elapsed_seconds:.2f} s: {step}")
@@ -117,7 +119,7 @@ class Script:
         return [(other, node) for other in self.others(node)]
 
     def all_edges(self) -> list[Edge]:
-        return touching(self.nodes, self.nodes)
+        return edges_touching(self.nodes, self.nodes)
 
     # Waiting
 
@@ -149,7 +151,7 @@ class Script:
         """Waits until clients have had so many more updates acknowledged, and returns whether they have."""
         controls = self.controls
         if timeout_seconds is None:
-            timeout_seconds = max(UPDATE_TIMEOUT_SECONDS * controls.tempo, 2 * self.failover_seconds)
+            timeout_seconds = max(UPDATE_TIMEOUT_SECONDS * controls.time_scale, 2 * self.failover_seconds)
         wanted = controls.acknowledged_updates() + count
         await self._wait_for_progress(
             lambda: controls.acknowledged_updates() >= wanted or not controls.is_under_load(), timeout_seconds
@@ -157,7 +159,7 @@ class Script:
         return controls.acknowledged_updates() >= wanted
 
     async def wait_until_serving(self, nodes: Sequence[str]) -> bool:
-        timeout_seconds = START_TIMEOUT_SECONDS * self.controls.tempo
+        timeout_seconds = START_TIMEOUT_SECONDS * self.controls.time_scale
         return await self._wait_for_progress(lambda: all(map(self.controls.is_serving, nodes)), timeout_seconds)
 
     def current_leader(self, among: Sequence[str] | None = None) -> str | None:
@@ -178,7 +180,7 @@ class Script:
         if not self.controls.has_leader:
             await self.wait_for_updates(1)
             return (among or self.nodes)[0]
-        timeout_seconds = max(ELECTION_TIMEOUT_SECONDS * self.controls.tempo, 3 * self.failover_seconds)
+        timeout_seconds = max(ELECTION_TIMEOUT_SECONDS * self.controls.time_scale, 3 * self.failover_seconds)
         deadline = self.controls.now_seconds() + timeout_seconds
         while (leader := self.current_leader(among)) is None:
             if self.controls.now_seconds() >= deadline:
@@ -212,14 +214,16 @@ class Script:
 
     # Injecting and undoing faults
 
-    def track(self, injection: Injection, step: str, end_step: str, silenced_nodes: Sequence[str] = ()) -> Effect:
+    def track(
+        self, injection: Injection, step: str, end_step: str, silenced_nodes: Sequence[str] = ()
+    ) -> ActiveInjection:
         """Records a fault that has just been injected, and makes sure that it is undone."""
-        effect = Effect(injection, end_step, silenced_nodes)
+        effect = ActiveInjection(injection, end_step, silenced_nodes)
         self._effects.append(effect)
         self.record(step)
         return effect
 
-    def end(self, *effects: Effect) -> None:
+    def end(self, *effects: ActiveInjection) -> None:
         """Undoes those of the faults that are still in force."""
         for effect in effects:
             if effect not in self._effects:
@@ -242,52 +246,52 @@ class Script:
         if not self.verified.get(injection.mechanism) and (is_effective := injection.verify()) is not None:
             self.verified[injection.mechanism] = is_effective
 
-    def isolate(self, *nodes: str) -> Effect:
+    def isolate(self, *nodes: str) -> ActiveInjection:
         """Cuts each of the nodes off from all other nodes.
 
         Messages are held back instead of dropped. TCP would deliver them afterwards as well, but only after a backoff
         that can last as long as the isolation did.
         """
-        injection = self.controls.hold(touching(nodes, self.nodes), None)
-        effect = self.track(injection, f"isolated {joined(nodes)}", f"reconnected {joined(nodes)}")
+        injection = self.controls.hold(edges_touching(nodes, self.nodes), None)
+        effect = self.track(injection, f"isolated {join_with_and(nodes)}", f"reconnected {join_with_and(nodes)}")
         effect.isolated_nodes = nodes
         return effect
 
-    def mute(self, node: str) -> Effect:
+    def mute(self, node: str) -> ActiveInjection:
         injection = self.controls.cut(self.edges_from(node))
         return self.track(injection, f"cut the links from {node}", f"restored the links from {node}")
 
-    def deafen(self, node: str) -> Effect:
+    def deafen(self, node: str) -> ActiveInjection:
         injection = self.controls.cut(self.edges_to(node))
         return self.track(injection, f"cut the links to {node}", f"restored the links to {node}")
 
-    def separate(self, first: str, second: str) -> Effect:
+    def separate(self, first: str, second: str) -> ActiveInjection:
         injection = self.controls.cut([(first, second), (second, first)])
         link = f"the link between {first} and {second}"
         return self.track(injection, f"cut {link}", f"restored {link}")
 
-    def hold(self, edges: Sequence[Edge], window_seconds: float | None = None) -> Effect:
+    def hold(self, edges: Sequence[Edge], window_seconds: float | None = None) -> ActiveInjection:
         messages = f"messages {self._describe_edges(edges)}"
         injection = self.controls.hold(edges, window_seconds)
         return self.track(injection, f"held back {messages}", f"delivered the held {messages}")
 
-    def hold_connection(self, source: str, target: str) -> Effect:
+    def hold_connection(self, source: str, target: str) -> ActiveInjection:
         connection = f"connection from {source} to {target}"
         injection = self.controls.hold_connection((source, target))
         return self.track(injection, f"held back one {connection}", f"delivered the held {connection}")
 
-    def delay(self, edges: Sequence[Edge], seconds: float) -> Effect:
+    def delay(self, edges: Sequence[Edge], seconds: float) -> ActiveInjection:
         messages, duration = f"messages {self._describe_edges(edges)}", f"{seconds * 1000:.0f} ms"
         injection = self.controls.delay(edges, seconds)
         return self.track(injection, f"delayed {messages} by {duration}", f"ended the delay of {messages}")
 
-    def slow_down_links(self) -> Effect:
+    def slow_down_links(self) -> ActiveInjection:
         """Adds about a heartbeat interval to every round trip between nodes. More would cause many split votes."""
         seconds = SLOW_LINK_SHARE * self.failover_seconds
         injection = self.controls.delay(list(combinations(self.nodes, 2)), seconds)
         return self.track(injection, f"slowed all round trips by {seconds * 1000:.0f} ms", "ended the slowdown")
 
-    async def delay_responses(self, leader: str, step_count: int) -> Effect:
+    async def delay_responses(self, leader: str, step_count: int) -> ActiveInjection:
         """Delays the messages to the leader more and more, in steps that are too small to make the leader step down."""
         step_seconds = DELAY_STEP_SHARE * self.failover_seconds
         undos = ExitStack()
@@ -301,22 +305,26 @@ class Script:
             await self.sleep(step_seconds / 2)
         return effect
 
-    def pause(self, node: str) -> Effect:
+    def pause(self, node: str) -> ActiveInjection:
         return self.track(self.controls.pause(node), f"paused {node}", f"resumed {node}", [node])
 
-    def kill(self, *nodes: str) -> Effect:
-        return self.track(self.controls.kill(nodes), f"killed {joined(nodes)}", f"started {joined(nodes)}", nodes)
+    def kill(self, *nodes: str) -> ActiveInjection:
+        return self.track(
+            self.controls.kill(nodes), f"killed {join_with_and(nodes)}", f"started {join_with_and(nodes)}", nodes
+        )
 
-    def cut_power(self, *nodes: str) -> Effect:
+    def cut_power(self, *nodes: str) -> ActiveInjection:
         """Call `controls.expect_power_cut` a few updates earlier, or else the latest writes may survive."""
         injection = self.controls.cut_power(nodes)
-        return self.track(injection, f"cut the power of {joined(nodes)}", f"started {joined(nodes)}", nodes)
+        return self.track(
+            injection, f"cut the power of {join_with_and(nodes)}", f"started {join_with_and(nodes)}", nodes
+        )
 
-    def stop_clock(self, node: str) -> Effect:
+    def stop_clock(self, node: str) -> ActiveInjection:
         injection = self.controls.stop_clock(node)
         return self.track(injection, f"stopped the monotonic clock of {node}", f"corrected the clock of {node}")
 
-    def set_wall_clock_back(self, node: str, seconds: float) -> Effect:
+    def set_wall_clock_back(self, node: str, seconds: float) -> ActiveInjection:
         injection = self.controls.set_wall_clock_back(node, seconds)
         step = f"set the wall clock of {node} back by {seconds:g} s"
         return self.track(injection, step, f"corrected the clock of {node}")
@@ -324,7 +332,7 @@ class Script:
     def _describe_edges(self, edges: Sequence[Edge]) -> str:
         if set(edges) == set(self.all_edges()):
             return "between all nodes"
-        sources, targets = (joined(sorted(set(ends))) for ends in zip(*edges, strict=True))
+        sources, targets = (join_with_and(sorted(set(ends))) for ends in zip(*edges, strict=True))
         return f"from {sources} to {targets}"
 
     # Sequences that several moves share

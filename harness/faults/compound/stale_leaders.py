@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.faults.compound.move import Move
-from splitbrain.harness.faults.compound.script import FEW_UPDATES, Effect, Script
+from splitbrain.harness.faults.compound.definition import CompoundFault
+from splitbrain.harness.faults.compound.script import FEW_UPDATES, ActiveInjection, Script
 
 OVERWRITING_UPDATES = 15  # enough to change most of the keys that clients read
 ROLLBACK_SECONDS = 60.0
@@ -57,7 +57,7 @@ async def clock_rollback(script: Script) -> None:
     await _overwrite_and_read(script)
 
 
-async def _hold_responses(script: Script, leader: str) -> Effect:
+async def _hold_responses(script: Script, leader: str) -> ActiveInjection:
     """Collects responses that confirm the leader. News of its successor comes later, and is not delivered with them."""
     window_seconds = HELD_RESPONSES_SHARE * script.failover_seconds
     responses = script.hold(script.edges_to(leader), window_seconds)
@@ -72,31 +72,31 @@ async def _overwrite_and_read(script: Script) -> None:
 
 
 MOVES = (
-    Move(
+    CompoundFault(
         name="late-responses",
         summary="the leader still receives delayed responses when it has been replaced",
-        play=late_responses,
-        families=frozenset({"partition", "delay"}),
+        run=late_responses,
+        fault_types=frozenset({"partition", "delay"}),
     ),
-    Move(
+    CompoundFault(
         name="paused-leader",
         summary="a paused leader is replaced, and wakes up to old responses and waiting clients",
-        play=paused_leader,
-        families=frozenset({"partition", "clog", "pause"}),
+        run=paused_leader,
+        fault_types=frozenset({"partition", "clog", "pause"}),
     ),
-    Move(
+    CompoundFault(
         name="stopped-clock",
         summary="the leader's clock stops, the leader is replaced, and then it receives old responses",
-        play=stopped_clock,
-        families=frozenset({"partition", "clog", "clock"}),
-        on_request=True,
+        run=stopped_clock,
+        fault_types=frozenset({"partition", "clog", "clock"}),
+        opt_in=True,
         caveat="A store whose leases assume a bounded clock drift need not survive this.",
     ),
-    Move(
+    CompoundFault(
         name="clock-rollback",
         summary="the leader's wall clock is set back, and the leader is replaced",
-        play=clock_rollback,
-        families=frozenset({"partition", "clock"}),
+        run=clock_rollback,
+        fault_types=frozenset({"partition", "clock"}),
         caveat=f"A store that requires synchronized wall clocks need not survive this; {HOW_TO_EXCLUDE}",
     ),
 )

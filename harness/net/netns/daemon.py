@@ -1,6 +1,6 @@
 """Keeps the places of local nodes: a network namespace for each address, on one bridge, and all that runs there.
 
-`harness/net/local.py` has it forked, with a socket as its standard input. This process is the first of a namespace of
+`harness/net/local_network.py` has it forked, with a socket as its standard input. This process is the first of a namespace of
 processes: it ends when the harness does, and then the kernel ends all others there, daemons too. The start of a run
 waits for it, so only the standard library and what `network.py` and `harness/process/forking.py` need may be imported here.
 """
@@ -17,10 +17,10 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.net.netns.bridge_network import BridgeNetwork
 from splitbrain.harness.net.netns.links import Interfaces
-from splitbrain.harness.net.netns.network import HostNetwork
-from splitbrain.harness.net.netns.unshare import isolate
-from splitbrain.harness.process.forking import enter_namespace_and_folder, find_main, start_forked
+from splitbrain.harness.net.netns.unshare import enter_new_namespaces
+from splitbrain.harness.process.forking import enter_namespace_and_folder, find_forkable_main, start_forked
 from splitbrain.harness.process.rpc_server import Launcher, RpcCall, RpcReply, answer_apart
 from splitbrain.harness.process.setns import new_network, within
 from splitbrain.harness.util.errors import HostError
@@ -42,7 +42,7 @@ class ProcessKeeper(Launcher):
         super().__init__(control)
         self._interfaces = Interfaces()
         self._interfaces.add_bridge(BRIDGE)
-        self._network = HostNetwork("splitbrain", BRIDGE, ())
+        self._network = BridgeNetwork("splitbrain", BRIDGE, ())
         self._places: dict[str, str] = {}  # address -> the path of its network namespace
         self.tell(RpcReply(0, (self._network.mechanism, ADDRESSES)))
 
@@ -67,7 +67,7 @@ class ProcessKeeper(Launcher):
             return process.pid
 
         try:
-            if program_main := find_main(command):
+            if program_main := find_forkable_main(command):
                 pid = start_forked(
                     program_main,
                     streams,
@@ -113,7 +113,7 @@ def main() -> int:
     """Serves until the harness is gone."""
     control = socket.socket(fileno=os.dup(0))
     try:
-        isolate()
+        enter_new_namespaces()
         keeper = ProcessKeeper(control)
     except HostError as error:
         control.send(msgspec.msgpack.encode(RpcReply(0, refusal=str(error))))

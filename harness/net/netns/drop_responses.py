@@ -20,7 +20,7 @@ import socket
 import struct
 from contextlib import closing
 
-from splitbrain.harness.net.interface import Pair
+from splitbrain.harness.net.interface import AddressPair
 from splitbrain.harness.net.netns.netlink import Netlink, NetlinkError, NetlinkMessage, attribute, integer, nested
 from splitbrain.harness.net.netns.nftables import BRIDGE_HOOKS, DROP, PairTable, expression
 from splitbrain.harness.process.setns import within
@@ -73,7 +73,7 @@ def table_of_lost_answers(name: str, but_first: int) -> PairTable:
     return PairTable("bridge", f"{name}-mute", "mute", verdict, BRIDGE_HOOKS, SAYS_SOMETHING)
 
 
-def break_off(namespace: str, pair: Pair) -> int:
+def break_off(namespace: str, pair: AddressPair) -> int:
     """Breaks all connections between two addresses at the end of the first, which lives in this namespace; how many there were.
 
     The other end hears that, as from a process that was killed. Raises `HostError` where the kernel cannot do it.

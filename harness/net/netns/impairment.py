@@ -28,7 +28,7 @@ import time
 from collections.abc import Collection, Iterable
 from contextlib import closing, suppress
 
-from splitbrain.harness.net.interface import Damage, Pair
+from splitbrain.harness.net.interface import AddressPair, Impairment
 from splitbrain.harness.net.netns.impairment_daemon import LONGEST_QUEUE
 from splitbrain.harness.net.netns.links import Interfaces
 from splitbrain.harness.net.netns.netlink import attribute, integer, nested
@@ -61,12 +61,12 @@ class Detour:
         # Only while a link is bad: it costs all packets a little.
         self._table: PairTable | None = None
         self._ports: set[str] = set()  # at which the table looks
-        self._damages: dict[Pair, list[Damage]] = {}
-        self._pairs: set[Pair] = set()  # on the detour
+        self._damages: dict[AddressPair, list[Impairment]] = {}
+        self._pairs: set[AddressPair] = set()  # on the detour
         self._lock = threading.RLock()
         self._mended = threading.Event()
 
-    def spoil(self, pairs: Collection[Pair], damage: Damage) -> None:
+    def spoil(self, pairs: Collection[AddressPair], damage: Impairment) -> None:
         """See `Network.spoil`."""
         with self._lock:
             if not self._process or self._process.poll() is not None:
@@ -80,7 +80,7 @@ class Detour:
                 self._forget(pairs, damage)
                 raise
 
-    def mend(self, pairs: Collection[Pair], damage: Damage) -> None:
+    def mend(self, pairs: Collection[AddressPair], damage: Impairment) -> None:
         """See `Network.mend`."""
         with self._lock:
             self._forget(pairs, damage)
@@ -89,7 +89,7 @@ class Detour:
                 raise HostError("the process that delays packets died, so the fault ended early")
             self._order()
 
-    def _forget(self, pairs: Collection[Pair], damage: Damage) -> None:
+    def _forget(self, pairs: Collection[AddressPair], damage: Impairment) -> None:
         for pair in pairs:
             left = self._damages.get(pair, [])
             if damage in left:  # else it was refused, and whoever asked for it makes sure
@@ -177,7 +177,7 @@ class Detour:
                 self._table.look_at([Chain(port, INGRESS, port) for port in sorted(ports - self._ports)])
                 self._ports = ports  # where a port is gone, the kernel has removed its chain
 
-    def longest(self, pairs: Iterable[Pair]) -> float:
+    def longest(self, pairs: Iterable[AddressPair]) -> float:
         """How many seconds a packet over one of the pairs may be held back."""
         with self._lock:
             return max((sum(map(_longest, self._damages.get(pair, ()))) for pair in pairs), default=0.0)
@@ -203,7 +203,7 @@ class Detour:
             self._end()
 
 
-def _longest(damage: Damage) -> float:
+def _longest(damage: Impairment) -> float:
     """How many seconds it holds a packet back that it does not keep from passing."""
     queue = LONGEST_QUEUE if "rate" in damage else 0.0
     return damage.get("delay", 0.0) + damage.get("jitter", 0.0) + queue

@@ -16,7 +16,7 @@ from contextlib import closing, suppress
 
 import msgspec
 
-from splitbrain.harness.net.interface import Pair
+from splitbrain.harness.net.interface import AddressPair
 from splitbrain.harness.net.netns.netlink import (
     CREATE,
     EXCLUSIVE,
@@ -135,15 +135,15 @@ class PairTable:
         """Looks at packets in more places."""
         self._transact([message for chain in chains for message in self._chain(chain)])
 
-    def add(self, pairs: Collection[Pair]) -> None:
+    def add(self, pairs: Collection[AddressPair]) -> None:
         """Puts pairs into the set. Their counters start at 0."""
         self._transact(self._elements(NEW_ELEMENT, CREATE, pairs))
 
-    def take(self, pairs: Collection[Pair]) -> None:
+    def take(self, pairs: Collection[AddressPair]) -> None:
         """Takes pairs out of the set, which must be in it."""
         self._transact(self._elements(DELETE_ELEMENT, 0, pairs))
 
-    def _elements(self, kind: int, flags: int, pairs: Collection[Pair]) -> list[NetlinkMessage]:
+    def _elements(self, kind: int, flags: int, pairs: Collection[AddressPair]) -> list[NetlinkMessage]:
         elements = [nested(LIST_ELEMENT, nested(1, attribute(1, packed(pair)))) for pair in sorted(pairs)]
         name = text(1, self.name), text(2, self._pairs)
         return [_message(self._family, kind, *name, nested(3, *elements), flags=flags)] if elements else []
@@ -153,7 +153,7 @@ class PairTable:
             with self._lock:
                 self._netlink.send(messages, begin=_BEGIN, end=_END)
 
-    def counted(self) -> dict[Pair, int]:
+    def counted(self) -> dict[AddressPair, int]:
         """Packets so far, by pair that is in the set now; empty on kernels before 5.7, whose sets have no counters."""
         request = _message(self._family, GET_ELEMENT, text(1, self.name), text(2, self._pairs))
         with self._lock:
@@ -176,12 +176,12 @@ _PAIR = (
 """`ip saddr . ip daddr`, as the kernel wants it."""
 
 
-def packed(pair: Pair) -> bytes:
+def packed(pair: AddressPair) -> bytes:
     """Two addresses as they stand in a packet."""
     return b"".join(socket.inet_aton(address) for address in pair)
 
 
-def _counted(body: bytes) -> Iterable[tuple[Pair, int]]:
+def _counted(body: bytes) -> Iterable[tuple[AddressPair, int]]:
     """The pairs of one answer to `GET_ELEMENT` with their counters."""
     for number, elements in attributes_in(body[4:]):
         if number != 3:
@@ -194,7 +194,7 @@ def _counted(body: bytes) -> Iterable[tuple[Pair, int]]:
                 yield (socket.inet_ntoa(key[:4]), socket.inet_ntoa(key[4:])), int.from_bytes(counter.get(2, b""))
 
 
-def sweep_tables(prefix: str, runs: Collection[str]) -> list[str]:
+def remove_orphaned_tables(prefix: str, runs: Collection[str]) -> list[str]:
     """Removes the tables `<prefix><run>` of runs other than `runs`. Those of living owners refuse to go, and stay."""
     try:
         netlink = _opened()

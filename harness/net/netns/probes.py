@@ -16,7 +16,7 @@ import time
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 
-from splitbrain.harness.net.interface import VOLLEY_PACE, Arrival, Pair
+from splitbrain.harness.net.interface import PROBE_BURST_INTERVAL_SECONDS, AddressPair, ProbeArrival
 from splitbrain.harness.process.setns import socket_in
 from splitbrain.harness.util.errors import HostError
 
@@ -57,7 +57,7 @@ class Prober:
         if old := self._sockets.pop(address, None):
             old.close()
 
-    def passing(self, pairs: Collection[Pair], slowed_by: float = 0.0) -> dict[Pair, bool]:
+    def passing(self, pairs: Collection[AddressPair], slowed_by: float = 0.0) -> dict[AddressPair, bool]:
         """Whether a datagram came through, for each pair whose ends both exist; waits while one is missing, but not long.
 
         Where links are slow, `slowed_by` says how many seconds more a datagram may take.
@@ -78,14 +78,14 @@ class Prober:
                             missing.pop(token, None)  # or it is late, and was asked for before
         return {pair: token not in missing for token, pair in asked.items()}
 
-    def times(self, pairs: Collection[Pair], seconds: float) -> dict[Pair, float]:
+    def times(self, pairs: Collection[AddressPair], seconds: float) -> dict[AddressPair, float]:
         """How many milliseconds a probe took one way, for each pair over which one came through within `seconds`."""
         with self._opened(pairs) as sockets:
             came = _volley(pairs, sockets, 1, seconds, until_all_came=True)
         return {pair: arrivals[0][1] for pair, arrivals in came.items() if arrivals}
 
     @contextmanager
-    def _opened(self, pairs: Collection[Pair]) -> Iterator[dict[str, socket.socket]]:
+    def _opened(self, pairs: Collection[AddressPair]) -> Iterator[dict[str, socket.socket]]:
         """Sockets for one use, by the addresses that exist: nobody else's probes wait as long as these."""
         with self._lock:
             namespaces = {end: self._namespaces[end] for pair in pairs for end in pair if end in self._namespaces}
@@ -96,7 +96,9 @@ class Prober:
                     sockets[address] = opened.enter_context(_listening(address, namespace))
             yield sockets
 
-    def volley(self, pairs: Collection[Pair], count: int, seconds: float) -> dict[Pair, list[Arrival]]:
+    def volley(
+        self, pairs: Collection[AddressPair], count: int, seconds: float
+    ) -> dict[AddressPair, list[ProbeArrival]]:
         """Which of `count` probes over each pair came up to `seconds` after the last one, in their order; a copy counts as well."""
         with self._opened(pairs) as sockets:
             return _volley(pairs, sockets, count, seconds)
@@ -160,17 +162,17 @@ def _received(selector: selectors.BaseSelector, seconds: float) -> Iterator[byte
 
 
 def _volley(
-    pairs: Collection[Pair],
+    pairs: Collection[AddressPair],
     sockets: Mapping[str, socket.socket],
     count: int,
     seconds: float,
     *,
     until_all_came: bool = False,
-) -> dict[Pair, list[Arrival]]:
+) -> dict[AddressPair, list[ProbeArrival]]:
     """Sends probes at a pace, over all pairs whose ends both have sockets in turn, and takes what comes."""
     tokens = {os.urandom(8): pair for pair in pairs if sockets.keys() >= set(pair)}
     sent: dict[tuple[bytes, int], float] = {}
-    came: dict[Pair, list[Arrival]] = {pair: [] for pair in tokens.values()}
+    came: dict[AddressPair, list[ProbeArrival]] = {pair: [] for pair in tokens.values()}
 
     def receive(until: float) -> None:
         while (left := until - time.monotonic()) > 0 and not (until_all_came and all(came.values())):
@@ -190,6 +192,6 @@ def _volley(
                 sent[token, number] = time.monotonic()
                 _send(token + number.to_bytes(4) + PADDING, sockets[source], sockets[target])
                 take(0)  # else the first would seem to take as long as it takes to send them all
-            receive(time.monotonic() + VOLLEY_PACE)
+            receive(time.monotonic() + PROBE_BURST_INTERVAL_SECONDS)
         receive(time.monotonic() + seconds)
     return came

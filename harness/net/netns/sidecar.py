@@ -12,8 +12,8 @@ import sys
 import threading
 from functools import partial
 
-from splitbrain.harness.net.netns.network import HostNetwork
-from splitbrain.harness.process.rpc_server import RpcCall, RpcReply, answer_apart, from_line, to_line
+from splitbrain.harness.net.netns.bridge_network import BridgeNetwork
+from splitbrain.harness.process.rpc_server import RpcCall, RpcReply, answer_apart, decode_line, encode_line
 from splitbrain.harness.util.errors import HostError
 
 _writing = threading.Lock()
@@ -22,7 +22,7 @@ _writing = threading.Lock()
 def _reply(reply: RpcReply) -> None:
     """Writes one line."""
     with _writing:
-        sys.stdout.buffer.write(to_line(reply))
+        sys.stdout.buffer.write(encode_line(reply))
         sys.stdout.buffer.flush()
 
 
@@ -30,14 +30,14 @@ def main(argv: list[str]) -> int:
     """Serves until the input ends."""
     table, interface, *addresses = argv
     try:
-        network = HostNetwork(table, interface, addresses)
+        network = BridgeNetwork(table, interface, addresses)
     except HostError as error:
         _reply(RpcReply(0, refusal=str(error)))
         return 1
     try:
         _reply(RpcReply(0, result=network.mechanism))
         for line in sys.stdin.buffer:
-            call = from_line(line, RpcCall)
+            call = decode_line(line, RpcCall)
             answer_apart(call.number, partial(getattr(network, call.method), *call.arguments), _reply)
     finally:
         network.close()

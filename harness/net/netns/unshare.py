@@ -32,7 +32,7 @@ RESTRICTING_SYSCTLS = {
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def isolate() -> None:
+def enter_new_namespaces() -> None:
     """Returns in a child of this process, which is the first one in the new namespaces; this process waits, and ends like it.
 
     Raises `HostError` in the kernel's words where that is forbidden. This process must have one thread.

@@ -17,7 +17,7 @@ import struct
 
 import msgspec
 
-from splitbrain.harness.process.seccomp import ALWAYS, Listener, SystemCall
+from splitbrain.harness.process.seccomp import ALWAYS, SeccompListener, SystemCall
 
 CONNECTS = {"connect": ALWAYS}
 IPV4_IN_IPV6 = bytes(10) + b"\xff\xff"
@@ -32,7 +32,7 @@ class Connect(msgspec.Struct, frozen=True):
     port: int
 
 
-class ConnectReports(Listener):
+class ConnectReports(SeccompListener):
     """The connections of one program and of all that it has started."""
 
     def next_connect(self) -> Connect | None:

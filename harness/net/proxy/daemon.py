@@ -1,6 +1,6 @@
 """The process behind a network without namespaces: it starts programs, changes the ports of their connect(), and runs the relays.
 
-`harness/net/local.py` has it forked, with a socket as its standard input. The end of the socket is the end of this
+`harness/net/local_network.py` has it forked, with a socket as its standard input. The end of the socket is the end of this
 process, and of everything that it has started. Not here: how connections are reported (`connect_intercept.py`), and what
 relays do (`listeners.py`).
 """
@@ -15,15 +15,15 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any
 
-from splitbrain.harness.net.interface import FIRST_NODE, Pair
+from splitbrain.harness.net.interface import FIRST_NODE_OCTET, AddressPair
 from splitbrain.harness.net.proxy.connect_intercept import Connect, ConnectReports
 from splitbrain.harness.net.proxy.launcher import become, outlive, start_reported
-from splitbrain.harness.net.proxy.listeners import Relays
 from splitbrain.harness.net.proxy.probes import probe
+from splitbrain.harness.net.proxy.relays import Relays
 from splitbrain.harness.process.fd_limit import raise_file_limit
-from splitbrain.harness.process.init import adopt_orphans
-from splitbrain.harness.process.pdeathsig import die_with
-from splitbrain.harness.process.rpc_server import LATER, Launcher, RpcCall, RpcReply, words_of
+from splitbrain.harness.process.init import become_subreaper
+from splitbrain.harness.process.pdeathsig import die_with_parent
+from splitbrain.harness.process.rpc_server import LATER, Launcher, RpcCall, RpcReply, format_os_error
 
 MECHANISM = "relays between the nodes hold all data back and accept no new connections"
 WORDS_BYTES = 4096
@@ -61,7 +61,7 @@ class Redirector(Launcher):
         try:
             self._try_out()
         except OSError as error:
-            why = f"the kernel does not let connections be redirected (seccomp user notification): {words_of(error)}"
+            why = f"the kernel does not let connections be redirected (seccomp user notification): {format_os_error(error)}"
             self.tell(RpcReply(0, refusal=why))
         else:
             self.tell(RpcReply(0, (MECHANISM, self._network)))
@@ -94,7 +94,7 @@ class Redirector(Launcher):
                 return getattr(self.relays, call.method)(*call.arguments)
         return LATER
 
-    def _probe(self, pairs: Collection[Pair], seconds: float = 0.0, *, answer: Callable[[Any], None]) -> None:
+    def _probe(self, pairs: Collection[AddressPair], seconds: float = 0.0, *, answer: Callable[[Any], None]) -> None:
         """How many milliseconds words took, or without a limit in seconds whether they came; nothing of addresses that do not exist."""
         lanes = {pair: self.relays.lane(pair) for pair in pairs if self._places.issuperset(pair)}
         if seconds:
@@ -114,13 +114,13 @@ class Redirector(Launcher):
         def listen() -> None:
             words, files, _, _ = socket.recv_fds(channel, WORDS_BYTES, 1)
             if files:
-                self.loop.when_readable(files[0], partial(self._redirect, address, ConnectReports(files[0])))
+                self.loop.set_reader(files[0], partial(self._redirect, address, ConnectReports(files[0])))
                 return
-            self.loop.when_readable(channel.fileno(), None)
+            self.loop.set_reader(channel.fileno(), None)
             channel.close()
             started(pid, words.decode())
 
-        self.loop.when_readable(channel.fileno(), listen)
+        self.loop.set_reader(channel.fileno(), listen)
         return pid
 
     def _redirect(self, source: str, reports: ConnectReports) -> None:
@@ -128,11 +128,11 @@ class Redirector(Launcher):
         try:
             connect = reports.next_connect()
         except EOFError:
-            self.loop.when_readable(reports.file, None)
+            self.loop.set_reader(reports.file, None)
             reports.close()
         except PermissionError as error:
             why = f"a program at {source} cannot be redirected; does it run as another user than the harness?"
-            self.tell(RpcReply(0, refusal=f"{why} {words_of(error)}"))
+            self.tell(RpcReply(0, refusal=f"{why} {format_os_error(error)}"))
         else:
             if connect:
                 self._answer(source, reports, connect)
@@ -149,7 +149,7 @@ class Redirector(Launcher):
 
     def _try_out(self) -> None:
         """Redirects one connection. Raises `OSError` in the words of whoever refuses."""
-        source, target = (f"{self._network}.{FIRST_NODE + number}" for number in range(2))
+        source, target = (f"{self._network}.{FIRST_NODE_OCTET + number}" for number in range(2))
         with socket.create_server((target, 0)) as listener:
             listener.setblocking(False)
             place = listener.getsockname()
@@ -157,8 +157,8 @@ class Redirector(Launcher):
             self._start(
                 source, lambda: socket.create_connection(place).close(), lambda _, refusal: refusals.append(refusal)
             )
-            timer = self.loop.later(TRIAL_SECONDS, lambda: refusals.append(f"no answer in {TRIAL_SECONDS:g} s"))
-            self.loop.run(lambda: refusals)
+            timer = self.loop.call_later(TRIAL_SECONDS, lambda: refusals.append(f"no answer in {TRIAL_SECONDS:g} s"))
+            self.loop.run_until(lambda: refusals)
             timer.cancel()
             if refusals[0]:
                 raise OSError(refusals[0])
@@ -173,15 +173,15 @@ def main() -> int:
     control = socket.socket(fileno=os.dup(0))
     network, _claim = take_network()
     files = resource.getrlimit(resource.RLIMIT_NOFILE)
-    adopt_orphans()
+    become_subreaper()
     parent = os.getpid()
     if child := os.fork():
         status = outlive(child)
         if status < 0:
             os.kill(os.getpid(), -status)  # for the same reason
         return status
-    die_with(parent)
-    adopt_orphans()  # a process may change the memory of its descendants alone (Yama)
+    die_with_parent(parent)
+    become_subreaper()  # a process may change the memory of its descendants alone (Yama)
     raise_file_limit()
     Redirector(control, network, files).work()
     os._exit(0)  # at once; the kernel closes everything

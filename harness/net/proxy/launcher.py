@@ -15,9 +15,9 @@ import traceback
 from collections.abc import Callable, Mapping, Sequence
 
 from splitbrain.harness.net.proxy.connect_intercept import CONNECTS
-from splitbrain.harness.process.init import NOT_STARTED, end_rest
-from splitbrain.harness.process.pdeathsig import die_with
-from splitbrain.harness.process.rpc_server import words_of
+from splitbrain.harness.process.init import EXIT_NOT_STARTED, kill_remaining_children
+from splitbrain.harness.process.pdeathsig import die_with_parent
+from splitbrain.harness.process.rpc_server import format_os_error
 from splitbrain.harness.process.seccomp import execute, report
 
 
@@ -33,9 +33,9 @@ def start_reported(run: Callable[[], None]) -> tuple[int, socket.socket]:
     if child:
         theirs.close()
         return child, ours
-    status = NOT_STARTED
+    status = EXIT_NOT_STARTED
     try:
-        die_with(parent)
+        die_with_parent(parent)
         os.setsid()
         listener = report(CONNECTS)
         socket.send_fds(theirs, [b"reports"], [listener])
@@ -43,7 +43,7 @@ def start_reported(run: Callable[[], None]) -> tuple[int, socket.socket]:
         run()
         status = 0
     except (OSError, ValueError) as error:
-        theirs.send(words_of(error).encode())
+        theirs.send(format_os_error(error).encode())
     except BaseException:  # noqa: BLE001 - this copy of the parent ends here whatever comes
         traceback.print_exc()
     finally:
@@ -74,5 +74,5 @@ def outlive(child: int) -> int:
     ended, status = os.wait()
     while ended != child:
         ended, status = os.wait()
-    end_rest()
+    kill_remaining_children()
     return os.waitstatus_to_exitcode(status)

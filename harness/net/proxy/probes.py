@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from splitbrain.harness.net.interface import Pair
+from splitbrain.harness.net.interface import AddressPair
 from splitbrain.harness.net.proxy.streams import Lane, Stream
 from splitbrain.harness.process.event_loop import EventLoop
 
@@ -29,7 +29,7 @@ class Probe:
             each.setblocking(False)
         self._stream = Stream(turns, lane, source, target)
         self._stream.begin()
-        turns.when_readable(self._hearer.fileno(), self._hear)
+        turns.set_reader(self._hearer.fileno(), self._hear)
         self._began = time.perf_counter()
         self._speaker.send(b"?")
 
@@ -49,19 +49,22 @@ class Probe:
             self._stream.hear()
             self._stream.release()
             self._look()
-        self._turns.when_readable(self._hearer.fileno(), None)
+        self._turns.set_reader(self._hearer.fileno(), None)
         self._stream.close()
         self._speaker.close()
         self._hearer.close()
 
 
 def probe(
-    turns: EventLoop, lanes: dict[Pair, Lane], seconds: float, answer: Callable[[dict[Pair, float]], object]
+    turns: EventLoop,
+    lanes: dict[AddressPair, Lane],
+    seconds: float,
+    answer: Callable[[dict[AddressPair, float]], object],
 ) -> None:
     """Answers with the milliseconds that words over the lanes took: as soon as all have arrived, or after so many seconds."""
     missing = set(lanes)
 
-    def heard(pair: Pair) -> None:
+    def heard(pair: AddressPair) -> None:
         missing.discard(pair)
         if not missing:
             end()
@@ -72,5 +75,5 @@ def probe(
             each.end()
         answer({pair: each.milliseconds for pair, each in probes.items() if each.milliseconds is not None})
 
-    timer = turns.later(seconds if lanes else 0.0, end)
+    timer = turns.call_later(seconds if lanes else 0.0, end)
     probes = {pair: Probe(turns, lane, partial(heard, pair)) for pair, lane in lanes.items()}

@@ -135,7 +135,7 @@ class Stream:
     def _read(self, yes: bool) -> None:  # noqa: FBT001 - a switch
         if yes != self._reading:
             self._reading = yes
-            self._turns.when_readable(self._source.fileno(), self.hear if yes else None)
+            self._turns.set_reader(self._source.fileno(), self.hear if yes else None)
 
     def hear(self) -> None:
         """Reads once what the source says, and passes it on if it may."""
@@ -209,7 +209,7 @@ class Stream:
                 break
             left = due - time.monotonic()
             if left > 0:
-                self._timer = self._turns.later(left, self.release)
+                self._timer = self._turns.call_later(left, self.release)
                 break
             if self._lane.loses(piece):
                 self._lane.stalled.add(self)
@@ -223,7 +223,7 @@ class Stream:
             if rest:
                 self._waiting[0] = (due, rest)
                 self._full = True
-                self._turns.when_writable(self._target.fileno(), self.release)
+                self._turns.set_writer(self._target.fileno(), self.release)
                 break
             if self._waiting:
                 self._waiting.popleft()
@@ -234,7 +234,7 @@ class Stream:
         self._lane.stalled.discard(self)
         if self._full:
             self._full = False
-            self._turns.when_writable(self._target.fileno(), None)
+            self._turns.set_writer(self._target.fileno(), None)
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

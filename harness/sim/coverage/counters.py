@@ -16,7 +16,7 @@ from splitbrain.harness.sim.coverage.state_hash import PRIME
 STEP = 998_244_353  # makes one number of a transition's two; not the base of a state, whose digits it would add up
 
 # Each situation by its name, with a sentence. The order is that of the table.
-SITUATIONS: dict[str, str] = {
+COVERAGE_PROBES: dict[str, str] = {
     # The cluster.
     "one-node": "the cluster has only one node, which is its own majority",
     "even-sized": "the cluster has an even number of nodes, so half of them are no majority",
@@ -177,28 +177,28 @@ SITUATIONS: dict[str, str] = {
 }
 
 
-class SituationCount(msgspec.Struct, frozen=True):
+class ProbeCoverageRow(msgspec.Struct, frozen=True):
     """A situation in the table. `runs`: in how many runs it was seen, `times`: how often; 0: never."""
 
     name: str
-    says: str
+    description: str = msgspec.field(name="says")
     runs: int
-    times: int
+    hits: int = msgspec.field(name="times")
 
 
 class Coverage(msgspec.Struct):
     """What runs have seen. One may be handed to several clusters in turn; those of several processes are merged."""
 
     runs: int = 0
-    seen: dict[str, int] = {}  # situation -> in how many runs
-    times: dict[str, int] = {}  # situation -> how often
+    runs_by_probe: dict[str, int] = msgspec.field(default={}, name="seen")  # situation -> in how many runs
+    hits_by_probe: dict[str, int] = msgspec.field(default={}, name="times")  # situation -> how often
     states: set[int] = set()
     transitions: set[int] = set()
 
     def merge(self, other: Coverage) -> None:
         """Adds what other runs have seen."""
         self.runs += other.runs
-        for mine, theirs in ((self.seen, other.seen), (self.times, other.times)):
+        for mine, theirs in ((self.runs_by_probe, other.runs_by_probe), (self.hits_by_probe, other.hits_by_probe)):
             for name, count in theirs.items():
                 mine[name] = mine.get(name, 0) + count
         self.states |= other.states
@@ -206,26 +206,26 @@ class Coverage(msgspec.Struct):
 
     def as_dict(self) -> dict[str, Any]:
         """For JSON: the table, and how many abstract states and transitions there were."""
-        rows = table(self)
+        rows = coverage_rows(self)
         return {
             "runs": self.runs,
             "states": len(self.states),
             "transitions": len(self.transitions),
             "situations": [msgspec.to_builtins(row) for row in rows],
-            "never_seen": [row.name for row in rows if not row.times],
+            "never_seen": [row.name for row in rows if not row.hits],
         }
 
 
-def table(coverage: Coverage) -> list[SituationCount]:
+def coverage_rows(coverage: Coverage) -> list[ProbeCoverageRow]:
     """Every situation, in the order of `SITUATIONS`; those that were never seen come last."""
     rows = [
-        SituationCount(name, says, coverage.seen.get(name, 0), coverage.times.get(name, 0))
-        for name, says in SITUATIONS.items()
+        ProbeCoverageRow(name, says, coverage.runs_by_probe.get(name, 0), coverage.hits_by_probe.get(name, 0))
+        for name, says in COVERAGE_PROBES.items()
     ]
-    return [row for row in rows if row.times] + [row for row in rows if not row.times]
+    return [row for row in rows if row.hits] + [row for row in rows if not row.hits]
 
 
-class RunTally:
+class CoverageCounter:
     """Counts what one run sees into a Coverage, as it is seen."""
 
     __slots__ = ("_counted", "_coverage", "_state")
@@ -236,15 +236,15 @@ class RunTally:
         self._counted: set[str] = set()
         self._state = -1  # the abstract state; -1: none yet
 
-    def saw(self, name: str) -> None:
+    def record_hit(self, name: str) -> None:
         coverage = self._coverage
         if name not in self._counted:
-            assert name in SITUATIONS, f"no situation is called {name}"
+            assert name in COVERAGE_PROBES, f"no situation is called {name}"
             self._counted.add(name)
-            coverage.seen[name] = coverage.seen.get(name, 0) + 1
-        coverage.times[name] = coverage.times.get(name, 0) + 1
+            coverage.runs_by_probe[name] = coverage.runs_by_probe.get(name, 0) + 1
+        coverage.hits_by_probe[name] = coverage.hits_by_probe.get(name, 0) + 1
 
-    def reached(self, state: int) -> None:
+    def record_state(self, state: int) -> None:
         """The cluster is in this abstract state now."""
         before = self._state
         if state != before:

@@ -10,12 +10,12 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from splitbrain.harness.cluster import Attempt, Completion
-from splitbrain.harness.sim.coverage.counters import Coverage, RunTally
-from splitbrain.harness.sim.coverage.state_hash import abstract_state
+from splitbrain.harness.cluster import Completion, OperationAttempt
+from splitbrain.harness.sim.coverage.counters import Coverage, CoverageCounter
+from splitbrain.harness.sim.coverage.state_hash import hash_abstract_state
 from splitbrain.harness.sim.env.config import Conditions
-from splitbrain.harness.sim.env.fault_context import Installed
-from splitbrain.harness.sim.env.host import Host
+from splitbrain.harness.sim.env.fault_context import SimulatedFault
+from splitbrain.harness.sim.env.host import SimulatedHost
 from splitbrain.harness.sim.env.network import SimulatedNetwork
 from splitbrain.harness.sim.invariants.shadow_state import agreed, groups_of
 from splitbrain.raftnode.messages import (
@@ -74,7 +74,7 @@ class ObservedCluster:
 
     saw: Callable[[str], None]
     reached: Callable[[int], None]
-    hosts: Mapping[str, Host]
+    hosts: Mapping[str, SimulatedHost]
     network: SimulatedNetwork
     quorum: int
     born: dict[str, int]  # node -> the least round of its present life
@@ -94,9 +94,9 @@ class ObservedCluster:
 
     def changed(self) -> None:
         """A role, a term, the live nodes or the cuts are others than before."""
-        self.began = self.began or all(host.life for host in self.hosts.values())
+        self.began = self.began or all(host.start_count for host in self.hosts.values())
         if self.began:
-            self.reached(abstract_state(self.hosts.values(), self.commit, self.digest))
+            self.reached(hash_abstract_state(self.hosts.values(), self.commit, self.digest))
 
 
 @dataclass(slots=True)
@@ -104,7 +104,7 @@ class ObservedNode:
     """Looks on at one host, and remembers what was seen of it."""
 
     run: ObservedCluster
-    host: Host
+    host: SimulatedHost
     term: int = 0
     role: str = FOLLOWER
     standing: str = FOLLOWER  # the role that it told last
@@ -182,14 +182,16 @@ class Situations:
     """Counts into a `Coverage` what is of interest in one cluster, which tells it of everything that happens."""
 
     def __init__(
-        self, coverage: Coverage, hosts: Mapping[str, Host], network: SimulatedNetwork, conditions: Conditions
+        self, coverage: Coverage, hosts: Mapping[str, SimulatedHost], network: SimulatedNetwork, conditions: Conditions
     ) -> None:
-        ids = network.ids
-        tally = RunTally(coverage)
-        self.saw = tally.saw  # for situations that the cluster itself recognizes
-        self._run = ObservedCluster(tally.saw, tally.reached, hosts, network, len(ids) // 2 + 1, dict.fromkeys(ids, 0))
+        ids = network.node_ids
+        tally = CoverageCounter(coverage)
+        self.saw = tally.record_hit  # for situations that the cluster itself recognizes
+        self._run = ObservedCluster(
+            tally.record_hit, tally.record_state, hosts, network, len(ids) // 2 + 1, dict.fromkeys(ids, 0)
+        )
         for node, host in hosts.items():
-            host.onlooker = self._run.nodes[node] = ObservedNode(self._run, host)
+            host.probe = self._run.nodes[node] = ObservedNode(self._run, host)
         for name, true in (
             ("one-node", len(ids) == 1),
             ("even-sized", len(ids) % 2 == 0),
@@ -197,9 +199,9 @@ class Situations:
             ("datagrams", not conditions.network.stream and len(ids) > 1),
         ):
             if true:
-                tally.saw(name)
+                tally.record_hit(name)
 
-    def noted(self, host: Host, kind: str, fields: dict[str, Any]) -> None:
+    def noted(self, host: SimulatedHost, kind: str, fields: dict[str, Any]) -> None:
         """A protocol event of a node."""
         run = self._run
         if kind == "committed":
@@ -208,7 +210,7 @@ class Situations:
         elif kind in NOTES:
             NOTES[kind](run, run.nodes[host.id], fields)
 
-    def injected(self, done: Installed) -> None:
+    def injected(self, done: SimulatedFault) -> None:
         """A fault has begun."""
         run = self._run
         if run.faults:
@@ -222,7 +224,7 @@ class Situations:
         if family in SEEN_IN_STATES:
             run.changed()
 
-    def healed(self, done: Installed, evidence: dict[str, Any]) -> None:
+    def healed(self, done: SimulatedFault, evidence: dict[str, Any]) -> None:
         """A fault has ended; `evidence` is what was seen of it."""
         run, fault = self._run, done.fault
         run.faults.remove(fault.family)
@@ -237,7 +239,7 @@ class Situations:
         """A client's operation is over."""
         look_at_attempts(self._run, completion.attempts)
 
-    def stopped(self, host: Host) -> None:
+    def stopped(self, host: SimulatedHost) -> None:
         """A node ends itself, or does not start, since its disk fails."""
         self.saw("disk-stops-node" if host.up else "start-fails")
 
@@ -245,12 +247,12 @@ class Situations:
 class Unnoticed:
     """Stands where nobody counts what the cluster tells."""
 
-    def noted(self, host: Host, kind: str, fields: dict[str, Any]) -> None: ...
-    def injected(self, done: Installed) -> None: ...
-    def healed(self, done: Installed, evidence: dict[str, Any]) -> None: ...
+    def noted(self, host: SimulatedHost, kind: str, fields: dict[str, Any]) -> None: ...
+    def injected(self, done: SimulatedFault) -> None: ...
+    def healed(self, done: SimulatedFault, evidence: dict[str, Any]) -> None: ...
     def completed(self, completion: Completion) -> None: ...
     def saw(self, name: str) -> None: ...
-    def stopped(self, host: Host) -> None: ...
+    def stopped(self, host: SimulatedHost) -> None: ...
 
 
 # --- messages -----------------------------------------------------------------------------------------------------------
@@ -501,9 +503,9 @@ def configured(run: ObservedCluster, node: ObservedNode, fields: dict[str, Any])
     """A node goes by another configuration, or by its first one."""
     core, index = node.host.core, fields["index"]
     before, node.configured = node.configured, index
-    if index < before and node.life == node.host.life:
+    if index < before and node.life == node.host.start_count:
         run.saw("config-rolled-back")
-    node.life = node.host.life
+    node.life = node.host.start_count
     if fields["old"]:
         run.saw("in-joint")
         if core.role == LEADER and core.id not in fields["voters"]:
@@ -537,7 +539,7 @@ NOTES: dict[str, Callable[[ObservedCluster, ObservedNode, dict[str, Any]], None]
 # --- crashes and restarts -----------------------------------------------------------------------------------------------
 
 
-def look_at_crash(run: ObservedCluster, host: Host, node: ObservedNode) -> None:
+def look_at_crash(run: ObservedCluster, host: SimulatedHost, node: ObservedNode) -> None:
     """The process is gone; what it had in memory is still there to be looked at."""
     saw, core, disk = run.saw, host.core, host.disk
     node.memory_term, node.memory_last = core.term, core.log.last_index
@@ -553,7 +555,7 @@ def look_at_crash(run: ObservedCluster, host: Host, node: ObservedNode) -> None:
         saw("crash-while-syncing")
     if disk.orders:
         saw("crash-while-saving" if type(disk.orders[0]) is SaveSnapshot else "crash-while-installing")
-    promises = [effect.message for held in host.held.values() for effect in held if type(effect) is Send]
+    promises = [effect.message for held in host.deferred_effects.values() for effect in held if type(effect) is Send]
     if promises:
         saw("crash-before-promise")
     if any(type(promise) is VoteReply and promise.granted and not promise.pre for promise in promises):
@@ -566,7 +568,7 @@ def look_at_crash(run: ObservedCluster, host: Host, node: ObservedNode) -> None:
         saw("all-down")
 
 
-def look_at_restart(run: ObservedCluster, host: Host, before: ObservedNode, recovered: Recovered) -> None:
+def look_at_restart(run: ObservedCluster, host: SimulatedHost, before: ObservedNode, recovered: Recovered) -> None:
     saw = run.saw
     saw("restart")
     others = [other for other in run.hosts.values() if other.up and other is not host and other.core.role == LEADER]
@@ -594,7 +596,9 @@ def look_at_restart(run: ObservedCluster, host: Host, before: ObservedNode, reco
 def look_at_cut(run: ObservedCluster) -> None:
     """Who can still speak with whom, both ways, now that these links are cut."""
     peers = run.network.peers
-    open_ = {(a, b): not (link.cuts or link.stops) for a, links in peers.items() for b, link in links.items()}
+    open_ = {
+        (a, b): not (link.partition_count or link.clog_count) for a, links in peers.items() for b, link in links.items()
+    }
     if any(open_[a, b] != open_[b, a] for a, b in open_):
         run.saw("one-way-cut")
     connected = {a: 1 + sum(open_[a, b] and open_[b, a] for b in links) for a, links in peers.items()}
@@ -605,7 +609,7 @@ def look_at_cut(run: ObservedCluster) -> None:
         run.saw("leader-in-minority")
 
 
-def look_at_attempts(run: ObservedCluster, attempts: Sequence[Attempt]) -> None:
+def look_at_attempts(run: ObservedCluster, attempts: Sequence[OperationAttempt]) -> None:
     """How an operation went for its client."""
     saw = run.saw
     unknown = False

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from splitbrain.harness.sim.env.host import Host
+from splitbrain.harness.sim.env.host import SimulatedHost
 from splitbrain.raftnode.replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 
 # Of a code's 13 bits: the role, then three distances of two bits each, then four facts.
@@ -22,7 +22,7 @@ BASE = 1_000_000_007
 PRIME = (1 << 61) - 1
 
 
-def abstract_state(hosts: Iterable[Host], commit: int, digest: bytes) -> int:
+def hash_abstract_state(hosts: Iterable[SimulatedHost], commit: int, digest: bytes) -> int:
     """The abstract state of hosts that have all been started once.
 
     Of each node, in no order of theirs: its role, or that it is down; how far its term, the term of its last entry and its
@@ -48,7 +48,7 @@ def abstract_state(hosts: Iterable[Host], commit: int, digest: bytes) -> int:
                 code |= 1
         if last >= commit and (commit < core.log.base or core.log.chain[commit - core.log.base] == digest):
             code |= 4
-        if host.paused:
+        if host.pause_count:
             code |= 2
         if term != top_term:
             code |= 256 if term + 1 == top_term else 512

@@ -9,27 +9,31 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from splitbrain.harness.adapters.builtin.requests import StoreSession, answer_of
-from splitbrain.harness.cluster import Attempt, Completion, Request
-from splitbrain.harness.sim.env.host import Host
+from splitbrain.harness.adapters.builtin.requests import StoreSession, parse_response
+from splitbrain.harness.cluster import Completion, OperationAttempt, OperationRequest
+from splitbrain.harness.sim.env.host import SimulatedHost
 from splitbrain.harness.sim.env.network import SimulatedNetwork
 from splitbrain.harness.sim.env.pending_requests import Asking
-from splitbrain.harness.sim.env.scheduler import World
+from splitbrain.harness.sim.env.scheduler import SimulationScheduler
 from splitbrain.raftnode.answers import HttpAnswer
 from splitbrain.raftnode.attempts import Got, KnownNodes, Pause, Plan, Try
 from splitbrain.raftnode.http_api import Call
 
 
-class Company:
+class ClientContext:
     """What all clients share: the world, the hosts, who leads as far as the clients of each place know, and who is told of ends."""
 
     __slots__ = ("done", "hosts", "last_token", "network", "places", "world")
 
     def __init__(
-        self, world: World, network: SimulatedNetwork, hosts: dict[str, Host], done: Callable[[Completion], None]
+        self,
+        world: SimulationScheduler,
+        network: SimulatedNetwork,
+        hosts: dict[str, SimulatedHost],
+        done: Callable[[Completion], None],
     ) -> None:
         self.world, self.network, self.hosts, self.done = world, network, hosts, done
-        self.places = {home: KnownNodes(network.ids) for home in network.ids}
+        self.places = {home: KnownNodes(network.node_ids) for home in network.node_ids}
         self.last_token = 0
 
 
@@ -49,20 +53,20 @@ class SimulatedClient:
         "_waited",
     )
 
-    def __init__(self, company: Company, home: str) -> None:
+    def __init__(self, company: ClientContext, home: str) -> None:
         self._company, self._home = company, home
-        self._session = StoreSession(company.places[home], home, lambda: company.world.now)
-        self._request: Request
-        self._plan: Plan[tuple[Attempt, ...]]
+        self._session = StoreSession(company.places[home], home, lambda: company.world.now_ns)
+        self._request: OperationRequest
+        self._plan: Plan[tuple[OperationAttempt, ...]]
         self._node = ""  # where the last attempt went
         self._token = 0  # of the open attempt; 0: none
         self._limit = 0  # ns: when the open attempt is given up
         self._timer_at = 0  # ns: a timer rings then; 0: none is set
         self._waited = 0  # ns between attempts
 
-    def begin(self, request: Request) -> None:
+    def start_operation(self, request: OperationRequest) -> None:
         """Takes an operation on."""
-        self._request, self._plan, self._waited = request, self._session.operate(request), 0
+        self._request, self._plan, self._waited = request, self._session.plan_operation(request), 0
         self._go_on(None)
 
     def _go_on(self, got: Got | None, _other: Any = None) -> None:
@@ -76,19 +80,19 @@ class SimulatedClient:
             return
         if isinstance(wanted, Pause):
             self._waited += wanted.time
-            world.at(world.now + wanted.time, self._go_on)
+            world.call_at(world.now_ns + wanted.time, self._go_on)
             return
         company.last_token += 1
-        self._node, self._token, self._limit = wanted.node, company.last_token, world.now + wanted.time
+        self._node, self._token, self._limit = wanted.node, company.last_token, world.now_ns + wanted.time
         self._set_timer()
         company.network.requests[self._home][self._node].send(self._arrive, (wanted, self._token))
 
     def _arrive(self, what: tuple[Try, int], _other: Any) -> None:
         """The request reaches the node's machine. Where no process listens, it is refused; nothing has left the client."""
         (node, request), token = (what[0].node, what[0].request), what[1]
-        if node in self._company.network.dark:
+        if node in self._company.network.powered_off_nodes:
             return  # nobody is there, not even to refuse
-        host, answers = self._company.hosts[node], self._company.network.answers[node][self._home]
+        host, answers = self._company.hosts[node], self._company.network.responses[node][self._home]
         if host.up:
             call = Call(request.method, request.path.encode(), request.content or b"", request.key.encode() or None)
             host.ask(call, Asking(token, answers, self._heard))
@@ -104,19 +108,19 @@ class SimulatedClient:
         token, answer = what
         if token == self._token:
             lost = Got(self._node, error="broken: connection lost")
-            self._go_on(answer_of(self._node, answer.status, answer.body) if answer else lost)
+            self._go_on(parse_response(self._node, answer.status, answer.body) if answer else lost)
 
     def _set_timer(self) -> None:
         """One timer, which looks when it rings whether the open attempt is over by then."""
         if not self._timer_at or self._limit < self._timer_at:
             self._timer_at = self._limit
-            self._company.world.at(self._limit, self._ring, self._limit)
+            self._company.world.call_at(self._limit, self._ring, self._limit)
 
     def _ring(self, which: int, _other: Any) -> None:
         if which != self._timer_at:
             return
         self._timer_at = 0
-        if self._token and self._company.world.now < self._limit:
+        if self._token and self._company.world.now_ns < self._limit:
             self._set_timer()
         elif self._token:
             # The client closes the connection; a node that can hear of it forgets who waited.
@@ -124,7 +128,7 @@ class SimulatedClient:
             self._company.network.requests[self._home][self._node].send(host.forget, self._token)
             self._go_on(Got(self._node, error="timeout"))
 
-    def lose(self, home: str, node: str, host: Host) -> bool:
+    def break_connection(self, home: str, node: str, host: SimulatedHost) -> bool:
         """Connections from that place to that node break; whether this client waited on one."""
         if not self._token or (home, node) != (self._home, self._node):
             return False

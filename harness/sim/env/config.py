@@ -57,7 +57,7 @@ class Conditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     by_turns: bool = False  # whenever a node is started anew it has those of the next one: an operator changes options
     lost_disks: int = 0  # when all is over so many nodes lose their disks (`harness/sim/quorum_loss.py`)
 
-    def limits_of(self, place: int) -> tuple[Limits, ...]:
+    def limits_for_node(self, place: int) -> tuple[Limits, ...]:
         """The limits that the node of that place, from 0, has in its lives, one after the other and over again."""
         own = self.own_limits
         if not own:

@@ -23,7 +23,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.sim.env.config import MILLISECOND, NetworkConditions
-from splitbrain.harness.sim.env.scheduler import World
+from splitbrain.harness.sim.env.scheduler import SimulationScheduler
 
 Arrive = Callable[[Any, Any], None]
 UNACKNOWLEDGED = 1_000 * MILLISECOND  # until a connection on which nothing passes is given up
@@ -35,48 +35,48 @@ def _unseeded() -> float:
     raise AssertionError("a link is seeded before it draws")
 
 
-class Link:
+class SimulatedLink:
     """What goes from one place to another: `send(arrive, what)` calls `arrive(what, link)` when it gets there, if it does."""
 
-    def __init__(self, world: World, name: str, conditions: NetworkConditions) -> None:
+    def __init__(self, world: SimulationScheduler, name: str, conditions: NetworkConditions) -> None:
         self._world, self._name = world, name
         self._floor, self._mean, self._late_times = conditions.floor, conditions.mean, conditions.late_times
-        self.stream = conditions.stream
+        self.is_stream = conditions.stream
         self._draw = _unseeded
         self._last = 0  # ns: when the last message of the stream arrives
-        self.cuts = 0  # faults that cut it now
-        self.stops = 0  # faults that hold what is sent now
-        self.held: list[tuple[Arrive, Any]] = []
-        self.broken = False  # the stream's connection is, and its sender dials
+        self.partition_count = 0  # faults that cut it now
+        self.clog_count = 0  # faults that hold what is sent now
+        self.held_messages: list[tuple[Arrive, Any]] = []
+        self.is_disconnected = False  # the stream's connection is, and its sender dials
         self.broke: Callable[[], None] | None = None  # the sender gives up; None: it has the patience of clients
         self._waits = 0  # when what is held has waited for too long (ns); 0: nobody looks
         self.delay = self.jitter = 0  # ns, of faults
         self.loss, self.double, self.late = conditions.loss, conditions.double, conditions.late
-        self.lost = 0  # messages
-        self.carried = 0  # messages while faults or conditions act on what is carried
-        self.spoilt = 0  # messages that chance has lost, doubled or made late
+        self.lost_count = 0  # messages
+        self.impaired_path_count = 0  # messages while faults or conditions act on what is carried
+        self.disturbed_count = 0  # messages that chance has lost, doubled or made late
         self.arrive: Arrive  # where messages of a node go; whoever makes the world sets it
         self.send: Callable[[Arrive, Any], None] = self._send_first
 
-    def change(
+    def adjust_impairments(
         self,
         *,
-        cuts: int = 0,
-        stops: int = 0,
-        delay: int = 0,
-        jitter: int = 0,
+        partitions: int = 0,
+        clogs: int = 0,
+        delay_ns: int = 0,
+        jitter_ns: int = 0,
         loss: float = 0.0,
-        double: float = 0.0,
+        duplication: float = 0.0,
         late: float = 0.0,
     ) -> None:
         """A fault begins to act on the link, or ends, with the same numbers below zero."""
-        self.cuts += cuts
-        self.stops += stops
-        self.delay += delay
-        self.jitter += jitter
+        self.partition_count += partitions
+        self.clog_count += clogs
+        self.delay += delay_ns
+        self.jitter += jitter_ns
         # Rounded: what a subtraction leaves of a rate would be a rate of its own.
         self.loss = max(0.0, round(self.loss + loss, 9))
-        self.double = max(0.0, round(self.double + double, 9))
+        self.double = max(0.0, round(self.double + duplication, 9))
         self.late = max(0.0, round(self.late + late, 9))
         self.send = self._send_first
 
@@ -85,26 +85,26 @@ class Link:
     def _send_first(self, arrive: Arrive, what: Any) -> None:
         """Finds out what the link does with messages from now on. Many a link never carries any: it is seeded here."""
         if self._draw is _unseeded:
-            self._draw = self._world.stream(f"link/{self._name}").random
-        if self.broken:
+            self._draw = self._world.create_rng(f"link/{self._name}").random
+        if self.is_disconnected:
             self.send = self._drop
-        elif self.stops or self.cuts:
+        elif self.clog_count or self.partition_count:
             self.send = self._stop
         elif self.loss or self.double:
             self.send = self._carry_badly
-        elif self.late or self.jitter or self.delay or not self.stream:
+        elif self.late or self.jitter or self.delay or not self.is_stream:
             self.send = self._carry_slowly
         else:
             self.send = self._carry
         self.send(arrive, what)
 
     def _stop(self, arrive: Arrive, what: Any) -> None:
-        if self.stops or self.stream:
-            self.held.append((arrive, what))
-        if self.stream and not self.stops and self.broke is not None and not self._waits:
-            self._waits = self._world.now + UNACKNOWLEDGED
-            self._world.at(self._waits, self._give_up, self._waits)
-        self.lost += 1
+        if self.clog_count or self.is_stream:
+            self.held_messages.append((arrive, what))
+        if self.is_stream and not self.clog_count and self.broke is not None and not self._waits:
+            self._waits = self._world.now_ns + UNACKNOWLEDGED
+            self._world.call_at(self._waits, self._give_up, self._waits)
+        self.lost_count += 1
 
     def _give_up(self, waits: int, _other: Any) -> None:
         if waits == self._waits and self.broke is not None:
@@ -113,12 +113,12 @@ class Link:
 
     def _drop(self, _arrive: Arrive, _what: Any) -> None:
         """There is no connection."""
-        self.lost += 1
+        self.lost_count += 1
 
     def _carry(self, arrive: Arrive, what: Any) -> None:
         """A stream with nothing wrong."""
         world = self._world
-        time = world.now + int(self._floor - log(1.0 - self._draw()) * self._mean)
+        time = world.now_ns + int(self._floor - log(1.0 - self._draw()) * self._mean)
         if time <= self._last:
             time = self._last + 1
         self._last = time
@@ -127,18 +127,18 @@ class Link:
     def _carry_slowly(self, arrive: Arrive, what: Any, more: int = 0) -> None:
         """It arrives after a delay of its own, and `more` (ns)."""
         draw, world = self._draw, self._world
-        self.carried += 1
+        self.impaired_path_count += 1
         delay = self._floor - log(1.0 - draw()) * self._mean
         if self.late and draw() < self.late:
             delay *= self._late_times
-            self.spoilt += 1
+            self.disturbed_count += 1
         if self.jitter:
             delay += draw() * self.jitter
-        time = world.now + int(delay) + self.delay + more
-        if self.stream:
+        time = world.now_ns + int(delay) + self.delay + more
+        if self.is_stream:
             # All that follows waits for it: no real connection stands still for longer and goes on.
-            if time > world.now + UNACKNOWLEDGED:
-                time = world.now + UNACKNOWLEDGED
+            if time > world.now_ns + UNACKNOWLEDGED:
+                time = world.now_ns + UNACKNOWLEDGED
             if time <= self._last:
                 time = self._last + 1
             self._last = time
@@ -148,60 +148,60 @@ class Link:
         """Whether it arrives, and how often, is a matter of chance."""
         draw = self._draw
         if self.loss and draw() < self.loss:
-            self.lost += 1
-            self.carried += 1
-            self.spoilt += 1
-            if self.stream:
+            self.lost_count += 1
+            self.impaired_path_count += 1
+            self.disturbed_count += 1
+            if self.is_stream:
                 # Over a stream nothing is lost for itself: it is sent again, and everything behind it waits.
                 self._carry_slowly(arrive, what, RESENT)
             return
         self._carry_slowly(arrive, what)
-        if self.double and not self.stream and draw() < self.double:
-            self.spoilt += 1
+        if self.double and not self.is_stream and draw() < self.double:
+            self.disturbed_count += 1
             self._carry_slowly(arrive, what)
 
-    def reset(self) -> None:
+    def reset_connection(self) -> None:
         """Breaks the connection: what is under way on a stream is lost, and what is held."""
         self._last = 0
-        if self.stream:
-            self.lost += self._world.forget(self)
+        if self.is_stream:
+            self.lost_count += self._world.cancel_events_of(self)
             self.drop_held()
 
     def drop_held(self) -> None:
         """What a stream holds is gone, as with the machine whose memory it is in."""
-        if self.stream:
-            self.held.clear()
+        if self.is_stream:
+            self.held_messages.clear()
             self._waits = 0
 
-    def release(self) -> None:
+    def release_held_messages(self) -> None:
         """Delivers what was held, each message with a delay of its own, unless another fault stops it still."""
-        if self.stops or self.cuts:
+        if self.clog_count or self.partition_count:
             return
         self._waits = 0
-        held, self.held = self.held, []
+        held, self.held_messages = self.held_messages, []
         for arrive, what in held:
             self.send(arrive, what)
 
 
-def connect(link: Link, *, broken: bool) -> None:
+def connect(link: SimulatedLink, *, broken: bool) -> None:
     """A stream's connection stands, or does not."""
-    link.broken = broken
-    link.change()
+    link.is_disconnected = broken
+    link.adjust_impairments()
 
 
 class SimulatedNetwork:
     """All links. `peers[a][b]` carries messages of node a to node b; `clients[a][b]` what passes between a's clients and b."""
 
-    def __init__(self, world: World, ids: tuple[str, ...], conditions: NetworkConditions) -> None:
-        self.ids = ids
-        self.dark: list[str] = []  # nodes whose machines have no power
-        self.peers = {a: {b: Link(world, f"{a}/{b}", conditions) for b in ids if b != a} for a in ids}
+    def __init__(self, world: SimulationScheduler, ids: tuple[str, ...], conditions: NetworkConditions) -> None:
+        self.node_ids = ids
+        self.powered_off_nodes: list[str] = []  # nodes whose machines have no power
+        self.peers = {a: {b: SimulatedLink(world, f"{a}/{b}", conditions) for b in ids if b != a} for a in ids}
         # Requests go from a client's place to a node, answers back: two directions, each a link of its own. HTTP has no
         # request twice, whatever becomes of its connection.
         http = msgspec.structs.replace(conditions, stream=True)
-        self.requests = {a: {b: Link(world, f"client/{a}/{b}", http) for b in ids} for a in ids}
-        self.answers = {a: {b: Link(world, f"answer/{a}/{b}", http) for b in ids} for a in ids}
+        self.requests = {a: {b: SimulatedLink(world, f"client/{a}/{b}", http) for b in ids} for a in ids}
+        self.responses = {a: {b: SimulatedLink(world, f"answer/{a}/{b}", http) for b in ids} for a in ids}
 
-    def links(self, source: str, to: str) -> tuple[Link, ...]:
+    def links_between(self, source: str, to: str) -> tuple[SimulatedLink, ...]:
         """Everything that is said from one place to another: by the node, by its clients, and in answer to clients there."""
-        return (self.peers[source][to], self.requests[source][to], self.answers[source][to])
+        return (self.peers[source][to], self.requests[source][to], self.responses[source][to])

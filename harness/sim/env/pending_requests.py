@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from splitbrain.harness.sim.env.network import Link
+from splitbrain.harness.sim.env.network import SimulatedLink
 from splitbrain.raftnode.answers import Answers, Asked, HttpAnswer, answer_for
 from splitbrain.raftnode.http_api import Call, read_call
 from splitbrain.raftnode.messages import Outcome, Request
@@ -17,7 +17,7 @@ class Asking:
 
     __slots__ = ("answer", "asked", "limit", "link", "token")
 
-    def __init__(self, token: int, link: Link, answer: Callable[[Any, Any], None]) -> None:
+    def __init__(self, token: int, link: SimulatedLink, answer: Callable[[Any, Any], None]) -> None:
         self.token = token  # of the attempt; no other attempt in the world has the same
         self.link = link  # that answers go over
         self.answer = answer  # told (token, HttpAnswer), or (token, None) where the connection broke

@@ -22,30 +22,30 @@ Action = Callable[[Any, Any], None]
 TRACE = 20_000  # numbers that are remembered before they go into the digest
 
 
-class World:
+class SimulationScheduler:
     """The clock (`now`, nanoseconds) and what is to happen.
 
     Another `salt` is another world (delays, disks, clocks, timeouts) for the same load and faults, which have been drawn
     elsewhere.
     """
 
-    __slots__ = ("_past", "_seed", "_trace", "events", "heap", "now", "numbers")
+    __slots__ = ("_past", "_seed", "_trace", "event_count", "heap", "now_ns", "numbers")
 
     def __init__(self, seed: int, salt: int = 0) -> None:
         self._seed = f"{seed}~{salt}" if salt else f"{seed}"
-        self.now = 0
-        self.events = 0  # that have happened
+        self.now_ns = 0
+        self.event_count = 0  # that have happened
         # What is to happen, and the numbers that keep what happens at the same time in order. Links push by themselves.
         self.heap: list[tuple[int, int, Action, Any, Any]] = []
         self.numbers = count()
         self._past = blake2b(digest_size=8)
         self._trace = array("Q")  # what is not in `_past` yet
 
-    def at(self, time: int, action: Action, one: Any = None, other: Any = None) -> None:
+    def call_at(self, time: int, action: Action, one: Any = None, other: Any = None) -> None:
         """Calls `action(one, other)` when the clock shows `time` (ns)."""
         heappush(self.heap, (time, next(self.numbers), action, one, other))
 
-    def forget(self, other: Any) -> int:
+    def cancel_events_of(self, other: Any) -> int:
         """Takes back all that was to be called with this very object as `other`; returns how much that was."""
         left = [event for event in self.heap if event[4] is not other]
         gone = len(self.heap) - len(left)
@@ -54,21 +54,21 @@ class World:
             heapify(self.heap)
         return gone
 
-    def stream(self, entity: str) -> Random:
+    def create_rng(self, entity: str) -> Random:
         """The randomness of one entity. Seeding by text does not depend on the hash seed of the process."""
         return Random(f"{self._seed}/{entity}")  # noqa: S311 - a simulation, not a secret
 
-    def once(self, entity: str) -> float:
+    def draw_once(self, entity: str) -> float:
         """The one number, from 0 up to 1, of an entity that draws no second one: a stream takes seven times as long to seed."""
         digest = blake2b(f"{self._seed}/{entity}".encode(), digest_size=8).digest()
         return (int.from_bytes(digest, "big") >> 11) / (1 << 53)
 
-    def mix(self, *numbers: int) -> None:
+    def mix_into_hash(self, *numbers: int) -> None:
         """Lets the digest depend on each of `numbers` (0 to 2**64 - 1) and on their order, too."""
         self._trace.extend(numbers)
 
     @property
-    def digest(self) -> str:
+    def trace_hash(self) -> str:
         """Sums up the order and the time of all that has happened, and what was mixed in: two runs of one digest went the same way."""
         self._sum_up()
         return self._past.hexdigest()
@@ -77,18 +77,18 @@ class World:
         self._past.update(self._trace.tobytes())
         del self._trace[:]
 
-    def run(self, until: int, reports: list[Any], most: int) -> None:
+    def run_until(self, until: int, reports: list[Any], most: int) -> None:
         """Lets time pass to `until` (ns), or until `reports` is no longer empty or `most` events have happened."""
         if len(self._trace) > TRACE:
             self._sum_up()
         heap, happened = self.heap, self._trace.append
         for _ in range(most):
             if not heap or heap[0][0] > until:
-                self.now = max(self.now, until)
+                self.now_ns = max(self.now_ns, until)
                 return
-            self.now, number, action, one, other = heappop(heap)
-            self.events += 1
-            happened(self.now)
+            self.now_ns, number, action, one, other = heappop(heap)
+            self.event_count += 1
+            happened(self.now_ns)
             happened(number)
             action(one, other)
             if reports:

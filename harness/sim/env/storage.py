@@ -10,7 +10,7 @@ from math import log
 from random import Random
 
 from splitbrain.harness.sim.env.config import Conditions
-from splitbrain.harness.sim.env.disk import SimulatedFiles
+from splitbrain.harness.sim.env.file_system import SimulatedFiles
 from splitbrain.raftnode.build import Build
 from splitbrain.raftnode.messages import (
     KeepSnapshot,
@@ -23,11 +23,11 @@ from splitbrain.raftnode.messages import (
 )
 from splitbrain.raftnode.storage import Recovered, WriteAheadLog, open_log
 
-DIRECTORY = "data"
+DATA_DIRECTORY = "data"
 CLUSTER = "simulated"
 
 
-class SimulatedDisk:
+class SimulatedStorage:
     """A host's disk as the storage threads of a node see it: one thing at a time, and the time that it takes.
 
     Batches of the log and the steps of a snapshot take turns, so that a crash may find either of them under way.
@@ -35,8 +35,8 @@ class SimulatedDisk:
 
     def __init__(self, conditions: Conditions, draw: Random) -> None:
         self.files = SimulatedFiles(conditions.disk.sector)
-        self.slow = 0  # ns more for each sync: a fault
-        self.syncs = 0  # that have begun
+        self.extra_latency_ns = 0  # ns more for each sync: a fault
+        self.sync_count = 0  # that have begun
         self.incarnation = 0  # what its directory is given when it is made
         self.journal: WriteAheadLog | None = None
         self._conditions, self._limits = conditions.disk, Limits()
@@ -62,14 +62,14 @@ class SimulatedDisk:
 
     def open(self, node: str, build: Build) -> Recovered:
         """What a start finds. Raises StorageError or OSError where the node must not start."""
-        self.files.instant = True
+        self.files.syncs_instantly = True
         self._limits = limits = build.limits
         self.journal, recovered = open_log(
-            *(self.files, DIRECTORY, node, CLUSTER, build.storage, limits.segment_bytes),
+            *(self.files, DATA_DIRECTORY, node, CLUSTER, build.storage, limits.segment_bytes),
             incarnation=self.incarnation,
             patience=build.rules.patience(limits.election_min, limits.sticky, limits.lease_drift),
         )
-        self.files.instant = False
+        self.files.syncs_instantly = False
         return recovered
 
     @property
@@ -99,7 +99,7 @@ class SimulatedDisk:
         self.busy, conditions = True, self._conditions
         if self._writes_next():
             self.batch, self.queue = self.queue, []
-            self.syncs += 1
+            self.sync_count += 1
             self.journal.write(self.batch)
         else:
             if self._steps is None:
@@ -109,7 +109,7 @@ class SimulatedDisk:
         time = conditions.floor - log(1.0 - self._draw.random()) * conditions.mean
         if conditions.late and self._draw.random() < conditions.late:
             time *= conditions.late_times
-        return int(time) + self.slow
+        return int(time) + self.extra_latency_ns
 
     def complete(self) -> list[Persist]:
         """What was under way has ended: what it covered is durable. Returns the batch, if it was one."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.sim.invariants import explain
+from splitbrain.harness.sim.invariants import root_causes
 from splitbrain.harness.sim.invariants.shadow_state import (
     UNEXPLAINED,
     Cause,
@@ -127,7 +127,7 @@ def _voted(seen: NodeShadow, term: int, candidate: str) -> None:
         seen.votes[term] = candidate
     elif given != candidate:
         sentence = f"votes for {candidate} in term {term}, and its disk does not know of it"
-        broken("promise-kept", seen, sentence, explain.of_vote(seen))
+        broken("promise-kept", seen, sentence, root_causes.of_vote(seen))
     seen.vote_term, seen.vote_for = term, candidate
 
 
@@ -139,7 +139,7 @@ def _acknowledged(record: ClusterShadow, seen: NodeShadow, to: str, term: int, m
     disk = seen.disk
     if match >= len(disk):
         sentence = f"acknowledges index {match}; its disk ends at {len(disk) - 1}"
-        broken("promise-kept", seen, sentence, explain.of_acknowledgement(seen, match))
+        broken("promise-kept", seen, sentence, root_causes.of_acknowledgement(seen, match))
     leader = record.nodes.get(to)
     if leader is not None and leader.up and leader.term == term and leader.role == LEADER:
         chain = leader.chain
@@ -161,7 +161,7 @@ def answer_left(record: ClusterShadow, seen: NodeShadow, reply: Reply) -> None:
             sentence = (
                 f"answers a read from its state at index {outcome.index}; {must_see} was committed when it was asked"
             )
-            broken("read-safety", seen, sentence, explain.of_read(record, seen))
+            broken("read-safety", seen, sentence, root_causes.of_read(record, seen))
         return
     asked = seen.asked.pop(token, None)
     if asked is None:
@@ -183,7 +183,7 @@ def answer_left(record: ClusterShadow, seen: NodeShadow, reply: Reply) -> None:
             broken("exactly-once", seen, sentence, why)
         if outcome != record.answers[index]:
             right = record.answers[index]
-            why = explain.REPEATED if record.is_repeat(index) else UNEXPLAINED
+            why = root_causes.REPEATED if record.is_repeat(index) else UNEXPLAINED
             broken("exactly-once", seen, f"answers {request.ask} with {outcome}; a right machine gives {right}", why)
     elif type(outcome) is Overwritten:
         if 0 < index <= record.commit and record.entries[index].term == term:
@@ -226,6 +226,6 @@ def committed_is_durable(record: ClusterShadow, seen: NodeShadow) -> None:
     """What was committed once stays on the disks of a majority, whatever else a restart has lost."""
     index = record.commit
     holders = record.holders(index, record.committed[index])
-    if index and not is_quorum(record.groups, holders):
+    if index and not is_quorum(record.commit_groups, holders):
         where = ", ".join(holders) or "nobody"
         broken("promise-kept", seen, f"restarts, and committed index {index} is left on the disk of {where} only")

@@ -6,7 +6,7 @@ leaves no trace; and who stands, or leads, has the grants of a majority, counted
 
 from __future__ import annotations
 
-from splitbrain.harness.sim.invariants import explain
+from splitbrain.harness.sim.invariants import root_causes
 from splitbrain.harness.sim.invariants.shadow_state import (
     UNEXPLAINED,
     Cause,
@@ -72,7 +72,7 @@ def judge_messages(seen: NodeShadow, event: Arrived, effects: list[Effect]) -> N
         moved = any(progress.match != seen.matches.get(peer) for peer, progress in core.progress.items())
         if changed or moved or core.commit != seen.commit:
             sentence = f"is in term {before}, and obeys messages of an earlier one"
-            broken("terms-rule", seen, sentence, explain.of_older(event, before))
+            broken("terms-rule", seen, sentence, root_causes.of_older(event, before))
     for effect in effects:
         if type(effect) is not Send:
             continue
@@ -80,7 +80,7 @@ def judge_messages(seen: NodeShadow, event: Arrived, effects: list[Effect]) -> N
             withhold(seen, event, effect.to, effect.message)
         if effect.message.term < before:
             speaks = f"speaks as of term {effect.message.term} to {effect.to}, being in term {before}"
-            broken("terms-rule", seen, speaks, explain.of_older(event, before))
+            broken("terms-rule", seen, speaks, root_causes.of_older(event, before))
 
 
 def count_grant(seen: NodeShadow, message: VoteReply) -> None:
@@ -107,7 +107,7 @@ def must_adopt(seen: NodeShadow, message: Message) -> None:
         return  # thesis 4.2.3; with leases whether or not it is still known who leads (6.4.1)
     what = type(message).__name__
     sentence = f"gets an {what} of term {message.term} and stays in term {core.term} as {core.role}"
-    broken("terms-rule", seen, sentence, explain.HIGHER_TERM)
+    broken("terms-rule", seen, sentence, root_causes.HIGHER_TERM)
 
 
 def withhold(seen: NodeShadow, event: Arrived, to: str, grant: VoteReply) -> None:
@@ -222,7 +222,7 @@ def judge_candidacy(seen: NodeShadow) -> None:
     granted = [seen.id, *(voter for voter, grant in seen.grants.items() if grant == wanted)]
     groups = groups_of(seen.was_configured[1])
     if not is_quorum(groups, granted):
-        why = explain.of_votes(seen, groups, granted, seen.grants)
+        why = root_causes.of_votes(seen, groups, granted, seen.grants)
         broken(
             "prevote-quorum", seen, f"stands in term {core.term} after {len(granted)} pre-votes of its last round", why
         )
@@ -242,13 +242,13 @@ def judge_leader(record: ClusterShadow, seen: NodeShadow) -> None:
     if not is_quorum(groups, told) or not is_quorum(groups, durable):
         votes = f"{len(told)} votes reached it ({', '.join(told)}), {len(durable)} are durable"
         sizes = " and ".join(str(len(group)) for group in groups)
-        why = explain.of_votes(seen, groups, told, seen.ballots)
+        why = root_causes.of_votes(seen, groups, told, seen.ballots)
         broken("vote-quorum", seen, f"leads term {term} of {sizes} nodes, but {votes}", why)
     index = record.commit
     while record.committed_in[index] >= term:
         index -= 1
     if index >= len(seen.chain) or seen.chain[index] != record.committed[index]:
-        why = explain.of_election(seen, index)
+        why = root_causes.of_election(seen, index)
         broken("leader-completeness", seen, f"leads term {term} without what is committed up to index {index}", why)
 
 

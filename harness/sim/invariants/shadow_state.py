@@ -12,7 +12,7 @@ from typing import NamedTuple, NoReturn, Protocol
 
 from msgspec import msgpack
 
-from splitbrain.harness.sim.env.clock import Clock
+from splitbrain.harness.sim.env.clock import SimulatedClock
 from splitbrain.raftnode.lists import Grown
 from splitbrain.raftnode.log import Log
 from splitbrain.raftnode.machine import KEY_VALUE, State, apply
@@ -34,15 +34,15 @@ class Cause(NamedTuple):
 UNEXPLAINED = Cause("", "")
 
 
-class BrokenInvariant(Exception):
+class InvariantViolation(Exception):
     """Something that must always hold does not. `name` and `cause` are stable slugs, `sentence` is for people, `node` broke it."""
 
     def __init__(self, name: str, sentence: str, node: str, cause: str = "") -> None:
         super().__init__(f"{name}: {sentence}")
-        self.name, self.sentence, self.node, self.cause = name, sentence, node, cause
+        self.rule, self.message, self.node, self.cause = name, sentence, node, cause
 
 
-class Watched(Protocol):
+class ObservedHost(Protocol):
     """What a host shows of itself. `core` is that of its present life."""
 
     id: str
@@ -51,7 +51,7 @@ class Watched(Protocol):
     persisted: int  # the number of the persist up to which the host has released
 
     @property
-    def clock(self) -> Clock:
+    def clock(self) -> SimulatedClock:
         """The clock that its core goes by."""
 
 
@@ -59,7 +59,7 @@ class Watched(Protocol):
 class NodeShadow:
     """One node, as far as it was seen."""
 
-    host: Watched
+    host: ObservedHost
     id: str
     core: Core
     log: Log  # the core's
@@ -157,7 +157,7 @@ class ClusterShadow:
     committed: list[bytes] = field(default_factory=lambda: [NO_LOG])  # the digest at each committed index
     committed_in: list[int] = field(default_factory=lambda: [0])  # the term of the leader that committed it
     entries: list[Entry] = field(default_factory=lambda: [Entry(0, Noop())])
-    groups: Groups = ()  # whose majorities had the last committed entry when it was committed
+    commit_groups: Groups = ()  # whose majorities had the last committed entry when it was committed
 
     # What a right machine makes of the committed entries, once for all nodes.
     state: State = field(default_factory=State)
@@ -210,7 +210,7 @@ class ClusterShadow:
 
 def broken(name: str, seen: NodeShadow, sentence: str, why: Cause = UNEXPLAINED) -> NoReturn:
     words = f": {why.words}" if why.words else ""
-    raise BrokenInvariant(name, f"{seen.id} {sentence}{words}", seen.id, why.name)
+    raise InvariantViolation(name, f"{seen.id} {sentence}{words}", seen.id, why.name)
 
 
 def groups_of(configuration: Configuration) -> Groups:

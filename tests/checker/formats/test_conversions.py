@@ -13,11 +13,11 @@ import msgspec
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from simulate import list_history
 
 from splitbrain.checker.formats.convert import Conversion, convert, format_for_filename
 from splitbrain.checker.formats.files import FORMATS, load, loads
 from splitbrain.checker.history import History, HistoryError, Op
+from tests.support.checker.random_histories import list_history
 
 LOSSLESS_FORMATS = ("jsonl", "edn", "json", "porcupine", "parquet")
 """These formats store every field of an event. The other formats report what they lose."""

@@ -5,11 +5,16 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-import stores
-from stores import concurrent_history, concurrent_register_history, serial_history, serial_register_history
 
 from splitbrain.checker import Budget, History, check, make_model
 from splitbrain.checker.history import Op
+from tests.support.checker import transaction_histories as stores
+from tests.support.checker.transaction_histories import (
+    concurrent_history,
+    concurrent_register_history,
+    serial_history,
+    serial_register_history,
+)
 
 # One history for each kind of anomaly, by Elle's name. They use only the keys x, y and z.
 LIST_HISTORIES = {

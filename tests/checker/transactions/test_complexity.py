@@ -7,7 +7,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-import stores
 
 from splitbrain.checker import Budget, History, check, make_model
 from splitbrain.checker.budget import BudgetMeter
@@ -15,6 +14,7 @@ from splitbrain.checker.explain.rules import LOST_WRITE
 from splitbrain.checker.history import Op
 from splitbrain.checker.models import warnings
 from splitbrain.checker.transactions import analyze, cycles, lost_writes, order_search
+from tests.support.checker import transaction_histories as stores
 
 
 def _chain_history(count: int, *final_mops: list[Any]) -> History:

@@ -7,11 +7,11 @@ from random import Random
 from typing import Any
 
 import pytest
-import stores
 
 from splitbrain.checker import History, ModelError, check, make_model
 from splitbrain.checker.history import INFO, OK, Op
 from splitbrain.checker.transactions import consistency, graph
+from tests.support.checker import transaction_histories as stores
 
 HISTORY_COUNT = 60
 

@@ -7,15 +7,6 @@ from random import Random
 from typing import Any
 
 import pytest
-import stores
-from stores import (
-    concurrent_history,
-    concurrent_register_history,
-    make_transaction,
-    parse_register_mops,
-    serial_history,
-    serial_register_history,
-)
 
 from splitbrain.checker import History, check, make_model
 from splitbrain.checker.budget import Budget, BudgetMeter
@@ -24,6 +15,15 @@ from splitbrain.checker.transactions import explain, kernels
 from splitbrain.checker.transactions.analyze import Analysis, analyze_history, decide_consistency
 from splitbrain.checker.transactions.cycles import classify_cycle
 from splitbrain.checker.transactions.refutation import Refutation
+from tests.support.checker import transaction_histories as stores
+from tests.support.checker.transaction_histories import (
+    concurrent_history,
+    concurrent_register_history,
+    make_transaction,
+    parse_register_mops,
+    serial_history,
+    serial_register_history,
+)
 
 
 def _values_of(op: Op, function: str, key: object) -> list[Any]:

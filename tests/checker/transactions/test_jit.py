@@ -6,13 +6,12 @@ import inspect
 from random import Random
 from typing import Any
 
-import stores
-
 from splitbrain.checker import History, check, make_model
 from splitbrain.checker.search import precompile
 from splitbrain.checker.search.kernels import compile_loop
 from splitbrain.checker.transactions import kernels
 from splitbrain.checker.transactions.jit import compile_threshold
+from tests.support.checker import transaction_histories as stores
 
 LEVELS = ("strict", "stale", "snapshot", "committed")
 

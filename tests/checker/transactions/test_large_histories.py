@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from random import Random
 
-import stores
-
 from splitbrain.checker import History, check, make_model
 from splitbrain.checker.history import Op
+from tests.support.checker import transaction_histories as stores
 
 
 def test_cycle_through_the_whole_history_causes_no_recursion_error() -> None:

@@ -7,15 +7,20 @@ from random import Random
 from typing import Any
 
 import pytest
-import referee
-import stores
 from msgspec.structs import replace
-from share import seeds
-from stores import concurrent_register_history, parse_register_mops, serial_history, serial_register_history
 
 from splitbrain.checker import History, HistoryError, Model, ModelError, check, make_model
 from splitbrain.checker.__main__ import main
 from splitbrain.checker.history import OK, Op
+from tests.support.checker import brute_force as referee
+from tests.support.checker import transaction_histories as stores
+from tests.support.checker.transaction_histories import (
+    concurrent_register_history,
+    parse_register_mops,
+    serial_history,
+    serial_register_history,
+)
+from tests.support.sampling import seeds
 
 
 def _verdict_of(history: History, name: str, init: Any = None, **options: Any) -> str:

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 from random import Random
 
-import fuzz_orders
 import pytest
-import stores
-from share import seeds
-from stores import concurrent_history, concurrent_register_history, parse_register_mops, serial_register_history
 
 from splitbrain.checker import Budget, History, Verdict, check, make_model
+from tests.support.checker import fuzz_transactions as fuzz_orders
+from tests.support.checker import transaction_histories as stores
+from tests.support.checker.transaction_histories import (
+    concurrent_history,
+    concurrent_register_history,
+    parse_register_mops,
+    serial_register_history,
+)
+from tests.support.sampling import seeds
 
 REGISTERS = "rw-register"
 LISTS = "list-append"

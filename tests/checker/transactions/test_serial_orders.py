@@ -7,10 +7,10 @@ from collections.abc import Iterable, Sequence
 from random import Random
 
 import pytest
-import stores
 
 from splitbrain.checker import check, make_model
 from splitbrain.checker.history import FAIL, INFO, OK, History, Op
+from tests.support.checker import transaction_histories as stores
 
 
 def is_legal_order(order: Iterable[Op]) -> bool:

@@ -7,10 +7,10 @@ from random import Random
 from typing import Any
 
 import pytest
-import stores
 
 from splitbrain.checker import History, Op, check, make_model
 from splitbrain.checker.transactions import analyze
+from tests.support.checker import transaction_histories as stores
 
 LEVELS = (
     "monotonic-atomic-view",

@@ -6,15 +6,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from local_runs import processes_of
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters import real
+from splitbrain.harness.clusters import real_cluster
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.process.orphans import scratch
-from splitbrain.harness.runner.results import RunResult
-from splitbrain.harness.runner.run import run
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.process.orphans import temp_folder_prefix
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.progress import SilentProgress
+from tests.support.harness.local_clusters import find_processes_using
 
 WRONG = Path(__file__).parents[1] / "adapters" / "wrong"
 HEAD = f"""import sys, time
@@ -38,11 +38,11 @@ def run_of(tmp_path: Path, method: str) -> RunResult:
         concurrency=6,
         out=str(tmp_path / "out"),
     )
-    return run(plan, Quiet())
+    return run_plan(plan, SilentProgress())
 
 
 def nothing_runs(tmp_path: Path) -> bool:
-    return not processes_of(tmp_path) and not processes_of(Path("/tmp", scratch()))
+    return not find_processes_using(tmp_path) and not find_processes_using(Path("/tmp", temp_folder_prefix()))
 
 
 def found_late(method: str, told: str) -> Any:
@@ -94,7 +94,7 @@ def test_a_run_says_where_the_adapter_is_wrong(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str, told: str
 ) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    monkeypatch.setattr(real, "COMMAND_SECONDS", 2.0)
+    monkeypatch.setattr(real_cluster, "COMMAND_SECONDS", 2.0)
     record = run_of(tmp_path, method)
     assert record.outcome == "infrastructure"
     assert told in record.reasons[0]

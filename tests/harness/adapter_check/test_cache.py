@@ -8,10 +8,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.harness.adapter_check import cache
-from splitbrain.harness.adapter_check.check import AdapterCheck
+from splitbrain.harness.adapter_check import result_cache
 from splitbrain.harness.adapter_check.findings import AdapterFinding
-from splitbrain.harness.adapters.catalog import Adapter, make_ready
+from splitbrain.harness.adapter_check.run_checks import AdapterCheckResult
+from splitbrain.harness.adapters.catalog import PreparedAdapter, prepare_adapter
 
 ADAPTER = """
 from beside import PORT
@@ -28,7 +28,7 @@ class Tries:
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.count = folder, 0
-        self.trial = AdapterCheck(
+        self.trial = AdapterCheckResult(
             [], ["a note"], ["one check"], ["sh", "-c", f"exec {folder}/store --data {folder}/nodes"], 1.0
         )
         for name, text in {"my_store.py": ADAPTER, "beside.py": "PORT = 8000\n", "store": "the first version"}.items():
@@ -37,19 +37,19 @@ class Tries:
     def write(self, name: str, text: str) -> None:
         (self.folder / name).write_text(text)
 
-    def adapter(self, **settings: Any) -> Adapter:
-        return make_ready(str(self.folder / "my_store.py"), "", {"cluster": "local", **settings}, print)
+    def adapter(self, **settings: Any) -> PreparedAdapter:
+        return prepare_adapter(str(self.folder / "my_store.py"), "", {"cluster": "local", **settings}, print)
 
-    def with_flush(self, value: int) -> Adapter:
-        return make_ready(str(self.folder / "my_store.py"), "", {"cluster": "local"}, print, (f"flush={value}",))
+    def with_flush(self, value: int) -> PreparedAdapter:
+        return prepare_adapter(str(self.folder / "my_store.py"), "", {"cluster": "local"}, print, (f"flush={value}",))
 
-    def run(self, adapter: Adapter | None = None, nodes: int = 3) -> int:
+    def run(self, adapter: PreparedAdapter | None = None, nodes: int = 3) -> int:
         """How often it was tried by now, one run later."""
 
         def opened(**_: Any) -> Any:
             raise AssertionError
 
-        assert cache.check_if_needed(adapter or self.adapter(), opened, print, nodes) == self.trial
+        assert result_cache.check_if_needed(adapter or self.adapter(), opened, print, nodes) == self.trial
         return self.count
 
 
@@ -57,12 +57,12 @@ class Tries:
 def tries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Tries:
     made = Tries(tmp_path)
 
-    def try_out(*_: object, **__: object) -> AdapterCheck:
+    def try_out(*_: object, **__: object) -> AdapterCheckResult:
         made.count += 1
         return made.trial
 
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    monkeypatch.setattr(cache, "try_out", try_out)
+    monkeypatch.setattr(result_cache, "try_out", try_out)
     return made
 
 
@@ -89,7 +89,7 @@ def test_a_warning_is_shown_before_each_run(tries: Tries, capsys: pytest.Capture
     unclear = AdapterFinding("command", "my_store.py:7", "starts nodes that forget", "Look", "the store forgets")
     tries.trial = msgspec.structs.replace(tries.trial, warnings=[unclear])
     assert [tries.run(), tries.run()] == [1, 1]
-    assert capsys.readouterr().out.count(unclear.sentence) == 2
+    assert capsys.readouterr().out.count(unclear.message) == 2
 
 
 def test_a_clean_result_holds_for_other_settings_and_numbers_of_nodes(tries: Tries) -> None:
@@ -105,9 +105,9 @@ def test_a_cached_warning_names_its_settings_and_holds_for_one_number_of_nodes(t
     warning = AdapterFinding("command", "my_store.py:7", "starts nodes that forget", "Look", "the store forgets")
     tries.trial = msgspec.structs.replace(tries.trial, warnings=[warning], settings=("flush=0",))
     tries.run(tries.with_flush(0))
-    cached = cache.check_if_needed(tries.with_flush(2), lambda **_: None, print, 3)
+    cached = result_cache.check_if_needed(tries.with_flush(2), lambda **_: None, print, 3)
     assert cached is not None
-    assert [warning.says for warning in cached.warnings] == ["starts nodes that forget (seen with --set flush=0)"]
+    assert [warning.problem for warning in cached.warnings] == ["starts nodes that forget (seen with --set flush=0)"]
     assert tries.count == 1
     assert tries.run(tries.with_flush(0), nodes=5) == 2
 
@@ -120,7 +120,7 @@ def test_an_incomplete_check_is_repeated_with_other_settings(tries: Tries) -> No
 def test_a_refusal_by_try_replaces_a_cached_pass(tries: Tries) -> None:
     tries.run()
     tries.trial = msgspec.structs.replace(tries.trial, findings=[AdapterFinding("read", "", "lies", "Do not")])
-    cache.check_and_cache(tries.with_flush(2), lambda **_: None, print, 3)
+    result_cache.check_and_cache(tries.with_flush(2), lambda **_: None, print, 3)
     assert tries.run(tries.with_flush(2)) == 3
 
 
@@ -133,6 +133,6 @@ def test_what_was_kept_in_another_way_is_tried_again(tries: Tries) -> None:
 
 @pytest.mark.parametrize("name", ["etcd", "maelstrom:./node"])
 def test_adapters_that_ship_need_no_trial(tries: Tries, name: str) -> None:
-    shipped = msgspec.structs.replace(tries.adapter(), text=name)
-    assert cache.check_if_needed(shipped, lambda **_: None, print, 3) is None
+    shipped = msgspec.structs.replace(tries.adapter(), name=name)
+    assert result_cache.check_if_needed(shipped, lambda **_: None, print, 3) is None
     assert tries.count == 0

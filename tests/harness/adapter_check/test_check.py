@@ -10,13 +10,19 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
-from command_line import Splitbrain
 
-from splitbrain.harness.adapter_check import operations
-from splitbrain.harness.adapter_check.check import STEPS, AdapterCheck, CheckStep, _misspelled, try_out
-from splitbrain.harness.adapters.catalog import make_ready, missing
-from splitbrain.harness.clusters.local import open_local
+from splitbrain.harness.adapter_check import update_probes
+from splitbrain.harness.adapter_check.run_checks import (
+    STEPS,
+    AdapterCheckResult,
+    CheckStep,
+    _find_misspelled_methods,
+    run_adapter_check,
+)
+from splitbrain.harness.adapters.catalog import find_missing_programs, prepare_adapter
+from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.cli import RunCli
 
 WRONG = Path(__file__).parents[1] / "adapters" / "wrong"
 
@@ -66,17 +72,17 @@ IN_ANOTHER_FORM = {
 }
 
 
-def trial_of(name: str, steps: Sequence[CheckStep] = STEPS, nodes: int = 3) -> AdapterCheck:
-    adapter = make_ready(name, "", {"cluster": "local", "seed": 1}, print)
-    return try_out(adapter, open_local, print, steps, nodes)
+def trial_of(name: str, steps: Sequence[CheckStep] = STEPS, nodes: int = 3) -> AdapterCheckResult:
+    adapter = prepare_adapter(name, "", {"cluster": "local", "seed": 1}, print)
+    return run_adapter_check(adapter, open_local_cluster, print, steps, nodes)
 
 
 def steps_named(*beginnings: str) -> list[CheckStep]:
-    return [step for step in STEPS if step.says.startswith(beginnings)]
+    return [step for step in STEPS if step.description.startswith(beginnings)]
 
 
 def need(system: str) -> None:
-    if lacking := missing(system):
+    if lacking := find_missing_programs(system):
         pytest.skip(f"not installed: {', '.join(lacking)}")
 
 
@@ -90,10 +96,10 @@ def need(system: str) -> None:
 )
 def test_a_wrong_adapter_is_caught(name: str) -> None:
     method, says, step = {**CAUGHT, **UNCLEAR}[name]
-    trial = trial_of(f"{WRONG}/{name}", [each for each in STEPS if each.says.startswith(step)])
+    trial = trial_of(f"{WRONG}/{name}", [each for each in STEPS if each.description.startswith(step)])
     (caught,) = [each for each in (trial.findings if name in CAUGHT else trial.warnings) if each.method == method]
-    assert says in caught.says
-    assert caught.place
+    assert says in caught.problem
+    assert caught.location
     assert caught.advice
 
 
@@ -105,18 +111,18 @@ def test_a_wrong_adapter_is_caught_by_a_whole_trial(name: str) -> None:
     method, says, *_ = {**CAUGHT, **UNCLEAR, **IN_ANOTHER_FORM}[name]
     trial = trial_of(f"{WRONG}/{name}")
     found = [*trial.findings, *trial.warnings]
-    assert [each.sentence for each in found if method in ("", each.method)], found
-    assert name not in IN_ANOTHER_FORM or any(says in f"{each.says}: {each.advice}" for each in found)
+    assert [each.message for each in found if method in ("", each.method)], found
+    assert name not in IN_ANOTHER_FORM or any(says in f"{each.problem}: {each.advice}" for each in found)
 
 
 @pytest.mark.slow
 def test_an_answer_after_which_nobody_knows_is_no_refusal() -> None:
     """The store says 504, and has done what it was asked."""
-    cutting = [step for step in STEPS if step.says.startswith("cutting nodes")]
+    cutting = [step for step in STEPS if step.description.startswith("cutting nodes")]
     right = trial_of(f"{WRONG}/unfinished.py:Unknown", cutting)
     assert (right.findings, right.warnings) == ([], [])
     wrong = trial_of(f"{WRONG}/unfinished.py:Refused", cutting)
-    found = {each.method: each.says for each in [*wrong.findings, *wrong.warnings]}
+    found = {each.method: each.problem for each in [*wrong.findings, *wrong.warnings]}
     assert found.keys() == {"write", "cas", "append"}
     assert found["write"].startswith(
         "says that nothing happened, but the update took effect after this response: not replicated"
@@ -128,13 +134,13 @@ def test_the_right_adapter_passes() -> None:
     trial = trial_of(f"{WRONG}/right.py")
     assert (trial.findings, trial.warnings, trial.notes) == ([], [], [])
     not_offered = ("trying all other", "reading the local state", "calling the maintenance")
-    assert trial.tried == [step.says for step in STEPS if not step.says.startswith(not_offered)]
+    assert trial.steps_run == [step.description for step in STEPS if not step.description.startswith(not_offered)]
 
 
 @pytest.mark.slow
 def test_clients_may_keep_connections_to_nodes_that_send_them_elsewhere() -> None:
     """Once these are broken, each fails once more: that is no fault of the adapter."""
-    breaking = [step for step in STEPS if step.says.startswith("breaking")]
+    breaking = [step for step in STEPS if step.description.startswith("breaking")]
     assert trial_of(f"{WRONG}/steps.py", breaking).findings == []
 
 
@@ -148,7 +154,7 @@ def test_redirects_of_a_sharded_store_are_accepted() -> None:
 def test_redirects_do_not_hide_a_wrong_adapter() -> None:
     trial = trial_of(f"{WRONG}/deployments.py:ShardedDeniesTimeouts", steps_named("losing"))
     assert trial.findings
-    assert all("only its response was lost: timeout" in finding.says for finding in trial.findings)
+    assert all("only its response was lost: timeout" in finding.problem for finding in trial.findings)
 
 
 @pytest.mark.slow
@@ -170,7 +176,7 @@ def test_a_single_node_is_checked_without_a_witness() -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("name, nodes", [("Sharded", 4), ("Busy", 2), ("FourthServes", 4)])
-def test_other_deployments_pass_the_whole_check(splitbrain: Splitbrain, name: str, nodes: int) -> None:
+def test_other_deployments_pass_the_whole_check(splitbrain: RunCli, name: str, nodes: int) -> None:
     done = splitbrain("try", f"{WRONG}/deployments.py:{name}", "--nodes", str(nodes), "--json")
     result = json.loads(done.stdout)
     assert (done.returncode, result["right"], result["trial"]["nodes"]) == (0, True, nodes)
@@ -178,7 +184,7 @@ def test_other_deployments_pass_the_whole_check(splitbrain: Splitbrain, name: st
 
 @pytest.mark.slow
 def test_a_store_that_keeps_nothing_and_says_so_is_right() -> None:
-    killing = [step for step in STEPS if step.says.startswith(("killing", "writing"))]
+    killing = [step for step in STEPS if step.description.startswith(("killing", "writing"))]
     assert trial_of(f"{WRONG}/forgetful.py:InMemory", killing).warnings == []
 
 
@@ -190,12 +196,12 @@ def test_a_store_that_keeps_nothing_and_says_so_is_right() -> None:
 def test_stores_without_values_and_lists_are_tried_as_well(name: str) -> None:
     trial = trial_of(f"{WRONG}/{name}")
     assert (trial.findings, trial.warnings, trial.notes) == ([], [], [])
-    assert {"trying all other operations", "losing answers", "killing all nodes"} <= set(trial.tried)
+    assert {"trying all other operations", "losing answers", "killing all nodes"} <= set(trial.steps_run)
 
 
 @pytest.mark.slow
 def test_an_element_that_comes_back_was_not_taken() -> None:
-    losing = [step for step in STEPS if step.says.startswith(("losing", "breaking"))]
+    losing = [step for step in STEPS if step.description.startswith(("losing", "breaking"))]
     trial = trial_of(f"{WRONG}/queues.py:HandsOut", losing)
     assert (trial.findings, trial.warnings, trial.notes) == ([], [], [])
 
@@ -203,24 +209,26 @@ def test_an_element_that_comes_back_was_not_taken() -> None:
 @pytest.mark.slow
 def test_an_element_comes_again_unless_its_client_acknowledges_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """If `receive` itself acknowledges, a lost answer loses the element, and a correct queue would be accused."""
-    monkeypatch.setattr(operations, "AGAIN_SECONDS", 2.0)
-    trying = [step for step in STEPS if step.says.startswith("trying all")]
+    monkeypatch.setattr(update_probes, "AGAIN_SECONDS", 2.0)
+    trying = [step for step in STEPS if step.description.startswith("trying all")]
     assert trial_of(f"{WRONG}/queues.py:Delivers", trying).warnings == []
     (caught,) = trial_of(f"{WRONG}/queues.py:AcknowledgesAtOnce", trying).warnings
-    assert (caught.method, caught.says) == (
+    assert (caught.method, caught.problem) == (
         "receive",
         "returns None after enqueue(), receive() without acknowledgement",
     )
 
 
 def test_a_method_that_is_nearly_called_as_an_operation_is_worth_a_word() -> None:
-    assert _misspelled(["read", "wriet", "cas", "call"]) == ["wriet() is no operation: did you mean write()?"]
-    assert _misspelled(["read", "write", "writes"]) == []
+    assert _find_misspelled_methods(["read", "wriet", "cas", "call"]) == [
+        "wriet() is no operation: did you mean write()?"
+    ]
+    assert _find_misspelled_methods(["read", "write", "writes"]) == []
 
 
 def test_a_build_that_an_adapter_never_asks_for_is_refused() -> None:
     with pytest.raises(UsageError, match=r"has no build 'v2': it never looks at self\.build"):
-        make_ready(f"{WRONG}/right.py", "v2", {"cluster": "local", "seed": 1}, print)
+        prepare_adapter(f"{WRONG}/right.py", "v2", {"cluster": "local", "seed": 1}, print)
 
 
 def test_a_revision_is_refused_if_the_adapter_starts_the_same_files_for_each(tmp_path: Path) -> None:
@@ -228,12 +236,14 @@ def test_a_revision_is_refused_if_the_adapter_starts_the_same_files_for_each(tmp
     own = '    repository = "."  # with all sources\n\n    def command(self, node, nodes):\n        return ["store"]\n'
     file.write_text(f"from splitbrain.systems import System\n\n\nclass Mine(System):\n{own}")
     with pytest.raises(UsageError, match=r"has no build 'git:HEAD': it never looks at self\.source"):
-        make_ready(str(file), "git:HEAD", {"cluster": "local", "seed": 1}, print)
+        prepare_adapter(str(file), "git:HEAD", {"cluster": "local", "seed": 1}, print)
 
 
 @pytest.mark.slow
 def test_clients_that_all_ask_one_node_are_worth_a_word() -> None:
-    trial = trial_of(f"{WRONG}/past.py:ByOneAddress", [step for step in STEPS if step.says.startswith("looking")])
+    trial = trial_of(
+        f"{WRONG}/past.py:ByOneAddress", [step for step in STEPS if step.description.startswith("looking")]
+    )
     assert trial.findings == []
     assert trial.notes == [
         "all clients ask only n1, whichever node they are given: runs do not test the answers of the other nodes"
@@ -264,17 +274,17 @@ def test_adapters_that_ship_pass(name: str) -> None:
 
 @pytest.mark.docker
 @pytest.mark.thorough
-def test_try_takes_containers(splitbrain: Splitbrain) -> None:
+def test_try_takes_containers(splitbrain: RunCli) -> None:
     done = splitbrain("try", "splitbrain", "--cluster", "docker", "--json")
     told = json.loads(done.stdout)
     assert (done.returncode, told["right"], "image" in told["system"]) == (0, True, True)
 
 
-def test_try_refuses_an_impossible_number_of_nodes(splitbrain: Splitbrain) -> None:
+def test_try_refuses_an_impossible_number_of_nodes(splitbrain: RunCli) -> None:
     done = splitbrain("try", "splitbrain", "--nodes", "0")
     assert (done.returncode, "--nodes must be between 1 and 25" in done.stderr) == (2, True)
 
 
-def test_try_needs_nodes_that_it_can_start(splitbrain: Splitbrain) -> None:
+def test_try_needs_nodes_that_it_can_start(splitbrain: RunCli) -> None:
     done = splitbrain("try", "splitbrain", "--cluster", "sim")
     assert (done.returncode, "unknown cluster 'sim'" in done.stderr) == (2, True)

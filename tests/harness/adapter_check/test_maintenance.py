@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapter_check.check import STEPS, try_out
-from splitbrain.harness.adapters.catalog import make_ready
-from splitbrain.harness.clusters.local import open_local
+from splitbrain.harness.adapter_check.run_checks import STEPS, run_adapter_check
+from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.failures.replay import original_of
-from splitbrain.harness.runner.run import run, run_scenario
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.failures.replay import load_replay_source
+from splitbrain.harness.runner.run import run_plan, run_scenario
+from splitbrain.harness.util.progress import SilentProgress
 
 STORE = Path(__file__).parents[1] / "adapters" / "small_store.py"
 ADAPTER = f"""
@@ -76,8 +76,10 @@ def adapter_file(tmp_path):
 
 
 def check(system):
-    steps = [step for step in STEPS if "maintenance" in step.says or "local state" in step.says]
-    return try_out(make_ready(system, "", {"cluster": "local", "seed": 1}, print), open_local, print, steps, 1)
+    steps = [step for step in STEPS if "maintenance" in step.description or "local state" in step.description]
+    return run_adapter_check(
+        prepare_adapter(system, "", {"cluster": "local", "seed": 1}, print), open_local_cluster, print, steps, 1
+    )
 
 
 @pytest.mark.slow
@@ -112,7 +114,7 @@ def small_plan(adapter_file, faults):
 @pytest.mark.slow
 @pytest.mark.thorough
 def test_a_single_node_passes_under_maintenance_and_kills(adapter_file):
-    result = run(small_plan(adapter_file, ("maintenance", "kill")), Quiet(), draw="unless-pass")
+    result = run_plan(small_plan(adapter_file, ("maintenance", "kill")), SilentProgress(), report="unless-pass")
     assert result.outcome == "pass", result.reasons
     steps = map(json.loads, Path(result.run, "faults.jsonl").read_text().splitlines())
     completed = [step["evidence"]["completed"] for step in steps if "completed" in step.get("evidence", {})]
@@ -124,10 +126,10 @@ def test_a_single_node_passes_under_maintenance_and_kills(adapter_file):
 @pytest.mark.slow
 @pytest.mark.thorough
 def test_a_replay_repeats_the_settings_that_chaos_chose(adapter_file):
-    result = run(small_plan(adapter_file, ("chaos",)), Quiet(), draw="unless-pass")
+    result = run_plan(small_plan(adapter_file, ("chaos",)), SilentProgress(), report="unless-pass")
     threshold = Path(result.run, "nodes/n1/threshold").read_text()
-    scenario = original_of(adapter_file.parent, result.run).scenario
+    scenario = load_replay_source(adapter_file.parent, result.run).scenario
     assert scenario.plan.varied_options == (f"threshold={threshold}",)
     adapter_file.write_text(ADAPTER.replace("(1, 2, 3)", "(4, 5)"))
-    replay = run_scenario(scenario, Quiet(), draw=False)
+    replay = run_scenario(scenario, SilentProgress(), report=False)
     assert Path(replay.run, "nodes/n1/threshold").read_text() == threshold

@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from command_line import Splitbrain
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.config.plan import CHECK_SKIPPED
+from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING
 from splitbrain.harness.failures import replay
-from splitbrain.harness.runner import setup
+from splitbrain.harness.runner import cluster_lifecycle
+from tests.support.harness.cli import RunCli
 
 ADAPTER = f"{Path(__file__).parents[1]}/adapters/wrong/right.py"
 
@@ -27,12 +27,12 @@ def started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, 
         raise ClusterError("no nodes in this test")
 
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    monkeypatch.setitem(setup.OPENERS, "local", open_cluster)
+    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", open_cluster)
     return attempts
 
 
 def test_the_check_starts_as_many_nodes_as_the_run(
-    splitbrain: Splitbrain, tmp_path: Path, started: list[tuple[str, int]]
+    splitbrain: RunCli, tmp_path: Path, started: list[tuple[str, int]]
 ) -> None:
     splitbrain("run", "--system", ADAPTER, "--nodes", "6", cwd=tmp_path)
     assert set(started) == {("check", 6)}
@@ -40,19 +40,19 @@ def test_the_check_starts_as_many_nodes_as_the_run(
     started.clear()
     (run,) = (tmp_path / "results").glob("runs/*/run.json")
     with pytest.raises(ClusterError):
-        replay.must_hold(run.parent, 1, tmp_path / "results", skip_adapter_check=True)
+        replay.assert_scenario_passes(run.parent, 1, tmp_path / "results", skip_adapter_check=True)
     assert started == [("run", 6)]
 
 
 def test_a_skipped_check_is_stated_everywhere(
-    splitbrain: Splitbrain, tmp_path: Path, started: list[tuple[str, int]]
+    splitbrain: RunCli, tmp_path: Path, started: list[tuple[str, int]]
 ) -> None:
     done = splitbrain("run", "--system", ADAPTER, "--nodes", "4", "--skip-adapter-check", cwd=tmp_path)
     assert started == [("run", 4)]
-    assert CHECK_SKIPPED in done.stdout
+    assert ADAPTER_CHECK_SKIPPED_WARNING in done.stdout
     (run,) = (tmp_path / "results").glob("runs/*/run.json")
     facts = json.loads(run.read_text())
     assert facts["trial"]["skipped"]
     assert facts["adapter_check_skipped"]
     assert "--skip-adapter-check" in facts["command"]
-    assert CHECK_SKIPPED in run.with_name("report.html").read_text()
+    assert ADAPTER_CHECK_SKIPPED_WARNING in run.with_name("report.html").read_text()

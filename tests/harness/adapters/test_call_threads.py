@@ -7,14 +7,14 @@ import threading
 import time
 
 from splitbrain.harness.adapters import call_threads
-from splitbrain.harness.adapters.call_threads import Call, CallThreads
+from splitbrain.harness.adapters.call_threads import CallThreads, PendingCall
 
 TIMEOUT_SECONDS = 20
 
 
 def thread_of_next_call(calls):
     threads = queue.SimpleQueue()
-    calls.run_in_reused_thread(Call(lambda: threads.put(threading.current_thread()), 0.0, print))
+    calls.run_in_reused_thread(PendingCall(lambda: threads.put(threading.current_thread()), 0.0, print))
     return threads.get(timeout=TIMEOUT_SECONDS)
 
 
@@ -42,7 +42,7 @@ def test_a_call_that_hangs_is_reported_once_and_holds_up_no_other():
         started.put(threading.get_ident())
         release.wait()
 
-    calls.run_in_reused_thread(Call(hang, 5.0, hangs.append))
+    calls.run_in_reused_thread(PendingCall(hang, 5.0, hangs.append))
     thread = started.get(timeout=TIMEOUT_SECONDS)
     assert calls.report_overdue(4.0) == [5.0]
     assert hangs == []

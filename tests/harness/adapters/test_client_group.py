@@ -18,12 +18,17 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.adapters.api import Differs, Doubt, Node, NotDone, RolledBack, System, ask, connects
+from splitbrain.harness.adapters.api import Differs, Doubt, Node, NotDone, RolledBack, System, ask, record_connect_event
 from splitbrain.harness.adapters.client_daemon import OperationDone
-from splitbrain.harness.adapters.client_group import FIRST_PAUSE, Client, ClientGroup, keep_time
-from splitbrain.harness.adapters.message_framing import frame
-from splitbrain.harness.cluster import NANOSECONDS, Completion, Request
-from splitbrain.harness.driver.worker import Worker, completion_of, request_for
+from splitbrain.harness.adapters.client_group import (
+    FIRST_BACKOFF_SECONDS,
+    AdapterClient,
+    ClientGroup,
+    enforce_deadlines,
+)
+from splitbrain.harness.adapters.message_framing import encode_frame
+from splitbrain.harness.cluster import NANOSECONDS, Completion, OperationRequest
+from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.workloads.generator import Op
 
 WAIT_SECONDS = 60
@@ -34,17 +39,17 @@ atexit.register(NOBODY.close)
 NODES = [Node(f"n{number}", number, *NOBODY.getsockname(), Path()) for number in (1, 2, 3)]
 
 
-def request(number: int, key: str, seconds: float = 0.1, f: str = "read", value: Any = None) -> Request:
+def request(number: int, key: str, seconds: float = 0.1, f: str = "read", value: Any = None) -> OperationRequest:
     time = round(seconds * NANOSECONDS)
-    return Request(0, f"c0-{number}", f, key, value, "", time, time)
+    return OperationRequest(0, f"c0-{number}", f, key, value, "", time, time)
 
 
-def client_of(system: System, done: Callable[[Completion], None]) -> Callable[[Request], None]:
+def client_of(system: System, done: Callable[[Completion], None]) -> Callable[[OperationRequest], None]:
     """Starts one client beside n1, whose time is kept. Returns the function that gives it a request."""
     home = ClientGroup(system, NODES, "n1", done)
-    requests: queue.SimpleQueue[Request] = queue.SimpleQueue()
-    clients = {0: Client(home, iter(requests.get, None))}
-    threading.Thread(target=keep_time, args=(clients, home), daemon=True).start()
+    requests: queue.SimpleQueue[OperationRequest] = queue.SimpleQueue()
+    clients = {0: AdapterClient(home, iter(requests.get, None))}
+    threading.Thread(target=enforce_deadlines, args=(clients, home), daemon=True).start()
     return requests.put
 
 
@@ -111,7 +116,7 @@ def test_a_client_whose_session_belongs_to_its_node_asks_no_other() -> None:
     assert asked(moves=True) == {"n1", "n2", "n3"}
 
 
-def asked_one_by_one(system: System, requests: Sequence[Request]) -> list[Completion]:
+def asked_one_by_one(system: System, requests: Sequence[OperationRequest]) -> list[Completion]:
     """What comes of operations of one client."""
     ended: queue.SimpleQueue[Completion] = queue.SimpleQueue()
     submit = client_of(system, ended.put)
@@ -215,7 +220,7 @@ def test_values_are_numbers_only_where_they_are_written_as_such(f: str, found: A
     (attempt,) = completion.attempts
     assert attempt.body == {"value": value}
     assert type(attempt.body["value"]) is type(value)
-    assert frame(OperationDone(completion))
+    assert encode_frame(OperationDone(completion))
 
 
 @pytest.mark.parametrize("found", [{"revision": 1 << 70}, OSError("half \ud800")])
@@ -223,7 +228,7 @@ def test_an_answer_that_cannot_be_handed_on_costs_no_client(found: Any) -> None:
     ended: queue.SimpleQueue[Completion] = queue.SimpleQueue()
 
     def done(completion: Completion) -> None:
-        frame(OperationDone(completion))  # as it crosses the pipe
+        encode_frame(OperationDone(completion))  # as it crosses the pipe
         ended.put(completion)
 
     class Odd(System):
@@ -318,12 +323,12 @@ def test_a_client_that_is_told_who_leads_goes_there_at_once(monkeypatch: pytest.
                 raise NotDone("not mine", leader=leader)
 
     (completion,) = asked_one_by_one(Refers(), [request(1, "k", 20, "write", value=1)])
-    assert ([each.node for each in completion.attempts], completion.waited) == (["n1", "n3"], 0)
+    assert ([each.node for each in completion.attempts], completion.waited_ns) == (["n1", "n3"], 0)
 
 
 def test_an_address_that_several_nodes_share_names_none_of_them() -> None:
     home = ClientGroup(System(), [replace(node, port=node.number) for node in NODES], "n1", print)
-    assert [home.node_at(told) for told in ("127.0.0.1", "127.0.0.1:9", "127.0.0.1:2", "", "n4")] == [
+    assert [home.resolve_node(told) for told in ("127.0.0.1", "127.0.0.1:9", "127.0.0.1:2", "", "n4")] == [
         "",
         "",
         "n2",
@@ -344,7 +349,7 @@ def test_a_client_waits_only_when_every_node_has_refused_and_that_is_recorded() 
     (completion,) = asked_one_by_one(Elects(), [request(1, "k", 20, "write", value=1)])
     assert [each.node for each in completion.attempts[:3]] == ["n1", "n2", "n3"]
     assert len(completion.attempts) == 5
-    assert round(FIRST_PAUSE * NANOSECONDS) <= completion.waited
+    assert round(FIRST_BACKOFF_SECONDS * NANOSECONDS) <= completion.waited_ns
 
 
 def test_reads_that_their_node_refuses_go_to_the_leader_that_updates_have_found() -> None:
@@ -384,16 +389,16 @@ def test_the_node_that_answered_is_told_where_the_client_looks_for_it_by_itself(
         connected = False
 
         def connect(self, node: Node, nodes: Sequence[Node]) -> object:
-            connects("socket.connect", (None, (node.host, 26379)))
+            record_connect_event("socket.connect", (None, (node.host, 26379)))
             return object()
 
         def read(self, client: object, key: str) -> None:
             if not self.connected:
-                connects("socket.connect", (None, ("10.0.0.2", 8000)))
+                record_connect_event("socket.connect", (None, ("10.0.0.2", 8000)))
             self.connected = True
 
     found = asked_one_by_one(Looks(), [request(1, "k", 20), request(2, "k", 20)])
-    assert [(each.node, each.by) for completion in found for each in completion.attempts] == [("n1", "n2")] * 2
+    assert [(each.node, each.served_by) for completion in found for each in completion.attempts] == [("n1", "n2")] * 2
 
 
 def test_a_server_that_writes_its_answer_in_two_parts_is_not_kept_waiting() -> None:
@@ -460,7 +465,7 @@ def test_a_replica_that_lets_no_clients_in_is_there_and_one_that_is_gone_is_not(
 
         ended: queue.SimpleQueue[Completion] = queue.SimpleQueue()
         nodes = [Node(f"n{place}", place, "127.0.0.1", port, Path()) for place, port in enumerate(ports, start=1)]
-        Client(ClientGroup(Refuses(), nodes, "n1", ended.put), iter([request(1, "k", seconds=0.5)]))
+        AdapterClient(ClientGroup(Refuses(), nodes, "n1", ended.put), iter([request(1, "k", seconds=0.5)]))
         attempts = ended.get(timeout=WAIT_SECONDS).attempts
     assert {(each.node, each.definite) for each in attempts} == {("n1", True), ("n2", False)}
 
@@ -510,11 +515,11 @@ def test_a_transaction_that_was_rolled_back_has_failed_and_is_not_tried_again() 
     for system in (Tables(), Values()):
         worker, requests = Worker(0, 1), []
         for op in asked:
-            worker.begin(op)
-            requests.append(request_for(worker, "", NANOSECONDS, NANOSECONDS))
-            worker.asked = None
+            worker.begin_operation(op)
+            requests.append(build_request(worker, "", NANOSECONDS, NANOSECONDS))
+            worker.open_op = None
         done = asked_one_by_one(system, requests)
-        became = [completion_of(op, completion)[0].type for op, completion in zip(asked, done, strict=True)]
+        became = [classify_completion(op, completion)[0].type for op, completion in zip(asked, done, strict=True)]
         assert became == ["ok", "ok", "fail" if isinstance(system, Tables) else "ok"]
         assert [len(completion.attempts) for completion in done] == [1, 1, 1]
     assert told == [True, False, False]

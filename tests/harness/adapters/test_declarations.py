@@ -4,8 +4,8 @@ import textwrap
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import make_ready
-from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, ready
+from splitbrain.harness.adapters.catalog import prepare_adapter
+from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, load_and_prepare
 from splitbrain.harness.adapters.operator_calls import OperatorCalls
 
 HEAD = """
@@ -34,15 +34,15 @@ def write_adapter(folder, body):
 
 
 def load_offer(folder, body):
-    return ready(AdapterChoice(write_adapter(folder, body))).offer
+    return load_and_prepare(AdapterChoice(write_adapter(folder, body))).capabilities
 
 
 def test_declarations_are_carried_in_the_offer(tmp_path):
-    offer = make_ready(write_adapter(tmp_path, COMPLETE), "", {"cluster": "local"}, pytest.fail).offer
+    offer = prepare_adapter(write_adapter(tmp_path, COMPLETE), "", {"cluster": "local"}, pytest.fail).capabilities
     assert offer.varied == {"count": (1, 10), "mode": ("safe",), "pause": (0, 0.1)}
     assert offer.maintenance == ("compact",)
     assert (offer.log_errors, offer.log_ignore) == (("corrupt",), ("harmless .* panic",))
-    assert offer.local_state
+    assert offer.has_local_state
 
 
 @pytest.mark.parametrize(
@@ -79,8 +79,8 @@ def maintenance(self, client, key): ...
 def local_state(self, client, key): ...
 """
     notes = []
-    offer = make_ready(write_adapter(tmp_path, body), "", {"cluster": "local"}, notes.append).offer
-    assert not any([offer.varied, offer.maintenance, offer.log_errors, offer.log_ignore, offer.local_state])
+    offer = prepare_adapter(write_adapter(tmp_path, body), "", {"cluster": "local"}, notes.append).capabilities
+    assert not any([offer.varied, offer.maintenance, offer.log_errors, offer.log_ignore, offer.has_local_state])
     assert "maintenance" in offer.methods
     assert [note.partition(":")[0] for note in notes] == ["Store.varied is ignored", "Store.log_ignore is ignored"]
 
@@ -96,6 +96,6 @@ def test_the_operator_tells_completed_actions_from_failed_and_declined_ones(tmp_
     nodes = ("n1", "n2", "n3")
     operator = OperatorCalls(ask, lambda: 0, pytest.fail, 1.0).make_operator(nodes, load_offer(tmp_path, COMPLETE))
     assert operator.maintenance_actions == ("compact",)
-    assert [operator.maintain(node, "compact") for node in nodes] == [True, False, False]
+    assert [operator.run_maintenance_action(node, "compact") for node in nodes] == [True, False, False]
     assert operator.recent_errors(["compact"]) == ["compact(n3) failed: connection refused"]
-    assert [operator.local_state(node) for node in nodes] == [{"a": 7, "b": [1]}, None, None]
+    assert [operator.fetch_local_state(node) for node in nodes] == [{"a": 7, "b": [1]}, None, None]

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import digest_of, find
-from splitbrain.harness.adapters.fingerprint import programs_of
+from splitbrain.harness.adapters.catalog import compute_store_digest, find_adapter
+from splitbrain.harness.adapters.node_programs import find_node_programs
 
 ADAPTER = """
 from pathlib import Path
@@ -37,15 +37,15 @@ def shop(folder: Path, words: str) -> str:
 def test_another_program_makes_another_digest(words: str, tmp_path: Path) -> None:
     text, server = shop(tmp_path, words), tmp_path / "server.txt"
     server.write_text("1")
-    assert str(server) in programs_of(find(text), 8000)
-    first = digest_of(text, "current", "local", print)
-    assert digest_of(text, "current", "local", print) == first
+    assert str(server) in find_node_programs(find_adapter(text), 8000)
+    first = compute_store_digest(text, "current", "local", print)
+    assert compute_store_digest(text, "current", "local", print) == first
     server.write_text("2")
-    assert digest_of(text, "current", "local", print) != first
+    assert compute_store_digest(text, "current", "local", print) != first
 
 
 def test_an_adapter_that_needs_a_cluster_for_its_command_names_no_program(tmp_path: Path) -> None:
-    assert programs_of(find(shop(tmp_path, "1 / 0")), 8000) == []
+    assert find_node_programs(find_adapter(shop(tmp_path, "1 / 0")), 8000) == []
 
 
 def test_a_change_of_any_source_makes_another_digest_and_a_log_beside_them_none(tmp_path: Path) -> None:
@@ -56,8 +56,8 @@ def test_a_change_of_any_source_makes_another_digest_and_a_log_beside_them_none(
     identity = ("-c", "user.name=Tester", "-c", "user.email=tester@example.invalid", "-c", "commit.gpgsign=false")
     for words in (["init", "-q"], ["add", "-A"], [*identity, "commit", "-q", "-m", "first"]):
         subprocess.run(["git", "-C", str(tmp_path), *words], check=True)
-    first = digest_of(text, "current", "local", print)
+    first = compute_store_digest(text, "current", "local", print)
     (tmp_path / "campaign.log").write_text("of this very campaign")
-    assert digest_of(text, "current", "local", print) == first
+    assert compute_store_digest(text, "current", "local", print) == first
     (tmp_path / "part.py").write_text("2")
-    assert digest_of(text, "current", "local", print) != first
+    assert compute_store_digest(text, "current", "local", print) != first

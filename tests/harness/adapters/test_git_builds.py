@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.adapters import git_builds
-from splitbrain.harness.adapters.git_builds import KEPT, Repository, made
+from splitbrain.harness.adapters.git_builds import MAX_CACHED_REVISIONS, Repository, build_sources
 from splitbrain.harness.util.errors import UsageError
 
 MAKE = ["sh", "-c", "echo made >> times; cat name > program"]
@@ -48,71 +48,72 @@ def quiet(_says: str) -> None:
 def test_each_revision_is_built_once_from_what_was_built_before(store: Repository) -> None:
     commit(store.folder, "second")
     (store.folder / "name").write_text("not committed")
-    found = [made(store, build, MAKE, quiet) for build in ("git:HEAD~1", "git:HEAD", "git:HEAD")]
+    found = [build_sources(store, build, MAKE, quiet) for build in ("git:HEAD~1", "git:HEAD", "git:HEAD")]
     assert [(each.folder / "program").read_text() for each in found] == ["first", "second", "second"]
     assert found[1].folder == found[2].folder
     assert (found[2].folder / "times").read_text() == "made\nmade\n", "compilers find what earlier revisions have left"
-    assert found[2].facts["revision"] == git(store.folder, "rev-parse", "HEAD")
+    assert found[2].metadata["revision"] == git(store.folder, "rev-parse", "HEAD")
     assert git(store.folder.parent, "status", "--porcelain") == "M store/name"
     assert not (store.folder / "program").exists()
 
 
 def test_the_current_sources_are_built_where_they_are_and_say_what_has_changed(store: Repository) -> None:
-    clean = made(store, "", MAKE, quiet)
+    clean = build_sources(store, "", MAKE, quiet)
     assert (store.folder / "program").read_text() == "first"
-    assert (clean.facts["dirty"], clean.facts["revision"]) == (False, git(store.folder, "rev-parse", "HEAD"))
+    assert (clean.metadata["dirty"], clean.metadata["revision"]) == (False, git(store.folder, "rev-parse", "HEAD"))
     (store.folder / "name").write_text("changed")
     (store.folder / "new").write_text("file")
-    changed = made(store, "", MAKE, quiet)
-    assert changed.facts["dirty"] is True
-    assert changed.facts["changes"] == [" M store/name", "?? store/new"]
-    assert changed.facts["digest"] != clean.facts["digest"]
+    changed = build_sources(store, "", MAKE, quiet)
+    assert changed.metadata["dirty"] is True
+    assert changed.metadata["changes"] == [" M store/name", "?? store/new"]
+    assert changed.metadata["digest"] != clean.metadata["digest"]
     (store.folder / "new").write_text("other")
-    again = made(store, "", MAKE, quiet)
-    assert again.facts["digest"] != changed.facts["digest"]
+    again = build_sources(store, "", MAKE, quiet)
+    assert again.metadata["digest"] != changed.metadata["digest"]
     (store.folder / "results" / "runs").mkdir(parents=True)
     (store.folder / "results" / "runs" / "log").write_text("of a run")
-    assert made(store, "", MAKE, quiet).facts == again.facts, "runs are no sources"
+    assert build_sources(store, "", MAKE, quiet).metadata == again.metadata, "runs are no sources"
 
 
 def test_what_no_file_can_be_copied_of_is_left_out(store: Repository) -> None:
     commit(store.folder, "second")
     for build in ("git:HEAD~1", "git:HEAD"):
         program = (
-            made(store, build, ["sh", "-c", "rm -f times; mkfifo times; cat name > program"], quiet).folder / "program"
+            build_sources(store, build, ["sh", "-c", "rm -f times; mkfifo times; cat name > program"], quiet).folder
+            / "program"
         )
     assert program.read_text() == "second"
 
 
 def test_what_cannot_be_built_says_why_and_is_tried_again(store: Repository) -> None:
     with pytest.raises(UsageError, match=r"revision \w{12} cannot be built: .* ended with 3 in .*\nno compiler"):
-        made(store, "git:HEAD", ["sh", "-c", "echo no compiler; exit 3"], quiet)
+        build_sources(store, "git:HEAD", ["sh", "-c", "echo no compiler; exit 3"], quiet)
     with pytest.raises(UsageError, match=r"cannot be built: `no-such-program` in .*: No such file"):
-        made(store, "", ["no-such-program"], quiet)
+        build_sources(store, "", ["no-such-program"], quiet)
     with pytest.raises(UsageError, match="no revision 'nowhere'"):
-        made(store, "git:nowhere", MAKE, quiet)
+        build_sources(store, "git:nowhere", MAKE, quiet)
 
 
 def test_revisions_that_nobody_uses_any_more_are_removed(store: Repository) -> None:
     built = []
-    for number in range(KEPT + 2):
+    for number in range(MAX_CACHED_REVISIONS + 2):
         commit(store.folder, f"number {number}")
-        built.append(made(store, "git:HEAD", MAKE, quiet).folder.parent)
+        built.append(build_sources(store, "git:HEAD", MAKE, quiet).folder.parent)
         if number != 1:
             os.utime(built[-1].with_suffix(".made"), (number, number))  # long ago
     commit(store.folder, "one more")
-    made(store, "git:HEAD", MAKE, quiet)
+    build_sources(store, "git:HEAD", MAKE, quiet)
     assert [each.exists() for each in built[:3]] == [False, True, False], "the second one was used today"
 
 
 def test_a_shallow_clone_serves_as_well(store: Repository, tmp_path: Path) -> None:
     git(tmp_path, "clone", "-q", "--depth", "1", f"file://{store.folder.parent}", "shallow")
     shallow = Repository(tmp_path / "shallow" / "store", "the store")
-    assert (made(shallow, "git:HEAD", MAKE, quiet).folder / "program").read_text() == "first"
+    assert (build_sources(shallow, "git:HEAD", MAKE, quiet).folder / "program").read_text() == "first"
     git(store.folder, "checkout", "-q", "-b", "other")
     commit(store.folder, "second")
     git(shallow.folder, "fetch", "-q", "--depth", "1", "origin", "other:refs/remotes/origin/other")
-    assert (made(shallow, "git:origin/other", MAKE, quiet).folder / "program").read_text() == "second"
+    assert (build_sources(shallow, "git:origin/other", MAKE, quiet).folder / "program").read_text() == "second"
 
 
 def test_submodules_are_fetched_from_where_those_of_the_clone_are(
@@ -125,9 +126,9 @@ def test_submodules_are_fetched_from_where_those_of_the_clone_are(
     git(store.folder, "remote", "add", "origin", str(tmp_path / "server" / "store"))
     git(store.folder.parent, "submodule", "--quiet", "add", "../library", "library")
     git(store.folder, "commit", "-q", "-m", "with a submodule")
-    built = made(store, "git:HEAD", MAKE, quiet).folder.parent
+    built = build_sources(store, "git:HEAD", MAKE, quiet).folder.parent
     assert (built / "library" / "name").read_text() == "of the library"
-    assert not (made(store, "git:HEAD~1", MAKE, quiet).folder.parent / "library").exists(), "it had none"
+    assert not (build_sources(store, "git:HEAD~1", MAKE, quiet).folder.parent / "library").exists(), "it had none"
 
 
 def test_other_users_find_what_root_has_built(
@@ -139,12 +140,12 @@ def test_other_users_find_what_root_has_built(
     monkeypatch.setenv("HOME", str(tmp_path / "root"))
     (tmp_path / "root").mkdir(mode=0o700)
     (tmp_path / "var").mkdir()
-    assert made(store, "git:HEAD", MAKE, quiet).folder.is_relative_to(tmp_path / "var")
+    assert build_sources(store, "git:HEAD", MAKE, quiet).folder.is_relative_to(tmp_path / "var")
 
 
 def test_a_revision_that_somebody_has_deleted_is_built_again(store: Repository) -> None:
-    shutil.rmtree(made(store, "git:HEAD", MAKE, quiet).folder.parent)
-    assert (made(store, "git:HEAD", MAKE, quiet).folder / "program").read_text() == "first"
-    shutil.rmtree(made(store, "git:HEAD", MAKE, quiet).folder.parent)
+    shutil.rmtree(build_sources(store, "git:HEAD", MAKE, quiet).folder.parent)
+    assert (build_sources(store, "git:HEAD", MAKE, quiet).folder / "program").read_text() == "first"
+    shutil.rmtree(build_sources(store, "git:HEAD", MAKE, quiet).folder.parent)
     commit(store.folder, "second")
-    assert (made(store, "git:HEAD", MAKE, quiet).folder / "program").read_text() == "second"
+    assert (build_sources(store, "git:HEAD", MAKE, quiet).folder / "program").read_text() == "second"

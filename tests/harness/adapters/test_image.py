@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from splitbrain.harness.adapters import image as contained
-from splitbrain.harness.adapters.catalog import make_ready
+from splitbrain.harness.adapters import container_image as contained
+from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.images import Image
 from splitbrain.harness.containers.store_image import ImageRequest
@@ -42,7 +42,7 @@ def wanted(monkeypatch: pytest.MonkeyPatch) -> list[ImageRequest]:
     def said(_engine: object, image: str, words: Sequence[str], _seconds: float, program: str) -> str:
         return f"{program} {' '.join(words)} in {image}\nand more\n"
 
-    contained.said_inside.cache_clear()
+    contained.run_in_system_image.cache_clear()
     monkeypatch.setattr(contained, "connect", lambda: SimpleNamespace(close=lambda: None))
     monkeypatch.setattr(contained, "store_image", found)
     monkeypatch.setattr(contained, "said_by_image", said)
@@ -55,25 +55,25 @@ def test_an_image_that_was_asked_for_takes_the_place_of_the_adapters(
 ) -> None:
     file = tmp_path / "store.py"
     file.write_text(ADAPTER)
-    adapter = make_ready(str(file), build, {"cluster": "docker"}, print)
+    adapter = prepare_adapter(str(file), build, {"cluster": "docker"}, print)
     (asked,) = wanted
     assert (asked.image, asked.packages) == (image, ("store-server",))
     assert asked.dockerfile == str(tmp_path / "image" / "Dockerfile")
     assert str(tmp_path) in asked.folders
-    assert adapter.chosen.build == ("v3" if build == "v3" else ""), "what is no image is for the adapter"
-    assert adapter.describe()["version"] == "store --version in sha256:1d"
-    assert adapter.describe()["image"] == "sha256:1d"
+    assert adapter.choice.build == ("v3" if build == "v3" else ""), "what is no image is for the adapter"
+    assert adapter.describe_system()["version"] == "store --version in sha256:1d"
+    assert adapter.describe_system()["image"] == "sha256:1d"
 
 
 def test_an_image_needs_containers(tmp_path: Path) -> None:
     file = tmp_path / "store.py"
     file.write_text(ADAPTER)
     with pytest.raises(UsageError, match=r"'image:store:7' is a container image; it needs --cluster docker, not local"):
-        make_ready(str(file), "image:store:7", {"cluster": "local"}, print)
+        prepare_adapter(str(file), "image:store:7", {"cluster": "local"}, print)
 
 
 def test_packages_are_a_list(tmp_path: Path) -> None:
     file = tmp_path / "store.py"
     file.write_text(ADAPTER.replace('("store-server",)', '"store-server"'))
     with pytest.raises(ClusterError, match=r"^Store.packages is 'store-server'; it must be a list: \[.etcd-server.\]$"):
-        make_ready(str(file), "current", {"cluster": "local"}, print)
+        prepare_adapter(str(file), "current", {"cluster": "local"}, print)

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import find, make_ready
-from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, load, where_now
+from splitbrain.harness.adapters.catalog import find_adapter, prepare_adapter
+from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, load_adapter, locate_thread
 from splitbrain.harness.util.errors import UsageError
 
 
@@ -19,7 +19,7 @@ def test_a_file_without_its_ending_is_suggested(tmp_path: Path, monkeypatch: pyt
     (tmp_path / "my_store.py").touch()
     monkeypatch.chdir(tmp_path)
     with pytest.raises(UsageError, match=r"unknown system 'my_store'; did you mean my_store\.py\?"):
-        find("my_store")
+        find_adapter("my_store")
 
 
 def test_an_adapter_that_lacks_a_library_is_told_where_to_name_it(tmp_path: Path) -> None:
@@ -28,7 +28,7 @@ def test_an_adapter_that_lacks_a_library_is_told_where_to_name_it(tmp_path: Path
     with pytest.raises(
         AdapterError, match=r"No module named 'nothing_of_the_kind'.* name its package in a `# /// script`"
     ):
-        load(AdapterChoice(str(file)))
+        load_adapter(AdapterChoice(str(file)))
 
 
 SETTINGS = """
@@ -47,11 +47,11 @@ def test_settings_have_the_type_of_their_default_and_are_known_when_the_build_is
     file = tmp_path / "my_store.py"
     file.write_text(SETTINGS)
     options = ("flush=2", "level=strong", "sync=true", "name=a=b")
-    adapter = make_ready(str(file), "", {"cluster": "local", "seed": 3}, print, options)
+    adapter = prepare_adapter(str(file), "", {"cluster": "local", "seed": 3}, print, options)
     expected = {"flush": 2, "level": "strong", "sync": True, "pause": 0.5, "name": "a=b"}
-    assert adapter.facts == {"settings": expected}
-    assert adapter.chosen.settings["seen"] == {**expected, "cluster": "local", "seed": 3}
-    assert adapter.offer.environment == {"LEVEL": "strong"}, "what it prepares decides how nodes start"
+    assert adapter.metadata == {"settings": expected}
+    assert adapter.choice.settings["seen"] == {**expected, "cluster": "local", "seed": 3}
+    assert adapter.capabilities.environment == {"LEVEL": "strong"}, "what it prepares decides how nodes start"
 
 
 @pytest.mark.parametrize(
@@ -67,15 +67,15 @@ def test_a_setting_that_the_adapter_does_not_know_is_refused(tmp_path: Path, opt
     file = tmp_path / "my_store.py"
     file.write_text(SETTINGS)
     with pytest.raises(UsageError, match=says):
-        make_ready(str(file), "", {"cluster": "local"}, print, (option,))
+        prepare_adapter(str(file), "", {"cluster": "local"}, print, (option,))
 
 
 @pytest.mark.parametrize("options, expected", [((), 7), (("node_count=9",), 9)])
 def test_a_declared_setting_is_not_replaced_by_the_number_of_nodes(tmp_path: Path, options, expected) -> None:
     file = tmp_path / "my_store.py"
     file.write_text(SETTINGS.replace('"pause"', '"node_count": 7, "pause"'))
-    adapter = make_ready(str(file), "", {"cluster": "local", "seed": 3, "node_count": 3}, print, options)
-    assert adapter.chosen.settings["node_count"] == expected
+    adapter = prepare_adapter(str(file), "", {"cluster": "local", "seed": 3, "node_count": 3}, print, options)
+    assert adapter.choice.settings["node_count"] == expected
 
 
 def test_where_a_thread_hangs_is_told_by_file_line_and_function(tmp_path: Path) -> None:
@@ -84,11 +84,11 @@ def test_where_a_thread_hangs_is_told_by_file_line_and_function(tmp_path: Path) 
     thread = threading.Thread(target=runpy.run_path(str(file))["hangs"], args=(inside, go))
     thread.start()
     inside.wait()
-    found = where_now(thread.ident or 0, file)
+    found = locate_thread(thread.ident or 0, file)
     go.set()
     thread.join()
     assert found == f"{file.name}:2, in hangs"
-    assert where_now(thread.ident or 0, file) == ""
+    assert locate_thread(thread.ident or 0, file) == ""
 
 
 BUSY = """
@@ -142,6 +142,6 @@ class Store(System):
         return {"program": self.make("server")}
 """
     )
-    adapter = make_ready(str(file), "", {"cluster": "local", "seed": 1}, print)
-    assert adapter.chosen.settings["program"] == "/srv/store/server"
-    assert adapter.offer.make == ()
+    adapter = prepare_adapter(str(file), "", {"cluster": "local", "seed": 1}, print)
+    assert adapter.choice.settings["program"] == "/srv/store/server"
+    assert adapter.capabilities.make == ()

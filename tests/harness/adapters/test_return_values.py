@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.adapters.api import Answer, Node, ask, begins, overlooked
-from splitbrain.harness.adapters.return_values import complaint, number_of, taken
+from splitbrain.harness.adapters.api import Answer, Node, ask, begin_operation, ignored_error_status
+from splitbrain.harness.adapters.return_values import find_result_error, normalize_result, normalize_value
 
 ASKED = [["r", "t1", None], ["append", "t2", 6]]
 
@@ -37,7 +37,7 @@ def yields() -> Iterator[int]:
     ],
 )
 def test_what_may_be_returned(f: str, found: Any) -> None:
-    assert complaint(f, found, ASKED) == ""
+    assert find_result_error(f, found, ASKED) == ""
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,7 @@ def test_what_may_be_returned(f: str, found: Any) -> None:
     ],
 )
 def test_what_may_not(f: str, found: Any, told: str) -> None:
-    assert told in complaint(f, found, ASKED)
+    assert told in find_result_error(f, found, ASKED)
 
 
 @pytest.mark.parametrize(
@@ -84,7 +84,7 @@ def test_what_may_not(f: str, found: Any, told: str) -> None:
     ],
 )
 def test_answers_are_compared_as_what_they_must_be(f: str, found: Any, told: Any) -> None:
-    assert taken(f, found, ASKED) == told
+    assert normalize_result(f, found, ASKED) == told
 
 
 class Refuses(BaseHTTPRequestHandler):
@@ -110,21 +110,21 @@ def test_an_error_must_be_looked_at_to_count_as_an_answer(node: Node) -> None:
     def seen(answer: Answer) -> int:
         return answer.status
 
-    begins()
-    assert overlooked() == 0
+    begin_operation()
+    assert ignored_error_status() == 0
     ask(node, "GET", "/503")
-    assert overlooked() == 503
+    assert ignored_error_status() == 503
     for look in (seen, lambda answer: answer.json, lambda answer: answer.content):
-        begins()
+        begin_operation()
         look(ask(node, "GET", "/503"))
-        assert overlooked() == 0
+        assert ignored_error_status() == 0
     ask(node, "GET", "/404")
     ask(node, "GET", "/200")
-    assert overlooked() == 0
+    assert ignored_error_status() == 0
 
 
 @pytest.mark.parametrize(
     "elements", [[], ["1", "-20", "0"], ["1,2"], ["1", ""], ["007"], [" 1"], ["1", b"2", 3], ["9" * 19], ["1", "x"]]
 )
 def test_a_list_is_converted_like_each_of_its_elements(elements):
-    assert number_of(elements) == [number_of(element) for element in elements]
+    assert normalize_value(elements) == [normalize_value(element) for element in elements]

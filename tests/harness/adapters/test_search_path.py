@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters import search_path
-from splitbrain.harness.adapters.catalog import digest_of, make_ready, missing
-from splitbrain.harness.clusters.local import open_local
+from splitbrain.harness.adapters import sbin_path
+from splitbrain.harness.adapters.catalog import compute_store_digest, find_missing_programs, prepare_adapter
+from splitbrain.harness.clusters.local_cluster import open_local_cluster
 
 SERVER = """#!/bin/sh
 [ "$1" = --version ] && exec echo "sbin-server 1.0"
@@ -42,7 +42,7 @@ def sbin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     for name in ("sbin-server", "nats-server"):
         (directory / name).write_text(SERVER)
         (directory / name).chmod(0o755)
-    monkeypatch.setattr(search_path, "SBIN_DIRECTORIES", (str(directory),))
+    monkeypatch.setattr(sbin_path, "SBIN_DIRECTORIES", (str(directory),))
     monkeypatch.setenv("PATH", "/usr/bin:/bin")
     return directory
 
@@ -55,26 +55,26 @@ def adapter_file(tmp_path: Path) -> str:
 
 def test_sbin_directories_are_appended_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "/opt/mine:/sbin:/usr/bin")
-    search_path.add_sbin_to_path()
-    search_path.add_sbin_to_path()
+    sbin_path.add_sbin_to_path()
+    sbin_path.add_sbin_to_path()
     assert os.environ["PATH"] == "/opt/mine:/sbin:/usr/bin:/usr/local/sbin:/usr/sbin"
 
 
 @pytest.mark.usefixtures("sbin")
 def test_a_server_in_sbin_is_not_reported_as_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "/nowhere")
-    assert missing("nats-stream") == {}
+    assert find_missing_programs("nats-stream") == {}
 
 
 def test_a_campaign_notices_a_changed_server_in_sbin(sbin: Path, adapter_file: str) -> None:
-    before = digest_of(adapter_file, "current", "local", print)
+    before = compute_store_digest(adapter_file, "current", "local", print)
     (sbin / "sbin-server").write_text(f"{SERVER}# version 2\n")
-    assert digest_of(adapter_file, "current", "local", print) != before
+    assert compute_store_digest(adapter_file, "current", "local", print) != before
 
 
 @pytest.mark.usefixtures("sbin")
 def test_a_node_starts_a_server_in_sbin(adapter_file: str, tmp_path: Path) -> None:
-    adapter = make_ready(adapter_file, "current", {"cluster": "local", "seed": 1}, print)
-    assert adapter.describe()["version"] == "sbin-server 1.0"
+    adapter = prepare_adapter(adapter_file, "current", {"cluster": "local", "seed": 1}, print)
+    assert adapter.describe_system()["version"] == "sbin-server 1.0"
     # This raises unless the node accepts connections.
-    open_local(node_ids=("n1",), adapter=adapter, folder=tmp_path, workers=1, say=print).close()
+    open_local_cluster(node_ids=("n1",), adapter=adapter, folder=tmp_path, workers=1, say=print).close()

@@ -10,7 +10,7 @@ import pytest
 from splitbrain.harness.adapters import client_group
 from splitbrain.harness.adapters.api import Node, NotDone, System, Unreachable
 from splitbrain.harness.adapters.client_group import ClientGroup
-from splitbrain.harness.cluster import NANOSECONDS, Request
+from splitbrain.harness.cluster import NANOSECONDS, OperationRequest
 
 NODES = [Node(f"n{number}", number, f"127.0.0.{number}", 1, Path()) for number in (1, 2, 3)]
 TIMEOUT_SECONDS = 60
@@ -42,7 +42,7 @@ def group_of(store):
 
     def nodes_asked(f="read", prefer="", seconds=TIMEOUT_SECONDS):
         deadline_ns, value = seconds * NANOSECONDS, 1 if f == "write" else None
-        group.client(iter([Request(0, "c0-1", f, "k", value, prefer, deadline_ns, deadline_ns)]))
+        group.start_client(iter([OperationRequest(0, "c0-1", f, "k", value, prefer, deadline_ns, deadline_ns)]))
         return [attempt.node for attempt in completions.get(timeout=2 * TIMEOUT_SECONDS).attempts]
 
     return group, nodes_asked

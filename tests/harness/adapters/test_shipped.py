@@ -11,14 +11,19 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from command_line import Splitbrain
-from local_runs import NODES, Watched, fault, open_in
 
 from splitbrain.harness.adapters.api import Node
-from splitbrain.harness.adapters.catalog import SYSTEMS, Adapter, make_ready, missing
+from splitbrain.harness.adapters.catalog import (
+    SHIPPED_ADAPTERS,
+    PreparedAdapter,
+    find_missing_programs,
+    prepare_adapter,
+)
 from splitbrain.harness.adapters.stores import ovsdb
-from splitbrain.harness.cluster import NANOSECONDS, Attempt, Request
+from splitbrain.harness.cluster import NANOSECONDS, OperationAttempt, OperationRequest
 from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.cli import RunCli
+from tests.support.harness.local_clusters import NODES, ClusterObserver, make_fault, open_cluster_in
 
 STORES = (
     "etcd",
@@ -29,30 +34,32 @@ SECONDS = 30.0
 OPTIONS = {"mariadb": ("sync=3",)}  # with which a node waits for what others have acknowledged
 
 
-def adapter_of(name: str) -> Adapter:
-    if lacking := missing(name):
+def adapter_of(name: str) -> PreparedAdapter:
+    if lacking := find_missing_programs(name):
         pytest.skip(f"not installed: {', '.join(lacking)}")
     try:
-        adapter = make_ready(name, "", {"cluster": "local", "seed": 1}, print, OPTIONS.get(name, ()))
+        adapter = prepare_adapter(name, "", {"cluster": "local", "seed": 1}, print, OPTIONS.get(name, ()))
     except UsageError as error:
         if "cannot be installed" not in str(error):
             raise
         pytest.skip(str(error))
-    assert set(adapter.offer.packages) == set(SYSTEMS[name].needs.values())
+    assert set(adapter.capabilities.packages) == set(SHIPPED_ADAPTERS[name].required_packages.values())
     return adapter
 
 
 class Clients:
     """One beside each node."""
 
-    def __init__(self, watched: Watched) -> None:
+    def __init__(self, watched: ClusterObserver) -> None:
         self._watched = watched
 
-    def ask(self, node: str, f: str, key: str, value: Any = None) -> Attempt:
+    def ask(self, node: str, f: str, key: str, value: Any = None) -> OperationAttempt:
         """What came of an operation in the end."""
         time_left = round(SECONDS * NANOSECONDS)
         name = f"op-{time.monotonic_ns()}"
-        done = self._watched.do(Request(NODES.index(node), name, f, key, value, "", time_left, time_left // 6))
+        done = self._watched.run_request(
+            OperationRequest(NODES.index(node), name, f, key, value, "", time_left, time_left // 6)
+        )
         return done.attempts[-1]
 
     def read(self, f: str, key: str) -> dict[str, Any]:
@@ -64,10 +71,10 @@ class Clients:
 @pytest.mark.parametrize("name", STORES)
 def test_a_store_answers_as_its_adapter_says_and_keeps_it_when_all_nodes_are_killed(name: str, tmp_path: Path) -> None:
     adapter = adapter_of(name)
-    with contextlib.closing(open_in(tmp_path, adapter)) as cluster:
-        watched = Watched(cluster)
-        if adapter.offer.leads:
-            watched.event("leader-elected")
+    with contextlib.closing(open_cluster_in(tmp_path, adapter)) as cluster:
+        watched = ClusterObserver(cluster)
+        if adapter.capabilities.has_leader:
+            watched.await_event("leader-elected")
         clients = Clients(watched)
         assert clients.read("read", "r") == dict.fromkeys(NODES)
         assert clients.read("elements", "a") == {node: [] for node in NODES}
@@ -79,19 +86,19 @@ def test_a_store_answers_as_its_adapter_says_and_keeps_it_when_all_nodes_are_kil
             assert clients.ask(node, "append", "a", number).status == 200
         assert clients.read("read", "r") == dict.fromkeys(NODES, 2)
         assert clients.read("elements", "a") == {node: [1, 2, 3] for node in NODES}
-        kill = fault("kill", "kill", "all")
+        kill = make_fault("kill", "kill", "all")
         watched.inject(kill)
-        watched.phase(kill, "bitten")
+        watched.await_phase(kill, "bitten")
         watched.heal(kill)
-        watched.phase(kill, "heal-shown")
+        watched.await_phase(kill, "heal-shown")
         assert clients.read("read", "r") == dict.fromkeys(NODES, 2)
         assert clients.read("elements", "a") == {node: [1, 2, 3] for node in NODES}
 
 
 @pytest.mark.slow
 @pytest.mark.thorough
-def test_fewer_nodes_than_replicas_do(splitbrain: Splitbrain, tmp_path: Path) -> None:
-    if lacking := missing("nats-kv"):
+def test_fewer_nodes_than_replicas_do(splitbrain: RunCli, tmp_path: Path) -> None:
+    if lacking := find_missing_programs("nats-kv"):
         pytest.skip(f"not installed: {', '.join(lacking)}")
     load = ("--faults", "none", "--rate", "40", "--time", "10", "--seed", "1", "--out", str(tmp_path))
     done = splitbrain("run", "--system", "nats-kv", "--nodes", "1", *load)
@@ -117,7 +124,7 @@ class SmallCache(MariaDB):
 @pytest.mark.slow
 @pytest.mark.thorough
 @pytest.mark.timeout(900)
-def test_a_mariadb_node_rejoins_by_a_state_snapshot_transfer(splitbrain: Splitbrain, tmp_path: Path) -> None:
+def test_a_mariadb_node_rejoins_by_a_state_snapshot_transfer(splitbrain: RunCli, tmp_path: Path) -> None:
     adapter_of("mariadb")
     (tmp_path / "small_cache.py").write_text(SMALL_WRITE_SET_CACHE)
     system = ("--system", str(tmp_path / "small_cache.py"), "--set", "snapshot=ON", "--nodes", "3")
@@ -146,10 +153,10 @@ def test_an_error_of_ovsdb_is_told_in_its_own_words(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.thorough
 def test_a_purge_of_nats_removes_nothing_but_its_filler(tmp_path):
-    with contextlib.closing(open_in(tmp_path, adapter_of("nats-stream"))) as cluster:
-        clients = Clients(Watched(cluster))
+    with contextlib.closing(open_cluster_in(tmp_path, adapter_of("nats-stream"))) as cluster:
+        clients = Clients(ClusterObserver(cluster))
         assert clients.ask("n1", "append", "a", "before").status == 200
-        assert cluster.context.operator.maintain("n1", "purge", SECONDS)
+        assert cluster.context.admin.run_maintenance_action("n1", "purge", SECONDS)
         assert clients.ask("n1", "append", "a", "after").status == 200
         assert clients.ask("n1", "elements", "a").body["value"] == ["before", "after"]
         assert clients.ask("n1", "elements", "filler").body["value"] == []

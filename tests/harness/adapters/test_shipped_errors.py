@@ -21,10 +21,10 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from splitbrain.harness.adapters.api import Answer, Node, NotDone, RolledBack, System
-from splitbrain.harness.adapters.catalog import FOLDER
-from splitbrain.harness.adapters.consistency_levels import promise_named
-from splitbrain.harness.adapters.dependencies import libraries_of
-from splitbrain.harness.adapters.loader import offer_of
+from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER
+from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
+from splitbrain.harness.adapters.dependencies import install_adapter_libraries
+from splitbrain.harness.adapters.loader import read_capabilities
 from splitbrain.harness.adapters.stores import etcd, ovsdb
 from splitbrain.harness.util.errors import UsageError
 
@@ -41,7 +41,7 @@ def import_adapter(monkeypatch: pytest.MonkeyPatch) -> Importer:
 
     def import_with_libraries(name: str) -> ModuleType:
         try:
-            monkeypatch.syspath_prepend(libraries_of(FOLDER / "stores" / f"{name}.py", print))
+            monkeypatch.syspath_prepend(install_adapter_libraries(ADAPTERS_FOLDER / "stores" / f"{name}.py", print))
         except UsageError as error:
             pytest.skip(str(error))
         return importlib.import_module(f"splitbrain.harness.adapters.stores.{name}")
@@ -153,7 +153,7 @@ def test_mariadb_keeps_the_grant_tables_that_a_state_transfer_needs(import_adapt
 )
 def test_mariadbs_promise_follows_its_isolation_level(isolation: str, promise: str, import_adapter: Importer) -> None:
     adapter = configure(import_adapter("mariadb").MariaDB, isolation=isolation)
-    assert promise_named(offer_of(adapter).promises) == promise
+    assert parse_consistency_model(read_capabilities(adapter).consistency_model) == promise
 
 
 @pytest.mark.parametrize("cluster_status, is_definite", [("Primary", True), ("non-Primary", False)])
@@ -188,7 +188,7 @@ def nats_stream(respond: Callable[[int], dict[str, object]]) -> Any:
         data = json.dumps(respond(json.loads(body)["seq"])).encode()
         await subscribe.call_args.kwargs["cb"](SimpleNamespace(subject=reply, data=data))
 
-    return SimpleNamespace(new_inbox=lambda: "inbox", subscribe=subscribe, publish=publish)
+    return SimpleNamespace(new_inbox=lambda: "inbox", subscribe=subscribe, update_latest_links=publish)
 
 
 def call_nats(module: ModuleType, method: str, error: dict[str, object]) -> object:
@@ -247,7 +247,7 @@ def test_patroni_runs_by_default_in_a_mode_that_keeps_the_checked_promise(
     adapter = configure(import_adapter("patroni").Patroni, **settings)
     adapter.command(node, [node])
     assert json.loads((node.data / "patroni.yml").read_text())["bootstrap"]["dcs"]["synchronous_mode"] is True
-    assert promise_named(offer_of(adapter).promises) == "strong-snapshot-isolation"
+    assert parse_consistency_model(read_capabilities(adapter).consistency_model) == "strong-snapshot-isolation"
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
 """Users' subclasses of shipped adapters keep working when those gain features."""
 
-from splitbrain.harness.adapters.loader import offer_of
+from splitbrain.harness.adapters.loader import read_capabilities
 from splitbrain.harness.adapters.stores.etcd import Etcd
 
 
@@ -16,7 +16,11 @@ def test_a_subclass_that_writes_elsewhere_does_not_inherit_delete():
     class Slower(Etcd):
         tempo = 2
 
-    assert ["delete" in offer_of(kind()).methods for kind in (Prefixed, Complete, Slower)] == [False, True, True]
+    assert ["delete" in read_capabilities(kind()).methods for kind in (Prefixed, Complete, Slower)] == [
+        False,
+        True,
+        True,
+    ]
 
 
 def test_settings_are_not_varied_if_a_subclass_keeps_them_from_etcd():
@@ -27,5 +31,5 @@ def test_settings_are_not_varied_if_a_subclass_keeps_them_from_etcd():
     class Slower(Etcd):
         tempo = 2
 
-    assert not offer_of(Debugging()).varied
-    assert offer_of(Slower()).varied
+    assert not read_capabilities(Debugging()).varied
+    assert read_capabilities(Slower()).varied

@@ -5,13 +5,19 @@ from collections import Counter
 import msgspec
 import pytest
 
-from splitbrain.harness.adapters.catalog import find
-from splitbrain.harness.adapters.loader import AdapterChoice, ready
-from splitbrain.harness.adapters.variation import choose_values
-from splitbrain.harness.config.plan import Plan, checked, command_of, fit, unusual
-from splitbrain.harness.faults.schedule import draw_schedule
-from splitbrain.harness.faults.targets import targets_of
-from splitbrain.harness.search.kinds import allowed_kinds
+from splitbrain.harness.adapters.catalog import find_adapter
+from splitbrain.harness.adapters.loader import AdapterChoice, load_and_prepare
+from splitbrain.harness.adapters.varied_settings import choose_values
+from splitbrain.harness.config.plan import (
+    Plan,
+    describe_non_default_fields,
+    fit_plan_to_adapter,
+    format_run_command,
+    validate_plan,
+)
+from splitbrain.harness.faults.schedule import generate_schedule
+from splitbrain.harness.faults.targets import resolve_targets
+from splitbrain.harness.search.fault_kinds import allowed_fault_kinds
 from splitbrain.harness.util.errors import UsageError
 
 ADAPTER = """
@@ -47,7 +53,7 @@ CHAOS = Plan(system="store.py", faults=("chaos",), nodes=3)
 def load(tmp_path):
     file = tmp_path / "store.py"
     file.write_text(ADAPTER)
-    return lambda name, **choice: ready(AdapterChoice(str(file), name, settings={"seed": 1}, **choice))
+    return lambda name, **choice: load_and_prepare(AdapterChoice(str(file), name, settings={"seed": 1}, **choice))
 
 
 def test_consecutive_seeds_cover_all_values_evenly_and_in_all_combinations():
@@ -81,19 +87,19 @@ def test_a_subclass_with_its_own_settings_varies_only_those(load):
 
 
 def test_chosen_values_are_stored_but_do_not_change_what_is_tested(load):
-    plan = fit(CHAOS, load("Varied", varied_options=("count=2",)).offer)
+    plan = fit_plan_to_adapter(CHAOS, load("Varied", varied_options=("count=2",)).offer)
     unvaried = msgspec.structs.replace(plan, varied_options=())
     assert plan.varied_options == ("count=2",)
-    for describe in (Plan.as_asked, unusual, command_of, lambda plan: plan.tested):
+    for describe in (Plan.as_requested, describe_non_default_fields, format_run_command, lambda plan: plan.target_name):
         assert describe(plan) == describe(unvaried)
-    assert "--set count=2" in command_of(msgspec.structs.replace(plan, faults=("kill",)))
+    assert "--set count=2" in format_run_command(msgspec.structs.replace(plan, faults=("kill",)))
 
 
 def test_maintenance_needs_declared_actions(load):
-    assert "maintenance" in allowed_kinds(fit(CHAOS, load("Varied").offer))
-    assert "maintenance" not in allowed_kinds(fit(CHAOS, load("Plain").offer))
+    assert "maintenance" in allowed_fault_kinds(fit_plan_to_adapter(CHAOS, load("Varied").offer))
+    assert "maintenance" not in allowed_fault_kinds(fit_plan_to_adapter(CHAOS, load("Plain").offer))
     with pytest.raises(UsageError, match="declares no `maintenance` actions"):
-        fit(Plan(system="store.py", faults=("maintenance",)), load("Plain").offer)
+        fit_plan_to_adapter(Plan(system="store.py", faults=("maintenance",)), load("Plain").offer)
 
 
 @pytest.mark.parametrize(
@@ -101,23 +107,23 @@ def test_maintenance_needs_declared_actions(load):
     [("Plain", ("read-write",)), ("Deleting", ("read-write", "strings")), ("Sequential", ("read-write",))],
 )
 def test_default_workloads_delete_keys_where_that_can_be_checked(load, name, workloads):
-    assert fit(CHAOS, load(name).offer).workloads == workloads
+    assert fit_plan_to_adapter(CHAOS, load(name).offer).workloads == workloads
 
 
 @pytest.mark.parametrize("fault, nodes", [("rot", 2), ("partition", 2), ("delay", 1), ("kill:followers", 1)])
 def test_a_fault_that_needs_more_nodes_is_refused_and_left_out_of_chaos(fault, nodes):
     with pytest.raises(UsageError, match=f"{fault} faults need at least {nodes + 1} nodes"):
-        checked(Plan(faults=(fault,), nodes=nodes))
-    checked(Plan(faults=(fault,), nodes=nodes + 1))
-    kinds = allowed_kinds(Plan(faults=("chaos",), nodes=nodes))
+        validate_plan(Plan(faults=(fault,), nodes=nodes))
+    validate_plan(Plan(faults=(fault,), nodes=nodes + 1))
+    kinds = allowed_fault_kinds(Plan(faults=("chaos",), nodes=nodes))
     assert fault not in {*kinds, *kinds["kill"]}
 
 
 def test_every_fault_on_a_single_node_hits_that_node():
-    plan = checked(Plan(faults=("kill", "power", "pause", "disk", "stall", "restart", "maintenance"), nodes=1))
+    plan = validate_plan(Plan(faults=("kill", "power", "pause", "disk", "stall", "restart", "maintenance"), nodes=1))
     for family in plan.faults:
-        faults = draw_schedule(1, (family,), plan.node_ids, plan.calibration, plan.faults_end)
-        assert {targets_of(fault, "n1", plan.node_ids) for fault in faults} == {("n1",)}
+        faults = generate_schedule(1, (family,), plan.node_ids, plan.baseline_ns, plan.faults_end_ns)
+        assert {resolve_targets(fault, "n1", plan.node_ids) for fault in faults} == {("n1",)}
 
 
 def test_a_shipped_adapter_starts_the_program_that_set_names(tmp_path, monkeypatch):
@@ -125,8 +131,10 @@ def test_a_shipped_adapter_starts_the_program_that_set_names(tmp_path, monkeypat
     monkeypatch.chdir(tmp_path)
 
     def load_etcd(program):
-        choice = msgspec.structs.replace(find("etcd"), settings={"cluster": "local"}, options=(f"program={program}",))
-        return ready(choice)
+        choice = msgspec.structs.replace(
+            find_adapter("etcd"), settings={"cluster": "local"}, options=(f"program={program}",)
+        )
+        return load_and_prepare(choice)
 
     assert load_etcd("./etcd").version == [str(tmp_path / "etcd"), "--version"]
     with pytest.raises(UsageError, match="there is no executable file at"):

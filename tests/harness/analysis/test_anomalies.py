@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import check
-from splitbrain.harness.analysis.analyze import judge
-from splitbrain.harness.analysis.consistency import judge_history
-from splitbrain.harness.analysis.findings import causes_first
-from splitbrain.harness.analysis.run_log import new_log
-from splitbrain.harness.analysis.signature import signatures_of
+from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.analysis.consistency import check_workload_history
+from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.analysis.findings import sort_root_causes_first
+from splitbrain.harness.analysis.run_log import create_run_log
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.reports.rules import RULES, rule_of
+from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS, find_violated_rule
 
 SECOND = 1_000_000_000
 
@@ -47,10 +47,10 @@ def history(text: str, workload: str = "register") -> list[dict[str, Any]]:
     ],
 )
 def test_a_known_cause_hides_no_other(workload: str, told: str, signatures: set[str]) -> None:
-    log = new_log(Plan(workloads=(workload,), system="my_store.py", nodes=3, faults=()), ())
-    log.history, log.elections, log.ended = history(told, workload), [(-SECOND, "n1", 1)], True
-    judgement = judge(log)
-    assert set(signatures_of(judgement.findings)) == signatures
+    log = create_run_log(Plan(workloads=(workload,), system="my_store.py", nodes=3, faults=()), ())
+    log.history, log.elections, log.completed = history(told, workload), [(-SECOND, "n1", 1)], True
+    judgement = analyze_run(log)
+    assert set(violation_signatures(judgement.findings)) == signatures
     told_of = [each for each in judgement.findings if each.outcome == "violation"]
     assert len({each.evidence for each in told_of}) == len(told_of) == len(signatures)
 
@@ -60,17 +60,17 @@ def test_a_known_cause_hides_no_other(workload: str, told: str, signatures: set[
 )
 def test_a_node_that_is_being_elected_is_called_neither_follower_nor_healthy_leader(heard: float, part: str) -> None:
     """It answers from 3 to 3.5 s."""
-    log = new_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
-    log.history, log.ended = history("w1@1 w2@1 r1@2 R2@1 R2@2"), True
+    log = create_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
+    log.history, log.completed = history("w1@1 w2@1 r1@2 R2@1 R2@2"), True
     log.elections = [(-SECOND, "n1", 1), (round(heard * SECOND), "n2", 2)]
-    assert signatures_of(judge(log).findings) == (f"stale-read/{part}",)
+    assert violation_signatures(analyze_run(log).findings) == (f"stale-read/{part}",)
 
 
 @pytest.mark.parametrize("promise", ["sequential", "sessions", "stale reads"])
 def test_a_promise_that_allows_old_answers_hides_no_invented_one(promise: str) -> None:
     """Whichever of two objects breaks first."""
     for told in ("w1@1 w2@1 r1@2 r7@1/b", "r7@1/b w1@1 w2@1 r1@2"):
-        verdict = judge_history("register", history(told), promise, check)
+        verdict = check_workload_history("register", history(told), promise, check)
         assert (verdict.verdict, verdict.rule, verdict.key) == ("invalid", "value-from-nowhere", "b")
 
 
@@ -79,14 +79,14 @@ def test_the_worst_of_several_workloads_comes_first_whichever_is_named_first() -
     stale, lost = history("w1@1 w2@1 r1@2 R2@1 R2@2"), history("w1@1/l w2@1/l r1@2/l R1@1/l R1@2/l", "append")
     events = [*stale, *({**event, "process": event["process"] + 100, "i": event["i"] + 1000} for event in lost)]
     for workloads in (("register", "append"), ("append", "register")):
-        log = new_log(Plan(workloads=workloads, system="my_store.py", nodes=3, faults=()), ())
-        log.history, log.elections, log.ended = events, [(-SECOND, "n1", 1)], True
-        findings = judge(log).findings
-        first, second, *_ = causes_first(findings)
+        log = create_run_log(Plan(workloads=workloads, system="my_store.py", nodes=3, faults=()), ())
+        log.history, log.elections, log.completed = events, [(-SECOND, "n1", 1)], True
+        findings = analyze_run(log).findings
+        first, second, *_ = sort_root_causes_first(findings)
         assert (first.rule, first.subject, second.rule) == ("lost-update", "append", "stale-read")
-        assert signatures_of(findings) == ("lost-update", "stale-read/follower")
+        assert violation_signatures(findings) == ("lost-update", "stale-read/follower")
         assert "which shows a lost update" in first.evidence
-        assert rule_of(findings) == RULES["done-stays-done"]
+        assert find_violated_rule(findings) == RULE_DESCRIPTIONS["done-stays-done"]
 
 
 def test_transactions_that_replace_the_same_version_lose_nothing_that_was_acknowledged() -> None:
@@ -104,16 +104,16 @@ def test_transactions_that_replace_the_same_version_lose_nothing_that_was_acknow
         {**last, "type": "invoke", "value": [["r", "x", None]]},
         {**last, "type": "ok", "t": 3 * SECOND, "node": "n2", "value": [["r", "x", [5, 6]]]},
     ]
-    log = new_log(Plan(workloads=("txn-list-append",), system="my_store.py", nodes=3, faults=()), ())
-    log.history, log.ended = [{**event, "i": place} for place, event in enumerate(events)], True
-    findings = judge(log).findings
-    assert signatures_of(findings) == ("missed-update",)
-    assert rule_of(findings) is RULES["isolated"]
+    log = create_run_log(Plan(workloads=("txn-list-append",), system="my_store.py", nodes=3, faults=()), ())
+    log.history, log.completed = [{**event, "i": place} for place, event in enumerate(events)], True
+    findings = analyze_run(log).findings
+    assert violation_signatures(findings) == ("missed-update",)
+    assert find_violated_rule(findings) is RULE_DESCRIPTIONS["isolated"]
 
 
 def test_of_several_workloads_the_first_to_go_wrong_is_told_first() -> None:
     early, late = history("w1@1 w2@1 r1@2 r1@3 R2@1 R2@2", "append"), history("w1@1 w2@1 r1@2 R2@1 R2@2")
     events = [*early, *({**each, "t": each["t"] + 60 * SECOND, "process": each["process"] + 50} for each in late)]
-    log = new_log(Plan(workloads=("register", "append"), system="my_store.py", nodes=3, faults=()), ())
-    log.history, log.ended = [{**event, "i": place} for place, event in enumerate(events)], True
-    assert [each.subject for each in causes_first(judge(log).findings)][:2] == ["append", "register"]
+    log = create_run_log(Plan(workloads=("register", "append"), system="my_store.py", nodes=3, faults=()), ())
+    log.history, log.completed = [{**event, "i": place} for place, event in enumerate(events)], True
+    assert [each.subject for each in sort_root_causes_first(analyze_run(log).findings)][:2] == ["append", "register"]

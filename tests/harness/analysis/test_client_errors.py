@@ -6,23 +6,23 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from fake_cluster import FakeCluster, right_answer
 
-from splitbrain.harness.adapters.adapter_errors import ErrorPersistence
+from splitbrain.harness.adapters.adapter_errors import PersistentErrorDetector
 from splitbrain.harness.adapters.api import Node, System
 from splitbrain.harness.adapters.client_group import ClientGroup
-from splitbrain.harness.analysis.client_errors import FailedOperation, most_frequent
-from splitbrain.harness.cluster import NANOSECONDS, Attempt, Completion, Request
-from splitbrain.harness.commands.run import tell
+from splitbrain.harness.analysis.client_errors import FailedOperation, most_frequent_errors
+from splitbrain.harness.cluster import NANOSECONDS, Completion, OperationAttempt, OperationRequest
+from splitbrain.harness.commands.run import print_run_result
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import scenario_of
-from splitbrain.harness.reports.report import render
-from splitbrain.harness.runner import setup
+from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.reports.run_report import render_report
+from splitbrain.harness.runner import cluster_lifecycle
 from splitbrain.harness.runner.run import run_scenario
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
+from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
 BUG = "KeyError: 'value' (mine.py:12, in read)"
-FAILED_BY_BUG = Attempt("n1", error="KeyError: 'value'", body={"adapter_error": BUG})
+FAILED_BY_BUG = OperationAttempt("n1", error="KeyError: 'value'", body={"adapter_error": BUG})
 
 
 class Mistaken(System):
@@ -42,7 +42,7 @@ class Mistaken(System):
 def first_attempt(f, key, value=None):
     results = queue.SimpleQueue()
     group = ClientGroup(Mistaken(), [Node("n1", 1, "127.0.0.1", 1, Path())], "n1", results.put)
-    group.client(iter([Request(0, "c0-1", f, key, value, "", NANOSECONDS // 5, NANOSECONDS)]))
+    group.start_client(iter([OperationRequest(0, "c0-1", f, key, value, "", NANOSECONDS // 5, NANOSECONDS)]))
     return results.get(timeout=60).attempts[0]
 
 
@@ -71,12 +71,12 @@ def run_with(tmp_path, monkeypatch):
         cluster = FakeCluster()
 
         def answers(request, state):
-            return respond(request, cluster.now() / NANOSECONDS) or right_answer(request, state)
+            return respond(request, cluster.now() / NANOSECONDS) or correct_response(request, state)
 
-        cluster.answers = answers
-        monkeypatch.setitem(setup.OPENERS, "local", lambda **_: cluster)
+        cluster.respond = answers
+        monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: cluster)
         plan = Plan(seconds=12.0, rate=100.0, concurrency=10, recovery_seconds=1.0, out=str(tmp_path))
-        return run_scenario(scenario_of(plan), Quiet(), draw=False)
+        return run_scenario(generate_scenario(plan), SilentProgress(), report=False)
 
     return run
 
@@ -92,7 +92,7 @@ def test_a_method_that_keeps_raising_stops_the_run_early(run_with):
 
 def test_final_reads_that_fail_in_the_adapter_are_no_liveness_violation(run_with):
     def respond(request, seconds):
-        return msgspec.structs.replace(FAILED_BY_BUG, node=request.prefer) if seconds > 12 else None
+        return msgspec.structs.replace(FAILED_BY_BUG, node=request.preferred_node) if seconds > 12 else None
 
     record = run_with(respond)
     assert record.outcome == "infrastructure"
@@ -103,7 +103,7 @@ def test_an_adapter_error_on_one_key_does_not_hide_that_the_store_serves_no_othe
     def respond(request, seconds):
         if seconds <= 12:
             return None
-        return FAILED_BY_BUG if request.key == "r0" else Attempt("n1", error="timeout")
+        return FAILED_BY_BUG if request.key == "r0" else OperationAttempt("n1", error="timeout")
 
     record = run_with(respond)
     assert (record.outcome, record.findings[0].check) == ("violation", "liveness")
@@ -111,7 +111,7 @@ def test_an_adapter_error_on_one_key_does_not_hide_that_the_store_serves_no_othe
 
 
 def test_a_rare_programming_error_does_not_stop_a_run():
-    persistence = ErrorPersistence(NANOSECONDS)
+    persistence = PersistentErrorDetector(NANOSECONDS)
     for second in range(20):
         assert not persistence.record_error("read", second * NANOSECONDS, healthy=True)
         for _ in range(100):
@@ -120,28 +120,28 @@ def test_a_rare_programming_error_does_not_stop_a_run():
 
 @pytest.mark.slow
 def test_reads_that_never_worked_are_no_liveness_violation(run_with, capsys):
-    record = run_with(lambda *_: Attempt("n1", error="wrong <password>"))
+    record = run_with(lambda *_: OperationAttempt("n1", error="wrong <password>"))
     assert record.outcome == "inconclusive"
     assert "--rate" not in " ".join(record.reasons)
-    tell(record)
+    print_run_result(record)
     assert f"{record.client_errors[0].count} x wrong <password>" in capsys.readouterr().out
-    assert "<td>wrong &lt;password&gt;</td>" in render(Path(record.run))
+    assert "<td>wrong &lt;password&gt;</td>" in render_report(Path(record.run))
 
 
 def test_reads_that_stop_working_are_still_a_liveness_violation(run_with):
-    record = run_with(lambda _, seconds: Attempt("n1", error="timeout") if seconds > 12 else None)
+    record = run_with(lambda _, seconds: OperationAttempt("n1", error="timeout") if seconds > 12 else None)
     assert (record.outcome, record.findings[0].check) == ("violation", "liveness")
 
 
 def test_a_pass_shows_programming_errors_that_came_only_under_faults(run_with, capsys):
     def respond(request, seconds):
         if 5 < seconds < 7:
-            return FAILED_BY_BUG if request.f == "read" else Attempt("n1", error="timeout")
+            return FAILED_BY_BUG if request.f == "read" else OperationAttempt("n1", error="timeout")
         return None
 
     record = run_with(respond)
     assert record.outcome == "pass", record.reasons
-    tell(record)
+    print_run_result(record)
     printed = capsys.readouterr().out
     assert f"adapter bug: {BUG} in read" in printed
     assert "x timeout" not in printed
@@ -151,23 +151,25 @@ def test_a_programming_error_is_shown_even_if_a_later_attempt_succeeds(tmp_path,
     class Stumbling(FakeCluster):
         def submit(self, request):
             attempts = (FAILED_BY_BUG,) if request.f == "read" else ()
-            self._later(0, Completion(request.worker, request.op, (*attempts, right_answer(request, self._state))))
+            self._schedule_report(
+                0, Completion(request.worker, request.op, (*attempts, correct_response(request, self._state)))
+            )
 
-    monkeypatch.setitem(setup.OPENERS, "local", lambda **_: Stumbling())
+    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: Stumbling())
     plan = Plan(seconds=10.0, rate=100.0, concurrency=10, faults=(), out=str(tmp_path))
-    record = run_scenario(scenario_of(plan), Quiet(), draw=False)
+    record = run_scenario(generate_scenario(plan), SilentProgress(), report=False)
     assert record.outcome == "pass"
     assert [(error.message, error.in_adapter) for error in record.client_errors] == [(BUG, True)]
 
 
 def test_doubts_of_the_adapter_check_are_repeated_next_to_the_outcome(run_with, monkeypatch, capsys):
     monkeypatch.setattr("splitbrain.harness.runner.run.check_adapter", lambda *_: {"warnings": ["read() returns None"]})
-    tell(run_with(lambda *_: None))
+    print_run_result(run_with(lambda *_: None))
     assert "caution     the adapter may be wrong: read() returns None" in capsys.readouterr().out
 
 
 def test_errors_that_differ_only_in_ids_are_counted_together():
     messages = ["key r1 is locked", "key r22 is locked", "status 500", "status 503"]
-    failed = [FailedOperation(0, "register", "read", (Attempt("n1", error=message),)) for message in messages]
-    counts = [(error.message, error.count) for error in most_frequent(failed)]
+    failed = [FailedOperation(0, "register", "read", (OperationAttempt("n1", error=message),)) for message in messages]
+    counts = [(error.message, error.count) for error in most_frequent_errors(failed)]
     assert counts == [("key r1 is locked", 2), ("status 500", 1), ("status 503", 1)]

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import check
-from splitbrain.harness.adapters.consistency_levels import promise_named
-from splitbrain.harness.analysis.consistency import judge_history
+from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
+from splitbrain.harness.analysis.consistency import check_workload_history
 
 WEAKER = ("sequential", "sessions", "stale reads")
 
@@ -41,7 +41,7 @@ def history(text: str) -> list[dict[str, Any]]:
     ],
 )
 def test_nobody_is_accused_of_a_promise_that_was_never_made(told: str, keep: dict[str, bool]) -> None:
-    verdicts = {promise: judge_history("register", history(told), promise, check).verdict for promise in keep}
+    verdicts = {promise: check_workload_history("register", history(told), promise, check).verdict for promise in keep}
     assert verdicts == {promise: "valid" if kept else "invalid" for promise, kept in keep.items()}
 
 
@@ -56,7 +56,7 @@ def test_whatever_a_read_is_called_it_may_be_old_if_the_store_promises_no_more()
         for event in history("1w5 1w6 2r5 2R6")
     ]
     for promise, verdict in (("linearizable", "invalid"), ("stale reads", "valid")):
-        assert judge_history("strings", events, promise, check).verdict == verdict
+        assert check_workload_history("strings", events, promise, check).verdict == verdict
 
 
 def test_an_early_transaction_that_changes_nothing_is_a_read() -> None:
@@ -73,12 +73,12 @@ def test_an_early_transaction_that_changes_nothing_is_a_read() -> None:
             {**of, "type": "ok", "value": answered, "t": 10 * number + 5, "i": 2 * number + 1},
         ]
     for promise, verdict in (("linearizable", "invalid"), ("stale reads", "valid")):
-        assert judge_history("txn-list-append", events, promise, check).verdict == verdict
+        assert check_workload_history("txn-list-append", events, promise, check).verdict == verdict
 
 
 def test_a_broken_session_guarantee_is_shown_without_what_sessions_allow() -> None:
     """Another client's old read breaks first, and is no mistake here: the two reads that contradict each other are marked."""
-    verdict = judge_history("register", history("1w5 1w6 3r5 2r6 2r5"), "sessions", check)
+    verdict = check_workload_history("register", history("1w5 1w6 3r5 2r6 2r5"), "sessions", check)
     assert (verdict.verdict, verdict.rule) == ("invalid", "monotonic-reads")
     assert "process 2" in verdict.explanation
     assert "process 3" not in verdict.explanation
@@ -122,13 +122,15 @@ SKEW, OLD, LOST, FRACTURED = (
     [(SKEW, "01011"), (OLD, "00111"), (FRACTURED, "00001"), ("1+:a1 ; 2+:ra=1 ; 3F:ra=1", "11111")],
 )
 def test_transactions_are_judged_by_the_level_that_the_store_promises(told: str, kept: str, workload: str) -> None:
-    found = {each: judge_history(workload, transactions(told, workload), each, check).verdict for each in LEVELS}
+    found = {
+        each: check_workload_history(workload, transactions(told, workload), each, check).verdict for each in LEVELS
+    }
     assert found == {each: "valid" if holds == "1" else "invalid" for each, holds in zip(LEVELS, kept, strict=True)}
 
 
 def test_no_level_excuses_the_loss_of_an_acknowledged_transaction() -> None:
     for level in LEVELS:
-        assert judge_history("txn-list-append", transactions(LOST), level, check).verdict == "invalid"
+        assert check_workload_history("txn-list-append", transactions(LOST), level, check).verdict == "invalid"
 
 
 def test_where_both_sides_of_a_partition_answer_either_of_two_values_may_last() -> None:
@@ -139,13 +141,16 @@ def test_where_both_sides_of_a_partition_answer_either_of_two_values_may_last() 
     ):
         told = transactions(text, "txn-rw-register")
         for asked, expected in (("read committed", weaker), ("totally available read committed", available)):
-            assert judge_history("txn-rw-register", told, promise_named(asked), check).verdict == expected, text
+            assert (
+                check_workload_history("txn-rw-register", told, parse_consistency_model(asked), check).verdict
+                == expected
+            ), text
 
 
 def test_a_verdict_names_the_level_that_is_broken_and_what_may_still_hold() -> None:
-    told = judge_history("txn-list-append", transactions(FRACTURED), "snapshot-isolation", check).explanation
+    told = check_workload_history("txn-list-append", transactions(FRACTURED), "snapshot-isolation", check).explanation
     assert told.startswith("Not snapshot-isolation: G-single (1); it may still be ")
-    allowed = judge_history("txn-list-append", transactions(SKEW), "snapshot-isolation", check).warnings
+    allowed = check_workload_history("txn-list-append", transactions(SKEW), "snapshot-isolation", check).warnings
     assert any("anomalies that it allows: G2-item" in each for each in allowed)
 
 
@@ -160,7 +165,7 @@ def test_a_verdict_names_the_level_that_is_broken_and_what_may_still_hold() -> N
 )
 def test_an_operation_on_one_object_is_a_transaction_of_one_step(level: str, stale: str, lost: str) -> None:
     for told, expected in (("1w5 1w6 2r5 2R6", stale), ("1w5 1w6 2R5", lost)):
-        assert judge_history("register", history(told), level, check).verdict == expected
+        assert check_workload_history("register", history(told), level, check).verdict == expected
 
 
 def test_a_bank_whose_total_changes_is_wrong_also_where_reads_may_be_old() -> None:
@@ -169,4 +174,4 @@ def test_a_bank_whose_total_changes_is_wrong_also_where_reads_may_be_old() -> No
     for change, expected in ((0, "valid"), (-30, "invalid")):
         read = {**balances, "account-0": 100 + change}
         told = [{**about, "type": "invoke", "value": None, "t": 0}, {**about, "type": "ok", "value": read, "t": 1}]
-        assert judge_history("bank", told, "snapshot-isolation", check).verdict == expected
+        assert check_workload_history("bank", told, "snapshot-isolation", check).verdict == expected

@@ -8,11 +8,16 @@ from itertools import combinations
 
 import pytest
 
-from splitbrain.harness.adapters.builtin.builds import ROOT
-from splitbrain.harness.analysis.findings import Failure, Finding, failures_of
-from splitbrain.harness.analysis.legacy import findings_in, findings_of, is_interrupted, signature_now
-from splitbrain.harness.analysis.signature import covers, signatures_of
-from splitbrain.harness.sim.invariants.explain import WHAT
+from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
+from splitbrain.harness.analysis.failure_signature import signature_matches, violation_signatures
+from splitbrain.harness.analysis.findings import Failure, Finding, extract_failures
+from splitbrain.harness.analysis.legacy import (
+    is_interrupted,
+    load_stored_findings,
+    parse_legacy_reasons,
+    upgrade_signature,
+)
+from splitbrain.harness.sim.invariants.root_causes import STATE_PART_DESCRIPTIONS
 
 STALE = "safety: register is not linearizable: Read by process 4 of key r3 returned 1 at 2.4 s, a stale read: only 2 was possible, because write 2 (process 1, completed at 2.1 s) had overwritten 1 before the read began."
 # A reason as 626f2bd wrote it, its signature there, and its signature now.
@@ -110,32 +115,34 @@ SINCE: set[str] = set()
 
 @pytest.mark.parametrize("reason, before, now", KEPT)
 def test_a_run_and_a_list_of_known_failures_still_fit_together(reason: str, before: str, now: str) -> None:
-    assert signatures_of(findings_of([reason])) == (now,)
-    assert signature_now(before) == now
-    assert signature_now(now) == now
-    assert covers(signature_now(before), now)
+    assert violation_signatures(parse_legacy_reasons([reason])) == (now,)
+    assert upgrade_signature(before) == now
+    assert upgrade_signature(now) == now
+    assert signature_matches(upgrade_signature(before), now)
 
 
 def test_failures_of_other_stores_keep_the_name_of_the_store() -> None:
-    assert signature_now("redis_sentinel: an acknowledged update was lost") == "redis_sentinel: lost-update"
-    assert signature_now("my_store: an acknowledged update was lost") == "my_store: lost-update"
-    assert signature_now("my_store: stale-read/follower") == "my_store: stale-read/follower"
-    assert signature_now("redis: assertion/no such command") == "redis: assertion/no such command"
-    assert signature_now("redis: liveness: commit: after all faults had healed, \u2026") == "redis: liveness/commit"
-    assert signature_now("redis: a node ended by itself: assertion failed: term \u2026") == "redis: assertion/term #"
+    assert upgrade_signature("redis_sentinel: an acknowledged update was lost") == "redis_sentinel: lost-update"
+    assert upgrade_signature("my_store: an acknowledged update was lost") == "my_store: lost-update"
+    assert upgrade_signature("my_store: stale-read/follower") == "my_store: stale-read/follower"
+    assert upgrade_signature("redis: assertion/no such command") == "redis: assertion/no such command"
+    assert upgrade_signature("redis: liveness: commit: after all faults had healed, \u2026") == "redis: liveness/commit"
+    assert (
+        upgrade_signature("redis: a node ended by itself: assertion failed: term \u2026") == "redis: assertion/term #"
+    )
 
 
 @pytest.mark.parametrize("now, before", CAUSES_BEFORE.items())
 def test_a_known_failure_keeps_its_cause(now: str, before: str) -> None:
     """Else it would stand for all that breaks the rule, and hide new mistakes."""
-    assert signature_now(before) == now
-    assert signatures_of(findings_of([f"safety: {before}"])) == (now,)
+    assert upgrade_signature(before) == now
+    assert violation_signatures(parse_legacy_reasons([f"safety: {before}"])) == (now,)
 
 
 def test_every_cause_is_reached_from_its_old_words() -> None:
     """A new cause belongs into `SINCE`; one that has another name now, into `CAUSES_BEFORE` and `legacy.py`."""
     named, composed = set[str](), []
-    for path in (ROOT / "harness").rglob("*.py"):
+    for path in (PROJECT_ROOT / "harness").rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_bytes())):
             match node:
                 case (
@@ -146,13 +153,17 @@ def test_every_cause_is_reached_from_its_old_words() -> None:
                 case ast.Call(func=ast.Name(id="Cause"), args=[name, *_]):
                     composed.append(ast.unparse(name))
     assert composed == ["'lacks-' + '-and-'.join(kinds)"]
-    named |= {f"lacks-{'-and-'.join(kinds)}" for count in (1, 2) for kinds in combinations(sorted(WHAT), count)}
+    named |= {
+        f"lacks-{'-and-'.join(kinds)}"
+        for count in (1, 2)
+        for kinds in combinations(sorted(STATE_PART_DESCRIPTIONS), count)
+    }
     assert named - SINCE - {""} == {now.partition("/")[2] for now in CAUSES_BEFORE} | {"unsynced-writes"}
 
 
 def test_where_no_cause_was_named_a_known_failure_stands_for_the_rule() -> None:
-    assert signature_now("recovery: a node refuses what crashes have left on its disk\u2026") == "recovery"
-    assert signatures_of(findings_of([f"safety: {POWER}"])) == ("recovery/unsynced-writes",)
+    assert upgrade_signature("recovery: a node refuses what crashes have left on its disk\u2026") == "recovery"
+    assert violation_signatures(parse_legacy_reasons([f"safety: {POWER}"])) == ("recovery/unsynced-writes",)
     for before in (
         "commit-on-quorum: a node commits index \u2026 which is on the disk of \u2026 only",
         "same-state: a node has applied up to \u2026 and differs from a right machine",
@@ -161,7 +172,7 @@ def test_where_no_cause_was_named_a_known_failure_stands_for_the_rule() -> None:
         "exit: a node died without having been killed \u2026; its last lines: out of memory: 3",
         "bounded-messages: more than \u2026 events in one simulated second",
     ):
-        assert signature_now(before) == before.partition(": ")[0]
+        assert upgrade_signature(before) == before.partition(": ")[0]
 
 
 @pytest.mark.parametrize(
@@ -172,7 +183,7 @@ def test_where_no_cause_was_named_a_known_failure_stands_for_the_rule() -> None:
     ],
 )
 def test_a_cause_that_nobody_knows_any_more_hides_no_other(before: str) -> None:
-    assert signature_now(before) == before
+    assert upgrade_signature(before) == before
 
 
 @pytest.mark.parametrize(
@@ -189,12 +200,12 @@ def test_a_cause_that_nobody_knows_any_more_hides_no_other(before: str) -> None:
 )
 def test_an_assertion_has_one_signature_whatever_it_names(said: str, before: str) -> None:
     """In a list of an earlier release, in its runs, and in a new run, whose finding has no numbers."""
-    known = signature_now(f"a node ended by itself: assertion failed: {before}")
+    known = upgrade_signature(f"a node ended by itself: assertion failed: {before}")
     assert known == f"assertion/{before}".replace("\u2026", "#")
-    assert signatures_of(findings_of([f"safety: n4 died (exit 70); its last lines: a / assertion failed: {said}"])) == (
-        known,
-    )
-    assert signatures_of([Finding("violation", "assertion", re.sub(r"\d+", "#", said))]) == (known,)
+    assert violation_signatures(
+        parse_legacy_reasons([f"safety: n4 died (exit 70); its last lines: a / assertion failed: {said}"])
+    ) == (known,)
+    assert violation_signatures([Finding("violation", "assertion", re.sub(r"\d+", "#", said))]) == (known,)
 
 
 @pytest.mark.parametrize(
@@ -214,7 +225,7 @@ def test_an_assertion_has_one_signature_whatever_it_names(said: str, before: str
     ],
 )
 def test_a_failure_is_named_by_its_check_and_its_kind(reason: str, failure: Failure | None) -> None:
-    assert next(iter(failures_of(findings_of([reason]))), None) == failure
+    assert next(iter(extract_failures(parse_legacy_reasons([reason]))), None) == failure
 
 
 def test_an_interrupted_run_is_known_as_one() -> None:
@@ -229,4 +240,4 @@ def test_transactions_that_replaced_the_same_version_have_a_name_of_their_own_no
         {**kept, "evidence": "Not snapshot-isolation: lost-update (1)."},
         {**kept, "evidence": "Read by process 1"},
     ]
-    assert [each.rule for each in findings_in({"findings": findings})] == ["missed-update", "lost-update"]
+    assert [each.rule for each in load_stored_findings({"findings": findings})] == ["missed-update", "lost-update"]

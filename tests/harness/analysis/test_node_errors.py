@@ -5,19 +5,19 @@ from types import SimpleNamespace
 
 import pytest
 
-from splitbrain.harness.analysis.analyze import judge
+from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.error_signature import error_signature
+from splitbrain.harness.analysis.failure_signature import violation_signatures
 from splitbrain.harness.analysis.node_exits import record_exit
 from splitbrain.harness.analysis.node_logs import capture_logs
-from splitbrain.harness.analysis.run_log import new_log
-from splitbrain.harness.analysis.signature import signatures_of
-from splitbrain.harness.campaigns.known_failures import KnownFailure, status_of
+from splitbrain.harness.analysis.run_log import create_run_log
+from splitbrain.harness.campaigns.known_failures import KnownFailure, lookup_known_status
 from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.faults.compound.catalog import MOVES
-from splitbrain.harness.nodes.log_timestamps import LOG_TIMES
+from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
+from splitbrain.harness.nodes.log_timestamps import LOG_TIMES_FILE
 from splitbrain.harness.nodes.node_output import NodeOutput
-from splitbrain.harness.reports.format_findings import reason, verdict_lines
+from splitbrain.harness.reports.format_findings import format_reason, verdict_lines
 
 STACK = "\n\ngoroutine 1 [running]:\nmain.apply(0x0)\n\t/src/kv.go:4\n"
 PANIC = f"panic: the log has a gap at 17{STACK}"
@@ -30,8 +30,8 @@ class Run:
 
     def __init__(self, folder):
         self.folder = folder
-        self.log = new_log(Plan(nodes=3, system="store.py", workloads=("register",)), ())
-        self.log.start_ns, self.log.ended = START_NS, True
+        self.log = create_run_log(Plan(nodes=3, system="store.py", workloads=("register",)), ())
+        self.log.start_ns, self.log.completed = START_NS, True
         self.log.completions.append((0, "register", "read", "ok"))
         self.outputs = {}
         for node in self.log.plan.node_ids:
@@ -43,7 +43,7 @@ class Run:
         with (self.folder / node / "stderr.log").open("a") as file:
             file.write(text)
             note = ["stderr.log", START_NS + round(seconds * NANOSECONDS), file.tell()]
-        with (self.folder / node / LOG_TIMES).open("a") as file:
+        with (self.folder / node / LOG_TIMES_FILE).open("a") as file:
             file.write(json.dumps(note) + "\n")
 
     def fault(self, family, node, start, end, kind=None):
@@ -53,7 +53,7 @@ class Run:
         )
         self.log.schedule += (fault,)
         for phase, at in (("installed", fault.at), ("healed", fault.until), ("heal-shown", fault.until)):
-            self.log.progress.append(FaultProgress(fault.id, phase, at, {"nodes": [node]}))
+            self.log.fault_steps.append(FaultProgress(fault.id, phase, at, {"nodes": [node]}))
 
     def exit(self, node, seconds, text, *, crashed, code=2):
         self.write(node, seconds, text)
@@ -65,7 +65,7 @@ class Run:
         offer = SimpleNamespace(**{"log_errors": (), "log_ignore": (), "fails_fast": False, **declared})
         capture_logs(self.log, self.outputs, offer, START_NS + 60 * NANOSECONDS)
         self.write("n3", 61, NIL)  # while the cluster is shut down
-        return [finding for finding in judge(self.log).findings if finding.check != "requirement"]
+        return [finding for finding in analyze_run(self.log).findings if finding.check != "requirement"]
 
 
 @pytest.fixture
@@ -88,18 +88,18 @@ def test_a_logged_error_names_the_node_the_time_the_fault_and_how_to_ignore_it(r
         "its log: nodes/n2/stderr.log",
         "if this error is harmless, add 'main.apply' to `log_ignore` in the adapter",
     ]
-    assert "\n" not in reason(finding)
+    assert "\n" not in format_reason(finding)
 
 
 def test_an_adapter_adds_and_ignores_patterns(run):
     run.write("n1", 1, f"{NIL}{PANIC}index is corrupt\ncache is corrupt\n")
     findings = run.findings(log_errors=("corrupt",), log_ignore=("main.apply", "has a gap", "^cache"))
-    assert signatures_of(findings) == ("log/index is corrupt",)
+    assert violation_signatures(findings) == ("log/index is corrupt",)
 
 
 def test_a_process_is_excused_from_a_failed_sync_until_it_ends(run):
     run.write("n1", 1, PANIC.replace("gap", "hole"))
-    run.outputs["n1"].excuse("disk-1")
+    run.outputs["n1"].excuse_errors("disk-1")
     run.write("n1", 2, PANIC)
     run.outputs["n1"].mark_start(excused_by=["disk-1"])
     run.write("n1", 3, NIL.replace("apply", "load"))
@@ -121,7 +121,7 @@ def test_a_node_may_panic_while_its_clock_is_wrong_or_it_is_removed(run, monkeyp
 
 @pytest.mark.parametrize("changes_clock", [True, False])
 def test_a_node_may_panic_while_a_compound_fault_changes_a_clock(run, changes_clock):
-    kind = next(name for name, move in MOVES.items() if ("clock" in move.families) == changes_clock)
+    kind = next(name for name, move in COMPOUND_FAULTS.items() if ("clock" in move.fault_types) == changes_clock)
     run.fault("compound", "n3", 3, 5, kind)
     run.exit("n1", 4, PANIC, crashed=True)
     run.write("n2", 4, NIL)
@@ -132,7 +132,7 @@ def test_a_failed_start_names_its_crash_point(run):
     parameters = {"phase": "catch-up", "method": "kill before", "point": "create snap/*.snap"}
     run.log.schedule = (Fault("crash-1", "crash", "kill", ("one",), parameters, 0, 1),)
     run.log.progress.append(FaultProgress("crash-1", "bitten", 0, {"nodes": ["n2"]}, {"point": parameters["point"]}))
-    run.log.final_silent = [("register", "n2")]
+    run.log.unresponsive_nodes = [("register", "n2")]
     run.outputs["n2"].mark_start()
     for seconds in (2, 4):
         run.exit("n2", seconds, PANIC, crashed=False)
@@ -163,7 +163,7 @@ def test_a_failed_start_after_a_power_cut_names_the_damaged_files(run, family, e
     if is_killed_later:
         run.fault("kill", "n2", 1, 2)
         run.log.progress.append(FaultProgress("kill-1", "bitten", NANOSECONDS, {"nodes": ["n2"]}))
-    run.log.final_silent = [("register", "n2")]
+    run.log.unresponsive_nodes = [("register", "n2")]
     run.outputs["n2"].mark_start()
     run.exit("n2", 3, PANIC, crashed=False)
     (finding,) = run.findings()
@@ -203,22 +203,25 @@ def test_a_lack_of_the_hosts_resources_is_recognized_in_a_go_panic(run, error):
 
 
 def test_failed_starts_are_grouped_by_their_error_and_old_known_failures_match(run):
-    run.log.final_silent = [("register", node) for node in ("n1", "n2", "n3")]
+    run.log.unresponsive_nodes = [("register", node) for node in ("n1", "n2", "n3")]
     run.exit("n1", 1, "2024-01-02 03:04:05 FATAL cannot open /r/n1/data/0007.snap (index 7)\n", crashed=False)
     run.exit("n2", 2, "2025-11-12 13:14:15 FATAL cannot open /q/n2/data/00af.snap (index 175)\n", crashed=False)
     run.exit("n3", 3, "error: peer n1 is slow\n", crashed=False, code=-11)
     findings = run.findings()
     assert verdict_lines(findings[0])[0] == "safety: exit: n1 could not start again"
-    signatures = signatures_of(findings)
+    signatures = violation_signatures(findings)
     assert signatures == ("exit/FATAL cannot open # (index #)", "exit/signal 11")
     first, second = (f"etcd: {signature}" for signature in signatures)
-    assert status_of([KnownFailure("etcd: exit")], first, "etcd") == "known"
-    assert [status_of([KnownFailure(first)], signature, "etcd") for signature in (first, second)] == ["known", None]
+    assert lookup_known_status([KnownFailure("etcd: exit")], first, "etcd") == "known"
+    assert [lookup_known_status([KnownFailure(first)], signature, "etcd") for signature in (first, second)] == [
+        "known",
+        None,
+    ]
 
 
 @pytest.mark.parametrize("is_healed, outcome", [(True, "violation"), (False, "inconclusive")])
 def test_a_node_that_runs_but_does_not_serve_is_quoted(run, is_healed, outcome):
-    run.log.final_silent = [("register", "n2")]
+    run.log.unresponsive_nodes = [("register", "n2")]
     if not is_healed:
         run.fault("pause", "n2", 1, 2)
         run.log.progress.pop()
@@ -229,7 +232,7 @@ def test_a_node_that_runs_but_does_not_serve_is_quoted(run, is_healed, outcome):
     assert finding.outcome == outcome
     assert finding.lines[:2] == ["n2 runs, but does not serve", "its first error: [WRN] Error decrypting stream 7"]
     if is_healed:
-        assert signatures_of([finding]) == ("liveness/reads/[WRN] Error decrypting stream #",)
+        assert violation_signatures([finding]) == ("liveness/reads/[WRN] Error decrypting stream #",)
 
 
 @pytest.mark.parametrize(
@@ -268,19 +271,19 @@ def test_a_run_is_inconclusive_if_the_node_with_a_flipped_bit_never_serves_again
     run.fault("rot", "n1", 3, 5)
     if exits:
         run.exit("n1", 20, PANIC, crashed=False)
-    run.log.final_silent = [("register", "n1")]
+    run.log.unresponsive_nodes = [("register", "n1")]
     (finding,) = run.findings()
     assert (finding.outcome, finding.node) == ("inconclusive", "n1")
-    assert "a bit had flipped" in reason(finding)
+    assert "a bit had flipped" in format_reason(finding)
 
 
 def test_a_flipped_bit_on_one_node_does_not_excuse_the_silence_of_another(run):
     run.fault("rot", "n1", 3, 5)
-    run.log.final_silent = [("register", "n1"), ("register", "n2")]
+    run.log.unresponsive_nodes = [("register", "n1"), ("register", "n2")]
     assert [(finding.outcome, finding.check) for finding in run.findings()] == [("violation", "liveness")]
 
 
 def test_a_flipped_bit_on_one_node_does_not_excuse_keys_that_no_node_can_read(run):
     run.fault("rot", "n1", 3, 5)
-    run.log.final_silent, run.log.final_missing, run.log.final_asked = [("register", "n1")], ["k"], 2
+    run.log.unresponsive_nodes, run.log.unread_keys, run.log.final_read_count = [("register", "n1")], ["k"], 2
     assert [(finding.outcome, finding.check) for finding in run.findings()] == [("violation", "liveness")]

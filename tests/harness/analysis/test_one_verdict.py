@@ -8,23 +8,23 @@ from typing import Any
 
 import msgspec
 import pytest
-from command_line import Splitbrain
 
 from splitbrain.harness.adapters.builtin.requests import OPERATIONS
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.campaigns import seed_search
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.loop import Loop
-from splitbrain.harness.driver.scenario import scenario_of
-from splitbrain.harness.failures import export, replay, shrink_sim
-from splitbrain.harness.runner import setup
+from splitbrain.harness.driver.loop import LoopState
+from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.failures import export_scenario, replay, shrink_sim
+from splitbrain.harness.runner import cluster_lifecycle
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.sim import run as simulate_module
 from splitbrain.harness.sim.run import simulate
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import is_read
 from splitbrain.workloads.mix import WorkloadMix
+from tests.support.harness.cli import RunCli
 
 Events = list[dict[str, Any]]
 UNHEARD: dict[type, Any] = {
@@ -44,7 +44,7 @@ def plan_of(workload: str) -> Plan:
 def right(workload: str) -> Events:
     """What clients are answered by a correct store. Where nodes may lag behind, they do until the end."""
     if {WORKLOADS[workload].asked(f) for f in WORKLOADS[workload].kinds} <= OPERATIONS:
-        events = simulate(scenario_of(plan_of(workload))).history
+        events = simulate(generate_scenario(plan_of(workload))).history
     else:
         events = of_one_client_after_the_other(workload)
     if WORKLOADS[workload].eventual:
@@ -110,28 +110,28 @@ def wrong(workload: str) -> Events:
 @pytest.mark.parametrize("workload", WORKLOADS)
 @pytest.mark.thorough
 def test_everybody_judges_alike(
-    workload: str, make: Any, splitbrain: Splitbrain, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    workload: str, make: Any, splitbrain: RunCli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     events = make(workload)
 
-    def answered(loop: Loop, *_: Any) -> None:
+    def answered(loop: LoopState, *_: Any) -> None:
         for event in events:
-            loop.recording.event(dict(event))
+            loop.recording.append_history_event(dict(event))
         loop.recording.close()
-        loop.log.ended = True
+        loop.log.completed = True
 
     monkeypatch.setattr(simulate_module, "drive_simulated", answered)
-    monkeypatch.setattr(setup, "drive_simulated", answered)
+    monkeypatch.setattr(cluster_lifecycle, "drive_simulated", answered)
     plan = msgspec.structs.replace(plan_of(workload), out=str(tmp_path))
-    scenario, failure = scenario_of(plan), Failure("history", workload)
-    result = run_scenario(scenario, Quiet())
+    scenario, failure = generate_scenario(plan), Failure("history", workload)
+    result = run_scenario(scenario, SilentProgress())
     checked = splitbrain("check", result.run, "--json")
     assert {
         "run": result.failure == failure,
-        "hunt": seed_search.try_seed(plan).failure == failure,
-        "shrink": shrink_sim.fails(scenario, failure),
-        "export": export._failures(scenario) == [failure],
-        "replay": replay._in_world(scenario, "").failure == failure,
+        "hunt": seed_search.simulate_seed(plan).failure == failure,
+        "shrink": shrink_sim.reproduces_failure(scenario, failure),
+        "export": export_scenario._simulate_for_failures(scenario) == [failure],
+        "replay": replay._simulate_in_memory(scenario, "").failure == failure,
         "check": msgspec.json.decode(checked.stdout)["verdict"] == "invalid",
         "status": checked.returncode == 1,
     } == dict.fromkeys(("run", "hunt", "shrink", "export", "replay", "check", "status"), make is wrong)

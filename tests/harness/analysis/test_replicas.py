@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.adapters import skeleton
-from splitbrain.harness.analysis.replicas import ReplicaComparison, comparable_nodes
-from splitbrain.harness.analysis.run_log import new_log
-from splitbrain.harness.analysis.signature import signatures_of
+from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, comparable_nodes
+from splitbrain.harness.analysis.run_log import create_run_log
 from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.runner.run import run
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.util.progress import SilentProgress
 
 NODES = ("n1", "n2", "n3")
 STATE = {"a": 1, "b": [1, 2]}
@@ -71,13 +71,13 @@ def test_long_values_are_shown_where_they_differ(monkeypatch):
 
 
 def test_nodes_with_an_excuse_are_not_compared():
-    log = new_log(Plan(nodes=5), (Fault("rot-1", "rot", "rot", ("n1",), {}, 0, 1),))
-    log.progress.append(FaultProgress("rot-1", "installed", 0, {"nodes": ["n1"]}))
-    log.refused, log.final_silent = ["n2"], [("register", "n3")]
+    log = create_run_log(Plan(nodes=5), (Fault("rot-1", "rot", "rot", ("n1",), {}, 0, 1),))
+    log.fault_steps.append(FaultProgress("rot-1", "installed", 0, {"nodes": ["n1"]}))
+    log.refused_starts, log.unresponsive_nodes = ["n2"], [("register", "n3")]
     assert comparable_nodes(log, unhealed=()) == ["n4", "n5"]
     assert comparable_nodes(log, unhealed={"n1"}) == []
     log.schedule += (Fault("members-1", "members", "members", ("n4",), {}, 0, 1),)
-    log.progress.append(FaultProgress("members-1", "installed", 0, {"nodes": ["n4"]}))
+    log.fault_steps.append(FaultProgress("members-1", "installed", 0, {"nodes": ["n4"]}))
     assert comparable_nodes(log, unhealed=()) == []
 
 
@@ -115,13 +115,13 @@ def test_a_real_store_with_a_diverging_follower_and_a_dying_thread(tmp_path, is_
         skip_adapter_check=True,
         out=str(tmp_path),
     )
-    result = run(plan, Quiet())
+    result = run_plan(plan, SilentProgress())
     folder = Path(result.run)
     if not is_buggy:
-        assert signatures_of(result.findings) == ()
+        assert violation_signatures(result.findings) == ()
         assert "the replicas of n1, n2 and n3 agree" in (folder / "cluster.jsonl").read_text()
         return
-    assert signatures_of(result.findings) == ("replicas", "log/KeyError # in <lambda>")
+    assert violation_signatures(result.findings) == ("replicas", "log/KeyError # in <lambda>")
     assert re.match(
         r"safety: replicas: the replicas differ in key '/\S+'; n3 has 0; n1 and n2 have \d+", result.reasons[0]
     )

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.analysis.resources import judge_sizes, must_stay_small
+from splitbrain.harness.analysis.resource_growth import check_resource_growth, needs_resource_check
 from splitbrain.harness.cluster import NANOSECONDS
 from splitbrain.harness.config.plan import Plan
 
@@ -31,15 +31,15 @@ def measured(rss: dict[str, float] | None = None, data: dict[str, float] | None 
 
 def test_nodes_that_stay_as_they_are_pass_with_their_numbers() -> None:
     """Memory stays flat, the disk bounded."""
-    found = judge_sizes(measured({"n1": 0.1}, {"n2": 0.5}), SOAK)
-    assert (found.verdict, [floor.met for floor in found.floors]) == ("valid", [True, True, True])
-    assert "n1 52.5 to 54.2 MB, n2 50.0 to 50.0 MB" in found.floors[0].seen
+    found = check_resource_growth(measured({"n1": 0.1}, {"n2": 0.5}), SOAK)
+    assert (found.verdict, [floor.met for floor in found.criteria]) == ("valid", [True, True, True])
+    assert "n1 52.5 to 54.2 MB, n2 50.0 to 50.0 MB" in found.criteria[0].observed
     assert (found.nodes["n3"].rss.before, found.nodes["n3"].rss.after) == (50_000_000, 50_000_000)
 
 
 @pytest.mark.parametrize("rss,data,missed", [({"n3": 1.0}, {}, "memory"), ({}, {"n3": 9.0}, "disk")])
 def test_a_node_that_grows_is_named(rss: dict[str, float], data: dict[str, float], missed: str) -> None:
-    found = judge_sizes(measured(rss, data), SOAK)
+    found = check_resource_growth(measured(rss, data), SOAK)
     assert found.verdict == "unknown"
     assert found.broken
     assert all(sentence.startswith(missed) and "n3 " in sentence for sentence in found.broken)
@@ -49,9 +49,9 @@ def test_a_node_that_grows_is_named(rss: dict[str, float], data: dict[str, float
 def test_what_was_not_measured_was_not_shown(lost: int) -> None:
     """A node that nobody could look at after `lost` seconds."""
     lines = [line for line in measured() if line["node"] != "n2" or line["t"] < lost * NANOSECONDS]
-    floors = judge_sizes(lines, SOAK).floors
+    floors = check_resource_growth(lines, SOAK).criteria
     assert [floor.met for floor in floors][::2] == [lost == 595] * 2
-    assert lost == 595 or floors[0].seen.startswith("too little was measured")
+    assert lost == 595 or floors[0].observed.startswith("too little was measured")
 
 
 def killed_every(seconds: int, leaks: float) -> list[dict[str, Any]]:
@@ -69,16 +69,20 @@ def killed_every(seconds: int, leaks: float) -> list[dict[str, Any]]:
 @pytest.mark.parametrize("seconds,leaks,met", [(40, 0, True), (40, 1_000_000, False), (15, 0, False)])
 def test_kills_hide_no_leak(seconds: int, leaks: float, *, met: bool) -> None:
     """Each process begins with little memory; and one that lives for some seconds only shows nothing."""
-    assert [floor.met for floor in judge_sizes(killed_every(seconds, leaks), SOAK).floors] == [True, met, True]
+    assert [floor.met for floor in check_resource_growth(killed_every(seconds, leaks), SOAK).criteria] == [
+        True,
+        met,
+        True,
+    ]
 
 
 def test_a_data_directory_that_could_not_be_read_was_not_measured() -> None:
-    floors = judge_sizes([{**line, "data_bytes": 0} for line in measured()], SOAK).floors
+    floors = check_resource_growth([{**line, "data_bytes": 0} for line in measured()], SOAK).criteria
     assert [floor.met for floor in floors] == [True, True, False]
-    assert floors[2].seen.startswith("too little was measured")
+    assert floors[2].observed.startswith("too little was measured")
 
 
 def test_only_long_runs_with_snapshots_must_show_it() -> None:
-    assert must_stay_small(SOAK)
-    assert not must_stay_small(Plan(seconds=600.0, faults=("kill",)))  # its log grows up to the node's own limit
-    assert not must_stay_small(Plan(seconds=30.0, faults=("snapshot",)))
+    assert needs_resource_check(SOAK)
+    assert not needs_resource_check(Plan(seconds=600.0, faults=("kill",)))  # its log grows up to the node's own limit
+    assert not needs_resource_check(Plan(seconds=30.0, faults=("snapshot",)))

@@ -8,17 +8,17 @@ from typing import Any
 
 import msgspec
 import pytest
-from command_line import Splitbrain
 
 from splitbrain.checker import Verdict
 from splitbrain.harness.analysis import analyze, consistency
-from splitbrain.harness.analysis.findings import Finding, failures_of, promises_broken
-from splitbrain.harness.analysis.signature import signatures_of
+from splitbrain.harness.analysis.failure_signature import violation_signatures
+from splitbrain.harness.analysis.findings import Finding, broken_guarantees, extract_failures
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import scenario_of
+from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.reports import format_findings
 from splitbrain.harness.sim.invariants import shadow_state
 from splitbrain.harness.sim.run import simulate
+from tests.support.harness.cli import RunCli
 
 CAMPAIGN = """
 name = "words"
@@ -40,9 +40,9 @@ def reworded(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
 
     def begin() -> None:
         explained, broken, said = (
-            consistency.judge_history,
-            shadow_state.BrokenInvariant.__init__,
-            format_findings.reason,
+            consistency.check_workload_history,
+            shadow_state.InvariantViolation.__init__,
+            format_findings.format_reason,
         )
 
         def verdict(*arguments: Any) -> Verdict:
@@ -58,33 +58,35 @@ def reworded(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
             return backwards(said(finding))
 
         monkeypatch.setattr(analyze, "judge_history", verdict)
-        monkeypatch.setattr(shadow_state.BrokenInvariant, "__init__", invariant)
+        monkeypatch.setattr(shadow_state.InvariantViolation, "__init__", invariant)
         monkeypatch.setattr(format_findings, "reason", reason)
 
     return begin
 
 
 def known_by(findings: list[Finding]) -> tuple[Any, ...]:
-    return signatures_of(findings), failures_of(findings), promises_broken(findings)
+    return violation_signatures(findings), extract_failures(findings), broken_guarantees(findings)
 
 
 @pytest.mark.parametrize("bug", ["quorum-half", "no-dedup", "read-without-quorum", "follower-read-no-wait"])
 def test_a_failure_is_known_by_the_same_signature(bug: str, reworded: Callable[[], None]) -> None:
     plan = Plan(cluster="sim", faults=("chaos",), build=f"bug:{bug}")
     plans = [msgspec.structs.replace(plan, seed=7_000_000 + number) for number in range(1, 13)]
-    before = [simulate(scenario_of(each)).judgement for each in plans]
+    before = [simulate(generate_scenario(each)).judgement for each in plans]
     assert any(each.outcome == "violation" for each in before)
     reworded()
-    after = [simulate(scenario_of(each)).judgement for each in plans]
+    after = [simulate(generate_scenario(each)).judgement for each in plans]
     assert [each.outcome for each in after] == [each.outcome for each in before]
     assert [known_by(each.findings) for each in after] == [known_by(each.findings) for each in before]
     wrong = [each for each in before if each.outcome == "violation"]
-    assert format_findings.reasons(wrong[0].findings) != format_findings.reasons(after[before.index(wrong[0])].findings)
+    assert format_findings.format_reasons(wrong[0].findings) != format_findings.format_reasons(
+        after[before.index(wrong[0])].findings
+    )
 
 
 @pytest.mark.thorough
 def test_a_campaign_finds_the_same_groups_and_still_knows_them(
-    splitbrain: Splitbrain, reworded: Callable[[], None], tmp_path: Path
+    splitbrain: RunCli, reworded: Callable[[], None], tmp_path: Path
 ) -> None:
     file, results = tmp_path / "words.toml", str(tmp_path / "results")
     file.write_text(CAMPAIGN)
@@ -117,10 +119,10 @@ def test_a_campaign_finds_the_same_groups_and_still_knows_them(
 )
 def test_only_what_is_judged_by_an_order_is_called_linearizable(workload: str, promise: str, words: str) -> None:
     found = Finding("violation", "history", subject=workload, promise=promise, evidence="5 was lost")
-    assert format_findings.reason(found) == f"safety: {words}: 5 was lost"
+    assert format_findings.format_reason(found) == f"safety: {words}: 5 was lost"
 
 
 @pytest.mark.parametrize("workload, words", [("register", "linearizable"), ("echo", "right answers")])
 def test_a_pass_claims_an_order_only_if_one_was_looked_for(workload: str, words: str) -> None:
     found = Finding("pass", "kept", subject=workload, promise="linearizable", evidence="the run had no faults")
-    assert format_findings.reason(found).startswith(f"{words}; the run had no faults")
+    assert format_findings.format_reason(found).startswith(f"{words}; the run had no faults")

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from splitbrain.harness.analysis.failure_signature import signature_matches, violation_signatures
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.signature import covers, signatures_of
 
 STALE = Finding(
     "violation", "history", "stale-read", "follower", "register", "linearizable", "n3", "Read by process 4 ..."
@@ -30,23 +30,23 @@ LOST = Finding("violation", "invariant", "state-machine-safety", evidence="commi
     ],
 )
 def test_it_names_the_rule_and_the_part_of_the_node(finding: Finding, signature: str) -> None:
-    assert signatures_of([finding]) == (signature,)
+    assert violation_signatures([finding]) == (signature,)
 
 
 def test_what_a_node_itself_broke_explains_all_that_clients_saw() -> None:
     cause = Finding("violation", "invariant", "one-vote-a-term")
-    assert signatures_of([STALE, LOST, cause]) == ("one-vote-a-term",)
-    assert signatures_of([STALE, LOST]) == ("state-machine-safety",)
+    assert violation_signatures([STALE, LOST, cause]) == ("one-vote-a-term",)
+    assert violation_signatures([STALE, LOST]) == ("state-machine-safety",)
 
 
 def test_what_clients_alone_saw_may_have_several_causes_the_most_telling_first() -> None:
     lost = msgspec.structs.replace(STALE, rule="lost-update", part="", subject="append")
-    assert signatures_of([STALE, lost, STALE]) == ("lost-update", "stale-read/follower")
-    assert signatures_of([Finding("inconclusive", "requirement"), Finding("violation", "control")]) == ()
+    assert violation_signatures([STALE, lost, STALE]) == ("lost-update", "stale-read/follower")
+    assert violation_signatures([Finding("inconclusive", "requirement"), Finding("violation", "control")]) == ()
 
 
 def test_an_entry_that_names_the_rule_alone_stands_for_all_its_parts() -> None:
-    assert covers("stale-read", "stale-read/leader")
-    assert covers("stale-read/leader", "stale-read/leader")
-    assert not covers("stale-read/leader", "stale-read/follower")
-    assert not covers("stale-read", "stale-reads")
+    assert signature_matches("stale-read", "stale-read/leader")
+    assert signature_matches("stale-read/leader", "stale-read/leader")
+    assert not signature_matches("stale-read/leader", "stale-read/follower")
+    assert not signature_matches("stale-read", "stale-reads")

@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from command_line import Splitbrain
 
 from splitbrain.harness.analysis.streaming_check import StreamingChecks
 from splitbrain.harness.cluster import NANOSECONDS
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.runner.run import run
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.util.progress import SilentProgress
+from tests.support.harness.cli import RunCli
 
 PATIENCE = 60.0
 
@@ -42,7 +42,7 @@ def test_one_of_them_ends_when_it_has_proved_a_violation_of_its_workload(tmp_pat
     assert onlookers.ended() == ["register"]  # the other one, which had proved nothing: nobody is left
 
 
-def test_a_transfer_that_is_lost_is_found_by_whoever_reads_the_run(tmp_path: Path, splitbrain: Splitbrain) -> None:
+def test_a_transfer_that_is_lost_is_found_by_whoever_reads_the_run(tmp_path: Path, splitbrain: RunCli) -> None:
     """The totals are as before: only the balances with which a run's banks begin convict the store."""
     money = {"from": "account-0", "to": "account-1", "amount": 70}
     before = {f"account-{number}": 100 for number in range(5)}
@@ -77,7 +77,7 @@ def test_a_real_run_with_a_planted_bug_ends_at_its_first_violation(tmp_path: Pat
     plan = Plan(
         build="bug:read-without-quorum", seconds=120.0, seed=5, out=str(tmp_path), stop_at_violation=True, nodes=5
     )
-    record = run(plan, Quiet())
+    record = run_plan(plan, SilentProgress())
     assert record.outcome == "violation", record.reasons
     assert record.explanation
     assert "stopped before the end, at the first violation" in record.reasons

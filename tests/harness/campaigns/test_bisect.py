@@ -6,33 +6,35 @@ from random import Random
 
 import pytest
 
-from splitbrain.harness.campaigns.bisect import Bisection, bisect
-from splitbrain.harness.campaigns.jobs import failed
+from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits
+from splitbrain.harness.campaigns.jobs import make_empty_result
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.failures.replay import Recurrence
+from splitbrain.harness.failures.replay import ReplayStatistics
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import Quiet
-from splitbrain.harness.util.stats import wilson
+from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.stats import wilson_interval
 
 COMMITS = [(f"{number:040}", f"Change {number}") for number in range(30)]
 
 
 def searched(
     first: int, draw: Random, rate: float = 0.3, dead: frozenset[int] = frozenset(), later: float = 1.0
-) -> Bisection:
+) -> BisectResult:
     """A search where the failure shows in so many runs of each commit from `first` on, and from the 25th on in `later` times as many."""
 
-    def replays(commit: str, _world: int, times: int) -> Recurrence:
+    def replays(commit: str, _world: int, times: int) -> ReplayStatistics:
         number = -1 if commit == "good" else int(commit)
         if number in dead:
             raise ClusterError("it does not start")
         share = rate * (later if number >= 25 else 1.0)
         same = sum(draw.random() < share for _ in range(times)) if number >= first else 0
-        runs = [failed(Plan(), "fine", "pass")]
-        return Recurrence("sim", None, times, same, 0, times - same, 0, wilson(same, times), {}, (), (), runs)
+        runs = [make_empty_result(Plan(), "fine", "pass")]
+        return ReplayStatistics(
+            "sim", None, times, same, 0, times - same, 0, wilson_interval(same, times), {}, (), (), runs
+        )
 
-    return bisect("good", COMMITS, "sim", replays, 0.01, Quiet())
+    return bisect_commits("good", COMMITS, "sim", replays, 0.01, SilentProgress())
 
 
 def test_it_names_the_right_commit_in_more_than_nineteen_of_twenty_searches() -> None:
@@ -58,7 +60,7 @@ def test_commits_that_do_not_start_are_passed_over_and_named_where_they_may_be_i
     found = searched(12, Random(5), dead=frozenset({10, 11, 20}))
     assert found.suspects[0].commit == COMMITS[12][0]
     assert {each.title for each in found.suspects} == {"Change 10", "Change 11", "Change 12"}
-    assert "which no run can rule out" in found.sentence
+    assert "which no run can rule out" in found.message
     assert found.runs < 500, "no run tells them apart, however many there are"
     assert {each.title for each in found.commits if each.skipped} <= {"Change 10", "Change 11", "Change 20"}
 
@@ -77,16 +79,16 @@ def test_one_run_that_tells_nothing_rules_out_no_revision() -> None:
     """As one on real nodes does while the machine is busy."""
     runs = 0
 
-    def replays(commit: str, _world: int, times: int) -> Recurrence:
+    def replays(commit: str, _world: int, times: int) -> ReplayStatistics:
         nonlocal runs
         runs += 1
         told = runs % 3 > 0
         same = int(told and commit != "good" and int(commit) >= 12)
-        record = failed(Plan(), "too busy", "infrastructure")
-        return Recurrence(
-            "local", None, times, same, 0, told - same, 1 - told, wilson(same, times), {}, (), (), [record]
+        record = make_empty_result(Plan(), "too busy", "infrastructure")
+        return ReplayStatistics(
+            "local", None, times, same, 0, told - same, 1 - told, wilson_interval(same, times), {}, (), (), [record]
         )
 
-    found = bisect("good", COMMITS, "local", replays, 0.01, Quiet())
+    found = bisect_commits("good", COMMITS, "local", replays, 0.01, SilentProgress())
     assert [each.commit for each in found.suspects] == [COMMITS[12][0]]
     assert not [each for each in found.commits if each.skipped]

@@ -12,30 +12,30 @@ from xml.etree import ElementTree as ET
 import msgspec
 import pandas as pd
 import pytest
-from alone import Alone
-from fake_cluster import FakeCluster
 
-from splitbrain.harness.adapters.loader import Offer
-from splitbrain.harness.analysis.findings import INTERRUPTED, Finding
+from splitbrain.harness.adapters.loader import AdapterCapabilities
+from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Finding
 from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns import matrix as cells_module
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.compare import run as compare_module
-from splitbrain.harness.campaigns.compare.metrics import FIGURES, Sample
+from splitbrain.harness.campaigns.compare.metrics import METRICS, RunMetrics
 from splitbrain.harness.campaigns.config import Campaign, Matrix, read_campaign
-from splitbrain.harness.campaigns.jobs import carry_out
-from splitbrain.harness.campaigns.journal import left_over, read_journal
-from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known
-from splitbrain.harness.campaigns.matrix import Cell, cells_of, label
+from splitbrain.harness.campaigns.jobs import run_job
+from splitbrain.harness.campaigns.journal import read_journal, recover_unjournaled_runs
+from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
+from splitbrain.harness.campaigns.matrix import Cell, expand_campaign, format_cell_label
 from splitbrain.harness.campaigns.report import CampaignReport
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.config.plan import Plan, fit
-from splitbrain.harness.driver.scenario import scenario_of
-from splitbrain.harness.failures.replay import renamed
-from splitbrain.harness.runner import setup
-from splitbrain.harness.runner.results import RunResult
+from splitbrain.harness.config.plan import Plan, fit_plan_to_adapter
+from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.failures.replay import rebase_file_paths
+from splitbrain.harness.runner import cluster_lifecycle
+from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import Quiet, Watcher
+from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
+from tests.support.harness.fake_cluster import FakeCluster
+from tests.support.harness.inline_pool import InlinePool
 
 ROOT = Path(__file__).resolve().parents[3]
 SMALL = Campaign(
@@ -50,7 +50,7 @@ class Runner:
         self.ran: list[tuple[str, int]] = []
         self.decide = decide
 
-    def __call__(self, plan: Plan, progress: Watcher, argv: list[str] | None) -> RunResult:
+    def __call__(self, plan: Plan, progress: ProgressReporter, argv: list[str] | None) -> RunResult:
         self.ran.append((plan.build, plan.seed))
         outcome = self.decide(plan)
         interrupted = outcome == "interrupted"
@@ -58,7 +58,7 @@ class Runner:
         folder.mkdir(parents=True)
         record = RunResult(
             outcome="inconclusive" if interrupted else outcome,
-            reasons=[INTERRUPTED if interrupted else f"because of <{outcome}> \x00 & more"],
+            reasons=[INTERRUPTED_MESSAGE if interrupted else f"because of <{outcome}> \x00 & more"],
             run=str(folder),
             seed=plan.seed,
             build=plan.build,
@@ -82,12 +82,12 @@ class Runner:
 
 
 def campaign(out: Path, runner: Runner, what: Campaign = SMALL, *, fresh: bool = False) -> CampaignReport:
-    crew = Alone(partial(carry_out, runner=runner))
-    return run_campaign(what, Path("/nowhere/small.toml"), out, Quiet(), fresh=fresh, crew=crew)
+    crew = InlinePool(partial(run_job, runner=runner))
+    return run_campaign(what, Path("/nowhere/small.toml"), out, SilentProgress(), fresh=fresh, pool=crew)
 
 
 def cells(what: Campaign) -> tuple[Cell, ...]:
-    return cells_of(what, Path("/nowhere/small.toml"), what.name)
+    return expand_campaign(what, Path("/nowhere/small.toml"), what.name)
 
 
 def test_every_combination_is_run_once_seed_by_seed(tmp_path: Path) -> None:
@@ -101,15 +101,19 @@ def test_every_combination_is_run_once_seed_by_seed(tmp_path: Path) -> None:
 def test_a_block_of_seeds_goes_on_beyond_its_first_violation_and_leaves_a_folder_for_each_cause(tmp_path: Path) -> None:
     """A known bug used to end most of a night."""
     matrix = Matrix(seeds="1..7", block=3, clusters=("sim",), faults=("chaos",))
-    night = run_campaign(Campaign("sim", (matrix,)), tmp_path / "sim.toml", tmp_path, Quiet(), crew=Alone())
-    assert [record.command.rpartition(" ")[2] for record in night.findings.records] == ["1..3", "4..6", "7"]
-    assert (night.outcome, night.findings.runs) == ("pass", 7)
+    night = run_campaign(
+        Campaign("sim", (matrix,)), tmp_path / "sim.toml", tmp_path, SilentProgress(), pool=InlinePool()
+    )
+    assert [record.command.rpartition(" ")[2] for record in night.results.records] == ["1..3", "4..6", "7"]
+    assert (night.outcome, night.results.runs) == ("pass", 7)
     assert list(night.folder.glob("*/run.json")) == []
     wrong = msgspec.structs.replace(matrix, builds=("bug:quorum-half",), seeds="1..6")
-    night = run_campaign(Campaign("wrong", (wrong,)), tmp_path / "wrong.toml", tmp_path, Quiet(), crew=Alone())
-    assert [record.outcome for record in night.findings.records] == ["violation", "violation"]
-    assert all((Path(record.run) / "report.html").is_file() for record in night.findings.records)
-    assert night.findings.runs == 6
+    night = run_campaign(
+        Campaign("wrong", (wrong,)), tmp_path / "wrong.toml", tmp_path, SilentProgress(), pool=InlinePool()
+    )
+    assert [record.outcome for record in night.results.records] == ["violation", "violation"]
+    assert all((Path(record.run) / "report.html").is_file() for record in night.results.records)
+    assert night.results.runs == 6
     assert len(list(night.folder.glob("*/run.json"))) == 2
 
 
@@ -118,7 +122,7 @@ def test_each_entry_of_settings_is_what_one_run_has() -> None:
     settings = ("", "flush=1", "peers=a,b, flush=2")
     found = cells(Campaign("x", (Matrix(seeds="1", systems=("etcd",), settings=settings),)))
     assert [cell.plan.options for cell in found] == [(), ("flush=1",), ("peers=a,b", "flush=2")]
-    assert [cell.plan.tested for cell in found] == ["etcd", "etcd flush=1", "etcd peers=a,b flush=2"]
+    assert [cell.plan.target_name for cell in found] == ["etcd", "etcd flush=1", "etcd peers=a,b flush=2"]
 
 
 @pytest.mark.parametrize("is_named", [True, False])
@@ -127,24 +131,24 @@ def test_named_workloads_and_faults_are_not_fitted_to_the_adapter(*, is_named: b
     named: dict[str, Any] = {"workloads": ("register,append",), "faults": ("partition,kill",)} if is_named else {}
     (cell,) = cells(Campaign("x", (Matrix(seeds="1", systems=("etcd",), **named),)))
     methods = ("read", "write", "cas", "append", "elements", "transact")
-    offer = Offer("Store", 8000, "linearizable", 1.0, (), "", "", {}, False, False, False, True, methods)
-    plan = fit(cell.plan, offer)
+    offer = AdapterCapabilities("Store", 8000, "linearizable", 1.0, (), "", "", {}, False, False, False, True, methods)
+    plan = fit_plan_to_adapter(cell.plan, offer)
     assert (plan.workloads == ("register", "append")) == is_named
     assert (plan.faults == ("partition", "kill")) == is_named
-    assert ("register+append" in label(cell.plan)) == is_named
+    assert ("register+append" in format_cell_label(cell.plan)) == is_named
 
 
 def test_chaos_does_not_draw_what_the_file_names() -> None:
     matrix = Matrix(seeds="1..9", clusters=("sim",), faults=("chaos",), workloads=("register,append",), nodes=5)
     (cell,) = cells(Campaign("x", (matrix,)))
-    plans = [scenario_of(cell.with_seed(seed)).plan for seed in cell.all_seeds]
+    plans = [generate_scenario(cell.with_seed(seed)).plan for seed in cell.all_seeds]
     assert {(plan.nodes, plan.workloads) for plan in plans} == {(5, ("register", "append"))}
     assert len({plan.concurrency for plan in plans}) > 1
 
 
 def test_a_matrix_can_skip_the_adapter_check_and_its_results_say_so(tmp_path: Path) -> None:
     night = campaign(tmp_path, Runner(), Campaign("x", (Matrix(seeds="1", skip_adapter_check=True),)))
-    assert night.facts.cells[0].plan.skip_adapter_check
+    assert night.metadata.cells[0].plan.skip_adapter_check
     for file in ("summary.md", "junit.xml", "index.html"):
         assert "skip adapter check" in (night.folder / file).read_text()
 
@@ -163,10 +167,10 @@ def test_systems_and_workloads_start_where_the_file_lies(tmp_path: Path, monkeyp
     monkeypatch.chdir(tmp_path)
     systems = ("store.py:Fast", "maelstrom:./node --fast", "old.py", "etcd", "maelstrom:python3 node.py")
     matrix = Matrix(seeds=(1,), systems=systems)
-    found = cells_of(Campaign("x", (matrix,)), Path("night/x.toml"), "x")
+    found = expand_campaign(Campaign("x", (matrix,)), Path("night/x.toml"), "x")
     here = ["night/store.py:Fast", "maelstrom:night/node --fast", "old.py", "etcd", "maelstrom:python3 node.py"]
     assert [cell.plan.system for cell in found] == here
-    assert [renamed(each, Path(), Path("night")) for each in here[:2]] == [*systems[:2]]
+    assert [rebase_file_paths(each, Path(), Path("night")) for each in here[:2]] == [*systems[:2]]
 
 
 def test_a_campaign_exits_by_its_worst_outcome(tmp_path: Path) -> None:
@@ -203,7 +207,7 @@ def test_a_line_that_a_kill_has_torn_is_no_run(tmp_path: Path) -> None:
     with (first.folder / "runs.jsonl").open("ab") as file:
         file.write(b'{"cell":0,"num')
     night = campaign(tmp_path, Runner())
-    assert (night.ended, night.findings.runs, len(list(read_journal(night.folder)))) == (True, 4, 4)
+    assert (night.ended, night.results.runs, len(list(read_journal(night.folder)))) == (True, 4, 4)
 
 
 def leave_history(folder: Path) -> None:
@@ -278,7 +282,7 @@ def test_a_run_that_was_broken_off_says_which_part_a_node_played(tmp_path: Path,
     }
     for name, lines in files.items():
         (folder / name).write_bytes(b"".join(msgspec.json.encode(line) + b"\n" for line in lines))
-    (found,) = left_over(tmp_path, cells(SMALL), Quiet())
+    (found,) = recover_unjournaled_runs(tmp_path, cells(SMALL), SilentProgress())
     assert found.rows[0].signatures == (f"stale-read/{part}",)
     assert "requirement" not in {each.check for each in found.record.findings}, "it had no time to meet them"
 
@@ -325,7 +329,7 @@ def test_it_goes_on_only_with_the_same_campaign_and_the_same_code(
     what = msgspec.structs.replace(SMALL, matrix=(Matrix(seeds=(1, 2, 3)),)) if change == "matrix" else SMALL
     runner = Runner()
     night = campaign(tmp_path, runner, what, fresh=change == "fresh")
-    assert len(runner.ran) == night.facts.asked
+    assert len(runner.ran) == night.metadata.planned_jobs
 
 
 def test_a_campaign_that_is_running_is_not_continued_by_another_process(tmp_path: Path) -> None:
@@ -381,7 +385,7 @@ def test_an_interrupted_run_is_no_run_and_is_made_when_the_campaign_goes_on(tmp_
     first = Runner(lambda plan: "interrupted" if len(first.ran) == 2 else "pass")
     night = campaign(tmp_path, first)
     assert first.ran == [("current", 1), ("bug:no-dedup", 1)]
-    assert (night.ended, night.outcome, night.findings.runs) == (False, "inconclusive", 1)
+    assert (night.ended, night.outcome, night.results.runs) == (False, "inconclusive", 1)
     assert "Not run" not in (night.folder / "summary.md").read_text(), "it would lack the runs that were under way"
     assert all("has not ended" in (night.folder / name).read_text() for name in ("summary.md", "index.html"))
     second = Runner()
@@ -396,8 +400,8 @@ def test_a_failure_of_our_own_is_infrastructure_and_the_campaign_goes_on(tmp_pat
         return "pass"
 
     night = campaign(tmp_path, Runner(fail))
-    assert [record.outcome for record in night.findings.records] == ["infrastructure", "pass", "pass", "pass"]
-    assert night.findings.records[0].reasons == ["internal error: ZeroDivisionError: by us"]
+    assert [record.outcome for record in night.results.records] == ["infrastructure", "pass", "pass", "pass"]
+    assert night.results.records[0].reasons == ["internal error: ZeroDivisionError: by us"]
 
 
 def test_what_failed_for_lack_of_infrastructure_is_made_again_so_often_and_counted(tmp_path: Path) -> None:
@@ -460,7 +464,7 @@ def test_the_summary_names_the_workloads_that_ran(tmp_path: Path) -> None:
     """Without a choice, the methods of the store's adapter decide, or chaos does."""
 
     class Fitted(Runner):
-        def __call__(self, plan: Plan, progress: Watcher, argv: list[str] | None) -> RunResult:
+        def __call__(self, plan: Plan, progress: ProgressReporter, argv: list[str] | None) -> RunResult:
             return msgspec.structs.replace(super().__call__(plan, progress, argv), workload=[f"chosen{plan.seed}"])
 
     summary = (campaign(tmp_path, Fitted(), Campaign("own", (Matrix(seeds=(1, 2)),))).folder / "summary.md").read_text()
@@ -543,20 +547,20 @@ def test_a_matrix_that_makes_no_sense_is_refused_before_anything_starts(
 def test_the_campaigns_that_we_bring_make_sense(name: str) -> None:
     file = ROOT / "campaigns" / f"{name}.toml"
     what = read_campaign(file)
-    found = cells_of(what, file, what.name)
+    found = expand_campaign(what, file, what.name)
     assert what.name == name
     if name == "smoke":
         assert sum(cell.count * (cell.plan.seconds + 15) for cell in found) <= 240, "at most four minutes"
 
 
 def test_real_runs_over_a_cluster_in_memory_make_a_campaign(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(setup.OPENERS, "local", lambda **_: FakeCluster())
+    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: FakeCluster())
     matrix = Matrix(seeds=(1,), workloads=("register", "append"), faults=("kill",), time=12, rate=100, concurrency=10)
-    night = run_campaign(Campaign("real", (matrix,)), tmp_path / "real.toml", tmp_path, Quiet())
-    assert [record.outcome for record in night.findings.records] == ["pass", "pass"]
+    night = run_campaign(Campaign("real", (matrix,)), tmp_path / "real.toml", tmp_path, SilentProgress())
+    assert [record.outcome for record in night.results.records] == ["pass", "pass"]
     assert [done.cell for done in read_journal(night.folder)] == [0, 1]
     assert len(pd.read_parquet(night.folder / "runs.parquet")) == 2
-    assert all("--name" not in record.command for record in night.findings.records), (
+    assert all("--name" not in record.command for record in night.results.records), (
         "made again, they leave this folder alone"
     )
 
@@ -566,14 +570,14 @@ class TestAgainstAnotherBuild:
     def compared(out: Path, monkeypatch: pytest.MonkeyPatch, times: float, runner: Runner) -> CampaignReport:
         """A campaign whose own runs pass, of a build that takes so many times as long as the other one."""
 
-        def sample_of(record: RunResult, _plan: Plan) -> Sample:
+        def sample_of(record: RunResult, _plan: Plan) -> RunMetrics:
             latency = (1.01, 0.99)[record.seed % 2] * times if record.build == "current" else 1.0
             if record.outcome == "violation":
                 record.findings = [Finding("violation", "history", "stale-read", promise="linearizable")]
-            return Sample(record, {**{figure.key: 1.0 for figure in FIGURES}, "p50": latency})
+            return RunMetrics(record, {**{figure.key: 1.0 for figure in METRICS}, "p50": latency})
 
         monkeypatch.setattr(compare_module, "sample_of", sample_of)
-        monkeypatch.setattr(campaign_module, "compare", partial(compare_module.compare, runner=runner))
+        monkeypatch.setattr(campaign_module, "compare", partial(compare_module.compare_builds, runner=runner))
         matrix = Matrix(seeds=(1,), faults=("none",), against="bug:no-dedup", limit="p50=20%")
         return campaign(out, Runner(), Campaign("bar", (matrix,), known=str(out / "known.toml")))
 
@@ -596,8 +600,8 @@ class TestAgainstAnotherBuild:
     ) -> None:
         """Whether the other build has it as well is chance."""
         night = self.compared(tmp_path, monkeypatch, 1.0, Runner(lambda plan: "violation"))
-        assert (night.outcome, "not marked as known: stale-read" in night.compared[0].sentence) == ("violation", True)
-        write_known(tmp_path / "known.toml", [KnownFailure(signature="stale-read", status="known")])
+        assert (night.outcome, "not marked as known: stale-read" in night.compared[0].message) == ("violation", True)
+        write_known_failures(tmp_path / "known.toml", [KnownFailure(signature="stale-read", status="known")])
         only_ours = Runner(lambda plan: "violation" if plan.build == "current" else "pass")
         assert self.compared(tmp_path, monkeypatch, 1.0, only_ours).outcome == "pass"
 

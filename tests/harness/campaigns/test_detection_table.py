@@ -8,14 +8,14 @@ import time
 from statistics import median
 
 import pytest
-from source_tree import ROOT
 
 from benchmarks.bugs import plan_of
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.campaigns.detection_table import Detection, read_detections
-from splitbrain.harness.driver.scenario import scenario_of
+from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.sim.run import simulate
 from splitbrain.raftnode.bugs import BUGS
+from tests.support.source_tree import ROOT
 
 ROWS = read_detections()
 FOUND = [pytest.param(row, id=row.bug) for row in ROWS if row.found]
@@ -28,9 +28,9 @@ def test_the_table_has_a_row_for_every_bug_and_none_without_a_bug() -> None:
 
 def test_the_simulator_finds_most_bugs_soon() -> None:
     """At least 36 within 10 minutes on one core each, at least 26 within 10 s, by random search alone."""
-    always = [row for row in ROWS if row.found == row.hunts >= 3 and row.limit <= 600]
+    always = [row for row in ROWS if row.found == row.searches >= 3 and row.limit_seconds <= 600]
     assert len(always) >= 36
-    assert sum(row.cpu <= 10 for row in always) >= 26
+    assert sum(row.cpu_seconds <= 10 for row in always) >= 26
     named = {"commits-older-term", "vote-cleared-by-step-down", "commit-past-match", "ack-past-check"}
     assert named <= {row.bug for row in always}
 
@@ -42,7 +42,7 @@ def test_the_recorded_seed_of_a_bug_fails_as_it_did(row: Detection) -> None:
     """
     assert row.seed is not None
     begun = time.process_time()
-    done = simulate(scenario_of(plan_of(row.bug, row.seed)))
+    done = simulate(generate_scenario(plan_of(row.bug, row.seed)))
     assert done.failure == row.failure, done.judgement.findings
     assert time.process_time() - begun < SECONDS
 
@@ -53,7 +53,7 @@ def test_the_right_node_passes_the_recorded_seeds() -> None:
     seeds = {row.seed for row in ROWS if row.seed is not None}
     idle = []
     for seed in sorted(seeds):
-        done = simulate(scenario_of(plan_of("", seed)))
+        done = simulate(generate_scenario(plan_of("", seed)))
         assert done.outcome in {"pass", "inconclusive"}, (seed, done.judgement.findings)
         if done.outcome == "inconclusive":
             assert {each.check for each in done.judgement.findings} == {"requirement"}, (seed, done.judgement.findings)
@@ -66,10 +66,10 @@ def test_the_page_on_planted_bugs_sums_up_the_table() -> None:
     found = sum(row.found > 0 for row in ROWS)
     summary = f"find {found} of the {len(ROWS)} planted bugs, half of them within half a second of processor time"
     assert summary in " ".join(page.split())
-    assert 0.25 < median(row.cpu for row in ROWS) < 0.55
+    assert 0.25 < median(row.cpu_seconds for row in ROWS) < 0.55
     sections = [set(re.findall(r"`([\w-]+)`", part)) & set(BUGS) for part in page.split("\n## ")]
     assert {bug.name for bug in BUGS.values() if bug.bare} in sections
-    assert {row.bug for row in ROWS if row.found < row.hunts} in sections
+    assert {row.bug for row in ROWS if row.found < row.searches} in sections
 
 
 def test_the_command_line_shows_the_table(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,9 +12,9 @@ import pytest
 
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.campaigns import upload
-from splitbrain.harness.campaigns.executors.dask import load
-from splitbrain.harness.campaigns.upload import check_writable, copy
-from splitbrain.harness.run_dir import StoreError
+from splitbrain.harness.campaigns.executors.dask import install_and_import
+from splitbrain.harness.campaigns.upload import check_writable, upload_campaign
+from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.util.errors import UsageError
 
 
@@ -68,7 +68,7 @@ def test_results_are_copied_to_a_new_folder(results: Path, tmp_path: Path) -> No
     address = f"file://{tmp_path}/new/there"
     check_writable(address, print)
     assert list((tmp_path / "new" / "there").iterdir()) == []
-    assert copy(results, address, print) == f"{address}/night-1"
+    assert upload_campaign(results, address, print) == f"{address}/night-1"
     assert (tmp_path / "new" / "there" / "night-1" / "run" / "run.json").read_text() == "{}"
 
 
@@ -87,8 +87,8 @@ def test_an_unusable_address_is_refused(address: str, message: str, results: Pat
 
 def test_an_address_that_fails_after_the_campaign_is_no_usage_error(results: Path) -> None:
     """A usage error would hide the campaign's outcome."""
-    with pytest.raises(StoreError, match=f"they are in {results}"):
-        copy(results, "nothing://x", print)
+    with pytest.raises(ResultsWriteError, match=f"they are in {results}"):
+        upload_campaign(results, "nothing://x", print)
 
 
 def test_a_missing_bucket_is_refused_before_the_first_run(
@@ -105,8 +105,8 @@ def test_a_missing_bucket_is_refused_before_the_first_run(
 
 @pytest.mark.parametrize("scheme", ["s3", "gs", "az", "simplecache::s3"])
 def test_copying_never_creates_a_bucket(object_store: FakeObjectStore, results: Path, scheme: str) -> None:
-    with pytest.raises(StoreError, match="bucket does not exist"):
-        copy(results, f"{scheme}://nihgts/ours", print)
+    with pytest.raises(ResultsWriteError, match="bucket does not exist"):
+        upload_campaign(results, f"{scheme}://nihgts/ours", print)
     assert object_store.buckets == {"nights"}
 
 
@@ -134,7 +134,9 @@ def s3(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     """An s3fs client of a local S3 server that has the bucket `nights`."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
-    server = load("moto.server", print, ["moto[server]==5.2.7"]).ThreadedMotoServer(ip_address="127.0.0.1", port=port)
+    server = install_and_import("moto.server", print, ["moto[server]==5.2.7"]).ThreadedMotoServer(
+        ip_address="127.0.0.1", port=port
+    )
     server.start()
     monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{port}")
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "x")
@@ -142,7 +144,7 @@ def s3(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     try:
-        client, _ = load("fsspec.core", print, [upload.FSSPEC, upload.LIBRARIES["s3"]]).url_to_fs("s3://")
+        client, _ = install_and_import("fsspec.core", print, [upload.FSSPEC, upload.LIBRARIES["s3"]]).url_to_fs("s3://")
         client.mkdir("nights")
         yield client
     finally:
@@ -154,11 +156,11 @@ def s3(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
 def test_results_are_copied_to_an_s3_server(s3: Any, results: Path) -> None:
     with pytest.raises(UsageError, match="the bucket must already exist"):
         check_writable("s3://nihgts/ours", print)
-    with pytest.raises(StoreError):
-        copy(results, "s3://nihgts/ours", print)
+    with pytest.raises(ResultsWriteError):
+        upload_campaign(results, "s3://nihgts/ours", print)
     assert s3.ls("", refresh=True) == ["nights"]
 
     check_writable("s3://nights/ours", print)
-    copy(results, "s3://nights/ours", print)
+    upload_campaign(results, "s3://nights/ours", print)
     assert s3.find("nights") == ["nights/ours/night-1/run/run.json"]
     assert s3.cat_file("nights/ours/night-1/run/run.json") == b"{}"

@@ -21,14 +21,19 @@ from docker.errors import APIError, NotFound
 from requests import Response
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters import docker as docker_cluster
-from splitbrain.harness.clusters.cleanup import try_each
-from splitbrain.harness.clusters.container_node import Container, ContainerSpec, NodeProcess, frames
-from splitbrain.harness.clusters.docker import DockerBackend
-from splitbrain.harness.clusters.event_queue import Reports
-from splitbrain.harness.containers.client import DockerNetwork
+from splitbrain.harness.clusters import docker_cluster as docker_cluster
+from splitbrain.harness.clusters.cleanup_steps import run_cleanup_steps
+from splitbrain.harness.clusters.container_node import (
+    ContainerMachine,
+    ContainerProcess,
+    ContainerSpec,
+    read_stream_frames,
+)
+from splitbrain.harness.clusters.docker_cluster import DockerBackend
+from splitbrain.harness.clusters.report_queue import ReportQueue
+from splitbrain.harness.containers.docker_engine import DockerNetwork
 from splitbrain.harness.containers.images import Image
-from splitbrain.harness.nodes.node import Program
+from splitbrain.harness.nodes.cluster_node import NodeProgram
 from splitbrain.harness.util.errors import HostError
 
 IMAGE = Image(id="sha256:1d", name="store:7")
@@ -38,8 +43,8 @@ def framed(kind: int, content: bytes) -> bytes:
     return struct.pack(">BxxxL", kind, len(content)) + content
 
 
-def program_in(folder: Path) -> Program:
-    return Program("n1", "10.0.0.11", ("store",), {}, folder, "events.jsonl")
+def program_in(folder: Path) -> NodeProgram:
+    return NodeProgram("n1", "10.0.0.11", ("store",), {}, folder, "events.jsonl")
 
 
 @pytest.mark.parametrize("step", [1, 3, 8, 9, 1000])
@@ -54,7 +59,7 @@ def test_frames_come_out_whole_however_they_arrive(step: int) -> None:
 
     writer = threading.Thread(target=write)
     writer.start()
-    assert list(frames(reading)) == [(1, b'{"a":1}\n{"b"'), (2, b"words\n"), (1, b":2}\n\n")]
+    assert list(read_stream_frames(reading)) == [(1, b'{"a":1}\n{"b"'), (2, b"words\n"), (1, b":2}\n\n")]
     writer.join()
 
 
@@ -103,9 +108,9 @@ class Watched:
         self.broken = threading.Event()
         program = program_in(folder)
         network = DockerNetwork(name="x", id="1", subnet="10.0.0.0/24", interface="br-x")
-        spec = ContainerSpec(run="r", image=image, network=network, program=program)
+        spec = ContainerSpec(run_id="r", image=image, network=network, program=program)
         made: Any = engine
-        self.container = Container(
+        self.container = ContainerMachine(
             made, spec, lambda _: self.broken.set(), lambda address, pid: self.moved.append((address, pid))
         )
 
@@ -119,11 +124,11 @@ def test_what_a_node_prints_is_kept_through_its_restarts(watched: Watched, tmp_p
     """Also if a kill tears its last line: the first one of the next process stands in a line of its own."""
     container, engine = watched.container, watched.engine
     container.start()
-    assert (container.ended(), container.await_exit(0.01)) == (None, None)
+    assert (container.exit_status(), container.await_exit(0.01)) == (None, None)
     engine.end(framed(1, b'{"kind":"ready"}\n{"ki') + framed(2, b"first words\n"), 137)
-    assert container.await_exit(10) == container.ended() == -9
+    assert container.await_exit(10) == container.exit_status() == -9
     container.start()
-    assert container.ended() is None
+    assert container.exit_status() is None
     engine.end(framed(1, b'{"kind":"ready"}\n') + framed(2, b"last words\n"), 2)
     assert container.await_exit(10) == 2
     assert (tmp_path / "events.jsonl").read_bytes() == b'{"kind":"ready"}\n{"ki\n{"kind":"ready"}\n'
@@ -183,14 +188,14 @@ def test_a_container_that_cannot_be_started_says_why_and_does_not_keep_the_clust
     watched = Watched(tmp_path, engine, Image("sha256:1d", "store:7", folders))
     with pytest.raises(ClusterError, match=re.escape(words)):
         watched.container.start()
-    watched.container.send(signal.SIGTERM)
+    watched.container.send_signal(signal.SIGTERM)
 
 
 def test_this_machines_folders_are_there_for_reading(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     made = Watched(tmp_path, Engine(), Image("sha256:1d", "of this machine", ("/opt", "/usr")))
     asked: dict[str, Any] = {}
     monkeypatch.setattr(Engine, "create_host_config", lambda _, **options: asked.update(options))
-    made.container.create()
+    made.container.create_container()
     assert "DAC_OVERRIDE" in asked["cap_add"] or os.getuid(), "root reads what belongs to others there, as it does here"
     assert asked["binds"] == {
         "/opt": {"bind": "/opt", "mode": "ro"},
@@ -226,7 +231,7 @@ def test_a_signal_goes_to_a_process_only_if_it_is_the_containers(
     container = watched.container
     container.start()
     for number in (signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL):
-        container.send(number)
+        container.send_signal(number)
         watched.engine.state["Paused"] = number is signal.SIGSTOP
     assert watched.engine.asked == ["start", "pause", "unpause", "kill"]
     assert innocent.poll() is None
@@ -244,34 +249,34 @@ def test_a_signal_goes_to_a_process_only_if_it_is_the_containers(
 def test_a_process_is_known_by_its_control_group(groups: str, monkeypatch: pytest.MonkeyPatch) -> None:
     ours, other = "5d1f" * 16, "77aa" * 16
     monkeypatch.setattr(Path, "read_text", lambda *_, **__: groups.format(id=ours))
-    with contextlib.closing(NodeProcess(os.getpid(), ours)) as process:
+    with contextlib.closing(ContainerProcess(os.getpid(), ours)) as process:
         assert process.pid == os.getpid()
     for wrong in (other, ""):
         with pytest.raises(HostError, match=f"process {os.getpid()} of this machine is not known to be"):
-            NodeProcess(os.getpid(), wrong)
+            ContainerProcess(os.getpid(), wrong)
 
 
 @pytest.mark.parametrize("paused", [True, False])
 def test_a_process_out_of_sight_is_stopped_if_the_engine_says_so_when_asked(watched: Watched, *, paused: bool) -> None:
     watched.container.start()
     watched.engine.state["Paused"] = paused
-    assert watched.container.stopped() is paused
+    assert watched.container.is_stopped() is paused
 
 
 def test_a_process_that_has_ended_gets_no_signal(watched: Watched) -> None:
-    watched.container.send(signal.SIGKILL)  # it was never started
+    watched.container.send_signal(signal.SIGKILL)  # it was never started
     watched.container.start()
     watched.engine.end(b"", 0)
     watched.container.await_exit(10)
-    watched.container.send(signal.SIGKILL)
+    watched.container.send_signal(signal.SIGKILL)
     assert watched.engine.asked == ["start"]
 
 
 def test_a_node_whose_container_was_removed_by_hand_does_not_keep_the_cluster_from_closing(watched: Watched) -> None:
     watched.container.start()
     watched.engine.end(b"", 0)
-    watched.container.remove()
-    assert not watched.container.made
+    watched.container.remove_container()
+    assert not watched.container.is_created
 
 
 def test_containers_keep_the_users_of_this_machine(
@@ -282,7 +287,7 @@ def test_containers_keep_the_users_of_this_machine(
     sent: dict[str, Any] = {}
     monkeypatch.setattr(api, "create_container_from_config", lambda config, *_: sent.update(config) or {"Id": "5d1f"})
     monkeypatch.setattr(watched.engine, "api", api)
-    watched.container.create()
+    watched.container.create_container()
     assert sent["HostConfig"]["UsernsMode"] == "host"
     assert sent["User"] == f"{os.getuid()}:{os.getgid()}"
     assert sent["HostConfig"]["Binds"] == [f"{tmp_path}/data:{tmp_path}/data:rw,z"]
@@ -314,23 +319,23 @@ def test_podmans_bridge_is_kept_by_a_container_that_does_nothing(
     monkeypatch.setattr(docker_cluster, "host_sees", lambda _: bool(started) and has_bridge_then)
     monkeypatch.setattr(DockerBackend, "_take_control", lambda *_: None)
     monkeypatch.setattr(docker_cluster, "ensure_image", lambda *_: "tools")
-    stand = DockerBackend(engine, IMAGE, tmp_path, Reports(), print)
+    stand = DockerBackend(engine, IMAGE, tmp_path, ReportQueue(), print)
     try:
         if has_bridge_then:
-            stand.make(1)
+            stand.set_up_infrastructure(1)
         else:
             with pytest.raises(
                 ClusterError, match=r"networks are not on this machine.*runs without root.*Podman older"
             ):
-                stand.make(1)
+                stand.set_up_infrastructure(1)
     finally:
-        try_each(stand.ends())
-    assert [options["network"] for options in started] == [f"splitbrain-{stand.run}"]
+        run_cleanup_steps(stand.teardown_steps())
+    assert [options["network"] for options in started] == [f"splitbrain-{stand.run_id}"]
     assert removed == ["keeper", "net"]
     assert list((tmp_path / "splitbrain" / "runs").iterdir()) == []
 
 
-def container_whose_engine_refuses_signals(folder: Path, status: int, message: str) -> Container:
+def container_whose_engine_refuses_signals(folder: Path, status: int, message: str) -> ContainerMachine:
     response = Response()
     response.status_code = status
 
@@ -340,7 +345,7 @@ def container_whose_engine_refuses_signals(folder: Path, status: int, message: s
     engine: Any = Engine()
     engine.kill = engine.pause = refuse
     container = Watched(folder, engine).container
-    container.create()
+    container.create_container()
     return container
 
 
@@ -357,9 +362,9 @@ def container_whose_engine_refuses_signals(folder: Path, status: int, message: s
 def test_a_signal_to_a_container_that_has_just_exited_is_no_error(
     tmp_path: Path, number: signal.Signals, status: int, message: str
 ) -> None:
-    container_whose_engine_refuses_signals(tmp_path, status, message).send(number)
+    container_whose_engine_refuses_signals(tmp_path, status, message).send_signal(number)
 
 
 def test_a_kill_that_fails_for_another_reason_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(APIError, match="permission denied"):
-        container_whose_engine_refuses_signals(tmp_path, 500, "permission denied").send(signal.SIGKILL)
+        container_whose_engine_refuses_signals(tmp_path, 500, "permission denied").send_signal(signal.SIGKILL)

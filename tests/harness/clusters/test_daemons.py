@@ -9,96 +9,104 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from local_runs import Watched, adapter_of, eventually, fault, open_in, processes_of, statuses
 from test_docker import contained
-from told_node import WAYS
 
 from splitbrain.harness.cluster import SERVES_AGAIN
-from splitbrain.harness.clusters.docker import open_docker
-from splitbrain.harness.clusters.local import LocalBackend, RedirectedNetwork
-from splitbrain.harness.clusters.real import LiveCluster
-from splitbrain.harness.process.init import children
+from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
+from splitbrain.harness.clusters.local_cluster import LocalBackend, ProxyNetwork
+from splitbrain.harness.clusters.real_cluster import RealCluster
+from splitbrain.harness.process.init import list_children
+from tests.support.harness.builtin_node_adapters import WAYS
+from tests.support.harness.local_clusters import (
+    ClusterObserver,
+    eventually,
+    find_processes_using,
+    load_test_adapter,
+    make_fault,
+    open_cluster_in,
+    read_node_statuses,
+)
 
 FIVE = tuple(WAYS)
 
 
-def daemonised_in(folder: Path, cluster: str) -> LiveCluster:
+def daemonised_in(folder: Path, cluster: str) -> RealCluster:
     if cluster == "docker":
-        return open_docker(node_ids=FIVE, adapter=contained("Daemonised"), folder=folder, workers=5, say=print)
-    return open_in(folder, adapter_of("Daemonised"), FIVE)
+        return open_docker_cluster(node_ids=FIVE, adapter=contained("Daemonised"), folder=folder, workers=5, say=print)
+    return open_cluster_in(folder, load_test_adapter("Daemonised"), FIVE)
 
 
 @pytest.fixture(
     scope="module",
     params=["namespaces", "relays", pytest.param("docker", marks=[pytest.mark.docker, pytest.mark.slow])],
 )
-def daemons(request: Any, cache: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Watched]:
+def daemons(request: Any, cache: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterObserver]:
     """Five nodes, whose stores have left the process that started them."""
     if request.param == "docker":
         request.getfixturevalue("engine")
     with pytest.MonkeyPatch.context() as patch:
         if request.param == "relays":
-            patch.setattr(LocalBackend, "_open_network", lambda its, errors: RedirectedNetwork(errors, its._broken))
+            patch.setattr(LocalBackend, "_open_network", lambda its, errors: ProxyNetwork(errors, its._broken))
         folder = tmp_path_factory.mktemp("run")
         cluster = daemonised_in(folder, request.param)
-    watched = Watched(cluster)
+    watched = ClusterObserver(cluster)
     try:
         yield watched
     finally:
         cluster.close()
-    assert processes_of(folder) == []
-    assert "process-exited" not in {getattr(report, "kind", "") for report in (*watched.seen, *cluster.poll(0))}
+    assert find_processes_using(folder) == []
+    assert "process-exited" not in {getattr(report, "kind", "") for report in (*watched.reports, *cluster.poll(0))}
 
 
-def stores(watched: Watched) -> dict[str, Any]:
+def stores(watched: ClusterObserver) -> dict[str, Any]:
     """The process of each store, by its own word."""
-    return {node: status and status["pid"] for node, status in statuses(watched.cluster).items()}
+    return {node: status and status["pid"] for node, status in read_node_statuses(watched.cluster).items()}
 
 
-def test_a_kill_reaches_a_store_however_it_was_started(daemons: Watched) -> None:
+def test_a_kill_reaches_a_store_however_it_was_started(daemons: ClusterObserver) -> None:
     eventually(lambda: all(stores(daemons).values()), "all stores")
-    killed = fault("kill", "kill", "all", order=FIVE)
+    killed = make_fault("kill", "kill", "all", order=FIVE)
     daemons.inject(killed)
-    daemons.phase(killed, "bitten")
+    daemons.await_phase(killed, "bitten")
     assert stores(daemons) == dict.fromkeys(FIVE)
     daemons.heal(killed)
-    daemons.phase(killed, "heal-shown")
+    daemons.await_phase(killed, "heal-shown")
     eventually(lambda: all(stores(daemons).values()), "all stores again")
 
 
-def test_a_pause_stops_all_processes_of_a_node(daemons: Watched) -> None:
+def test_a_pause_stops_all_processes_of_a_node(daemons: ClusterObserver) -> None:
     eventually(lambda: all(stores(daemons).values()), "all stores")
-    paused = fault("pause", "pause", "all", order=FIVE)
+    paused = make_fault("pause", "pause", "all", order=FIVE)
     daemons.inject(paused)
-    daemons.phase(paused, "bitten")
+    daemons.await_phase(paused, "bitten")
     assert stores(daemons) == dict.fromkeys(FIVE)
     daemons.heal(paused)
-    daemons.phase(paused, "heal-shown")
+    daemons.await_phase(paused, "heal-shown")
     eventually(lambda: all(stores(daemons).values()), "all stores again")
-    assert all(node.machine.ended() is None for node in daemons.cluster.nodes.values())
+    assert all(node.runtime.exit_status() is None for node in daemons.cluster.nodes.values())
 
 
-def test_a_store_that_is_started_again_by_its_supervisor_outlives_a_lack_of_memory(daemons: Watched) -> None:
+def test_a_store_that_is_started_again_by_its_supervisor_outlives_a_lack_of_memory(daemons: ClusterObserver) -> None:
     eventually(lambda: all(stores(daemons).values()), "all stores")
     first = daemons.cluster.nodes["n4"].pid
-    starved = fault("memory", "memory", "n4", order=FIVE)
+    starved = make_fault("memory", "memory", "n4", order=FIVE)
     daemons.inject(starved)
-    assert daemons.phase(starved, "bitten").evidence["exit_status"] == {"n4": None}
+    assert daemons.await_phase(starved, "bitten").evidence["exit_status"] == {"n4": None}
     daemons.heal(starved)
-    daemons.phase(starved, "heal-shown")
+    daemons.await_phase(starved, "heal-shown")
     eventually(lambda: all(stores(daemons).values()), "all stores again")
     assert daemons.cluster.nodes["n4"].pid == first
 
 
 def test_a_store_that_ends_in_order_and_leaves_a_helper_behind_has_ended(cache: Path, tmp_path: Path) -> None:
-    alone = Watched(open_in(tmp_path, adapter_of("LeavesLogger"), ("n1",)))
+    alone = ClusterObserver(open_cluster_in(tmp_path, load_test_adapter("LeavesLogger"), ("n1",)))
     try:
-        alone.cluster.supervise()
+        alone.cluster.enable_automatic_restarts()
         eventually(lambda: bool(stores(alone)["n1"]), "the store")
-        (store,) = map(int, children(str(alone.cluster.nodes["n1"].pid)))
+        (store,) = map(int, list_children(str(alone.cluster.nodes["n1"].pid)))
         os.kill(store, signal.SIGTERM)
-        assert alone.event("process-exited").fields["code"] == 0
-        assert alone.event(SERVES_AGAIN)
+        assert alone.await_event("process-exited").fields["code"] == 0
+        assert alone.await_event(SERVES_AGAIN)
     finally:
         alone.cluster.close()
-    assert processes_of(tmp_path) == []
+    assert find_processes_using(tmp_path) == []

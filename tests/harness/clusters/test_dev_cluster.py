@@ -18,9 +18,15 @@ import pytest
 
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.adapters.builtin.builds import resolve_build
-from splitbrain.harness.clusters.dev_cluster import Access, address_file, announce, known_access, newcomers
-from splitbrain.harness.commands.node import our_nodes
-from tests.raftnode import nodes as real
+from splitbrain.harness.clusters.dev_cluster import (
+    DevClusterAccess,
+    access_file_path,
+    find_joining_nodes,
+    read_dev_cluster_access,
+    write_access_file,
+)
+from splitbrain.harness.commands.node import start_builtin_cluster
+from tests.support.raftnode import loopback_cluster as real
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -221,7 +227,7 @@ def test_a_secure_cluster_is_found_with_its_token_and_certificates(
         pytest.skip("no openssl command here: certificates cannot be made")
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     (port,) = real.find_free_ports(1)
-    with our_nodes(3, resolve_build("current", "local"), tmp_path, port, secure=True) as (access, _):
+    with start_builtin_cluster(3, resolve_build("current", "local"), tmp_path, port, secure=True) as (access, _):
         assert run_command_line(["kv", "put", "x", "5"]) == 0
         assert run_command_line(["kv", "get", "x"]) == 0
         assert "value: 5" in capsys.readouterr().out
@@ -238,7 +244,7 @@ def test_a_secure_cluster_is_found_with_its_token_and_certificates(
                 break
         assert "certificate verify failed" in message
         hidden = [tmp_path / "secrets" / name for name in ("token", "n1.key", "authority.key")]
-        assert {path.stat().st_mode & 0o077 for path in (*hidden, address_file())} == {0}
+        assert {path.stat().st_mode & 0o077 for path in (*hidden, access_file_path())} == {0}
 
 
 def test_a_node_without_data_waits_until_the_cluster_that_is_there_takes_it_in(
@@ -248,11 +254,11 @@ def test_a_node_without_data_waits_until_the_cluster_that_is_there_takes_it_in(
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     (port,) = real.find_free_ports(1)
     current = resolve_build("current", "local")
-    with our_nodes(3, current, tmp_path, port):
+    with start_builtin_cluster(3, current, tmp_path, port):
         assert run_command_line(["kv", "put", "x", "5"]) == 0
     shutil.rmtree(tmp_path / "n1")
-    assert newcomers(tmp_path, 4) == ["n1", "n4"]
-    with our_nodes(4, current, tmp_path, port):
+    assert find_joining_nodes(tmp_path, 4) == ["n1", "n4"]
+    with start_builtin_cluster(4, current, tmp_path, port):
         assert run_command_line(["kv", "put", "y", "6"]) == 0
         capsys.readouterr()
         assert run_command_line(["kv", "status"]) == 0
@@ -261,7 +267,7 @@ def test_a_node_without_data_waits_until_the_cluster_that_is_there_takes_it_in(
             assert run_command_line(["kv", *words]) == 0
         assert run_command_line(["kv", "status"]) == 0
         assert "has lost its disk" not in capsys.readouterr().out
-    assert newcomers(tmp_path, 4) == []
+    assert find_joining_nodes(tmp_path, 4) == []
 
 
 def test_without_a_cluster_kv_says_how_to_start_one(kv: Kv, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -275,9 +281,9 @@ def test_a_cluster_whose_owner_was_killed_is_none(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    access = Access({"n1": "http://127.0.0.1:1"})
-    announce(access)
-    assert known_access() == access
+    access = DevClusterAccess({"n1": "http://127.0.0.1:1"})
+    write_access_file(access)
+    assert read_dev_cluster_access() == access
     killed = f"import os, splitbrain.harness.clusters.dev_cluster as p; p.announce(p.Access({access.urls})); os.kill(os.getpid(), 9)"
     assert subprocess.run([sys.executable, "-c", killed], cwd=ROOT, check=False).returncode == -signal.SIGKILL
     assert run_command_line(["kv", "get", "x", "--timeout", "0.1"]) == 2

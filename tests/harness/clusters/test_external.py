@@ -15,13 +15,13 @@ import pytest
 
 from splitbrain.harness.adapters.api import Node, System
 from splitbrain.harness.adapters.client_group import ClientGroup
-from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Request
-from splitbrain.harness.clusters.external import AdaptersNetwork, RemoteMachine
+from splitbrain.harness.cluster import NANOSECONDS, ClusterError, OperationRequest
+from splitbrain.harness.clusters.external_cluster import ExternalMachine, ExternalNetwork
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import scenario_of
+from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.util.errors import HostError
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
 
 
 class Asked:
@@ -39,12 +39,12 @@ class Asked:
 
 def test_a_node_that_goes_on_listening_was_not_killed() -> None:
     with socket.create_server(("127.0.0.1", 0)) as node:
-        machine = RemoteMachine("n1", f"127.0.0.1:{node.getsockname()[1]}", Asked())
+        machine = ExternalMachine("n1", f"127.0.0.1:{node.getsockname()[1]}", Asked())
         machine.start()
-        machine.send(signal.SIGKILL)
-        assert machine.ended() is None
+        machine.send_signal(signal.SIGKILL)
+        assert machine.exit_status() is None
         assert machine.await_exit(0.2) is None
-    assert machine.await_exit(20) == machine.ended() == -signal.SIGKILL
+    assert machine.await_exit(20) == machine.exit_status() == -signal.SIGKILL
 
 
 @pytest.mark.parametrize(
@@ -54,18 +54,18 @@ def test_what_took_effect_though_its_answer_was_lost_is_undone(
     number: signal.Signals, method: str, undone: str
 ) -> None:
     asked = Asked(("n1", method))
-    machine = RemoteMachine("n1", "127.0.0.1:1", asked)
+    machine = ExternalMachine("n1", "127.0.0.1:1", asked)
     machine.start()
     with pytest.raises(ClusterError):
-        machine.send(number)
+        machine.send_signal(number)
     machine.restore()
     assert asked.calls == [("n1", method), ("n1", undone)]
 
 
 def test_one_heal_that_fails_keeps_no_other_from_being_made() -> None:
     asked = Asked(("n2", "heal"))
-    network = AdaptersNetwork({"a": "n1", "b": "n2", "c": "n3"}, asked)
-    network.cut([("a", "b"), ("a", "c")])
+    network = ExternalNetwork({"a": "n1", "b": "n2", "c": "n3"}, asked)
+    network.install_partition([("a", "b"), ("a", "c")])
     with pytest.raises(HostError, match="heal of n2: the connection broke"):
         network.close()
     assert sorted(asked.calls[2:]) == [("n2", "heal"), ("n3", "heal")]
@@ -95,7 +95,9 @@ def test_runs_with_different_prefixes_share_neither_keys_nor_request_ids():
     steps = [["r", 7, None], ["w", 7, 1], ["r", 7, None]]
     for prefix in ("first", "second"):
         group = ClientGroup(store, [Node("n1", 1, "127.0.0.1", 1, Path())], "n1", results.put, prefix=prefix)
-        group.client(iter([Request(0, "c0-1", "transact", "", steps, "", 60 * NANOSECONDS, 60 * NANOSECONDS)]))
+        group.start_client(
+            iter([OperationRequest(0, "c0-1", "transact", "", steps, "", 60 * NANOSECONDS, 60 * NANOSECONDS)])
+        )
         completion = results.get(timeout=60)
         assert completion.op == "c0-1"
         assert completion.attempts[-1].body["value"] == [["r", 7, None], ["w", 7, 1], ["r", 7, 1]]
@@ -124,7 +126,7 @@ def test_a_second_run_against_the_same_store_is_no_violation(tmp_path):
     command = [sys.executable, systems / "small_store.py", "n1", "127.0.0.1", str(port), tmp_path]
     with subprocess.Popen(command, cwd=tmp_path) as store:
         try:
-            records = [run_scenario(scenario_of(plan), Quiet(), draw=False) for _ in range(2)]
+            records = [run_scenario(generate_scenario(plan), SilentProgress(), report=False) for _ in range(2)]
         finally:
             store.kill()
     for record in records:

@@ -16,10 +16,10 @@ import msgspec
 import pytest
 
 import splitbrain
-from splitbrain.harness.net.interface import FIRST_HOME, FIRST_NODE
-from splitbrain.harness.net.local import NamespaceNetwork, ProcessInNetwork
+from splitbrain.harness.net.interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
+from splitbrain.harness.net.local_network import NamespaceNetwork, NetworkProcessHandle
 from splitbrain.harness.process import init, tree
-from splitbrain.harness.process.forking import find_main
+from splitbrain.harness.process.forking import find_forkable_main
 from splitbrain.harness.util.errors import HostError
 
 PATIENCE = 20.0
@@ -34,9 +34,9 @@ class Site:
         self.broken: list[BaseException] = []
         with (folder / "keeper.log").open("wb") as errors:
             self.lab = NamespaceNetwork(errors, self.broken.append)
-        self.nodes = [self.lab.address(FIRST_NODE + place) for place in range(3)]
+        self.nodes = [self.lab.address(FIRST_NODE_OCTET + place) for place in range(3)]
 
-    def start(self, address: str, *command: str, output: Path | None = None) -> ProcessInNetwork:
+    def start(self, address: str, *command: str, output: Path | None = None) -> NetworkProcessHandle:
         with open(output or os.devnull, "ab") as written, open(os.devnull, "rb") as nothing:
             streams = (nothing.fileno(), written.fileno(), written.fileno())
             return self.lab.start(address, command, os.environ, self.folder, streams)
@@ -98,14 +98,14 @@ def test_a_forked_node_starts_in_the_same_state_as_an_executed_one(site: Site, m
         " grep -E '^(Sig(Blk|Ign)|Cap)' /proc/self/status; awk '{print $1 == $6}' /proc/$PPID/stat"
     )
     forked = as_node("sh", "-c", script)
-    assert find_main([os.fsencode(word) for word in forked]) is not None
+    assert find_forkable_main([os.fsencode(word) for word in forked]) is not None
     assert site.says(site.nodes[0], *forked) == site.says(site.nodes[0], "env", *forked)
 
 
 def test_a_forked_node_reports_its_exit_status_and_why_it_cannot_start(site: Site) -> None:
     assert site.start(site.nodes[0], *as_node("sh", "-c", "exit 7")).wait(PATIENCE) == 7
     output = site.folder / "output"
-    assert site.start(site.nodes[0], *as_node("no-store"), output=output).wait(PATIENCE) == init.NOT_STARTED
+    assert site.start(site.nodes[0], *as_node("no-store"), output=output).wait(PATIENCE) == init.EXIT_NOT_STARTED
     assert output.read_text() == "no-store cannot be started: No such file or directory\n"
     site.folder /= "missing"
     with pytest.raises(HostError, match=r"No such file or directory \(.*/missing\)"):
@@ -118,7 +118,7 @@ def test_exit_statuses_are_known(site: Site) -> None:
     sleeping = site.start(address, "sleep", "1000")
     assert sleeping.poll() is None
     assert sleeping.wait(0.01) is None
-    tree.send(sleeping.pid, signal.SIGKILL)
+    tree.signal_tree(sleeping.pid, signal.SIGKILL)
     assert sleeping.wait(PATIENCE) == sleeping.poll() == -9
 
 
@@ -133,9 +133,9 @@ def test_signals_reach_the_whole_group(site: Site) -> None:
     outer = site.start(site.nodes[0], "sh", "-c", "sleep 1000 & echo started; wait", output=output)
     until(lambda: output.exists() and output.read_text())
     (child,) = children_of(outer.pid)
-    tree.send(outer.pid, signal.SIGSTOP)
+    tree.signal_tree(outer.pid, signal.SIGSTOP)
     until(lambda: state_of(outer.pid) == state_of(child) == "T")
-    tree.send(outer.pid, signal.SIGKILL)
+    tree.signal_tree(outer.pid, signal.SIGKILL)
     until(lambda: not state_of(child))
 
 
@@ -154,11 +154,11 @@ def test_what_a_program_starts_in_other_sessions_is_stopped_and_killed_with_it(s
     until(lambda: output.exists() and output.read_text())
     (child,) = children_of(outer.pid)
     assert os.getsid(child) == child
-    tree.send(outer.pid, signal.SIGSTOP)
+    tree.signal_tree(outer.pid, signal.SIGSTOP)
     until(lambda: state_of(outer.pid) == state_of(child) == "T")
-    tree.send(outer.pid, signal.SIGCONT)
+    tree.signal_tree(outer.pid, signal.SIGCONT)
     until(lambda: state_of(outer.pid) == state_of(child) == "S")
-    tree.send(outer.pid, signal.SIGKILL)
+    tree.signal_tree(outer.pid, signal.SIGKILL)
     assert outer.wait(PATIENCE) == -9
     until(lambda: not state_of(child))
 
@@ -198,26 +198,30 @@ def test_cuts_are_made_in_each_direction_and_counted(site: Site) -> None:
     one, two, three = site.settle()
     network = site.lab.network
     everything = [(a, b) for a in site.nodes for b in site.nodes if a != b]
-    until(lambda: network.passing(everything) == dict.fromkeys(everything, True))
-    network.cut([(one, two), (two, three), (three, two)])
+    until(lambda: network.probe_reachability(everything) == dict.fromkeys(everything, True))
+    network.install_partition([(one, two), (two, three), (three, two)])
     expected = {pair: pair not in {(one, two), (two, three), (three, two)} for pair in everything}
-    until(lambda: network.passing(everything) == expected)
-    dropped = network.dropped()
+    until(lambda: network.probe_reachability(everything) == expected)
+    dropped = network.dropped_packet_counts()
     assert dropped.keys() == {(one, two), (two, three), (three, two)}
     assert all(dropped.values())
-    network.heal([(two, three), (three, two)])
-    until(lambda: network.passing(everything) == {pair: pair != (one, two) for pair in everything})
-    network.heal([(one, two)])
-    until(lambda: all(network.passing(everything).values()))
+    network.heal_partition([(two, three), (three, two)])
+    until(lambda: network.probe_reachability(everything) == {pair: pair != (one, two) for pair in everything})
+    network.heal_partition([(one, two)])
+    until(lambda: all(network.probe_reachability(everything).values()))
 
 
 def test_probes_tell_nothing_of_an_address_without_a_place(site: Site) -> None:
     one, *_ = site.settle()
-    home = site.lab.address(FIRST_HOME)
-    assert site.lab.network.passing([(one, home), (home, one)]) == {}
-    assert site.lab.network.connects(home, one, 80) is None
+    home = site.lab.address(FIRST_CLIENT_OCTET)
+    assert site.lab.network.probe_reachability([(one, home), (home, one)]) == {}
+    assert site.lab.network.can_connect(home, one, 80) is None
     site.start(home, "true")
-    until(lambda: site.lab.network.passing([(one, home), (home, one)]) == {(one, home): True, (home, one): True})
+    until(
+        lambda: (
+            site.lab.network.probe_reachability([(one, home), (home, one)]) == {(one, home): True, (home, one): True}
+        )
+    )
 
 
 def test_an_address_that_was_added_refuses_connections_before_anything_starts_there(site: Site) -> None:
@@ -230,9 +234,9 @@ def test_an_address_that_was_added_refuses_connections_before_anything_starts_th
 
 def test_times_are_taken_one_way(site: Site) -> None:
     one, two, _ = site.settle()
-    site.lab.network.cut([(one, two)])
+    site.lab.network.install_partition([(one, two)])
     took: dict[tuple[str, str], float] = {}
-    until(lambda: took.update(site.lab.network.times([(one, two), (two, one)], 0.2)) or took)
+    until(lambda: took.update(site.lab.network.probe_latencies_ms([(one, two), (two, one)], 0.2)) or took)
     assert took.keys() == {(two, one)}
     assert 0 < took[two, one] < 1000
 
@@ -262,22 +266,22 @@ def test_a_tcp_connection_is_silent_while_it_is_cut_and_goes_on_after_the_heal(s
     listening, heard = site.folder / "listening", site.folder / "heard"
     site.start(two, *python(ECHO, two), output=listening)
     until(lambda: listening.exists() and listening.read_text())
-    assert site.lab.network.passing([(one, two)]) == {}
+    assert site.lab.network.probe_reachability([(one, two)]) == {}
     site.start(one, *python(TALK, two), output=heard)
 
     def count() -> int:
         return heard.read_bytes().count(b"\n") if heard.exists() else 0
 
     until(lambda: count() > 10)
-    until(lambda: site.lab.network.connects(one, two, 80))
+    until(lambda: site.lab.network.can_connect(one, two, 80))
     both = [(one, two), (two, one)]
-    site.lab.network.cut(both)
-    until(lambda: site.lab.network.dropped()[one, two] > 1)  # it says something again, to no avail
+    site.lab.network.install_partition(both)
+    until(lambda: site.lab.network.dropped_packet_counts()[one, two] > 1)  # it says something again, to no avail
     during = count()
-    assert site.lab.network.passing(both) == dict.fromkeys(both, False)
-    assert site.lab.network.connects(one, two, 80) is False
+    assert site.lab.network.probe_reachability(both) == dict.fromkeys(both, False)
+    assert site.lab.network.can_connect(one, two, 80) is False
     assert count() == during
-    site.lab.network.heal(both)
+    site.lab.network.heal_partition(both)
     until(lambda: count() > during + 10)
     numbers = [int(line) for line in heard.read_text().splitlines()]
     assert numbers == list(range(len(numbers)))
@@ -287,45 +291,45 @@ def test_a_slow_link_takes_longer_in_its_direction_alone(site: Site) -> None:
     one, two, three = site.settle()
     network = site.lab.network
     everything = [(a, b) for a in site.nodes for b in site.nodes if a != b]
-    network.spoil([(one, two), (one, three)], {"delay": 0.1, "jitter": 0.05})
-    took = network.times(everything, PATIENCE)
+    network.add_impairment([(one, two), (one, three)], {"delay": 0.1, "jitter": 0.05})
+    took = network.probe_latencies_ms(everything, PATIENCE)
     assert {pair for pair, ms in took.items() if ms >= 100} >= {(one, two), (one, three)}
-    quickest = {pair: min(network.times([pair], PATIENCE)[pair] for _ in range(5)) for pair in everything}
+    quickest = {pair: min(network.probe_latencies_ms([pair], PATIENCE)[pair] for _ in range(5)) for pair in everything}
     assert {pair for pair, ms in quickest.items() if ms >= 100} == {(one, two), (one, three)}
-    until(lambda: all(network.passing(everything).values()))  # late is not lost
-    network.mend([(one, two), (one, three)], {"delay": 0.1, "jitter": 0.05})
-    until(lambda: max(network.times(everything, PATIENCE).values()) < 100)
+    until(lambda: all(network.probe_reachability(everything).values()))  # late is not lost
+    network.remove_impairment([(one, two), (one, three)], {"delay": 0.1, "jitter": 0.05})
+    until(lambda: max(network.probe_latencies_ms(everything, PATIENCE).values()) < 100)
 
 
 def test_delays_add_up_and_end_one_by_one(site: Site) -> None:
     one, two, _ = site.settle()
     network = site.lab.network
-    network.spoil([(one, two)], {"delay": 0.2, "jitter": 0})
-    network.spoil([(one, two), (two, one)], {"delay": 0.3, "jitter": 0})
-    assert network.times([(one, two)], PATIENCE)[one, two] >= 500
-    network.mend([(one, two)], {"delay": 0.2, "jitter": 0})
-    until(lambda: 300 <= network.times([(one, two)], PATIENCE)[one, two] < 500)
-    network.mend([(one, two), (two, one)], {"delay": 0.3, "jitter": 0})
-    until(lambda: network.times([(one, two)], PATIENCE)[one, two] < 300)
+    network.add_impairment([(one, two)], {"delay": 0.2, "jitter": 0})
+    network.add_impairment([(one, two), (two, one)], {"delay": 0.3, "jitter": 0})
+    assert network.probe_latencies_ms([(one, two)], PATIENCE)[one, two] >= 500
+    network.remove_impairment([(one, two)], {"delay": 0.2, "jitter": 0})
+    until(lambda: 300 <= network.probe_latencies_ms([(one, two)], PATIENCE)[one, two] < 500)
+    network.remove_impairment([(one, two), (two, one)], {"delay": 0.3, "jitter": 0})
+    until(lambda: network.probe_latencies_ms([(one, two)], PATIENCE)[one, two] < 300)
 
 
 def test_a_cut_holds_on_a_slow_link_also_for_what_was_said_before(site: Site) -> None:
     one, two, _ = site.settle()
     network = site.lab.network
-    network.spoil([(one, two)], {"delay": 0.1, "jitter": 0})
-    network.cut([(one, two)])
-    until(lambda: network.times([(one, two), (two, one)], 0.3).keys() == {(two, one)})
-    assert network.dropped()[one, two] > 0
-    network.heal([(one, two)])
-    until(lambda: network.passing([(one, two)]) == {(one, two): True})
+    network.add_impairment([(one, two)], {"delay": 0.1, "jitter": 0})
+    network.install_partition([(one, two)])
+    until(lambda: network.probe_latencies_ms([(one, two), (two, one)], 0.3).keys() == {(two, one)})
+    assert network.dropped_packet_counts()[one, two] > 0
+    network.heal_partition([(one, two)])
+    until(lambda: network.probe_reachability([(one, two)]) == {(one, two): True})
 
 
 def test_an_address_that_gets_its_place_later_is_slow_as_well(site: Site) -> None:
-    one, home = site.nodes[0], site.lab.address(FIRST_HOME)
+    one, home = site.nodes[0], site.lab.address(FIRST_CLIENT_OCTET)
     site.start(one, "true")
-    site.lab.network.spoil([(home, one), (one, home)], {"delay": 0.1, "jitter": 0})
+    site.lab.network.add_impairment([(home, one), (one, home)], {"delay": 0.1, "jitter": 0})
     site.start(home, "true")
-    assert min(site.lab.network.times([(home, one), (one, home)], PATIENCE).values()) >= 100
+    assert min(site.lab.network.probe_latencies_ms([(home, one), (one, home)], PATIENCE).values()) >= 100
 
 
 HEAR = """
@@ -348,7 +352,7 @@ with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as said:
 
 def test_packets_of_a_slow_link_keep_their_order(site: Site) -> None:
     one, two, _ = site.settle()
-    site.lab.network.spoil([(one, two)], {"delay": 0.005, "jitter": 0.02})
+    site.lab.network.add_impairment([(one, two)], {"delay": 0.005, "jitter": 0.02})
     output = site.folder / "heard"
     hearing = site.start(two, *python(HEAR, two), output=output)
     until(lambda: output.exists() and output.read_text())
@@ -365,7 +369,7 @@ def test_streams_are_whole_after_a_slow_link(site: Site) -> None:
     site.start(two, *python(ECHO, two), output=listening)
     until(lambda: listening.exists() and listening.read_text())
     site.start(one, "true")
-    site.lab.network.spoil([(one, two), (two, one)], {"delay": 0.005, "jitter": 0.005})
+    site.lab.network.add_impairment([(one, two), (two, one)], {"delay": 0.005, "jitter": 0.005})
     program = """
 import os, socket, sys, threading
 said, heard = os.urandom(1 << 22), bytearray()
@@ -380,15 +384,15 @@ print(heard == said)
 
 def test_links_are_quick_again_if_what_slows_them_ends_by_itself(site: Site) -> None:
     one, two, _ = site.settle()
-    site.lab.network.spoil([(one, two)], {"delay": 0.1, "jitter": 0})
+    site.lab.network.add_impairment([(one, two)], {"delay": 0.1, "jitter": 0})
     namespace = Path(f"/proc/{site.start(one, 'sleep', '1000').pid}/ns/user").readlink()
     (holding,) = set(processes_of("splitbrain.harness.net.netns.impairment_daemon")) & members_of(namespace)
     os.kill(holding, signal.SIGKILL)
-    until(lambda: site.lab.network.times([(one, two)], 0.05))
+    until(lambda: site.lab.network.probe_latencies_ms([(one, two)], 0.05))
     with pytest.raises(HostError, match="so the fault ended early"):
-        site.lab.network.mend([(one, two)], {"delay": 0.1, "jitter": 0})
-    site.lab.network.spoil([(one, two)], {"delay": 0.1, "jitter": 0})
-    assert site.lab.network.times([(one, two)], PATIENCE)[one, two] >= 100
+        site.lab.network.remove_impairment([(one, two)], {"delay": 0.1, "jitter": 0})
+    site.lab.network.add_impairment([(one, two)], {"delay": 0.1, "jitter": 0})
+    assert site.lab.network.probe_latencies_ms([(one, two)], PATIENCE)[one, two] >= 100
 
 
 def test_nodes_have_no_ipv6_address_that_would_get_round_a_cut(site: Site) -> None:
@@ -444,7 +448,7 @@ def test_the_death_of_a_keeper_that_had_stopped_is_heard_of(site: Site) -> None:
     keeper = int(fields_of(sleeping.pid)[1])
     os.kill(keeper, signal.SIGSTOP)
     with ThreadPoolExecutor(1) as pool:
-        asked = pool.submit(site.lab.network.passing, [])
+        asked = pool.submit(site.lab.network.probe_reachability, [])
         until(lambda: fields_of(keeper)[0] == "T")
         time.sleep(0.1)  # for the call to be sent
         os.kill(keeper, signal.SIGKILL)
@@ -461,13 +465,13 @@ def test_the_death_of_the_keeper_is_heard_of(site: Site) -> None:
     assert "the keeper of the local nodes has ended" in str(site.broken.pop())
     assert sleeping.wait(PATIENCE) == -9
     with pytest.raises(HostError, match="the keeper of the local nodes has ended"):
-        site.lab.network.passing([])
+        site.lab.network.probe_reachability([])
 
 
 HARNESS = """
 import os, sys
 from pathlib import Path
-from splitbrain.harness.net.local import NamespaceNetwork
+from splitbrain.harness.net.local_network import NamespaceNetwork
 from splitbrain.harness.util.errors import HostError
 try:
     lab = NamespaceNetwork(sys.stderr.buffer, print)
@@ -581,7 +585,7 @@ import sys
 from pathlib import Path
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.net.netns.unshare import isolate
-from splitbrain.harness.net.local import NamespaceNetwork
+from splitbrain.harness.net.local_network import NamespaceNetwork
 try:
     isolate()
 except HostError as error:

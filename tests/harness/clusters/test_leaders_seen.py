@@ -5,18 +5,20 @@ from __future__ import annotations
 from typing import Any
 
 from splitbrain.harness.adapters.client_daemon import NodeState
-from splitbrain.harness.cluster import SILENT, NodeEvent
-from splitbrain.harness.clusters.event_queue import Reports
-from splitbrain.harness.clusters.real import LeaderTracker
+from splitbrain.harness.cluster import LEADER_POLL_FAILED, NodeEvent
+from splitbrain.harness.clusters.real_cluster import LeaderTracker
+from splitbrain.harness.clusters.report_queue import ReportQueue
 
 
 def told(*said: tuple[str, int | None]) -> list[tuple[str, str, Any]]:
     """The events that follow from what nodes say, one after the other: the term in which each leads, None if it does not answer."""
-    reports = Reports()
+    reports = ReportQueue()
     tracker = LeaderTracker(reports)
     for node, term in said:
-        tracker.seen(node, NodeState(term is not None, term or 0, reports.start))
-    events = [report for report in reports.poll(0) if isinstance(report, NodeEvent) and report.kind != SILENT]
+        tracker.record_poll_result(node, NodeState(term is not None, term or 0, reports.start_ns))
+    events = [
+        report for report in reports.poll(0) if isinstance(report, NodeEvent) and report.kind != LEADER_POLL_FAILED
+    ]
     return [(event.kind, event.node, event.fields["term"]) for event in events]
 
 

@@ -10,225 +10,227 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from local_runs import (
-    NODES,
-    Watched,
-    adapter_of,
-    eventually,
-    fault,
-    is_running,
-    open_in,
-    processes_of,
-    started_in,
-    statuses,
-    write,
-)
 
 from splitbrain.harness.cluster import SERVES_AGAIN, ClusterError
-from splitbrain.harness.clusters.real import LiveCluster
-from splitbrain.harness.faults.catalog import SCHEDULED
-from splitbrain.harness.process.orphans import sweep_stale
+from splitbrain.harness.clusters.real_cluster import RealCluster
+from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
+from splitbrain.harness.process.orphans import kill_orphaned_processes
+from tests.support.harness.local_clusters import (
+    NODES,
+    ClusterObserver,
+    cluster_pids,
+    eventually,
+    find_processes_using,
+    is_running,
+    load_test_adapter,
+    make_fault,
+    make_write_request,
+    open_cluster_in,
+    read_node_statuses,
+)
 
 ISOLATED = 12  # ways by which a node and its clients reach the two others and theirs, or are reached
 
 
-def pid_of(watched: Watched, node: str) -> int:
+def pid_of(watched: ClusterObserver, node: str) -> int:
     return int(watched.cluster.nodes[node].pid)
 
 
-def test_every_node_answers_once_the_cluster_is_open(watched: Watched) -> None:
-    assert {node: status["id"] for node, status in statuses(watched.cluster).items() if status} == {
+def test_every_node_answers_once_the_cluster_is_open(watched: ClusterObserver) -> None:
+    assert {node: status["id"] for node, status in read_node_statuses(watched.cluster).items() if status} == {
         node: node for node in NODES
     }
 
 
-def test_the_families_of_faults_were_tried(watched: Watched) -> None:
+def test_the_families_of_faults_were_tried(watched: ClusterObserver) -> None:
     """What a cluster can do is found by trying, not by reading configuration."""
-    assert [watched.cluster.can(family) for family in SCHEDULED] == [None] * len(SCHEDULED)
-    refusal = watched.cluster.can("lie")
+    assert [watched.cluster.check_fault_support(family) for family in SCHEDULABLE_TYPES] == [None] * len(
+        SCHEDULABLE_TYPES
+    )
+    refusal = watched.cluster.check_fault_support("lie")
     assert refusal is not None
     assert refusal.reason == "clusters of real nodes have no such faults"
 
 
-def test_a_partition_bites_and_heals_with_evidence(watched: Watched) -> None:
+def test_a_partition_bites_and_heals_with_evidence(watched: ClusterObserver) -> None:
     """Quote: 'Each fault goes through requested -> installed -> shown to bite -> healed -> shown healed, with evidence'."""
-    leader = watched.leader()
-    since = len(watched.seen)
-    alone = fault("partition", "isolate-leader", "leader")
+    leader = watched.await_leader()
+    since = len(watched.reports)
+    alone = make_fault("partition", "isolate-leader", "leader")
     watched.inject(alone)
-    bitten = watched.phase(alone, "bitten")
+    bitten = watched.await_phase(alone, "bitten")
     others = [node for node in NODES if node != leader]
     assert bitten.resolved["edges"] == sorted([(leader, each) for each in others] + [(each, leader) for each in others])
     assert bitten.evidence["probes_blocked"] == ISOLATED
     assert set(bitten.evidence["packets_dropped"]) == {f"{a}>{b}" for a, b in bitten.resolved["edges"]}
     assert bitten.evidence["packets_dropped"][f"{leader}>{others[0]}"] > 0
-    assert watched.event("leader-elected", since).node in others
-    assert all(statuses(watched.cluster).values())  # the harness itself is never cut off
+    assert watched.await_event("leader-elected", since).node in others
+    assert all(read_node_statuses(watched.cluster).values())  # the harness itself is never cut off
     watched.heal(alone)
-    assert watched.phase(alone, "heal-shown").evidence["probes_passed"] == ISOLATED
+    assert watched.await_phase(alone, "heal-shown").evidence["probes_passed"] == ISOLATED
     assert watched.phases(alone) == ["requested", "installed", "bitten", "healed", "heal-shown"]
-    eventually(lambda: watched.leader() in others, "the old leader follows the new one")
+    eventually(lambda: watched.await_leader() in others, "the old leader follows the new one")
 
 
 @pytest.mark.parametrize("direction", ["deaf", "mute"])
-def test_a_one_way_cut_leaves_the_other_way_whole(watched: Watched, direction: str) -> None:
-    one_way = fault("partition", "one-way", "leader", direction=direction)
+def test_a_one_way_cut_leaves_the_other_way_whole(watched: ClusterObserver, direction: str) -> None:
+    one_way = make_fault("partition", "one-way", "leader", direction=direction)
     watched.inject(one_way)
-    evidence = watched.phase(one_way, "bitten").evidence
+    evidence = watched.await_phase(one_way, "bitten").evidence
     assert evidence["probes_blocked"] == ISOLATED / 2
     assert evidence["probes_passed_the_other_way"] == ISOLATED / 2
     watched.heal(one_way)
-    watched.phase(one_way, "heal-shown")
+    watched.await_phase(one_way, "heal-shown")
 
 
-def test_a_delay_is_shown_by_what_probes_take(watched: Watched) -> None:
-    leader = watched.leader()
-    slow = fault("delay", "slow-leader", "leader", delay_ms=80, jitter_ms=15)
+def test_a_delay_is_shown_by_what_probes_take(watched: ClusterObserver) -> None:
+    leader = watched.await_leader()
+    slow = make_fault("delay", "slow-leader", "leader", delay_ms=80, jitter_ms=15)
     watched.inject(slow)
-    evidence = watched.phase(slow, "bitten").evidence
+    evidence = watched.await_phase(slow, "bitten").evidence
     assert evidence["median_ms_before"] < 80 <= evidence["least_ms_during"] <= evidence["median_ms_during"]
     began = watched.cluster.now()
     other = next(place for place, node in enumerate(NODES) if node != leader)
-    attempts = watched.do(write(other, leader, 7, 10.0)).attempts
+    attempts = watched.run_request(make_write_request(other, leader, 7, 10.0)).attempts
     assert attempts[-1].status == 200
     # There and back by the client's link; and, if it still leads, there and back between the leader and a majority.
     led = [attempt.node for attempt in attempts] == [leader]
     assert watched.cluster.now() - began >= (320_000_000 if led else 160_000_000), attempts
     watched.heal(slow)
-    assert watched.phase(slow, "heal-shown").evidence["median_ms_after"] < 80
+    assert watched.await_phase(slow, "heal-shown").evidence["median_ms_after"] < 80
     assert watched.phases(slow) == ["requested", "installed", "bitten", "healed", "heal-shown"]
 
 
-def test_clients_are_cut_off_with_their_home_node(watched: Watched) -> None:
+def test_clients_are_cut_off_with_their_home_node(watched: ClusterObserver) -> None:
     """Quote (fault model): 'Clients stand beside their home node and are cut off with it'."""
-    first = fault("partition", "isolate-one")  # the first of the order: n1
+    first = make_fault("partition", "isolate-one")  # the first of the order: n1
     watched.inject(first)
-    watched.phase(first, "bitten")
-    beside = watched.do(write(0, "n2", 1, 0.5))
+    watched.await_phase(first, "bitten")
+    beside = watched.run_request(make_write_request(0, "n2", 1, 0.5))
     assert [attempt.node for attempt in beside.attempts if attempt.status] == []
-    assert watched.do(write(1, "n2", 2, 10.0)).attempts[-1].status == 200
+    assert watched.run_request(make_write_request(1, "n2", 2, 10.0)).attempts[-1].status == 200
     watched.heal(first)
-    watched.phase(first, "heal-shown")
-    assert watched.do(write(0, "n2", 3, 10.0)).attempts[-1].status == 200
+    watched.await_phase(first, "heal-shown")
+    assert watched.run_request(make_write_request(0, "n2", 3, 10.0)).attempts[-1].status == 200
 
 
-def test_a_kill_is_shown_by_the_wait_status_and_its_heal_by_another_process(watched: Watched) -> None:
+def test_a_kill_is_shown_by_the_wait_status_and_its_heal_by_another_process(watched: ClusterObserver) -> None:
     """Quote (fault model): 'SIGKILL, and after a while a restart on the same disk'."""
-    assert watched.do(write(1, "n2", 41, 10.0)).attempts[-1].status == 200
+    assert watched.run_request(make_write_request(1, "n2", 41, 10.0)).attempts[-1].status == 200
     before = {node: pid_of(watched, node) for node in NODES}
-    since = len(watched.seen)
-    everybody = fault("kill", "kill", "all", stagger_ns=5_000_000)
+    since = len(watched.reports)
+    everybody = make_fault("kill", "kill", "all", stagger_ns=5_000_000)
     watched.inject(everybody)
-    bitten = watched.phase(everybody, "bitten")
+    bitten = watched.await_phase(everybody, "bitten")
     assert bitten.evidence == {"wait_status": dict.fromkeys(NODES, "killed by signal 9"), "pids": before}
-    assert statuses(watched.cluster) == dict.fromkeys(NODES)
-    refused = watched.do(write(1, "n3", 42, 2.0)).attempts
+    assert read_node_statuses(watched.cluster) == dict.fromkeys(NODES)
+    refused = watched.run_request(make_write_request(1, "n3", 42, 2.0)).attempts
     assert ("n3", "connect-failed", False) in {(attempt.node, attempt.error, attempt.sent) for attempt in refused}
     watched.heal(everybody)
-    answering = watched.phase(everybody, "heal-shown").evidence["pids_answering"]
+    answering = watched.await_phase(everybody, "heal-shown").evidence["pids_answering"]
     assert answering == {node: pid_of(watched, node) for node in NODES}
     assert not set(answering.values()) & set(before.values())
-    assert watched.event("started", since).fields["last"] > 0
-    assert "process-exited" not in {getattr(report, "kind", "") for report in watched.seen}
+    assert watched.await_event("started", since).fields["last"] > 0
+    assert "process-exited" not in {getattr(report, "kind", "") for report in watched.reports}
 
 
-def test_a_pause_is_shown_by_the_kernels_state_and_a_request_without_an_answer(watched: Watched) -> None:
-    leader = watched.leader()
-    stopped = fault("pause", "pause", "leader")
+def test_a_pause_is_shown_by_the_kernels_state_and_a_request_without_an_answer(watched: ClusterObserver) -> None:
+    leader = watched.await_leader()
+    stopped = make_fault("pause", "pause", "leader")
     watched.inject(stopped)
-    bitten = watched.phase(stopped, "bitten")
+    bitten = watched.await_phase(stopped, "bitten")
     assert bitten.evidence == {"state": {leader: "T"}}
-    assert statuses(watched.cluster)[leader] is None
+    assert read_node_statuses(watched.cluster)[leader] is None
     watched.heal(stopped)
-    assert watched.phase(stopped, "heal-shown").evidence == {"answering": [leader]}
+    assert watched.await_phase(stopped, "heal-shown").evidence == {"answering": [leader]}
 
 
-def test_a_stopped_process_can_be_killed_and_starts_again_as_one_that_runs(watched: Watched) -> None:
-    stopped, killed = fault("pause", "pause", "n2"), fault("kill", "kill", "n2")
+def test_a_stopped_process_can_be_killed_and_starts_again_as_one_that_runs(watched: ClusterObserver) -> None:
+    stopped, killed = make_fault("pause", "pause", "n2"), make_fault("kill", "kill", "n2")
     watched.inject(stopped)
-    watched.phase(stopped, "bitten")
+    watched.await_phase(stopped, "bitten")
     watched.inject(killed)
-    watched.phase(killed, "bitten")
+    watched.await_phase(killed, "bitten")
     watched.heal(killed)
-    watched.phase(killed, "heal-shown")  # while the pause goes on
+    watched.await_phase(killed, "heal-shown")  # while the pause goes on
     watched.heal(stopped)
-    watched.phase(stopped, "heal-shown")
+    watched.await_phase(stopped, "heal-shown")
 
 
-def test_a_node_that_ends_by_itself_is_reported_with_its_last_lines(watched: Watched) -> None:
-    since = len(watched.seen)
+def test_a_node_that_ends_by_itself_is_reported_with_its_last_lines(watched: ClusterObserver) -> None:
+    since = len(watched.reports)
     os.kill(pid_of(watched, "n3"), signal.SIGTERM)
-    exited = watched.event("process-exited", since, "n3")
+    exited = watched.await_event("process-exited", since, "n3")
     assert exited.fields["code"] == 0
     last_lines = exited.fields["last_lines"]  # a leader hands its office over between the two
     assert any("SIGTERM" in line for line in last_lines)
     assert last_lines[-1].startswith("n3: stopping: ")
     assert (exited.fields["crashed"], "starts_again" in exited.fields) == (True, False)
     watched.cluster.nodes["n3"].start()
-    watched.event("ready", since, "n3")
+    watched.await_event("ready", since, "n3")
 
 
-def test_a_node_that_ends_by_itself_is_started_again_as_a_supervisor_would(watched: Watched) -> None:
+def test_a_node_that_ends_by_itself_is_started_again_as_a_supervisor_would(watched: ClusterObserver) -> None:
     """Of a store that counts on it, an end is no crash."""
-    watched.cluster.supervise()
+    watched.cluster.enable_automatic_restarts()
     adapter = watched.cluster.adapter
     for fails_fast in (False, True):
-        offer = msgspec.structs.replace(adapter.offer, fails_fast=fails_fast)
-        watched.cluster.adapter = msgspec.structs.replace(adapter, offer=offer)
-        since = len(watched.seen)
+        offer = msgspec.structs.replace(adapter.capabilities, fails_fast=fails_fast)
+        watched.cluster.adapter = msgspec.structs.replace(adapter, capabilities=offer)
+        since = len(watched.reports)
         os.kill(pid_of(watched, "n3"), signal.SIGTERM)
-        exited = watched.event("process-exited", since, "n3")
+        exited = watched.await_event("process-exited", since, "n3")
         assert (exited.fields["starts_again"], exited.fields["crashed"]) == (True, not fails_fast)
-        watched.event(SERVES_AGAIN, since, "n3")
+        watched.await_event(SERVES_AGAIN, since, "n3")
 
 
-def test_a_line_that_a_kill_has_torn_does_not_hide_the_next_one(watched: Watched) -> None:
-    since = len(watched.seen)
+def test_a_line_that_a_kill_has_torn_does_not_hide_the_next_one(watched: ClusterObserver) -> None:
+    since = len(watched.reports)
     process = watched.cluster.nodes["n2"]
     process.kill()
     process.await_exit()
     with (process.folder / "events.jsonl").open("ab") as file:
         file.write(b'{"v":1,"t":12345,"no')
     process.start()
-    watched.event("started", since, "n2")
+    watched.await_event("started", since, "n2")
 
 
 # --- the end of a cluster --------------------------------------------------------------------------------------------
 
 
-def note_of(cache: Path, cluster: LiveCluster) -> Path:
+def note_of(cache: Path, cluster: RealCluster) -> Path:
     """The file that names a run's processes for as long as there are any."""
-    return cache / "splitbrain" / "runs" / f"{cluster.backend.run}.json"
+    return cache / "splitbrain" / "runs" / f"{cluster.backend.run_id}.json"
 
 
 def test_closing_leaves_nothing_even_in_the_middle_of_faults(cache: Path, tmp_path: Path) -> None:
-    cluster = open_in(tmp_path)
-    watched = Watched(cluster)
-    faults = [fault("kill", "kill", "n1"), fault("pause", "pause", "n2"), fault("partition", "halves")]
+    cluster = open_cluster_in(tmp_path)
+    watched = ClusterObserver(cluster)
+    faults = [make_fault("kill", "kill", "n1"), make_fault("pause", "pause", "n2"), make_fault("partition", "halves")]
     for each in faults:
         cluster.inject(each)
-    watched.phase(faults[0], "bitten")
-    watched.phase(faults[1], "installed")
-    assert len(processes_of(tmp_path)) == 2
+    watched.await_phase(faults[0], "bitten")
+    watched.await_phase(faults[1], "installed")
+    assert len(find_processes_using(tmp_path)) == 2
     assert note_of(cache, cluster).exists()
-    pids = started_in(cluster)
+    pids = cluster_pids(cluster)
     cluster.close()
     cluster.close()
-    assert processes_of(tmp_path) == []
+    assert find_processes_using(tmp_path) == []
     assert not any(map(is_running, pids))
     assert not note_of(cache, cluster).exists()
     with pytest.raises(ClusterError, match="the cluster is being closed"):
         cluster.nodes["n1"].start()  # as a fault would whose heal comes late
-    assert processes_of(tmp_path) == []
+    assert find_processes_using(tmp_path) == []
 
 
 def test_the_death_of_the_network_is_reported_and_the_close_leaves_nothing(cache: Path, tmp_path: Path) -> None:
     """A part of ours that dies must not accuse the store."""
-    cluster = open_in(tmp_path)
-    pids = started_in(cluster)
+    cluster = open_cluster_in(tmp_path)
+    pids = cluster_pids(cluster)
     os.kill(parent_of(pids[0]), signal.SIGKILL)
     with pytest.raises(ClusterError, match=r"the keeper of the local nodes has ended|runs the clients of .* died"):
-        Watched(cluster).until(lambda _: False)
+        ClusterObserver(cluster).await_report(lambda _: False)
     cluster.close()
     assert not any(map(is_running, pids))
     assert not note_of(cache, cluster).exists()
@@ -241,8 +243,8 @@ def parent_of(pid: int) -> int:
 def test_a_part_that_cannot_be_ended_keeps_no_other_from_its_end(
     cache: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = open_in(tmp_path)
-    pids = started_in(cluster)
+    cluster = open_cluster_in(tmp_path)
+    pids = cluster_pids(cluster)
 
     def refused() -> None:
         raise OSError("not today")
@@ -277,28 +279,28 @@ def test_a_harness_that_is_killed_leaves_no_process(cache: Path, tmp_path: Path)
     harness.wait()
     eventually(lambda: not any(map(is_running, pids)), "the end of nodes and clients")
     assert len(list((cache / "splitbrain" / "runs").glob("*.json"))) >= 1
-    sweep_stale()
-    assert processes_of(tmp_path) == []
+    kill_orphaned_processes()
+    assert find_processes_using(tmp_path) == []
 
 
 def test_a_node_that_dies_at_its_start_is_an_error_with_its_last_words(cache: Path, tmp_path: Path) -> None:
     before = set((cache / "splitbrain" / "runs").glob("*"))
     with pytest.raises(ClusterError, match=r"^see nodes/n([123])/stderr.log: n\1 exited with 1; .*: no disk, no node$"):
-        open_in(tmp_path, adapter_of("DiesAtOnce"))
-    assert processes_of(tmp_path) == []
+        open_cluster_in(tmp_path, load_test_adapter("DiesAtOnce"))
+    assert find_processes_using(tmp_path) == []
     assert set((cache / "splitbrain" / "runs").glob("*")) == before
 
 
 def test_an_interrupt_while_the_cluster_comes_up_leaves_nothing(
     cache: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def interrupted(_: LiveCluster) -> None:
-        eventually(lambda: len(processes_of(tmp_path)) == len(NODES), "all nodes")
+    def interrupted(_: RealCluster) -> None:
+        eventually(lambda: len(find_processes_using(tmp_path)) == len(NODES), "all nodes")
         raise KeyboardInterrupt
 
     before = set((cache / "splitbrain" / "runs").glob("*"))
-    monkeypatch.setattr(LiveCluster, "await_ready", interrupted)
+    monkeypatch.setattr(RealCluster, "await_ready", interrupted)
     with pytest.raises(KeyboardInterrupt):
-        open_in(tmp_path)
-    assert processes_of(tmp_path) == []
+        open_cluster_in(tmp_path)
+    assert find_processes_using(tmp_path) == []
     assert set((cache / "splitbrain" / "runs").glob("*")) == before

@@ -11,9 +11,9 @@ import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault, Trigger
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import scenario_of
+from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.runner.run import run_scenario
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
 
 MILLISECOND = 1_000_000
 MOST_LATE = 300 * MILLISECOND  # sooner than anybody else could be elected
@@ -36,7 +36,7 @@ def test_whoever_is_elected_second_is_killed_three_milliseconds_later(tmp_path: 
         fault("f5", "pause", "actor", Trigger(on="appended", nth=100), 0.5),
     )
     plan = Plan(nodes=3, seconds=10.0, rate=100.0, concurrency=6, faults=("kill", "pause"), out=str(tmp_path))
-    record = run_scenario(msgspec.structs.replace(scenario_of(plan), faults=schedule), Quiet())
+    record = run_scenario(msgspec.structs.replace(generate_scenario(plan), faults=schedule), SilentProgress())
     steps = {(each["fault"], each["phase"]): each for each in lines(record.run, "faults.jsonl")}
     elections = [each for each in lines(record.run, "cluster.jsonl") if each["kind"] == "leader-elected"]
     second = [each for each in elections if each["t"] >= 0][1]

@@ -8,10 +8,10 @@ import time
 from pathlib import Path
 
 from splitbrain.harness.cluster import NodeEvent
-from splitbrain.harness.clusters.event_queue import Reports
-from splitbrain.harness.clusters.log_tailer import EventTail
-from splitbrain.harness.nodes.log_timestamps import LOG_TIMES, NOTES_BEGIN, timed_lines
-from splitbrain.harness.nodes.node import ClusterNode
+from splitbrain.harness.clusters.log_tailer import LogTailer
+from splitbrain.harness.clusters.report_queue import ReportQueue
+from splitbrain.harness.nodes.cluster_node import ClusterNode
+from splitbrain.harness.nodes.log_timestamps import LOG_TIMES_FILE, LOG_TIMES_START_EVENT, read_timestamped_lines
 
 
 class Running:
@@ -24,24 +24,24 @@ class Running:
 
 
 def test_lines_are_stamped_by_the_clock_of_the_cluster(tmp_path: Path) -> None:
-    reports = Reports()
+    reports = ReportQueue()
     node = ClusterNode("n1", "", tmp_path, Running())  # type: ignore[arg-type]
     (tmp_path / "data").mkdir()
     log = tmp_path / "stdout.log"
     log.write_text("early\n")
-    tail = EventTail([node], {}, lambda _: None, lambda _: None, reports)
-    while not (tmp_path / LOG_TIMES).exists():
+    tail = LogTailer([node], {}, lambda _: None, lambda _: None, reports)
+    while not (tmp_path / LOG_TIMES_FILE).exists():
         time.sleep(0.001)
     before = reports.now()
     with log.open("a") as file:
         file.write("late\n")
     tail.close()
-    lines = list(timed_lines(tmp_path, 0, reports.now()))
+    lines = list(read_timestamped_lines(tmp_path, 0, reports.now()))
     assert [text for _, _, text in lines] == ["early", "late"]
     assert lines[0][0] <= before <= lines[1][0]
     (begin,) = reports.poll(0)
     assert isinstance(begin, NodeEvent)
-    assert (begin.kind, begin.fields) == (NOTES_BEGIN, {"clock": begin.at})
+    assert (begin.kind, begin.fields) == (LOG_TIMES_START_EVENT, {"clock": begin.at})
 
 
 class Exiting:
@@ -67,7 +67,7 @@ def test_each_exit_of_a_restarted_node_is_reported_once(tmp_path: Path) -> None:
     machine = Exiting()
     node = ClusterNode("n1", "", tmp_path, machine)  # type: ignore[arg-type]
     died: queue.SimpleQueue[ClusterNode] = queue.SimpleQueue()
-    tail = EventTail([node], {}, lambda _: None, died.put, Reports())
+    tail = LogTailer([node], {}, lambda _: None, died.put, ReportQueue())
     for _ in range(3):
         node.start()
         machine.has_exited.set()

@@ -8,37 +8,40 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from stage import Stage
 
-from splitbrain.harness.adapters import admin
-from splitbrain.harness.adapters.admin import Operator
+from splitbrain.harness.adapters import cluster_operator
+from splitbrain.harness.adapters.cluster_operator import ClusterOperator
 from splitbrain.harness.adapters.loader import AdapterError, AdapterProgrammingError
 from splitbrain.harness.adapters.operator_calls import OperatorCalls
-from splitbrain.harness.cluster import NANOSECONDS, Fault, Leaders
-from splitbrain.harness.clusters.nemesis import Agent
-from splitbrain.harness.faults import transfer
+from splitbrain.harness.cluster import NANOSECONDS, Fault, LeaderHistory
+from splitbrain.harness.clusters.nemesis import Nemesis
+from splitbrain.harness.faults import leadership_transfer
 from splitbrain.harness.util.errors import HostError
+from tests.support.harness.fault_fixture import FaultFixture
 
 METHODS = ("leads", "hand_over")
 
 
-def agent_of(stage: Stage, ask: Callable[..., Any] = lambda *_: None) -> Agent:
-    return Agent(stage.context_with(Operator(tuple(stage.nodes), METHODS, ask)), print, pytest.fail)
+def agent_of(stage: FaultFixture, ask: Callable[..., Any] = lambda *_: None) -> Nemesis:
+    return Nemesis(stage.context_with(ClusterOperator(tuple(stage.nodes), METHODS, ask)), print, pytest.fail)
 
 
-def test_partitions_are_refused_where_probes_are(stage: Stage) -> None:
+def test_partitions_are_refused_where_probes_are(stage: FaultFixture) -> None:
     agent = agent_of(stage)
-    assert agent.refusal("partition") == ""
-    stage.network.refused = HostError("no probe today")
-    assert agent.refusal("partition") == "no probe today"
-    assert stage.network.cut_now == set()
+    assert agent.unsupported_reason("partition") == ""
+    stage.network.probe_error = HostError("no probe today")
+    assert agent.unsupported_reason("partition") == "no probe today"
+    assert stage.network.blocked_pairs == set()
 
 
-def test_what_an_adapter_has_no_method_for_is_refused(stage: Stage) -> None:
-    assert agent_of(stage).refusal("snapshot") == "the adapter of this store has no method position or take_snapshot"
+def test_what_an_adapter_has_no_method_for_is_refused(stage: FaultFixture) -> None:
+    assert (
+        agent_of(stage).unsupported_reason("snapshot")
+        == "the adapter of this store has no method position or take_snapshot"
+    )
 
 
-def test_a_cluster_that_has_just_started_may_take_its_time_to_elect_a_leader(stage: Stage) -> None:
+def test_a_cluster_that_has_just_started_may_take_its_time_to_elect_a_leader(stage: FaultFixture) -> None:
     """A run with transfers was refused because it began before the first election had ended."""
     looks = itertools.count()
 
@@ -47,18 +50,18 @@ def test_a_cluster_that_has_just_started_may_take_its_time_to_elect_a_leader(sta
             return int(node == "n1" and next(looks) > 3)
         return arguments[0]
 
-    assert agent_of(stage, ask).refusal("transfer") == ""
+    assert agent_of(stage, ask).unsupported_reason("transfer") == ""
 
 
-def test_where_nobody_ever_leads_nobody_can_be_asked(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admin, "PATIENCE_SECONDS", 0.0)
-    assert agent_of(stage).refusal("transfer") == "no leader was found in 0 s"
+def test_where_nobody_ever_leads_nobody_can_be_asked(stage: FaultFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cluster_operator, "PATIENCE_SECONDS", 0.0)
+    assert agent_of(stage).unsupported_reason("transfer") == "no leader was found in 0 s"
 
 
 def operator_with(stage, adapter, stop_run=pytest.fail, now=lambda: 0):
     """An operator whose calls go to `adapter(node, method, *arguments)`."""
-    calls = OperatorCalls(adapter, now, stop_run, tempo=1.0)
-    return Operator(tuple(stage.nodes), METHODS, calls.call, calls.recent_errors)
+    calls = OperatorCalls(adapter, now, stop_run, time_scale=1.0)
+    return ClusterOperator(tuple(stage.nodes), METHODS, calls.call, calls.recent_errors)
 
 
 def test_a_refused_transfer_names_the_contract_and_the_exception(stage):
@@ -67,7 +70,9 @@ def test_a_refused_transfer_names_the_contract_and_the_exception(stage):
             return node == "n1"
         raise AdapterError("OSError: no such server (mine.py:9, in hand_over)")
 
-    refusal = Agent(stage.context_with(operator_with(stage, adapter)), print, pytest.fail).refusal("transfer")
+    refusal = Nemesis(stage.context_with(operator_with(stage, adapter)), print, pytest.fail).unsupported_reason(
+        "transfer"
+    )
     assert "hand_over must change nothing" in refusal
     assert "hand_over(n1, 'n1') failed: OSError: no such server (mine.py:9, in hand_over)" in refusal
 
@@ -75,8 +80,8 @@ def test_a_refused_transfer_names_the_contract_and_the_exception(stage):
 def run_transfer(stage, operator):
     """Returns the evidence of each phase of a transfer fault."""
     steps = queue.SimpleQueue()
-    agent = Agent(stage.context_with(operator), lambda _id, phase, _to, evidence: steps.put((phase, evidence)), print)
-    agent.inject(Fault("t", "transfer", "transfer", ("leader",), {"order": ("n1", "n2")}, 0, 0), Leaders(1, "n1"))
+    agent = Nemesis(stage.context_with(operator), lambda _id, phase, _to, evidence: steps.put((phase, evidence)), print)
+    agent.inject(Fault("t", "transfer", "transfer", ("leader",), {"order": ("n1", "n2")}, 0, 0), LeaderHistory(1, "n1"))
     agent.heal("t")
     phases = {}
     while "heal-shown" not in phases:
@@ -85,7 +90,7 @@ def run_transfer(stage, operator):
 
 
 def test_a_transfer_without_effect_shows_the_exception_of_the_adapter(stage, monkeypatch):
-    monkeypatch.setattr(transfer, "PATIENCE_SECONDS", 0.0)
+    monkeypatch.setattr(leadership_transfer, "PATIENCE_SECONDS", 0.0)
 
     def adapter(node, method, *_, seconds):
         if method == "leads":
@@ -99,7 +104,7 @@ def test_a_transfer_without_effect_shows_the_exception_of_the_adapter(stage, mon
 
 
 def test_a_transfer_takes_effect_in_a_store_without_terms(stage, monkeypatch):
-    monkeypatch.setattr(transfer, "PATIENCE_SECONDS", 1.0)
+    monkeypatch.setattr(leadership_transfer, "PATIENCE_SECONDS", 1.0)
     leaders = ["n1"]
 
     def adapter(node, method, *_, seconds):

@@ -7,17 +7,17 @@ import sys
 from pathlib import Path
 
 import pytest
-from documents import PAGES, steps
-from source_tree import ROOT
 
 from splitbrain.harness.adapters import skeleton
-from splitbrain.harness.adapters.catalog import missing
+from splitbrain.harness.adapters.catalog import find_missing_programs
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.disk.client import KeptDisks
-from splitbrain.harness.disk.interface import fits_pattern
-from splitbrain.harness.testing import leased
+from splitbrain.harness.disk.daemon_client import DiskDaemonClient
+from splitbrain.harness.disk.interface import point_matches_pattern
+from splitbrain.harness.testing import open_test_cluster
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.testing import Recorder, Unknown
+from tests.support.document_steps import PAGES, steps
+from tests.support.source_tree import ROOT
 
 SYNC = "sync log.jsonl"
 # The example store, which also replaces a metadata file at each start, and removes the old one too early.
@@ -35,7 +35,7 @@ def lease_store(folder, **mark):
     source = Path(skeleton.__file__).parent
     shutil.copy(source / "adapter.py", folder / "my_store.py")
     (folder / "store.py").write_text((source / "store.py").read_text().replace("\nrecover()\n", REPLACE_METADATA))
-    return leased({"system": str(folder / "my_store.py"), "nodes": 1, **mark}, folder, Recorder())
+    return open_test_cluster({"system": str(folder / "my_store.py"), "nodes": 1, **mark}, folder, Recorder())
 
 
 @pytest.fixture(scope="module")
@@ -86,7 +86,7 @@ class TestHold:
         """A fault that has cut the power leaves a disk that no longer follows each sync."""
         expected = []
         with store.fault("pause"):
-            monkeypatch.setattr(KeptDisks, "expect_cut", lambda _disks, node: expected.append(node))
+            monkeypatch.setattr(DiskDaemonClient, "expect_cut", lambda _disks, node: expected.append(node))
         assert expected == ["n1"]
 
     def test_a_failed_sync_reaches_the_store(self, store):
@@ -171,12 +171,12 @@ def test_without_the_mark_a_node_can_restart_but_has_no_crash_points(tmp_path):
     ],
 )
 def test_a_pattern_matches_the_end_of_a_path(point, pattern, fits):
-    assert fits_pattern(point, pattern) == fits
+    assert point_matches_pattern(point, pattern) == fits
 
 
 @pytest.mark.thorough
 def test_the_example_of_the_manual_passes_on_the_installed_etcd(tmp_path):
-    if missing("etcd"):
+    if find_missing_programs("etcd"):
         pytest.skip("etcd is not installed")
     (example,) = (step for step in steps(PAGES["docs/pytest.md"]) if getattr(step, "name", None) == "test_etcd.py")
     (tmp_path / example.name).write_text(example.content)

@@ -10,7 +10,7 @@ from typing import NoReturn
 import pytest
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.clusters import local
+from splitbrain.harness.clusters import local_cluster
 from splitbrain.harness.commands import doctor
 from splitbrain.harness.net.netns import unshare
 from splitbrain.harness.util.errors import HostError
@@ -41,22 +41,22 @@ def test_an_unreadable_sysctl_does_not_hide_the_remedy(ubuntu: Path) -> None:
     (ubuntu / "unprivileged_userns_clone").unlink()
     (ubuntu / "unprivileged_userns_clone").mkdir()  # even root cannot read this
     with pytest.raises(HostError, match=f"no network namespace within it.*{REMEDY}$"):
-        unshare.isolate()
+        unshare.enter_new_namespaces()
 
 
 @pytest.mark.usefixtures("ubuntu")
 def test_a_container_on_ubuntu_gets_both_remedies(tmp_path: Path) -> None:
     (tmp_path / ".containerenv").touch()
     with pytest.raises(HostError, match=f"{REMEDY}.*seccomp=unconfined"):
-        unshare.isolate()
+        unshare.enter_new_namespaces()
 
 
 @pytest.mark.usefixtures("ubuntu")
 def test_doctor_succeeds_and_explains_how_to_get_disk_faults(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(local, "NamespaceNetwork", lambda *_: unshare.isolate())
-    monkeypatch.setattr(doctor, "OPENERS", {"local": local.open_local})
+    monkeypatch.setattr(local_cluster, "NamespaceNetwork", lambda *_: unshare.enter_new_namespaces())
+    monkeypatch.setattr(doctor, "OPENERS", {"local": local_cluster.open_local_cluster})
     status = run_command_line(["doctor", "--json"])
     findings = {finding["what"]: finding for finding in json.loads(capsys.readouterr().out)["findings"]}
     assert status == 0
@@ -67,4 +67,4 @@ def test_doctor_succeeds_and_explains_how_to_get_disk_faults(
 
 @pytest.mark.parametrize("broken", ["cluster", "partition", "kill"])
 def test_doctor_fails_if_a_default_run_cannot_work(broken: str) -> None:
-    assert not doctor._can_run_with_defaults([doctor.DoctorCheck(f"local {broken}", works=False, says="")])
+    assert not doctor._can_run_with_defaults([doctor.DoctorCheck(f"local {broken}", works=False, message="")])

@@ -7,16 +7,17 @@ import re
 from pathlib import Path
 
 import pytest
-from command_line import Splitbrain
-from recorded_run import BROKEN, write_broken_run, write_run
 
-OTHER = f"the run was a violation for another reason than its history: safety: {BROKEN} (see "
+from tests.support.harness.cli import RunCli
+from tests.support.harness.sample_run_folder import BROKEN_INVARIANT, write_broken_invariant_run, write_run_folder
+
+OTHER = f"the run was a violation for another reason than its history: safety: {BROKEN_INVARIANT} (see "
 
 
 @pytest.fixture(scope="module")
 def recorded(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
     """The lines of a run's history; beside it lies all else that the run wrote."""
-    folder = write_run(tmp_path_factory.mktemp("recorded") / "run", seconds=1.0, rate=100)
+    folder = write_run_folder(tmp_path_factory.mktemp("recorded") / "run", seconds=1.0, rate=100)
     return [(folder / "run.json").read_text(), *(folder / "history.jsonl").read_text().splitlines()]
 
 
@@ -31,7 +32,7 @@ def recorded(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
     ],
 )
 def test_a_damaged_history_is_refused_with_the_line(
-    splitbrain: Splitbrain, recorded: list[str], tmp_path: Path, pattern: str, instead: str, says: str
+    splitbrain: RunCli, recorded: list[str], tmp_path: Path, pattern: str, instead: str, says: str
 ) -> None:
     facts, *lines = recorded
     (tmp_path / "run.json").write_text(facts)
@@ -44,8 +45,8 @@ def test_a_damaged_history_is_refused_with_the_line(
     assert answered.stderr.startswith(f"splitbrain: {history}: line 51: {says}")
 
 
-def test_a_valid_history_does_not_hide_why_the_run_was_a_violation(splitbrain: Splitbrain, tmp_path: Path) -> None:
-    folder = write_broken_run(tmp_path / "run")
+def test_a_valid_history_does_not_hide_why_the_run_was_a_violation(splitbrain: RunCli, tmp_path: Path) -> None:
+    folder = write_broken_invariant_run(tmp_path / "run")
     (folder / "report.html").touch()
     answered = splitbrain("check", str(folder))
     assert answered.returncode == 0
@@ -61,8 +62,8 @@ def test_a_valid_history_does_not_hide_why_the_run_was_a_violation(splitbrain: S
     assert OTHER in answered.stderr
 
 
-def test_a_run_that_its_history_convicts_has_no_other_reason(splitbrain: Splitbrain, tmp_path: Path) -> None:
-    folder = write_run(tmp_path / "run", violation=True, rate=60)
+def test_a_run_that_its_history_convicts_has_no_other_reason(splitbrain: RunCli, tmp_path: Path) -> None:
+    folder = write_run_folder(tmp_path / "run", violation=True, rate=60)
     (folder / "history.edn").touch()  # converted, for another tool
     answered = splitbrain("check", str(folder))
     assert answered.returncode == 1
@@ -70,7 +71,7 @@ def test_a_run_that_its_history_convicts_has_no_other_reason(splitbrain: Splitbr
 
 
 @pytest.mark.parametrize("promises, status", [("linearizable", 1), ("stale reads", 0)])
-def test_a_page_changes_no_verdict(splitbrain: Splitbrain, tmp_path: Path, promises: str, status: int) -> None:
+def test_a_page_changes_no_verdict(splitbrain: RunCli, tmp_path: Path, promises: str, status: int) -> None:
     """A read of an old value, and later one of the new: with the page and without, as the store has promised."""
     (tmp_path / "run.json").write_text(json.dumps({"plan": {"promises": promises}}))
     with (tmp_path / "history.jsonl").open("w") as file:

@@ -14,15 +14,15 @@ from typing import Any
 
 import httpx
 import pytest
-from command_line import Splitbrain
 from typer.main import get_command
 
-from splitbrain.harness.__main__ import COMMANDS, GROUPS, application
+from splitbrain.harness.__main__ import COMMANDS, GROUPS, build_app
 from splitbrain.harness.commands import kv
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program import PROGRAM
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.client import Client
+from tests.support.harness.cli import RunCli
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -72,7 +72,7 @@ def test_an_answer_that_cannot_be_written_says_so(arguments: list[str]) -> None:
 
 
 @pytest.mark.parametrize("name", ["workloads", "faults", "bugs", "models"])
-def test_list_answers_and_its_json_has_names(name: str, splitbrain: Splitbrain) -> None:
+def test_list_answers_and_its_json_has_names(name: str, splitbrain: RunCli) -> None:
     answered = splitbrain("list", name, "--json")
     assert answered.returncode == 0
     rows = json.loads(answered.stdout)[name]
@@ -114,7 +114,7 @@ def test_list_answers_and_its_json_has_names(name: str, splitbrain: Splitbrain) 
     ],
 )
 def test_a_users_mistake_is_one_sentence_and_exit_2(
-    arguments: tuple[str, ...], sentence: str, tmp_path: Path, splitbrain: Splitbrain
+    arguments: tuple[str, ...], sentence: str, tmp_path: Path, splitbrain: RunCli
 ) -> None:
     answered = splitbrain(*arguments, cwd=ROOT if "README.md" in arguments else tmp_path)
     assert answered.returncode == 2
@@ -124,14 +124,14 @@ def test_a_users_mistake_is_one_sentence_and_exit_2(
     assert not list(tmp_path.iterdir())
 
 
-def test_help_of_convert_says_what_is_only_read(splitbrain: Splitbrain) -> None:
+def test_help_of_convert_says_what_is_only_read(splitbrain: RunCli) -> None:
     page = re.sub(r"\s+", " ", splitbrain("convert", "--help").stdout)
     assert ".operations.json, read only)" in page
     assert ".edn, read only)" not in page
 
 
 @pytest.mark.parametrize("command", ["run", "campaign", "compare", "replay"])
-def test_a_place_for_results_that_is_no_text_exits_4(tmp_path: Path, splitbrain: Splitbrain, command: str) -> None:
+def test_a_place_for_results_that_is_no_text_exits_4(tmp_path: Path, splitbrain: RunCli, command: str) -> None:
     """Its path has to stand in run.json."""
     words = {
         "run": ("run", "--faults", "none"),
@@ -146,13 +146,13 @@ def test_a_place_for_results_that_is_no_text_exits_4(tmp_path: Path, splitbrain:
     assert not list(tmp_path.iterdir())
 
 
-def test_an_error_cannot_steer_the_terminal(tmp_path: Path, splitbrain: Splitbrain) -> None:
+def test_an_error_cannot_steer_the_terminal(tmp_path: Path, splitbrain: RunCli) -> None:
     answered = splitbrain("report", "\x1b]0;title\x07\x1b[2J", cwd=tmp_path)
     assert answered.returncode == 2
     assert "\x1b" not in answered.stderr
 
 
-def test_a_name_that_is_no_text_is_a_users_mistake(tmp_path: Path, splitbrain: Splitbrain) -> None:
+def test_a_name_that_is_no_text_is_a_users_mistake(tmp_path: Path, splitbrain: RunCli) -> None:
     scenario = tmp_path / os.fsdecode(b"s\xff.json")
     scenario.write_bytes(SCENARIO.read_bytes())
     answered = splitbrain("replay", str(scenario), cwd=tmp_path)
@@ -162,9 +162,7 @@ def test_a_name_that_is_no_text_is_a_users_mistake(tmp_path: Path, splitbrain: S
 
 
 @pytest.mark.parametrize("command", ["campaign", "replay", "shrink", "report"])
-def test_a_file_that_is_nested_too_deeply_is_a_users_mistake(
-    tmp_path: Path, splitbrain: Splitbrain, command: str
-) -> None:
+def test_a_file_that_is_nested_too_deeply_is_a_users_mistake(tmp_path: Path, splitbrain: RunCli, command: str) -> None:
     deep = "[" * 100_000 + "]" * 100_000
     (tmp_path / "deep").write_text(f"name = {deep}" if command == "campaign" else deep)
     (tmp_path / "run").mkdir()
@@ -176,7 +174,7 @@ def test_a_file_that_is_nested_too_deeply_is_a_users_mistake(
 
 @pytest.mark.parametrize("command", ["run", "campaign", "compare", "node"])
 def test_on_other_systems_a_sentence_says_what_works(
-    tmp_path: Path, splitbrain: Splitbrain, monkeypatch: pytest.MonkeyPatch, command: str
+    tmp_path: Path, splitbrain: RunCli, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
     monkeypatch.setattr("platform.system", lambda: "Darwin")
     words = {"campaign": [str(ROOT / "campaigns" / "smoke.toml")], "compare": ["current", "current"]}.get(command, [])
@@ -187,7 +185,7 @@ def test_on_other_systems_a_sentence_says_what_works(
     assert not list(tmp_path.iterdir())
 
 
-def test_results_that_cannot_be_written_exit_4_before_anything_starts(tmp_path: Path, splitbrain: Splitbrain) -> None:
+def test_results_that_cannot_be_written_exit_4_before_anything_starts(tmp_path: Path, splitbrain: RunCli) -> None:
     (tmp_path / "results").write_text("in the way")
     answered = splitbrain("run", cwd=tmp_path)
     assert answered.returncode == 4
@@ -195,7 +193,7 @@ def test_results_that_cannot_be_written_exit_4_before_anything_starts(tmp_path: 
     assert "choose another place with --out" in answered.stderr
 
 
-def test_the_version_is_that_of_the_distribution(splitbrain: Splitbrain) -> None:
+def test_the_version_is_that_of_the_distribution(splitbrain: RunCli) -> None:
     declared = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     status, output, _ = splitbrain("--version")
     assert status == 0
@@ -203,7 +201,7 @@ def test_the_version_is_that_of_the_distribution(splitbrain: Splitbrain) -> None
 
 
 @pytest.mark.slow
-def test_help_has_every_command_in_a_group_and_each_shows_an_example(splitbrain: Splitbrain) -> None:
+def test_help_has_every_command_in_a_group_and_each_shows_an_example(splitbrain: RunCli) -> None:
     page = splitbrain("--help").stdout
     for group in GROUPS.values():
         assert f"─ {group} ─" in page
@@ -215,7 +213,7 @@ def test_help_has_every_command_in_a_group_and_each_shows_an_example(splitbrain:
             assert "<bool>" not in shown, command
 
 
-def test_options_stand_under_their_topics_with_help_in_the_last(splitbrain: Splitbrain) -> None:
+def test_options_stand_under_their_topics_with_help_in_the_last(splitbrain: RunCli) -> None:
     page = splitbrain("run", "--help").stdout
     topics = dict(re.findall(r"^╭─ (.*?) ─+╮\n(.*?)^╰", page, re.MULTILINE | re.DOTALL))
     assert list(topics) == ["What to test", "Where it runs", "Load", "Faults", "Many runs", "Results"]
@@ -225,7 +223,7 @@ def test_options_stand_under_their_topics_with_help_in_the_last(splitbrain: Spli
 
 def options_of(*words: str) -> dict[str, Any]:
     """What a command would be called with."""
-    group = get_command(application([*words]))
+    group = get_command(build_app([*words]))
     context = group.make_context("splitbrain", [*words])
     name, called, rest = group.resolve_command(context, [*context._protected_args, *context.args])
     return called.make_context(name, rest, parent=context).params
@@ -250,7 +248,7 @@ def test_the_number_of_nodes_has_two_names() -> None:
 
 @pytest.mark.parametrize("cluster", ["docker", "local"])
 def test_the_cluster_of_an_export_has_two_names(
-    cluster: str, splitbrain: Splitbrain, monkeypatch: pytest.MonkeyPatch
+    cluster: str, splitbrain: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked = []
 
@@ -274,7 +272,7 @@ def test_the_cluster_of_an_export_has_two_names(
     ],
 )
 def test_what_needs_more_of_another_store_says_what_works(
-    words: list[str], says: str, tmp_path: Path, splitbrain: Splitbrain
+    words: list[str], says: str, tmp_path: Path, splitbrain: RunCli
 ) -> None:
     scenario = json.loads(SCENARIO.read_text())
     scenario["plan"] |= {"system": "etcd", "cluster": "local", "build": "current"}
@@ -285,7 +283,7 @@ def test_what_needs_more_of_another_store_says_what_works(
     assert says.format(file=file) in answered.stderr
 
 
-def test_bugs_that_ordinary_runs_show_come_first(splitbrain: Splitbrain) -> None:
+def test_bugs_that_ordinary_runs_show_come_first(splitbrain: RunCli) -> None:
     rows = json.loads(splitbrain("list", "bugs", "--json").stdout)["bugs"]
     ordinary = [row["shown_by"].startswith("ordinary runs") for row in rows]
     assert ordinary == sorted(ordinary, reverse=True)
@@ -294,7 +292,7 @@ def test_bugs_that_ordinary_runs_show_come_first(splitbrain: Splitbrain) -> None
     }
 
 
-def test_new_writes_an_adapter_and_the_next_commands(tmp_path: Path, splitbrain: Splitbrain) -> None:
+def test_new_writes_an_adapter_and_the_next_commands(tmp_path: Path, splitbrain: RunCli) -> None:
     answered = splitbrain("new", "system", "my_store", cwd=tmp_path)
     assert sorted(file.name for file in tmp_path.iterdir()) == ["my_store.py", "my_store_server.py"]
     tried, tested = answered.stdout.splitlines()[-2:]
@@ -323,7 +321,7 @@ OK = '{"type":"ok","process":0,"f":"write","key":"k","value":1}'
     ],
 )
 def test_a_history_that_is_not_well_formed_exits_2_with_its_line(
-    tmp_path: Path, lines: tuple[str, ...], line: str, expected: str, splitbrain: Splitbrain
+    tmp_path: Path, lines: tuple[str, ...], line: str, expected: str, splitbrain: RunCli
 ) -> None:
     answered = splitbrain("check", history(tmp_path / "h.jsonl", *lines), "--model", "register")
     assert answered.returncode == 2
@@ -332,14 +330,14 @@ def test_a_history_that_is_not_well_formed_exits_2_with_its_line(
     assert not answered.stdout
 
 
-def test_a_file_that_is_not_text_exits_2(tmp_path: Path, splitbrain: Splitbrain) -> None:
+def test_a_file_that_is_not_text_exits_2(tmp_path: Path, splitbrain: RunCli) -> None:
     (tmp_path / "h").write_bytes(bytes(range(256)))
     answered = splitbrain("check", str(tmp_path / "h"), "--model", "register")
     assert answered.returncode == 2
     assert "text" in answered.stderr
 
 
-def test_a_history_comes_through_a_pipe(splitbrain: Splitbrain) -> None:
+def test_a_history_comes_through_a_pipe(splitbrain: RunCli) -> None:
     """As in `cat h.jsonl | splitbrain check /dev/stdin`."""
     reader, writer = os.pipe()
     os.write(writer, f"{INVOKE}\n{OK}\n".encode())
@@ -349,14 +347,14 @@ def test_a_history_comes_through_a_pipe(splitbrain: Splitbrain) -> None:
     assert (answered.returncode, json.loads(answered.stdout)["operations"]) == (0, 1)
 
 
-def test_a_folder_without_a_history_is_told_as_such(tmp_path: Path, splitbrain: Splitbrain) -> None:
+def test_a_folder_without_a_history_is_told_as_such(tmp_path: Path, splitbrain: RunCli) -> None:
     answered = splitbrain("check", str(tmp_path))
     assert answered.returncode == 2
     assert answered.stderr.startswith(f"splitbrain: cannot read {tmp_path}: the folder has no history.jsonl, ")
     assert answered.stderr.count("\n") == 1
 
 
-def test_check_says_valid_with_0_and_invalid_with_1_and_a_sentence(tmp_path: Path, splitbrain: Splitbrain) -> None:
+def test_check_says_valid_with_0_and_invalid_with_1_and_a_sentence(tmp_path: Path, splitbrain: RunCli) -> None:
     read = '{"type":"invoke","process":1,"f":"read","key":"k","value":null}'
     saw = '{"type":"ok","process":1,"f":"read","key":"k","value":%s}'
     good = splitbrain("check", history(tmp_path / "good", INVOKE, OK, read, saw % 1), "--model", "register", "--json")
@@ -383,7 +381,7 @@ def test_check_says_valid_with_0_and_invalid_with_1_and_a_sentence(tmp_path: Pat
     assert documented <= set(answer)
 
 
-def test_convert_answers_and_leaves_nothing_where_it_fails(tmp_path: Path, splitbrain: Splitbrain) -> None:
+def test_convert_answers_and_leaves_nothing_where_it_fails(tmp_path: Path, splitbrain: RunCli) -> None:
     """`splitbrain convert A B`; exit 2 names file and line, and nothing else is on standard output."""
     source = history(tmp_path / "h.jsonl", INVOKE, OK)
     done = splitbrain("convert", source, str(tmp_path / "h.edn"), "--json")
@@ -423,7 +421,7 @@ def test_convert_answers_and_leaves_nothing_where_it_fails(tmp_path: Path, split
 
 
 def test_a_new_member_needs_an_address_and_one_left_behind_is_told_of(
-    splitbrain: Splitbrain, monkeypatch: pytest.MonkeyPatch
+    splitbrain: RunCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     members = [{"id": "n1", "vote": True, "old_vote": False, "peer": "", "client": "", "incarnation": ""}]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from splitbrain.harness.commands.lessons import LESSONS, Lesson, taught
+from splitbrain.harness.commands.lessons import LESSONS, Lesson, record_lesson
 
 SHOWS = {
     "1.": ("votes for itself", "have voted for it, a majority of 4"),
@@ -28,12 +28,12 @@ SHOWS = {
 @pytest.mark.parametrize("lesson", LESSONS, ids=lambda each: each.title)
 @pytest.mark.thorough
 def test_a_lesson_shows_what_it_is_about(lesson: Lesson) -> None:
-    chapter = taught(lesson)
-    told = " ".join(scene.says for scene in chapter.scenes)
+    chapter = record_lesson(lesson)
+    told = " ".join(scene.text for scene in chapter.steps)
     for words in SHOWS[lesson.title.split()[0]]:
         assert words in told
 
 
 def test_the_life_of_a_write_has_the_eight_steps() -> None:
     """Asked, proposed, copied twice, committed, answered, and learned twice."""
-    assert len(taught(LESSONS[1]).scenes) == 8
+    assert len(record_lesson(LESSONS[1]).steps) == 8

@@ -8,16 +8,16 @@ from typing import Any
 
 import pytest
 import typer
-from command_line import Splitbrain
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.commands import repeat
 from splitbrain.harness.commands.repeat import FOLDER, read_report
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.reports.format_findings import RULES
-from splitbrain.harness.runner.results import RunResult, result_of
+from splitbrain.harness.reports.format_findings import RULE_PHRASES
+from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.cli import RunCli
 
 REPORT = """
 title = "Two stores & [a third]"
@@ -42,7 +42,7 @@ untried = "nobody can wait so long"
 
 
 @pytest.mark.thorough
-def test_each_claim_is_tried_until_it_shows(tmp_path: Path, splitbrain: Splitbrain) -> None:
+def test_each_claim_is_tried_until_it_shows(tmp_path: Path, splitbrain: RunCli) -> None:
     (tmp_path / "report.toml").write_text(REPORT)
     done = splitbrain("repeat", str(tmp_path / "report.toml"), "--out", str(tmp_path), "--json")
     assert done.returncode == 1, done.stderr
@@ -67,7 +67,7 @@ def test_runs_that_are_inconclusive_try_nothing(
     report = REPORT.partition("[[claim]]")[0] + "[[claim]]" + REPORT.split("[[claim]]")[2]
     (tmp_path / "report.toml").write_text(report)
     ends = iter(outcomes)
-    monkeypatch.setattr(repeat, "_run", lambda _: result_of(Plan(), next(ends), ["no fault took effect"]))
+    monkeypatch.setattr(repeat, "_run", lambda _: make_run_result(Plan(), next(ends), ["no fault took effect"]))
     with pytest.raises(typer.Exit) as ended:
         repeat.command(str(tmp_path / "report.toml"), json=True)
     (claim,) = json.loads(capsys.readouterr().out)["claims"]
@@ -78,7 +78,7 @@ def test_a_violation_of_another_kind_is_named_as_a_claim_would_name_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "report.toml").write_text(REPORT)
-    result = result_of(Plan(), "violation", ["a lost update"])
+    result = make_run_result(Plan(), "violation", ["a lost update"])
     result = replace(result, findings=[Finding("violation", "history", "value-replaced-twice")])
     monkeypatch.setattr(repeat, "_run", lambda _: result)
     with pytest.raises(typer.Exit):
@@ -96,7 +96,7 @@ def test_ctrl_c_keeps_the_claims_that_were_tried(
         if len(ends) == 10:
             raise KeyboardInterrupt
         ends.append(options)
-        return result_of(Plan(), "pass", [])
+        return make_run_result(Plan(), "pass", [])
 
     ends: list[list[str]] = []
     monkeypatch.setattr(repeat, "_run", run)
@@ -106,7 +106,7 @@ def test_ctrl_c_keeps_the_claims_that_were_tried(
     assert (claim["result"], claim["runs"]) == ("not seen", 10)
 
 
-def test_a_report_of_ones_own_that_is_wrong_is_explained(tmp_path: Path, splitbrain: Splitbrain) -> None:
+def test_a_report_of_ones_own_that_is_wrong_is_explained(tmp_path: Path, splitbrain: RunCli) -> None:
     (tmp_path / "report.toml").write_text(REPORT.replace("shows", "show"))
     done = splitbrain("repeat", str(tmp_path / "report.toml"))
     assert (done.returncode, "unknown field `show`" in done.stderr) == (2, True)
@@ -134,7 +134,7 @@ def test_a_report_that_could_try_nothing_is_refused(claim: str, why: str, tmp_pa
 def test_reports_that_ship_name_rules_that_findings_have() -> None:
     for path in FOLDER.glob("*.toml"):
         for claim in read_report(path).claim:
-            assert set(claim.shows) <= set(RULES), claim
+            assert set(claim.shows) <= set(RULE_PHRASES), claim
 
 
 def repeat_mariadb(
@@ -144,8 +144,8 @@ def repeat_mariadb(
 
     def run(options: list[str]) -> RunResult:
         if "--set=snapshot=ON" in options:
-            return result_of(Plan(), "pass", [])
-        result = result_of(Plan(), "violation", ["a missed update"])
+            return make_run_result(Plan(), "pass", [])
+        result = make_run_result(Plan(), "violation", ["a missed update"])
         return replace(result, findings=[Finding("violation", "history", "missed-update")])
 
     monkeypatch.setattr(repeat, "_run", run)

@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.config import fd_budget
-from splitbrain.harness.config.fd_budget import require_files
+from splitbrain.harness.config.fd_budget import require_file_descriptors
 from splitbrain.harness.config.plan import Plan
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -45,4 +45,4 @@ def test_with_too_few_files_a_sentence_comes_before_anything_starts(
 def test_the_usual_limits_are_enough_for_a_run_without_options(limit: list[int], enough: int) -> None:
     limit[0] = enough
     for cluster in ("local", "docker"):
-        require_files(Plan(cluster=cluster))
+        require_file_descriptors(Plan(cluster=cluster))

@@ -7,11 +7,11 @@ from collections import Counter
 import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault, Trigger
-from splitbrain.harness.config.chaos_strategies import SHARES, STRATEGIES
+from splitbrain.harness.config.chaos_strategies import STRATEGIES, STRATEGY_WEIGHTS
 from splitbrain.harness.config.sim_chaos import SETTLE, draw_chaos
-from splitbrain.harness.driver.scenario import as_text, from_text
-from splitbrain.harness.faults.catalog import FAMILIES
-from splitbrain.harness.faults.targets import targets_of
+from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
+from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.sim.env.config import MILLISECOND, Conditions
 from splitbrain.raftnode.messages import Limits
 
@@ -31,9 +31,9 @@ def test_a_seed_draws_the_same_every_time_and_another_seed_something_else(strate
 
 def test_strategies_are_drawn_by_their_shares() -> None:
     counts = Counter(draw_chaos(seed).strategy for seed in range(2_000))
-    assert set(counts) == set(SHARES)
-    for strategy, share in SHARES.items():
-        assert counts[strategy] / 2_000 == pytest.approx(share / sum(SHARES.values()), abs=0.04)
+    assert set(counts) == set(STRATEGY_WEIGHTS)
+    for strategy, share in STRATEGY_WEIGHTS.items():
+        assert counts[strategy] / 2_000 == pytest.approx(share / sum(STRATEGY_WEIGHTS.values()), abs=0.04)
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
@@ -43,10 +43,10 @@ def test_nothing_is_drawn_that_raft_need_not_survive(strategy: str) -> None:
     """
     for seed in SEEDS:
         chaos = draw_chaos(seed, strategy)
-        assert set(families(chaos.faults)) <= set(FAMILIES)
+        assert set(families(chaos.faults)) <= set(FAULT_TYPES)
         assert families(chaos.faults)["rot"] <= (1 if chaos.nodes > 2 else 0)
         ids = tuple(f"n{number + 1}" for number in range(chaos.nodes))
-        rotten = [targets_of(fault, "", ids) for fault in chaos.faults if fault.family == "rot"]
+        rotten = [resolve_targets(fault, "", ids) for fault in chaos.faults if fault.family == "rot"]
         assert all(len(nodes) == 1 for nodes in rotten)
 
 
@@ -94,7 +94,7 @@ def ends_with_another(fault: Fault) -> bool:
 
 def test_what_is_wanted_is_not_drawn_and_leaves_the_strategy_as_it_was() -> None:
     for seed in range(60):
-        plain, asked = draw_chaos(seed), draw_chaos(seed, wanted={"nodes": 4, "rate": 7.0})
+        plain, asked = draw_chaos(seed), draw_chaos(seed, overrides={"nodes": 4, "rate": 7.0})
         assert (asked.nodes, asked.rate) == (4, 7.0)
         assert asked.strategy == plain.strategy
 
@@ -116,12 +116,12 @@ def test_nodes_of_one_cluster_have_limits_of_their_own_in_half_of_the_runs() -> 
 
 def test_a_scenario_of_a_release_without_own_limits_is_read_as_it_was() -> None:
     text = b'{"plan": {}, "conditions": {"limits": {"sessions": 2}, "founders": 2}, "faults": []}'
-    scenario = from_text(text)
-    assert [scenario.conditions.limits_of(place) for place in range(3)] == [(Limits(sessions=2),)] * 3
-    assert b"own_limits" not in as_text(scenario)
+    scenario = decode_scenario(text)
+    assert [scenario.conditions.limits_for_node(place) for place in range(3)] == [(Limits(sessions=2),)] * 3
+    assert b"own_limits" not in encode_scenario(scenario)
 
 
 def test_a_node_takes_the_options_of_the_next_one_whenever_it_is_started_anew() -> None:
     own = tuple(Limits(sessions=number) for number in (1, 2, 3))
-    assert Conditions(own_limits=own).limits_of(1) == own[1:2]
-    assert Conditions(own_limits=own, by_turns=True).limits_of(1) == (own[1], own[2], own[0])
+    assert Conditions(own_limits=own).limits_for_node(1) == own[1:2]
+    assert Conditions(own_limits=own, by_turns=True).limits_for_node(1) == (own[1], own[2], own[0])

@@ -7,14 +7,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from source_tree import ROOT
 
-from splitbrain.harness.config.plan import Plan, checked, command_of, with_workloads
-from splitbrain.harness.config.user_workloads import adopt
-from splitbrain.harness.runner.run import run
+from splitbrain.harness.config.plan import Plan, format_run_command, validate_plan, with_workloads
+from splitbrain.harness.config.user_workloads import register_workload_file
+from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.workloads.catalog import WORKLOADS
+from tests.support.source_tree import ROOT
 
 EXAMPLE = re.search(r"```python\n(.*?)```", (ROOT / "docs" / "workloads.md").read_text(encoding="utf-8"), re.DOTALL)
 """A workload that hands out tickets, as the page on runs has it."""
@@ -40,13 +40,13 @@ def test_it_is_run_and_judged(step: int, outcome: str, tmp_path: Path) -> None:
     file = tmp_path / f"{name}.py"
     file.write_text(tickets(name, step))
     plan = Plan(cluster="sim", faults=("kill",), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
-    plan = checked(with_workloads(plan, ["append", str(file)]))
+    plan = validate_plan(with_workloads(plan, ["append", str(file)]))
     assert plan.workloads == ("append", name)
-    assert f"--workload append,{file} " in command_of(plan)
-    record = run(plan, Quiet())
+    assert f"--workload append,{file} " in format_run_command(plan)
+    record = run_plan(plan, SilentProgress())
     assert record.outcome == outcome, record.reasons
     WORKLOADS.pop(name)
-    assert checked(plan) == plan  # as another process reads it
+    assert validate_plan(plan) == plan  # as another process reads it
 
 
 def test_operations_belong_to_the_workload_that_asks_them_whatever_they_say(tmp_path: Path) -> None:
@@ -54,7 +54,7 @@ def test_operations_belong_to_the_workload_that_asks_them_whatever_they_say(tmp_
     file = tmp_path / "vouchers.py"
     file.write_text(tickets("vouchers").replace('Op("vouchers"', 'Op("tickets"'))
     plan = Plan(cluster="sim", faults=(), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
-    record = run(checked(with_workloads(plan, [str(file)])), Quiet())
+    record = run_plan(validate_plan(with_workloads(plan, [str(file)])), SilentProgress())
     assert record.outcome == "pass", record.reasons
 
 
@@ -77,7 +77,7 @@ def test_what_is_no_workload_is_refused_with_what_is_expected(tmp_path: Path) ->
     file.write_text(tickets("mine").replace('"take", f', '"grab", f'))
     assert refusal(file) == f"{file}: the workload 'mine' asks 'grab', but its `kinds` are take"
     file.write_text(tickets("mine"))
-    assert adopt(str(file)) == ("mine",) == adopt(str(file))
+    assert register_workload_file(str(file)) == ("mine",) == register_workload_file(str(file))
 
 
 def test_a_file_may_have_dataclasses(tmp_path: Path) -> None:
@@ -87,4 +87,4 @@ def test_a_file_may_have_dataclasses(tmp_path: Path) -> None:
         "from __future__ import annotations\nfrom dataclasses import dataclass\n@dataclass\nclass Seat:\n    row: int\n"
     )
     file.write_text(seat + tickets("tickets_with_data"))
-    assert adopt(str(file)) == ("tickets_with_data",)
+    assert register_workload_file(str(file)) == ("tickets_with_data",)

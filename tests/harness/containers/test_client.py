@@ -12,19 +12,19 @@ import pytest
 from docker.errors import APIError, NotFound
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.containers import client as engine_module
-from splitbrain.harness.containers.client import (
-    in_parallel,
-    keep_bridge,
-    labels_of,
-    make_network,
-    owner_of,
+from splitbrain.harness.containers import docker_engine as engine_module
+from splitbrain.harness.containers.docker_engine import (
+    create_network,
+    labels_for_run,
+    map_in_threads,
+    owner_label,
     remove_container,
     remove_network,
-    sweep,
+    remove_orphaned_resources,
+    start_bridge_placeholder,
 )
-from splitbrain.harness.containers.node_image import ensure_image
-from splitbrain.harness.containers.store_image import ImageRequest, store_image
+from splitbrain.harness.containers.node_image import ensure_node_image
+from splitbrain.harness.containers.store_image import ImageRequest, ensure_store_image
 
 ROOT = Path(__file__).resolve().parents[3]
 BUSY = APIError('409 Client Error: Conflict ("removal of container 5d1f is already in progress")')
@@ -81,7 +81,7 @@ def test_the_bridge_has_the_name_that_was_asked_for() -> None:
         asked.update(options)
         return SimpleNamespace(id="5d1f" * 16)
 
-    network = make_network(SimpleNamespace(networks=SimpleNamespace(create=create)), "0123abcd")
+    network = create_network(SimpleNamespace(networks=SimpleNamespace(create=create)), "0123abcd")
     assert asked["options"] == {"com.docker.network.bridge.name": "sb-0123abcd"}
     assert network.interface == "sb-0123abcd"
 
@@ -93,13 +93,13 @@ def test_a_subnet_in_use_is_passed_over(engine: Any, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(engine_module, "SUBNETS", IPv4Network("10.213.254.0/23"))
     made = []
     try:
-        made.append(make_network(engine, f"{owner_of(1).replace(':', '')}a"))
+        made.append(create_network(engine, f"{owner_label(1).replace(':', '')}a"))
         # The engine knows its own networks; without a look at this machine's routes it alone has to say so.
         monkeypatch.setattr(engine_module, "_networks_here", list)
-        made.append(make_network(engine, f"{owner_of(1).replace(':', '')}a2"))
+        made.append(create_network(engine, f"{owner_label(1).replace(':', '')}a2"))
         assert {network.subnet for network in made} == {"10.213.254.0/24", "10.213.255.0/24"}
         with pytest.raises(ClusterError, match=r"every /24 of 10.213.254.0/23 is in use"):
-            make_network(engine, "third")
+            create_network(engine, "third")
     finally:
         for network in made:
             remove_network(engine, network.id)
@@ -109,7 +109,7 @@ def test_a_subnet_in_use_is_passed_over(engine: Any, monkeypatch: pytest.MonkeyP
 @pytest.mark.slow
 def test_networks_made_at_once_do_not_collide(engine: Any) -> None:
     runs = [f"{number:08x}" for number in range(4)]
-    made = in_parallel(lambda run: make_network(engine, run), runs)
+    made = map_in_threads(lambda run: create_network(engine, run), runs)
     try:
         assert len({network.subnet for network in made}) == len(runs)
     finally:
@@ -120,11 +120,15 @@ def test_networks_made_at_once_do_not_collide(engine: Any) -> None:
 @pytest.mark.docker
 @pytest.mark.slow
 def test_another_machines_containers_are_never_swept(engine: Any) -> None:
-    image = store_image(ImageRequest(), print, engine).id
-    labels = {**labels_of("elsewhere"), engine_module.LABEL_MACHINE: "another boot", engine_module.LABEL_OWNER: "1:1"}
+    image = ensure_store_image(ImageRequest(), print, engine).id
+    labels = {
+        **labels_for_run("elsewhere"),
+        engine_module.LABEL_MACHINE: "another boot",
+        engine_module.LABEL_OWNER: "1:1",
+    }
     container = engine.containers.create(image, "true", labels=labels)
     try:
-        assert container.name not in str(sweep(engine))
+        assert container.name not in str(remove_orphaned_resources(engine))
         container.reload()
     finally:
         container.remove(v=True)
@@ -134,17 +138,17 @@ def test_another_machines_containers_are_never_swept(engine: Any) -> None:
 @pytest.mark.slow
 def test_a_network_that_the_engine_does_not_give_up_stops_nobody(engine: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     run = f"{os.getpid():08x}"
-    image = ensure_image(ROOT, print, engine)
+    image = ensure_node_image(ROOT, print, engine)
     with monkeypatch.context() as patch:
         patch.setattr(engine_module, "owner_of", lambda _: "1:1")  # nobody who is alive
-        network = make_network(engine, run)
-    bridge = keep_bridge(engine, image, run, network)
+        network = create_network(engine, run)
+    bridge = start_bridge_placeholder(engine, image, run, network)
     try:
-        assert network.name not in str(sweep(engine))
+        assert network.name not in str(remove_orphaned_resources(engine))
         assert engine.networks.get(network.id).name == network.name
     finally:
         remove_container(engine, bridge)
-    assert f"network {network.name}" in sweep(engine)
+    assert f"network {network.name}" in remove_orphaned_resources(engine)
 
 
 def engine_that_refuses_first_network(message: str) -> Any:
@@ -167,7 +171,7 @@ def engine_that_refuses_first_network(message: str) -> Any:
     ids=["Docker", "Podman"],
 )
 def test_the_next_subnet_is_tried_if_the_engine_refuses_one(message: str) -> None:
-    assert make_network(engine_that_refuses_first_network(message), "0123abcd").id == "5d1f"
+    assert create_network(engine_that_refuses_first_network(message), "0123abcd").id == "5d1f"
 
 
 @pytest.mark.parametrize(
@@ -180,11 +184,14 @@ def test_the_next_subnet_is_tried_if_the_engine_refuses_one(message: str) -> Non
 )
 def test_a_network_name_in_use_is_not_mistaken_for_a_subnet_in_use(message: str) -> None:
     with pytest.raises(ClusterError, match="already exists"):
-        make_network(engine_that_refuses_first_network(message), "0123abcd")
+        create_network(engine_that_refuses_first_network(message), "0123abcd")
 
 
 def engine_with_abandoned_network(removal_error: str) -> Any:
-    labels = {**labels_of("0123abcd"), engine_module.LABEL_OWNER: f"{os.getpid()}:0"}  # an earlier holder of this pid
+    labels = {
+        **labels_for_run("0123abcd"),
+        engine_module.LABEL_OWNER: f"{os.getpid()}:0",
+    }  # an earlier holder of this pid
     network = SimpleNamespace(id="5d1f", name="splitbrain-0123abcd", attrs={"Labels": labels})
 
     def refuse(_id: str) -> None:
@@ -206,9 +213,9 @@ def engine_with_abandoned_network(removal_error: str) -> Any:
     ids=["Docker", "Podman"],
 )
 def test_a_network_in_use_is_left_for_a_later_sweep(message: str) -> None:
-    assert sweep(engine_with_abandoned_network(message)) == []
+    assert remove_orphaned_resources(engine_with_abandoned_network(message)) == []
 
 
 def test_other_errors_end_the_sweep() -> None:
     with pytest.raises(APIError, match="input/output error"):
-        sweep(engine_with_abandoned_network("input/output error"))
+        remove_orphaned_resources(engine_with_abandoned_network("input/output error"))

@@ -65,14 +65,14 @@ def test_packages_come_with_what_they_need_to_run_and_without_what_only_installs
         package(tmp_path, "busybox-static", {"bin/busybox": "#!"}),
     )
     said: list[str] = []
-    found = debian_rootfs.files_of(["store"], tmp_path / "made", said.append)
+    found = debian_rootfs.build_rootfs(["store"], tmp_path / "made", said.append)
     assert found.packages == ("busybox-static_1_all", "libstore_1_all", "store_1_all")
     assert said == ["apt's package lists are missing or out of date here: fetching them anew"]
     with tarfile.open(found.tar) as tar:
         assert {"usr/bin/store", "usr/lib/libstore.so"} <= set(tar.getnames())
         assert tar.getmember("usr/bin/sh").linkname == "busybox"
     with pytest.raises(ClusterError, match=r"^apt-get install: Unable to locate package stroe$"):
-        debian_rootfs.files_of(["stroe"], tmp_path / "again", print)
+        debian_rootfs.build_rootfs(["stroe"], tmp_path / "again", print)
 
 
 @needs_apt
@@ -87,7 +87,7 @@ def test_what_packages_need_in_a_certain_version_comes_after_all(
         package(tmp_path, "adduser", {"usr/sbin/adduser": "#!"}),
         package(tmp_path, "busybox-static", {"bin/busybox": "#!"}),
     )
-    found = debian_rootfs.files_of(["store"], tmp_path / "made", print)
+    found = debian_rootfs.build_rootfs(["store"], tmp_path / "made", print)
     assert found.packages == ("adduser_1_all", "busybox-static_1_all", "perl_1_all", "store_1_all")
 
 
@@ -115,4 +115,4 @@ def test_the_same_packages_give_the_same_bytes(tmp_path: Path) -> None:
 def test_a_machine_without_apt_is_one_clear_sentence(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(debian_rootfs.shutil, "which", lambda tool: None)
     with pytest.raises(ClusterError, match=r"^this machine has no apt-get, and so no Debian packages$"):
-        debian_rootfs.files_of(["store"], tmp_path, print)
+        debian_rootfs.build_rootfs(["store"], tmp_path, print)

@@ -21,13 +21,13 @@ from requests.exceptions import ReadTimeout
 from splitbrain.harness.bootstrap import Installer
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers import debian_rootfs, images, node_image
-from splitbrain.harness.containers.client import connect
+from splitbrain.harness.containers.docker_engine import connect_to_engine
 from splitbrain.harness.containers.node_image import (
     NODE_REPOSITORY,
-    ROOT,
+    PROJECT_ROOT,
     _ensure_base,
     digest_of,
-    ensure_image,
+    ensure_node_image,
     node_lock,
 )
 
@@ -89,7 +89,7 @@ def test_the_digest_follows_the_nodes_modules_and_their_pins(tmp_path: Path) -> 
 
 def test_a_source_without_a_node_is_one_clear_sentence(tmp_path: Path) -> None:
     with pytest.raises(ClusterError, match="holds no raftnode package"):
-        ensure_image(tmp_path, print, SimpleNamespace())
+        ensure_node_image(tmp_path, print, SimpleNamespace())
 
 
 @pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")  # the SDK forgets a socket that did not connect
@@ -97,7 +97,7 @@ def test_no_engine_says_so_and_what_to_do(monkeypatch: pytest.MonkeyPatch, tmp_p
     """Quote: 'No Docker daemon: `--cluster docker` says so, with what to do'."""
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/nobody.sock")
     with pytest.raises(ClusterError, match=r"no Docker engine answers at unix://.*start it, or use --cluster local"):
-        connect()
+        connect_to_engine()
     gc.collect()  # while the warning is ignored
 
 
@@ -166,11 +166,11 @@ def test_an_image_is_built_once_and_then_found(tmp_path: Path, engine: Any) -> N
     """Quote: 'Docker: image without a registry in <= 30 s cold, <= 1 s when nothing changed'."""
     source = source_in(tmp_path / "first", "import uvloop, httptools, msgspec, crc32c\nprint('{\"cli\":1}')\n")
     said: list[str] = []
-    tag = ensure_image(source, said.append, engine)
+    tag = ensure_node_image(source, said.append, engine)
     try:
         assert f"building the image {tag}" in said
         said.clear()
-        assert ensure_image(source, said.append, engine) == tag
+        assert ensure_node_image(source, said.append, engine) == tag
         assert not said
         container = engine.containers.run(tag, ["--formats"], detach=True)
         try:
@@ -188,7 +188,7 @@ def test_a_node_that_does_not_load_fails_the_build_with_its_last_words(tmp_path:
     source = source_in(tmp_path, "import no_such_library\n")
     say: Callable[[str], None] = [].append
     with pytest.raises(ClusterError, match=r"could not be built: .*; before that: .*No module named 'no_such_library'"):
-        ensure_image(source, say, engine)
+        ensure_node_image(source, say, engine)
 
 
 # --- three nodes by hand ---------------------------------------------------------------------------------------------
@@ -208,9 +208,9 @@ def compose_command() -> list[str]:
 @pytest.mark.thorough
 def test_compose_brings_up_three_answering_nodes(engine: Any) -> None:
     """Quote: '`docker/compose.yaml` brings up three answering nodes'."""
-    engine.images.get(ensure_image(ROOT, print, engine)).tag(NODE_REPOSITORY, "latest")
+    engine.images.get(ensure_node_image(PROJECT_ROOT, print, engine)).tag(NODE_REPOSITORY, "latest")
     project = f"splitbrain-test-{time.monotonic_ns()}"
-    compose = [*compose_command(), "-p", project, "-f", str(ROOT / "docker/compose.yaml")]
+    compose = [*compose_command(), "-p", project, "-f", str(PROJECT_ROOT / "docker/compose.yaml")]
     try:
         subprocess.run([*compose, "up", "-d", "--no-build"], check=True, capture_output=True)
         leaders = [answer_of(port)["leader"] for port in (8001, 8002, 8003)]

@@ -16,7 +16,7 @@ def leader(game: Game) -> str:
 def play(build: str) -> Game:
     """Writes, cuts the leader off, writes elsewhere, and reads beside the old leader."""
     game = Game(build)
-    told = [scene.says for scene in game.advance(1500)]
+    told = [scene.text for scene in game.advance(1500)]
     assert any("is elected leader" in says for says in told)
     old = leader(game)
     other = next(node for node in game.ids if node != old)
@@ -66,7 +66,7 @@ def test_a_rule_that_a_node_breaks_is_told() -> None:
     game = Game()
     game.advance(1500)
     (scene,) = game._taken(NodeEvent("n2", "invariant-broken", game.now, {"sentence": "recovery: n2 refuses its disk"}))
-    assert scene.says == "Here a rule is broken, and the simulation ends: recovery: n2 refuses its disk"
+    assert scene.text == "Here a rule is broken, and the simulation ends: recovery: n2 refuses its disk"
 
 
 def test_what_cannot_be_played_is_said() -> None:

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pytest
 from conftest import browser_path
 from playwright.sync_api import Browser, Page, sync_playwright
-from served import served
 
-from splitbrain.harness.demos.play_app import table
+from splitbrain.harness.demos.play_app import create_play_app
+from tests.support.harness.web_server import serve_in_thread
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +35,7 @@ def until(page: Page, milliseconds: int) -> None:
 )
 def test_a_person_plays_until_a_read_is_stale_or_cannot_be(browser: Browser, build: str, verdict: str) -> None:
     complaints: list[str] = []
-    with served(table("current", 5)) as client:
+    with serve_in_thread(create_play_app("current", 5)) as client:
         page = browser.new_page()
         page.set_default_timeout(300_000)
         page.on("console", lambda message: complaints.append(message.text))
@@ -64,7 +64,7 @@ def test_a_person_plays_until_a_read_is_stale_or_cannot_be(browser: Browser, bui
 
 
 def test_a_move_that_makes_no_sense_is_refused_and_the_game_goes_on() -> None:
-    with served(table("current", 3)) as client:
+    with serve_in_thread(create_play_app("current", 3)) as client:
         for wrong in (
             {"do": "fly"},
             {"do": "write", "node": "n9"},
@@ -77,5 +77,5 @@ def test_a_move_that_makes_no_sense_is_refused_and_the_game_goes_on() -> None:
             assert answer.json()["error"]
         assert client.post("/do", json={"do": "next"}).json()["told"]
         assert client.post("/do", content=b'{"do": "next"}', headers={"Content-Type": "text/plain"}).status_code == 415
-    with served(table("current", 3), "elsewhere.example") as client:
+    with serve_in_thread(create_play_app("current", 3), "elsewhere.example") as client:
         assert client.post("/do", json={"do": "next"}).status_code == 400

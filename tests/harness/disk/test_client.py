@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.disk.client import KeptDisks, reporting
-from splitbrain.harness.disk.interface import Manner
+from splitbrain.harness.disk.daemon_client import DiskDaemonClient, wrap_in_seccomp_launcher
+from splitbrain.harness.disk.interface import SyncFault
 
 PATIENCE = 30.0
 WRITER = """
@@ -39,12 +39,12 @@ class Node:
         self.data, self.said = folder / "data", folder / "said"
         self.data.mkdir()
         with (folder / "errors").open("ab") as errors:
-            self.disks = KeptDisks(errors, pytest.fail)
+            self.disks = DiskDaemonClient(errors, pytest.fail)
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self, how: str = "fdatasync", flags: int = 0) -> None:
-        command = reporting([sys.executable, "-c", WRITER, str(flags), how])
-        with self.disks.reported("n1", self.data) as source, self.said.open("ab") as output:
+        command = wrap_in_seccomp_launcher([sys.executable, "-c", WRITER, str(flags), how])
+        with self.disks.open_launcher_socket("n1", self.data) as source, self.said.open("ab") as output:
             self.process = subprocess.Popen(command, stdin=source.fileno(), stdout=output, cwd=self.data)
         self.says_more()
 
@@ -89,11 +89,11 @@ def node(tmp_path: Path) -> Iterator[Node]:
 def test_a_power_cut_takes_nothing_that_was_synced(node: Node, how: str) -> None:
     node.start(how)
     for seed in range(3):
-        node.disks.keep("n1")
+        node.disks.start_tracking_syncs("n1")
         node.says_more()
         node.send(signal.SIGKILL)
         said = node.last_said()
-        assert node.disks.cut("n1", seed)["synced"] > 0
+        assert node.disks.cut_power("n1", seed)["synced"] > 0
         assert node.has(said)
         node.start(how)
 
@@ -102,36 +102,36 @@ def test_a_power_cut_takes_what_was_not_synced(node: Node) -> None:
     """Without a sync the program says what its disk does not have."""
     node.start("nothing")
     before = node.last_said()
-    node.disks.keep("n1")
+    node.disks.start_tracking_syncs("n1")
     node.says_more()
-    node.disks.expect_cut("n1")
+    node.disks.prepare_power_cut("n1")
     node.send(signal.SIGKILL)
     said = node.last_said()
     assert node.has(said)
-    assert node.disks.cut("n1", 0)["blocks"] > 0
+    assert node.disks.cut_power("n1", 0)["blocks"] > 0
     assert not node.has(said)
     assert node.has(before)
 
 
 def test_syncs_take_longer_for_as_long_as_they_are_asked_to(node: Node) -> None:
     node.start()
-    late = Manner(seconds=PATIENCE * 2)
-    node.disks.begin("n1", late)
-    await_that(lambda: node.disks.syncs("n1").waiting)
+    late = SyncFault(delay_seconds=PATIENCE * 2)
+    node.disks.add_sync_fault("n1", late)
+    await_that(lambda: node.disks.sync_counts("n1").waiting)
     held = node.last_said()
     time.sleep(0.1)
     assert node.last_said() == held
-    node.disks.end("n1", late)
+    node.disks.remove_sync_fault("n1", late)
     node.says_more()
-    assert node.disks.syncs("n1").slowed == 1
+    assert node.disks.sync_counts("n1").delayed == 1
 
 
 def test_a_failing_sync_is_an_error_of_the_program(node: Node) -> None:
     node.start()
-    node.disks.begin("n1", Manner(error=errno.ENOSPC))
+    node.disks.add_sync_fault("n1", SyncFault(error=errno.ENOSPC))
     await_that(lambda: b"refused" in node.said.read_bytes())
     assert node.said.read_text().split()[-2:] == ["refused", str(errno.ENOSPC)]
-    assert node.disks.syncs("n1").failed == 1
+    assert node.disks.sync_counts("n1").failed == 1
 
 
 SYNCS = """
@@ -245,14 +245,16 @@ time.sleep(600)
 
 def test_whatever_makes_data_safe_is_understood_and_nothing_else(node: Node) -> None:
     """Each file of the program is named after what it does with it."""
-    with node.disks.reported("n1", node.data) as source:
-        node.process = subprocess.Popen(reporting([sys.executable, "-c", SYNCS]), stdin=source.fileno(), cwd=node.data)
+    with node.disks.open_launcher_socket("n1", node.data) as source:
+        node.process = subprocess.Popen(
+            wrap_in_seccomp_launcher([sys.executable, "-c", SYNCS]), stdin=source.fileno(), cwd=node.data
+        )
     await_that((node.data / "ready").exists)
-    node.disks.keep("n1")
+    node.disks.start_tracking_syncs("n1")
     (node.data / "go").touch()
     await_that((node.data / "done").exists)
     node.send(signal.SIGKILL)
-    node.disks.cut("n1", 0)
+    node.disks.cut_power("n1", 0)
     left = {path.name: path.read_bytes().strip(b"\0 ") for path in node.data.iterdir()}
     safe = {name for name, content in left.items() if content == b"promised"}
     assert {name for name, content in left.items() if content} == safe
@@ -262,19 +264,19 @@ def test_whatever_makes_data_safe_is_understood_and_nothing_else(node: Node) -> 
 def test_who_dies_while_its_sync_waits_takes_nobody_with_it(node: Node) -> None:
     """The keeper of all disks answered a program that was gone, and ended."""
     node.start()
-    late = Manner(seconds=0.2)
-    node.disks.begin("n1", late)
-    await_that(lambda: node.disks.syncs("n1").waiting)
+    late = SyncFault(delay_seconds=0.2)
+    node.disks.add_sync_fault("n1", late)
+    await_that(lambda: node.disks.sync_counts("n1").waiting)
     node.send(signal.SIGKILL)
-    await_that(lambda: not node.disks.syncs("n1").waiting)
+    await_that(lambda: not node.disks.sync_counts("n1").waiting)
     time.sleep(0.3)
-    node.disks.end("n1", late)
+    node.disks.remove_sync_fault("n1", late)
     node.start()
 
 
 def test_a_copy_that_nobody_asks_for_any_more_is_removed(node: Node) -> None:
     node.start()
-    node.disks.keep("n1")
+    node.disks.start_tracking_syncs("n1")
     beside = node.data.with_name("synced")
     assert beside.is_dir()
     node.disks.close()
@@ -284,10 +286,10 @@ def test_a_copy_that_nobody_asks_for_any_more_is_removed(node: Node) -> None:
 def test_the_death_of_a_keeper_is_reported_with_its_exit_status(tmp_path: Path) -> None:
     reported = []
     with (tmp_path / "errors").open("ab") as errors:
-        disks = KeptDisks(errors, reported.append)
+        disks = DiskDaemonClient(errors, reported.append)
     (tmp_path / "data").mkdir()
     try:
-        with disks.reported("n1", tmp_path / "data"):
+        with disks.open_launcher_socket("n1", tmp_path / "data"):
             os.kill(disks._keepers["n1"].pid, signal.SIGKILL)
         await_that(lambda: reported)
     finally:

@@ -6,9 +6,9 @@ import time
 
 import pytest
 
-from splitbrain.harness.disk.client import KeptDisks, reporting
-from splitbrain.harness.disk.file_syscalls import pattern_of
-from splitbrain.harness.disk.interface import Trap, TrapMode
+from splitbrain.harness.disk.daemon_client import DiskDaemonClient, wrap_in_seccomp_launcher
+from splitbrain.harness.disk.file_syscalls import generalize_path
+from splitbrain.harness.disk.interface import TrapMode, TrapSpec
 
 SAVE_SNAPSHOT = """
 import os
@@ -35,15 +35,15 @@ class Program:
         self.data, self._output = folder / "data", folder / "output"
         self.data.mkdir()
         with (folder / "errors").open("ab") as errors:
-            self.disks = KeptDisks(errors, pytest.fail)
+            self.disks = DiskDaemonClient(errors, pytest.fail)
         self.process = None
 
     def start(self, trap, *, end_startup=False):
         self.disks.arm_trap("n1", trap)
-        with self.disks.reported("n1", self.data) as channel, self._output.open("wb") as output:
+        with self.disks.open_launcher_socket("n1", self.data) as channel, self._output.open("wb") as output:
             if end_startup:
                 self.disks.end_startup("n1")
-            command = reporting([sys.executable, "-I", "-S", "-c", SAVE_SNAPSHOT])
+            command = wrap_in_seccomp_launcher([sys.executable, "-I", "-S", "-c", SAVE_SNAPSHOT])
             self.process = subprocess.Popen(command, stdin=channel.fileno(), stdout=output, cwd=self.data)
 
     def files(self):
@@ -73,7 +73,7 @@ def wait_until(condition):
 
 
 def test_calls_that_change_the_data_folder_are_recorded_in_order(program):
-    program.start(Trap(TrapMode.BEFORE, only="nothing"))
+    program.start(TrapSpec(TrapMode.BEFORE, only="nothing"))
     assert program.process.wait(60) == 0
     state = program.disks.trap_state("n1")
     assert state.fired_at is None
@@ -88,7 +88,7 @@ def test_calls_that_change_the_data_folder_are_recorded_in_order(program):
 
 
 def test_a_call_is_held_before_it_happens_until_the_trap_is_released(program):
-    program.start(Trap(TrapMode.BEFORE, avoid=frozenset({"create snap", "create snap/*.tmp", "sync snap/*.tmp"})))
+    program.start(TrapSpec(TrapMode.BEFORE, avoid=frozenset({"create snap", "create snap/*.tmp", "sync snap/*.tmp"})))
     wait_until(lambda: program.disks.trap_state("n1").fired_at == RENAME)
     assert (program.files(), program.process.poll()) == (["0007.tmp"], None)
     program.disks.release_trap("n1")
@@ -97,14 +97,14 @@ def test_a_call_is_held_before_it_happens_until_the_trap_is_released(program):
 
 
 def test_a_process_stops_right_after_a_call(program):
-    program.start(Trap(TrapMode.AFTER, only=RENAME))
+    program.start(TrapSpec(TrapMode.AFTER, only=RENAME))
     wait_until(program.is_stopped)
     assert (program.files(), program.output()) == (["0007.snap"], "")
 
 
 def test_writes_to_the_data_folder_are_points_on_request(program):
-    program.disks.report_writes("n1", enabled=True)
-    program.start(Trap(None, modes={"write": TrapMode.BEFORE}))
+    program.disks.intercept_writes("n1", enabled=True)
+    program.start(TrapSpec(None, modes={"write": TrapMode.BEFORE}))
     wait_until(lambda: program.disks.trap_state("n1").fired_at == "write snap/*.tmp")
     assert (program.data / "snap/0007.tmp").read_text() == ""
     program.disks.release_trap("n1")
@@ -114,14 +114,14 @@ def test_writes_to_the_data_folder_are_points_on_request(program):
 
 @pytest.mark.parametrize("is_over", [False, True])
 def test_points_of_the_startup_count_only_once_that_is_over(program, is_over):
-    program.start(Trap(TrapMode.FAIL, only=RENAME, startup=frozenset({RENAME})), end_startup=is_over)
+    program.start(TrapSpec(TrapMode.FAIL, only=RENAME, startup=frozenset({RENAME})), end_startup=is_over)
     program.process.wait(60)
     assert program.output() == ("error 5\n" if is_over else "renamed\n")
     assert (RENAME in program.disks.trap_state("n1").seen) == is_over
 
 
 def test_a_call_can_fail(program):
-    program.start(Trap(TrapMode.FAIL, only=RENAME))
+    program.start(TrapSpec(TrapMode.FAIL, only=RENAME))
     program.process.wait(60)
     assert (program.files(), program.output()) == (["0007.tmp"], "error 5\n")
 
@@ -137,4 +137,4 @@ def test_a_call_can_fail(program):
     ],
 )
 def test_counters_and_random_parts_of_names_are_generalized(path, pattern):
-    assert pattern_of(path) == pattern
+    assert generalize_path(path) == pattern

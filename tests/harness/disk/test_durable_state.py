@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from splitbrain.harness.disk.durable_names import inode_of
-from splitbrain.harness.disk.durable_state import BLOCK, MAX_LOST_PATHS, Synced, copy
+from splitbrain.harness.disk.durable_state import BLOCK, MAX_LOST_PATHS, DurableState, copy
 
 DRAWS = 200
 
@@ -30,9 +30,9 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return now
 
 
-def begin(data: Path) -> Synced:
-    synced = Synced(data)
-    synced.settle()
+def begin(data: Path) -> DurableState:
+    synced = DurableState(data)
+    synced.start_tracking()
     return synced
 
 
@@ -42,7 +42,7 @@ def contents(folder: Path) -> dict[str, bytes]:
 
 def test_what_was_there_stays(data: Path) -> None:
     before, inode = contents(data), data.stat().st_ino
-    lost = begin(data).cut(None)
+    lost = begin(data).cut_power(None)
     assert (lost.files, lost.blocks) == (0, 0)
     assert contents(data) == before
     assert data.stat().st_ino == inode  # a container may have it mounted
@@ -56,7 +56,7 @@ def test_synced_data_is_kept_and_the_rest_is_lost(data: Path) -> None:
     with (data / "log").open("ab") as log:
         log.write(b" and lost")
     (data / "deep" / "table").write_bytes(b"2" * 3 * BLOCK)
-    lost = synced.cut(None)
+    lost = synced.cut_power(None)
     assert contents(data) == {"log": b"old and safe", "deep/table": b"1" * 3 * BLOCK}
     assert (lost.files, lost.blocks, lost.synced) == (2, 4, 1)
     assert lost.paths == ["deep/table", "log"]
@@ -67,7 +67,7 @@ def test_a_cut_names_a_bounded_number_of_files_and_first_those_that_still_exist(
     (data / "log").write_bytes(b"changed")
     for number in range(MAX_LOST_PATHS):
         (data / f"added-{number}").write_bytes(b"new")
-    lost = synced.cut(None)
+    lost = synced.cut_power(None)
     assert (lost.files, len(lost.paths)) == (MAX_LOST_PATHS + 1, MAX_LOST_PATHS)
     assert lost.paths[:2] == ["log", "added-0"]
 
@@ -79,7 +79,7 @@ def test_names_are_safe_with_the_next_sync_of_anything(data: Path) -> None:
     synced.sync(data / "log")
     (data / "log").unlink()
     (data / "newer").write_bytes(b"not even its name")
-    synced.cut(None)
+    synced.cut_power(None)
     assert contents(data) == {"log": b"old", "new": b"", "moved": b"1" * 3 * BLOCK}
 
 
@@ -93,7 +93,7 @@ def test_a_file_is_replaced_whole_or_not_at_all(data: Path) -> None:
         (data / "log.new").rename(data / "log")
         if seed % 2:
             synced.sync(data)
-        synced.cut(Random(seed))
+        synced.cut_power(Random(seed))
         assert (data / "log").read_bytes() in ({b"new" * BLOCK} if seed % 2 else {b"new" * BLOCK, b"old"})
         (data / "log.new").unlink(missing_ok=True)
 
@@ -107,7 +107,7 @@ def test_any_part_of_what_was_not_synced_may_survive(data: Path) -> None:
         synced = begin(data)
         (data / "log").write_bytes(b"older")
         (data / "deep" / "table").write_bytes(b"2" * 3 * BLOCK)
-        synced.cut(Random(seed))
+        synced.cut_power(Random(seed))
         logs.add((data / "log").read_bytes())
         found = (data / "deep" / "table").read_bytes()
         tables.add(tuple(found[place : place + BLOCK] == b"2" * BLOCK for place in range(0, len(found), BLOCK)))
@@ -122,7 +122,7 @@ def test_files_with_two_names_and_holes_stay_what_they_are(data: Path) -> None:
         file.seek(1 << 20)
         file.write(b"here")
     (data / "sparse").chmod(0o640)
-    begin(data).cut(None)
+    begin(data).cut_power(None)
     assert (data / "same").samefile(data / "log")
     found = (data / "sparse").stat()
     assert (found.st_size, found.st_mode & 0o777) == (1 << 30, 0o640)
@@ -132,7 +132,7 @@ def test_files_with_two_names_and_holes_stay_what_they_are(data: Path) -> None:
 def test_links_stay(data: Path) -> None:
     (data / "current").symlink_to("log")
     (data / "elsewhere").symlink_to("deep", target_is_directory=True)
-    begin(data).cut(None)
+    begin(data).cut_power(None)
     assert ((data / "current").readlink(), (data / "elsewhere").readlink()) == (Path("log"), Path("deep"))
 
 
@@ -144,7 +144,7 @@ def test_a_new_file_never_has_what_a_removed_one_had(data: Path) -> None:
         (data / "log").touch()
     synced.sync(data)
     (data / "log").write_bytes(b"new")
-    synced.cut(None)
+    synced.cut_power(None)
     assert (data / "log").read_bytes() == b""
 
 
@@ -160,7 +160,7 @@ def test_a_sync_that_could_not_be_copied_is_made_up_for(data: Path, monkeypatch:
         patched.setattr("splitbrain.harness.disk.durable_state.copy", torn)
         with pytest.raises(OSError, match="no space left"):
             synced.sync(data / "log")
-    synced.cut(None)
+    synced.cut_power(None)
     assert (data / "log").read_bytes() == b"older"
 
 
@@ -183,12 +183,12 @@ def test_a_file_that_is_synced_all_the_time_is_copied_seldom_until_a_cut_is_expe
         synced.sync(data / "log")
     assert copied == ["1"]
     (data / "log").write_text("4")
-    synced.expect_cut()
+    synced.prepare_power_cut()
     assert copied == ["1", "4"]
     (data / "log").write_text("5")
     synced.sync(data / "log")
     (data / "log").write_text("6")
-    synced.cut(None)
+    synced.cut_power(None)
     assert (data / "log").read_text() == "5"
 
 
@@ -201,8 +201,8 @@ def test_what_was_synced_long_ago_is_all_that_is_left(data: Path) -> None:
     for number in range(50):
         (data / "log").write_text(f"{number}")
         synced.sync(data / "log")
-    synced.expect_cut()
-    synced.cut(None)
+    synced.prepare_power_cut()
+    synced.cut_power(None)
     assert contents(data) == {"log": b"49", "deep/table": b"2"}
 
 
@@ -213,7 +213,7 @@ def test_a_file_that_was_synced_before_it_got_its_name_is_whole(data: Path) -> N
     synced.sync(before)
     before.rename(data / "moved")
     synced.sync(data)
-    synced.cut(None)
+    synced.cut_power(None)
     assert (data / "moved").read_bytes() == b"whole"
 
 
@@ -236,7 +236,7 @@ def test_holes_are_copied_as_such(data: Path) -> None:
         file.truncate(BLOCK)
         file.truncate(3 * BLOCK)
     synced.sync(table)
-    synced.cut(None)
+    synced.cut_power(None)
     assert table.read_bytes() == b"1" * BLOCK + bytes(2 * BLOCK)
 
 
@@ -246,7 +246,7 @@ def test_a_write_that_is_a_sync_is_safe_and_those_beside_it_are_not(data: Path) 
     (data / "deep" / "table").write_bytes(b"2" * 3 * BLOCK)
     synced.write_through(data / "log")
     (data / "log").write_bytes(b"each write")
-    synced.cut(None)
+    synced.cut_power(None)
     assert contents(data) == {"log": b"each write", "deep/table": b"1" * BLOCK + b"2" * BLOCK + b"1" * BLOCK}
 
 
@@ -255,7 +255,7 @@ def test_a_write_that_is_a_sync_makes_it_safe_that_the_file_was_cut_short(data: 
     with (data / "deep" / "table").open("wb") as file:
         synced.write_through(data / "deep" / "table", 0, 6)
         file.write(b"term 7")
-    synced.cut(None)
+    synced.cut_power(None)
     assert (data / "deep" / "table").read_bytes() == b"term 7"
 
 
@@ -265,7 +265,7 @@ def test_a_write_that_is_a_sync_vouches_for_no_later_one(data: Path) -> None:
     log.write_bytes(b"one")
     synced.sync(log)
     log.write_bytes(b"two")
-    synced.cut(None)
+    synced.cut_power(None)
     assert log.read_bytes() == b"one"
 
 
@@ -277,7 +277,7 @@ def test_a_file_that_was_renamed_at_once_vouches_for_no_later_one(data: Path, cl
     synced.trust_files_since(1.0)
     clock[0] = 2.0
     (data / "messages").write_bytes(b"never synced")
-    synced.cut(None)
+    synced.cut_power(None)
     assert contents(data).items() >= {"vote": b"written through", "messages": b""}.items()
 
 
@@ -286,13 +286,13 @@ def test_a_new_file_may_keep_its_name_and_lose_part_of_its_content(data: Path) -
     for seed in range(60):
         synced = begin(data)
         (data / "new").write_bytes(b"ab")
-        synced.cut(Random(seed))
+        synced.cut_power(Random(seed))
         outcomes.add(contents(data).get("new"))
         (data / "new").unlink(missing_ok=True)
     assert outcomes == {None, b"", b"a", b"ab"}
 
 
-def replace_log(synced: Synced, data: Path) -> None:
+def replace_log(synced: DurableState, data: Path) -> None:
     (data / "log.new").write_bytes(b"new")
     synced.sync(data / "log.new")
     (data / "log.new").rename(data / "log")
@@ -308,7 +308,7 @@ def test_strict_names_are_not_saved_by_the_sync_of_a_file_or_of_another_director
     synced.sync(data / "deep")
     (data / "deep" / "table").unlink()
     synced.sync(data / "log")
-    lost = synced.cut(None, strict_names=True)
+    lost = synced.cut_power(None, strict_names=True)
     assert contents(data) == before
     assert lost.names == 3
 
@@ -319,7 +319,7 @@ def test_strict_names_are_saved_by_the_sync_of_their_directory(data: Path, sync)
     replace_log(synced, data)
     (data / "current").symlink_to("log")
     sync(synced, data)
-    assert synced.cut(None, strict_names=True).names == 0
+    assert synced.cut_power(None, strict_names=True).names == 0
     assert (data / "current").read_bytes() == b"new"
 
 
@@ -330,7 +330,7 @@ def test_strict_names_may_survive_in_one_directory_and_not_in_another(data: Path
         paths = (data / f"{seed}", data / "deep" / f"{seed}")
         for path in paths:
             path.touch()
-        synced.cut(Random(seed), strict_names=True)
+        synced.cut_power(Random(seed), strict_names=True)
         outcomes.add(tuple(path.exists() for path in paths))
     assert len(outcomes) == 4
 
@@ -340,7 +340,7 @@ def test_a_rename_between_directories_is_atomic_with_strict_names(data: Path, di
     synced = begin(data)
     (data / "log").rename(data / "deep" / "table")
     synced.sync(data / directory)
-    synced.cut(None, strict_names=True)
+    synced.cut_power(None, strict_names=True)
     assert contents(data) == {"deep/table": b"old"}
 
 
@@ -358,7 +358,7 @@ def test_a_directory_that_replaces_another_needs_the_sync_of_its_parent(data: Pa
     (data / "next.tmp").rename(data / "next")
     if syncs_parent:
         synced.sync(data)
-    synced.cut(None, strict_names=True)
+    synced.cut_power(None, strict_names=True)
     assert contents(data) == ({"log": b"old", "next/state": b"state"} if syncs_parent else before)
 
 
@@ -390,19 +390,19 @@ def test_a_sync_that_is_passed_over_saves_the_content_and_all_names(data, is_exp
     (data / "deep" / "table").rename(data / "moved")
     assert synced.pass_over_sync(inode)
     if is_expected:
-        synced.expect_cut()
+        synced.prepare_power_cut()
         (data / "log").write_bytes(b"lost")
         (data / "moved").unlink()
-    synced.cut(None)
+    synced.cut_power(None)
     assert contents(data) == {"log": b"safe", "moved": b"1" * 3 * BLOCK}
 
 
 def test_no_sync_is_passed_over_while_a_cut_is_expected(data):
     synced = begin(data)
     inode = make_busy(synced, data / "log")
-    synced.expect_cut()
+    synced.prepare_power_cut()
     assert not synced.pass_over_sync(inode)
-    synced.cancel_cut()
+    synced.cancel_power_cut()
     assert synced.pass_over_sync(inode)
 
 
@@ -413,5 +413,5 @@ def test_a_name_that_changes_after_a_passed_over_sync_can_be_lost(data):
     assert synced.pass_over_sync(inode)
     synced.catch_up_names()
     (data / "safe").rename(data / "lost")
-    synced.cut(None)
+    synced.cut_power(None)
     assert contents(data).keys() == {"safe", "deep/table"}

@@ -9,25 +9,25 @@ from typing import Any
 
 import msgspec
 import pytest
-from fake_cluster import FakeCluster
 
-from splitbrain.harness.cluster import NANOSECONDS, Attempt, Request
+from splitbrain.harness.cluster import NANOSECONDS, OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.replay import original_of, replay_real
-from splitbrain.harness.runner import results, setup
-from splitbrain.harness.runner.results import RunResult
-from splitbrain.harness.runner.run import run
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.failures.replay import load_replay_source, replay_on_real_cluster
+from splitbrain.harness.runner import cluster_lifecycle, run_result
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.progress import SilentProgress
+from tests.support.harness.fake_cluster import FakeCluster
 
 pytestmark = pytest.mark.slow
 
 
-class Listening(Quiet):
+class Listening(SilentProgress):
     def __init__(self) -> None:
         self.said: list[str] = []
 
-    def say(self, sentence: str) -> None:
+    def print_message(self, sentence: str) -> None:
         self.said.append(sentence)
 
 
@@ -39,11 +39,11 @@ def watcher() -> Listening:
 @pytest.fixture
 def make_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, watcher: Listening) -> Callable[..., RunResult]:
     def make(fake: FakeCluster, rate: float = 100.0, *, drawn: bool = False) -> RunResult:
-        monkeypatch.setitem(setup.OPENERS, "local", lambda **_: fake)
+        monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: fake)
         with monkeypatch.context() as patch:
             if not drawn:
-                patch.setattr(results, "_draw", lambda *_: None)
-            return run(Plan(seconds=12.0, rate=rate, concurrency=10, out=str(tmp_path)), watcher)
+                patch.setattr(run_result, "_draw", lambda *_: None)
+            return run_plan(Plan(seconds=12.0, rate=rate, concurrency=10, out=str(tmp_path)), watcher)
 
     return make
 
@@ -62,7 +62,7 @@ def test_a_run_that_still_misses_something_goes_on_until_it_has_it_and_says_so(
 ) -> None:
     """A short run on a busy machine: no planned kill hit the leader."""
     cluster = FakeCluster()
-    cluster.misses_until = 12 * NANOSECONDS
+    cluster.kills_miss_leader_until_ns = 12 * NANOSECONDS
     record = make_run(cluster, drawn=True)
     assert (record.outcome, record.extended_for) == ("pass", ["elections after kills of the leader"])
     assert 0 < record.extended_seconds < 6
@@ -87,10 +87,12 @@ def test_a_replay_of_an_extended_run_has_all_its_faults_and_operations(
     make_run: Callable[..., RunResult], watcher: Listening, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = FakeCluster(), FakeCluster()
-    first.misses_until = second.misses_until = 12 * NANOSECONDS
+    first.kills_miss_leader_until_ns = second.kills_miss_leader_until_ns = 12 * NANOSECONDS
     record = make_run(first)
-    monkeypatch.setitem(setup.OPENERS, "local", lambda **_: second)
-    (again,) = replay_real(original_of(tmp_path, record.run), "local", 1, tmp_path, "", watcher, []).runs
+    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: second)
+    (again,) = replay_on_real_cluster(
+        load_replay_source(tmp_path, record.run), "local", 1, tmp_path, "", watcher, []
+    ).runs
     assert (again.outcome, again.extended_seconds) == ("pass", 0)
     assert [(at, fault.id) for at, fault in second.injected] == [(at, fault.id) for at, fault in first.injected]
     assert invoked(again) == invoked(record)
@@ -98,7 +100,7 @@ def test_a_replay_of_an_extended_run_has_all_its_faults_and_operations(
 
 def test_a_run_goes_on_at_most_as_long_again(make_run: Callable[..., RunResult]) -> None:
     cluster = FakeCluster()
-    cluster.misses_until = 99 * NANOSECONDS
+    cluster.kills_miss_leader_until_ns = 99 * NANOSECONDS
     record = make_run(cluster)
     assert record.outcome == "inconclusive"
     (reason,) = record.reasons
@@ -112,9 +114,9 @@ def test_a_store_whose_faults_last_longer_than_the_rest_of_a_run_gets_a_shorter_
     watcher: Listening, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = FakeCluster()
-    monkeypatch.setitem(setup.OPENERS, "local", lambda **_: cluster)
-    plan = Plan(seconds=12.0, rate=100.0, concurrency=10, faults=("partition",), tempo=6.0, out=str(tmp_path))
-    record = run(plan, watcher)
+    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: cluster)
+    plan = Plan(seconds=12.0, rate=100.0, concurrency=10, faults=("partition",), time_scale=6.0, out=str(tmp_path))
+    record = run_plan(plan, watcher)
     assert [fault.family for _, fault in cluster.injected] == ["partition"]
     assert record.outcome == "pass", record.reasons
 
@@ -143,20 +145,20 @@ def test_a_plan_that_will_hardly_pass_is_warned_about_before_it_starts(
 
 def silent(cluster: FakeCluster, since: float, until: float) -> FakeCluster:
     """The cluster refuses everything for some seconds."""
-    right = cluster.answers
+    right = cluster.respond
 
-    def answer(request: Request, state: dict[str, Any]) -> Attempt:
+    def answer(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
         if since * NANOSECONDS < cluster.now() < until * NANOSECONDS:
-            return Attempt("n1", 503, "no-leader", definite=True)
+            return OperationAttempt("n1", 503, "no-leader", definite=True)
         return right(request, state)
 
-    cluster.answers = answer
+    cluster.respond = answer
     return cluster
 
 
 def test_a_cluster_that_does_not_recover_gets_no_more_time_by_going_on(make_run: Callable[..., RunResult]) -> None:
     cluster = silent(FakeCluster(), 8, 32.5)
-    cluster.misses_until = 12 * NANOSECONDS
+    cluster.kills_miss_leader_until_ns = 12 * NANOSECONDS
     record = make_run(cluster)
     assert (record.outcome, record.extended_seconds) == ("violation", 0), record.reasons
 
@@ -173,6 +175,8 @@ def test_a_replay_of_a_run_with_a_longer_calibration_is_judged_by_it(
     make_run: Callable[..., RunResult], watcher: Listening, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     record = make_run(FakeCluster(), rate=12.0)
-    monkeypatch.setitem(setup.OPENERS, "local", lambda **_: FakeCluster())
-    (again,) = replay_real(original_of(tmp_path, record.run), "local", 1, tmp_path, "", watcher, []).runs
+    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: FakeCluster())
+    (again,) = replay_on_real_cluster(
+        load_replay_source(tmp_path, record.run), "local", 1, tmp_path, "", watcher, []
+    ).runs
     assert (record.outcome, again.outcome) == ("pass", "pass"), again.reasons

@@ -1,13 +1,12 @@
 """Faults stay on hold even if the run loop is late, as it is on a busy machine."""
 
-from fake_cluster import FakeCluster
-
-from splitbrain.harness.analysis.run_log import new_log
+from splitbrain.harness.analysis.run_log import create_run_log
 from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.loop import drive, new_loop
-from splitbrain.harness.driver.recorder import Memory
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.driver.loop import create_loop, run_loop
+from splitbrain.harness.driver.recorder import MemoryRecording
+from splitbrain.harness.util.progress import SilentProgress
+from tests.support.harness.fake_cluster import FakeCluster
 
 
 class LateCluster(FakeCluster):
@@ -27,7 +26,7 @@ def test_no_fault_starts_during_an_exclusive_one():
         Fault(f"pause-{n}", "pause", "pause", ("one",), parameters, n * NANOSECONDS + 1, (n + 1) * NANOSECONDS)
         for n in (2, 4)
     ]
-    log = new_log(plan, (crash, *pauses))
-    drive(new_loop(plan, LateCluster(plan.node_ids), Memory(), log, Quiet()))
-    times = {(step.fault, step.phase): step.at for step in log.progress}
+    log = create_run_log(plan, (crash, *pauses))
+    run_loop(create_loop(plan, LateCluster(plan.node_ids), MemoryRecording(), log, SilentProgress()))
+    times = {(step.fault, step.phase): step.at for step in log.fault_steps}
     assert times["pause-2", "requested"] >= times["crash-1", "heal-shown"]

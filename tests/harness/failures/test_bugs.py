@@ -12,12 +12,12 @@ import tomllib
 from pathlib import Path
 
 import pytest
-from source_tree import ROOT
 
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.runner.run import run
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.raftnode.bugs import BUGS
+from tests.support.source_tree import ROOT
 
 SENTENCE = re.compile(r"(Read|Write|Cas|Append)\b.* by process \d+ of key \w+ .*\d s, ")
 
@@ -33,7 +33,7 @@ SENTENCE = re.compile(r"(Read|Write|Cas|Append)\b.* by process \d+ of key \w+ .*
 @pytest.mark.thorough
 def test_a_bug_is_caught_by_a_bare_run(cluster: str, bug: str, tmp_path: Path) -> None:
     """Each by a bare run and by clients' histories alone, with a sentence that names the operation."""
-    record = run(Plan(cluster=cluster, build=f"bug:{bug}", seed=11, out=str(tmp_path)), Quiet())
+    record = run_plan(Plan(cluster=cluster, build=f"bug:{bug}", seed=11, out=str(tmp_path)), SilentProgress())
     assert record.outcome == "violation", record.reasons
     assert record.explanation
     assert SENTENCE.match(record.explanation), record.explanation

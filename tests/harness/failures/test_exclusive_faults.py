@@ -8,28 +8,33 @@ from pathlib import Path
 import msgspec
 import pytest
 from msgspec.structs import replace
-from recorded_run import SECOND, write_run
 
 from splitbrain.harness.__main__ import run_command_line
+from splitbrain.harness.analysis.failure_signature import finding_signature
 from splitbrain.harness.analysis.findings import Failure, Finding
-from splitbrain.harness.analysis.signature import signature
 from splitbrain.harness.campaigns.aggregate import CampaignResults
 from splitbrain.harness.campaigns.config import read_campaign
-from splitbrain.harness.campaigns.jobs import JobResult, row_of
-from splitbrain.harness.campaigns.known_failures import KnownFailure, read_known, status_of, write_known
+from splitbrain.harness.campaigns.jobs import JobResult, to_seed_result
+from splitbrain.harness.campaigns.known_failures import (
+    KnownFailure,
+    lookup_known_status,
+    read_known_failures,
+    write_known_failures,
+)
 from splitbrain.harness.campaigns.matrix import Cell
-from splitbrain.harness.campaigns.regressions import keep
+from splitbrain.harness.campaigns.regressions import add_regression
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import as_text, scenario_of
+from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario
 from splitbrain.harness.failures import replay, shrink_real
 from splitbrain.harness.failures.bug_report import write_bug_report
 from splitbrain.harness.failures.exclusive_faults import single_actions
-from splitbrain.harness.failures.replay import original_of
-from splitbrain.harness.faults.describe_crash import crashes_in
-from splitbrain.harness.reports.loader import read_run
-from splitbrain.harness.runner.results import result_of
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.failures.replay import load_replay_source
+from splitbrain.harness.faults.describe_crash import crashes_from_parameters
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.runner.run_result import make_run_result
+from splitbrain.harness.util.progress import SilentProgress
+from tests.support.harness.sample_run_folder import SECOND, write_run_folder
 
 PLAN = Plan(faults=("chaos",), seconds=6.0, rate=60.0, concurrency=20, seed=7, varied_options=("a=1", "b=2"))
 FURTHER_CRASH = {"phase": "restart", "method": "power cut after", "point": "unlink meta"}
@@ -53,7 +58,7 @@ EXITED = Finding("violation", "exit", part=ERROR, node="n1", evidence="n1 could 
 
 @pytest.fixture(scope="module")
 def failed(tmp_path_factory):
-    folder = write_run(tmp_path_factory.mktemp("search") / "run", violation=True, rate=60)
+    folder = write_run_folder(tmp_path_factory.mktemp("search") / "run", violation=True, rate=60)
     facts = json.loads((folder / "run.json").read_text())
     facts |= {"plan": PLAN, "command": "splitbrain run --faults chaos --seed 7", "failure": {"check": "history"}}
     (folder / "run.json").write_bytes(msgspec.json.encode(facts))
@@ -75,20 +80,22 @@ def shrink(failed, tmp_path, monkeypatch):
         """`first` replaces the finding of the failed run, and `later` that of the further runs."""
         scenarios, files = [], read_run(failed)
         if first is not None:
-            files.run["findings"], files.checks = msgspec.to_builtins([first]), []
+            files.metadata["findings"], files.checks = msgspec.to_builtins([first]), []
 
         def run_scenario(scenario, *_, **__):
             scenarios.append(scenario)
             folder = tmp_path / f"run-{len(scenarios)}"
             folder.mkdir()
             findings = [later or files.findings[0]] if fails(scenario) else []
-            record = result_of(scenario.plan, "violation" if findings else "pass", [])
+            record = make_run_result(scenario.plan, "violation" if findings else "pass", [])
             return replace(record, run=str(folder), findings=findings)
 
         monkeypatch.setattr(shrink_real, "run_scenario", run_scenario)
         monkeypatch.setattr(shrink_real, "read_run", lambda _: files)
-        scenario = original_of(tmp_path, str(failed)).scenario
-        return shrink_real.shrink_real(scenario, failed, tmp_path / "trials", 3600.0, Quiet())[0].scenario, scenarios
+        scenario = load_replay_source(tmp_path, str(failed)).scenario
+        return shrink_real.shrink_real_run(scenario, failed, tmp_path / "trials", 3600.0, SilentProgress())[
+            0
+        ].scenario, scenarios
 
     return call
 
@@ -98,20 +105,20 @@ def points(scenario):
 
 
 def test_a_replay_has_the_faults_that_were_reached_and_time_for_slower_scripts(failed):
-    scenario = original_of(failed, str(failed)).scenario
+    scenario = load_replay_source(failed, str(failed)).scenario
     assert scenario.faults == REACHED
     assert scenario.operations is None
     _, faults_end_ns, planned_end_ns = scenario.periods
     assert faults_end_ns == planned_end_ns == 6.25 * SECOND, "the last start, and half of the two scripts before it"
-    assert scenario.plan.end > faults_end_ns
+    assert scenario.plan.end_ns > faults_end_ns
 
 
 def test_a_replay_has_the_limits_that_the_faults_gave_to_the_nodes(tmp_path):
     plan = Plan(faults=("snapshot",))
     (tmp_path / "run.json").write_bytes(msgspec.json.encode({"plan": plan, "cluster": "local"}))
     (tmp_path / "schedule.json").write_text("[]")
-    limits = original_of(tmp_path, str(tmp_path)).scenario.conditions.limits
-    assert limits == scenario_of(plan).conditions.limits != scenario_of(Plan()).conditions.limits
+    limits = load_replay_source(tmp_path, str(tmp_path)).scenario.conditions.limits
+    assert limits == generate_scenario(plan).conditions.limits != generate_scenario(Plan()).conditions.limits
 
 
 @pytest.mark.slow
@@ -120,7 +127,7 @@ def test_the_built_in_store_repeats_crash_points_on_real_nodes(failed, tmp_path,
 
     def run_scenario(scenario, *_, **__):
         clusters.append(scenario.plan.cluster)
-        return result_of(scenario.plan, "pass", ["fine"])
+        return make_run_result(scenario.plan, "pass", ["fine"])
 
     monkeypatch.setattr(replay, "run_scenario", run_scenario)
     assert run_command_line(["replay", str(failed), "--out", str(tmp_path)]) == 0
@@ -128,17 +135,17 @@ def test_the_built_in_store_repeats_crash_points_on_real_nodes(failed, tmp_path,
 
 
 def test_a_run_of_a_search_is_kept_with_its_schedule_and_not_as_a_seed(failed, tmp_path):
-    assert keep(failed, tmp_path / "regressions.toml").startswith("[[scenario]]")
-    assert original_of(tmp_path, str(tmp_path / "run.json")).scenario.faults == REACHED
+    assert add_regression(failed, tmp_path / "regressions.toml").startswith("[[scenario]]")
+    assert load_replay_source(tmp_path, str(tmp_path / "run.json")).scenario.faults == REACHED
 
 
 def test_a_campaign_names_the_replay_of_a_failed_search(failed):
-    record = result_of(PLAN, "violation", ["stale"], "splitbrain run --faults chaos --seed 7")
+    record = make_run_result(PLAN, "violation", ["stale"], "splitbrain run --faults chaos --seed 7")
     record = replace(record, run=str(failed), findings=read_run(failed).findings)
     findings = CampaignResults((Cell(PLAN, 1),), failed.parent)
-    findings.take(JobResult(0, 0, record, [row_of(record)]))
-    (group,) = findings.groups()
-    assert group.best.example.command.endswith(f" replay {failed} --cluster local")
+    findings.add_job_result(JobResult(0, 0, record, [to_seed_result(record)]))
+    (group,) = findings.group_failures()
+    assert group.best_bucket.example.command.endswith(f" replay {failed} --cluster local")
 
 
 @pytest.mark.slow
@@ -173,7 +180,7 @@ def test_the_fault_under_which_an_update_was_lost_is_tried_early(shrink, monkeyp
 def test_a_further_crash_is_tried_alone(shrink):
     result, _ = shrink(lambda scenario: "unlink meta" in str(scenario.faults))
     (fault,) = result.faults
-    assert crashes_in(fault.parameters) == crashes_in(FURTHER_CRASH)
+    assert crashes_from_parameters(fault.parameters) == crashes_from_parameters(FURTHER_CRASH)
 
 
 def test_a_further_crash_stays_if_the_failure_needs_it(shrink):
@@ -189,8 +196,8 @@ def test_only_the_varied_settings_that_the_failure_needs_stay(shrink):
 
 
 def test_a_given_schedule_brings_the_varied_settings_of_its_run(failed):
-    assert replay.scheduled(Plan(options=("a=3",)), str(failed)).varied_options == ("b=2",)
-    assert replay.scheduled(Plan(system="etcd"), str(failed)).varied_options == ()
+    assert replay.plan_with_schedule_file(Plan(options=("a=3",)), str(failed)).varied_options == ("b=2",)
+    assert replay.plan_with_schedule_file(Plan(system="etcd"), str(failed)).varied_options == ()
 
 
 def test_maintenance_is_tried_with_one_action_at_a_time():
@@ -217,13 +224,13 @@ def test_a_replay_counts_an_exit_with_the_logged_error_as_the_same_failure(faile
     findings = iter([EXITED, replace(EXITED, part="another error")])
 
     def run_scenario(scenario, *_, **__):
-        record = result_of(scenario.plan, "violation", ["n1 ended"])
+        record = make_run_result(scenario.plan, "violation", ["n1 ended"])
         return replace(record, findings=[next(findings)], failure=Failure("exit"))
 
     monkeypatch.setattr(replay, "run_scenario", run_scenario)
-    original = original_of(failed, str(failed))
+    original = load_replay_source(failed, str(failed))
     original = replace(original, scenario=replace(original.scenario, failure=Failure("log", ERROR)))
-    recurrence = replay.replay_real(original, "local", 2, tmp_path, "", Quiet(), [])
+    recurrence = replay.replay_on_real_cluster(original, "local", 2, tmp_path, "", SilentProgress(), [])
     assert (recurrence.same, recurrence.another) == (1, 1)
 
 
@@ -233,12 +240,15 @@ def test_a_long_error_with_control_characters_can_be_reported_kept_and_known(fai
     run = shutil.copytree(failed, tmp_path / "run")
     facts = json.loads((run / "run.json").read_text()) | {"findings": [LOGGED], "failure": Failure("log", ERROR)}
     (run / "run.json").write_bytes(msgspec.json.encode(facts))
-    folder = write_bug_report(original_of(run, str(run)).scenario, run, None)
+    folder = write_bug_report(load_replay_source(run, str(run)).scenario, run, None)
     ast.parse(next(folder.glob("test_*.py")).read_text())
-    keep(folder, Path("regressions.toml"))
+    add_regression(folder, Path("regressions.toml"))
     assert read_campaign(Path("regressions.toml")).scenario
-    write_known(Path("known.toml"), [KnownFailure(f"store: {signature(LOGGED)}")])
-    assert status_of(read_known(Path("known.toml")), f"store: {signature(LOGGED)}", "store") == "known"
+    write_known_failures(Path("known.toml"), [KnownFailure(f"store: {finding_signature(LOGGED)}")])
+    assert (
+        lookup_known_status(read_known_failures(Path("known.toml")), f"store: {finding_signature(LOGGED)}", "store")
+        == "known"
+    )
 
 
 def test_a_script_that_needs_an_older_store_keeps_its_time(shrink):
@@ -247,8 +257,8 @@ def test_a_script_that_needs_an_older_store_keeps_its_time(shrink):
 
 
 def test_scripts_move_together_when_those_between_them_are_gone(failed):
-    scenario = original_of(failed, str(failed)).scenario
-    short = shrink_real.around(scenario, [crash(1, 3, 5), crash(2, 20, 22)], 21 * SECOND)
+    scenario = load_replay_source(failed, str(failed)).scenario
+    short = shrink_real.build_short_scenario(scenario, [crash(1, 3, 5), crash(2, 20, 22)], 21 * SECOND)
     assert [(fault.at / SECOND, fault.until / SECOND) for fault in short.faults] == [(1.5, 3.5), (5.0, 7.0)]
     assert short.plan.seconds < 10
 
@@ -258,11 +268,11 @@ def test_a_test_says_that_its_crash_point_was_never_reached(failed, tmp_path, mo
     def run_scenario(scenario, *_, **__):
         step = {"fault": "crash-1", "phase": "bitten" if restarted else "not-reached", "evidence": {}}
         Path(tmp_path, "faults.jsonl").write_text(f"{json.dumps(step)}\n")
-        return replace(result_of(scenario.plan, "inconclusive", ["x"]), run=str(tmp_path), operations={"ok": 9})
+        return replace(make_run_result(scenario.plan, "inconclusive", ["x"]), run=str(tmp_path), operations={"ok": 9})
 
     monkeypatch.setattr(replay, "run_scenario", run_scenario)
     file = tmp_path / "scenario.json"
-    file.write_bytes(as_text(replace(original_of(failed, str(failed)).scenario, faults=REACHED[:1])))
+    file.write_bytes(encode_scenario(replace(load_replay_source(failed, str(failed)).scenario, faults=REACHED[:1])))
     message = "no node came to `sync db`"
     with pytest.warns(UserWarning, match=message) if restarted else pytest.raises(AssertionError, match=message):
-        replay.must_hold(file, 2, tmp_path)
+        replay.assert_scenario_passes(file, 2, tmp_path)

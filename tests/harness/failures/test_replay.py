@@ -8,27 +8,27 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from share import some
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.adapters.builtin.builds import resolve_build, simulator_digest, under_limits
-from splitbrain.harness.analysis.findings import Failure, failures_of
-from splitbrain.harness.analysis.legacy import findings_of
-from splitbrain.harness.campaigns.seed_search import try_seed
+from splitbrain.harness.adapters.builtin.builds import apply_limits, resolve_build, simulator_digest
+from splitbrain.harness.analysis.findings import Failure, extract_failures
+from splitbrain.harness.analysis.legacy import parse_legacy_reasons
+from splitbrain.harness.campaigns.seed_search import simulate_seed
 from splitbrain.harness.cluster import ClusterError, Fault, Trigger
-from splitbrain.harness.commands.replay import _rate
-from splitbrain.harness.commands.run import tell
+from splitbrain.harness.commands.replay import _format_recurrence
+from splitbrain.harness.commands.run import print_run_result
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import Scenario, resolved, scenario_of
-from splitbrain.harness.failures.replay import _recurrence, happened, original_of, replay_simulated
-from splitbrain.harness.failures.sim_to_real import recurs, translated
-from splitbrain.harness.runner.results import RunResult
-from splitbrain.harness.runner.run import run
+from splitbrain.harness.driver.scenario import Scenario, generate_scenario, scenario_as_run
+from splitbrain.harness.failures.replay import _recurrence, format_run_timeline, load_replay_source, replay_simulated
+from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, translate_faults
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.run import simulate
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.raftnode.__main__ import parse_limits
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.messages import Limits
+from tests.support.sampling import some
 
 CHAOS = Plan(cluster="sim", faults=("chaos",))
 # Bugs that every few seeds show, by checks of all sorts: invariants of many names, histories, liveness.
@@ -45,7 +45,7 @@ def failing(bug: str, count: int) -> list[RunResult]:
     """The first seeds that show a bug."""
     found: list[RunResult] = []
     for seed in range(1, 500):
-        record = try_seed(msgspec.structs.replace(CHAOS, seed=seed, build=f"bug:{bug}"))
+        record = simulate_seed(msgspec.structs.replace(CHAOS, seed=seed, build=f"bug:{bug}"))
         if record.failure:
             found.append(record)
         if len(found) == count:
@@ -65,9 +65,9 @@ def test_replay_of_failing_seeds_comes_to_the_same_failures() -> None:
     checks = set()
     for bug in OFTEN:
         for first in failing(bug, some(5)):
-            drawn = scenario_of(planned(first))
+            drawn = generate_scenario(planned(first))
             done = simulate(drawn)
-            kept = msgspec.json.encode(resolved(drawn, done.log, first.failure))
+            kept = msgspec.json.encode(scenario_as_run(drawn, done.log, first.failure))
             again = simulate(msgspec.json.decode(kept, type=Scenario))
             assert (again.failure, again.log.trace_hash) == (first.failure, first.trace_hash), (bug, first.seed)
             replayed += 1
@@ -80,7 +80,9 @@ def test_replay_of_failing_seeds_comes_to_the_same_failures() -> None:
 def first(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
     """A failing run with a folder."""
     out = tmp_path_factory.mktemp("first")
-    return run(msgspec.structs.replace(planned(failing("commits-older-term", 1)[0]), out=str(out)), Quiet())
+    return run_plan(
+        msgspec.structs.replace(planned(failing("commits-older-term", 1)[0]), out=str(out)), SilentProgress()
+    )
 
 
 @pytest.mark.parametrize("bug", [pytest.param("commits-older-term", marks=LATER), "timeout-says-no"])
@@ -106,10 +108,10 @@ def test_the_command_comes_to_the_same_failure_on_the_same_way(
 def test_a_scenario_file_is_replayed_and_another_build_does_not_fail(first: RunResult, tmp_path: Path) -> None:
     file = tmp_path / "story.json"
     file.write_bytes((Path(first.run) / "scenario.json").read_bytes())
-    original = original_of(tmp_path, str(file))
-    again = replay_simulated(original, tmp_path, "", Quiet(), [])
+    original = load_replay_source(tmp_path, str(file))
+    again = replay_simulated(original, tmp_path, "", SilentProgress(), [])
     assert (again.outcome, again.same_failure, again.same_trace) == ("violation", True, None)
-    right = replay_simulated(original, tmp_path, "current", Quiet(), [])
+    right = replay_simulated(original, tmp_path, "current", SilentProgress(), [])
     assert (right.run.failure, right.same_failure) == (None, False)
     assert right.outcome != "violation"
 
@@ -119,18 +121,18 @@ def test_the_command_of_a_run_names_its_own_place_from_where_the_user_is(
 ) -> None:
     """What `latest-violation` names is another run as soon as the replay has ended, and is looked for below --out only."""
     monkeypatch.chdir(Path(first.run).parents[1])
-    tell(first)
+    print_run_result(first)
     command = next(line for line in capsys.readouterr().out.splitlines() if line.startswith("replay "))
     here = Path(first.run).relative_to(Path.cwd())
     assert command.split() == ["replay", "./splitbrain", "replay", str(here)]
-    original = original_of(Path.cwd(), "latest-violation")
+    original = load_replay_source(Path.cwd(), "latest-violation")
     elsewhere = tmp_path / "else where"
-    again = replay_simulated(original, elsewhere, "", Quiet(), []).run
+    again = replay_simulated(original, elsewhere, "", SilentProgress(), []).run
     words = shlex.split(again.command)
     assert words == ["./splitbrain", "replay", str(here), "--out", str(elsewhere)]
     assert run_command_line(words[1:]) == 1
     monkeypatch.chdir(tmp_path)
-    far = shlex.split(replay_simulated(original, tmp_path / "results", "", Quiet(), []).run.command)
+    far = shlex.split(replay_simulated(original, tmp_path / "results", "", SilentProgress(), []).run.command)
     assert far == ["./splitbrain", "replay", first.run]
 
 
@@ -152,11 +154,11 @@ def test_what_differs_is_said_and_another_trace_is_no_fault_then(first: RunResul
         "machine": json.loads((Path(first.run) / "run.json").read_text())["host"]["machine"],
     }
     copy = changed(Path(first.run), tmp_path, host=host, simulator="other", trace_hash="0" * 16)
-    replay = replay_simulated(original_of(tmp_path, str(copy)), tmp_path, "", Quiet(), [])
+    replay = replay_simulated(load_replay_source(tmp_path, str(copy)), tmp_path, "", SilentProgress(), [])
     assert replay.same_trace is False
     assert not replay.nondeterministic
-    assert [sentence.split()[0] for sentence in replay.differs] == ["Python", "simulator"]
-    assert simulator_digest() in replay.differs[1]
+    assert [sentence.split()[0] for sentence in replay.differences] == ["Python", "simulator"]
+    assert simulator_digest() in replay.differences[1]
     assert replay.same_failure
 
 
@@ -186,15 +188,15 @@ def test_a_users_mistake_is_one_sentence(
 
 
 def test_what_happened_is_told_in_order_and_the_last_of_much(first: RunResult, tmp_path: Path) -> None:
-    told = happened(Path(first.run))
+    told = format_run_timeline(Path(first.run))
     times = [float(line.split()[0]) for line in told if not line.startswith("(")]
     assert times == sorted(times)
     assert first.reasons[0].removeprefix("safety: ") in told[-1]
     with (tmp_path / "cluster.jsonl").open("w") as file:
         for number in range(100):
             file.write(json.dumps({"t": number, "node": "n1", "kind": "leader-elected", "term": number}) + "\n")
-    assert happened(tmp_path)[0] == "(60 earlier lines left out)"
-    assert happened(tmp_path)[-1].endswith("n1 is elected in term 99")
+    assert format_run_timeline(tmp_path)[0] == "(60 earlier lines left out)"
+    assert format_run_timeline(tmp_path)[-1].endswith("n1 is elected in term 99")
 
 
 # --- what real clusters can do -------------------------------------------------------------------------------------------
@@ -220,7 +222,7 @@ def test_counterparts_are_what_the_table_says() -> None:
         fault("k", "power", "one", at=Trigger(on="leader-elected")),
         fault("l", "lie", "n1"),
     )
-    local = translated(schedule, 3)
+    local = translate_faults(schedule, 3)
     assert [(each.id, each.family, each.kind) for each in local.faults] == [
         ("a", "partition", "isolate"),
         ("b", "power", "power"),
@@ -237,7 +239,7 @@ def test_counterparts_are_what_the_table_says() -> None:
     assert all("effects" not in each.parameters for each in local.faults)
     assert local.left_out == ("l: lie: sim only",)
     assert len(local.changed) == 4
-    alone = translated(schedule, 1)
+    alone = translate_faults(schedule, 1)
     assert [each.id for each in alone.faults] == ["b", "d", "e", "g", "h", "k"]
 
 
@@ -248,7 +250,7 @@ def test_what_waits_for_a_fault_that_is_left_out_is_left_out_too() -> None:
         fault("c", "pause", "$b"),
         fault("d", "kill", "n2", at=Trigger(on="installed")),
     )
-    found = translated(schedule, 3)
+    found = translate_faults(schedule, 3)
     assert [each.id for each in found.faults] == ["d"]
     assert found.left_out == (
         "a: lie: sim only",
@@ -259,13 +261,13 @@ def test_what_waits_for_a_fault_that_is_left_out_is_left_out_too() -> None:
 
 def test_limits_reach_the_nodes_command_line_and_a_bugs_own_stay() -> None:
     wanted = Limits(election_min=150_000_000, pre_vote=False, check_quorum=1)
-    build = under_limits(resolve_build("current", "local"), wanted)
+    build = apply_limits(resolve_build("current", "local"), wanted)
     assert build.argv[-2:] == build.node_options[-2:]
     assert parse_limits(build.argv[-1], Limits()) == wanted
-    bug = under_limits(resolve_build("bug:read-without-quorum", "local"), wanted)
+    bug = apply_limits(resolve_build("bug:read-without-quorum", "local"), wanted)
     own = BUGS["read-without-quorum"].build.limits
     assert parse_limits(bug.argv[-1], own) == msgspec.structs.replace(wanted, check_quorum=own.check_quorum)
-    assert under_limits(build, Limits()) == build
+    assert apply_limits(build, Limits()) == build
 
 
 def test_a_revision_whose_node_takes_no_limits_is_said_so(tmp_path: Path) -> None:
@@ -276,8 +278,8 @@ def test_a_revision_whose_node_takes_no_limits_is_said_so(tmp_path: Path) -> Non
         resolve_build("current", "local"), text="git:old", env={"PYTHONPATH": str(tmp_path)}, source=tmp_path
     )
     with pytest.raises(ClusterError, match=r"does not take the limits of this scenario \(window\)"):
-        under_limits(old, Limits(window=1))
-    assert under_limits(old, Limits()) == old
+        apply_limits(old, Limits(window=1))
+    assert apply_limits(old, Limits()) == old
 
 
 @pytest.mark.parametrize(
@@ -304,7 +306,7 @@ def test_a_failure_recurs_where_its_own_counterpart_is_seen(
     expected: Failure | None, found: list[Failure], same: object
 ) -> None:
     """Another violation of safety is not the same failure."""
-    assert recurs(expected, found) is same
+    assert is_failure_reproduced(expected, found) is same
 
 
 def test_what_recurs_what_is_another_what_passes_and_what_could_not_run_are_counted_apart(first: RunResult) -> None:
@@ -312,8 +314,8 @@ def test_what_recurs_what_is_another_what_passes_and_what_could_not_run_are_coun
     expected = Failure("invariant", "log-matching")
 
     def came(outcome: str, *reasons: str) -> RunResult:
-        found = findings_of(reasons)
-        failure = next(iter(failures_of(found)), None)
+        found = parse_legacy_reasons(reasons)
+        failure = next(iter(extract_failures(found)), None)
         return msgspec.structs.replace(first, outcome=outcome, reasons=list(reasons), failure=failure, findings=found)
 
     same = came("violation", "safety: append is not linearizable: ...", "safety: log-matching: n1 has ...")
@@ -323,18 +325,20 @@ def test_what_recurs_what_is_another_what_passes_and_what_could_not_run_are_coun
     found = _recurrence("local", expected, [same, same, another, passed, idle, broken], (), ())
     assert (found.times, found.same, found.another, found.passed, found.could_not_run) == (5, 2, 1, 2, 1)
     assert found.rate.value == 2 / 5
-    sentence = _rate(found)
+    sentence = _format_recurrence(found)
     assert "the same in 2 of 5 runs on local" in sentence
     assert "another failure in 1, none in 2 (1 of them inconclusive: not earned: ...); 1 could not run" in sentence
     none = _recurrence("local", expected, [broken, broken], (), ())
     assert none.rate.low is None
-    assert "2 could not run" in _rate(none)
+    assert "2 could not run" in _format_recurrence(none)
 
 
 @pytest.mark.thorough
 def test_a_simulated_failure_recurs_on_local_processes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """`--cluster local|docker` runs the resolved schedule there, k of n times, and reports the rate with an interval."""
-    made = run(msgspec.structs.replace(planned(failing("cas-before-log", 1)[0]), out=str(tmp_path)), Quiet())
+    made = run_plan(
+        msgspec.structs.replace(planned(failing("cas-before-log", 1)[0]), out=str(tmp_path)), SilentProgress()
+    )
     assert run_command_line(
         ["replay", made.run, "--cluster", "local", "--times", "2", "--out", str(tmp_path), "--json"]
     ) in {0, 1, 3}

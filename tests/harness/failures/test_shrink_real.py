@@ -14,28 +14,34 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from recorded_run import FAULTS, SECOND, write_run
 
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.adapters import skeleton
 from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.campaigns.config import read_campaign
-from splitbrain.harness.campaigns.matrix import cells_of
-from splitbrain.harness.campaigns.regressions import keep
+from splitbrain.harness.campaigns.matrix import expand_campaign
+from splitbrain.harness.campaigns.regressions import add_regression
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import Scenario, as_text
+from splitbrain.harness.driver.scenario import Scenario, encode_scenario
 from splitbrain.harness.failures import replay
 from splitbrain.harness.failures import shrink_real as real
 from splitbrain.harness.failures.bug_report import write_bug_report
-from splitbrain.harness.failures.replay import Original, original_of
-from splitbrain.harness.failures.shrink_real import around, failed_run, nearest, shrink_real, when
-from splitbrain.harness.reports.loader import read_run
-from splitbrain.harness.runner.results import RunResult, result_of
+from splitbrain.harness.failures.replay import ReplaySource, load_replay_source
+from splitbrain.harness.failures.shrink_real import (
+    build_short_scenario,
+    obtain_failed_run,
+    rank_suspect_faults,
+    shrink_real_run,
+    violation_interval_ns,
+)
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.sim.env.config import Conditions
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.workloads.scripted import PlannedOp
+from tests.support.harness.sample_run_folder import FAULTS, SECOND, write_run_folder
 
 ROOT = Path(__file__).resolve().parents[3]
 ORDER = {"order": ("n1", "n2", "n3", "n4", "n5")}
@@ -51,7 +57,7 @@ Store = Callable[[Scenario], bool]
 @pytest.fixture(scope="module")
 def failed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A run with a stale read at 5.1 s, while the first partition cut off the node that gave it."""
-    return write_run(tmp_path_factory.mktemp("failed") / "run", violation=True, rate=60)
+    return write_run_folder(tmp_path_factory.mktemp("failed") / "run", violation=True, rate=60)
 
 
 @pytest.fixture
@@ -64,20 +70,20 @@ def shrunk(failed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cal
             folder = tmp_path / f"run-{call.runs}"  # type: ignore[attr-defined]
             bad = fails(scenario)
             shutil.copytree(failed, folder)
-            record = result_of(scenario.plan, "violation" if bad else "pass", [])
+            record = make_run_result(scenario.plan, "violation" if bad else "pass", [])
             return replace(record, run=str(folder), findings=read_run(failed).findings if bad else [])
 
         call.runs = 0  # type: ignore[attr-defined]
         monkeypatch.setattr(real, "run_scenario", run_scenario)
-        return shrink_real(SCENARIO, failed, failed / "t", budget, Quiet())[0]
+        return shrink_real_run(SCENARIO, failed, failed / "t", budget, SilentProgress())[0]
 
     return call
 
 
 def test_the_fault_that_was_in_force_is_tried_first_and_alone(failed: Path) -> None:
     run = read_run(failed)
-    assert [fault.id for fault in nearest(SCENARIO, run)] == ["partition-1"], "the others came later"
-    short = around(SCENARIO, nearest(SCENARIO, run), when(run)[1])
+    assert [fault.id for fault in rank_suspect_faults(SCENARIO, run)] == ["partition-1"], "the others came later"
+    short = build_short_scenario(SCENARIO, rank_suspect_faults(SCENARIO, run), violation_interval_ns(run)[1])
     (fault,) = short.faults
     assert isinstance(fault.at, int)
     assert isinstance(fault.until, int)
@@ -93,7 +99,7 @@ def test_only_what_the_failure_needs_is_left(shrunk: Callable[..., real.Shrunk])
     assert ([fault.id for fault in found.scenario.faults], plan.concurrency, plan.nodes) == (["partition-1"], 2, 3)
     assert plan.workloads == ("register",)
     assert {each.key for each in found.scenario.operations or ()} == {"r77"}
-    assert (found.ended_by, found.rate.share, found.scenario.recurs) == ("", 1.0, (real.MEASURED, real.MEASURED))
+    assert (found.ended_by, found.rate.share, found.scenario.recurrence) == ("", 1.0, (real.MEASURED, real.MEASURED))
 
 
 def test_what_fails_too_seldom_is_not_taken_and_the_rate_is_that_of_further_runs(
@@ -137,10 +143,10 @@ def test_another_failure_that_comes_first_does_not_hide_this_one(
         shutil.copytree(failed, folder)
         findings = read_run(failed).findings
         found = findings if whole[-1] else [replace(each, rule="no-order") for each in findings]
-        return replace(result_of(scenario.plan, "violation", ["x"]), run=str(folder), findings=found)
+        return replace(make_run_result(scenario.plan, "violation", ["x"]), run=str(folder), findings=found)
 
     monkeypatch.setattr(real, "run_scenario", run_scenario)
-    found, _ = shrink_real(SCENARIO, failed, failed / "t", 3600.0, Quiet())
+    found, _ = shrink_real_run(SCENARIO, failed, failed / "t", 3600.0, SilentProgress())
     assert whole.count(False) == 1
     assert found.rate.share == 1.0
 
@@ -150,11 +156,11 @@ def test_a_machine_that_can_make_no_run_is_no_store_that_passes(
 ) -> None:
     def run_scenario(scenario: Scenario, *_: object, **__: object) -> RunResult:
         (tmp_path / "run").mkdir()
-        return replace(result_of(scenario.plan, "infrastructure", ["no room"]), run=str(tmp_path / "run"))
+        return replace(make_run_result(scenario.plan, "infrastructure", ["no room"]), run=str(tmp_path / "run"))
 
     monkeypatch.setattr(real, "run_scenario", run_scenario)
     with pytest.raises(ClusterError, match="no room"):
-        shrink_real(SCENARIO, failed, failed / "t", 3600.0, Quiet())
+        shrink_real_run(SCENARIO, failed, failed / "t", 3600.0, SilentProgress())
 
 
 @pytest.mark.parametrize(
@@ -166,7 +172,7 @@ def test_a_machine_that_can_make_no_run_is_no_store_that_passes(
 )
 def test_what_cannot_be_made_again_is_refused(scenario: Scenario, why: str, tmp_path: Path) -> None:
     with pytest.raises(UsageError, match=why):
-        failed_run(Original(tmp_path / "scenario.json", scenario), tmp_path, Quiet())
+        obtain_failed_run(ReplaySource(tmp_path / "scenario.json", scenario), tmp_path, SilentProgress())
 
 
 def test_ctrl_c_ends_the_search_for_a_run_that_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -174,12 +180,12 @@ def test_ctrl_c_ends_the_search_for_a_run_that_fails(tmp_path: Path, monkeypatch
 
     def replay_real(*_: object) -> Any:
         asked.append(1)
-        stopped = replace(result_of(PLAN, "inconclusive", []), findings=[Finding("inconclusive", "interrupted")])
+        stopped = replace(make_run_result(PLAN, "inconclusive", []), findings=[Finding("inconclusive", "interrupted")])
         return SimpleNamespace(runs=[stopped])
 
     monkeypatch.setattr(real, "replay_real", replay_real)
     with pytest.raises(KeyboardInterrupt):
-        failed_run(Original(tmp_path / "small.json", SCENARIO), tmp_path, Quiet())
+        obtain_failed_run(ReplaySource(tmp_path / "small.json", SCENARIO), tmp_path, SilentProgress())
     assert len(asked) == 1
 
 
@@ -191,13 +197,13 @@ def test_what_a_store_cannot_do_is_not_taken(failed: Path, tmp_path: Path, monke
         runs.append(tmp_path / str(len(runs)))
         shutil.copytree(failed, runs[-1])
         if scenario.plan.nodes < 5:
-            return replace(result_of(scenario.plan, "infrastructure", ["five are needed"]), run=str(runs[-1]))
+            return replace(make_run_result(scenario.plan, "infrastructure", ["five are needed"]), run=str(runs[-1]))
         return replace(
-            result_of(scenario.plan, "violation", ["x"]), run=str(runs[-1]), findings=read_run(failed).findings
+            make_run_result(scenario.plan, "violation", ["x"]), run=str(runs[-1]), findings=read_run(failed).findings
         )
 
     monkeypatch.setattr(real, "run_scenario", run_scenario)
-    found, _ = shrink_real(SCENARIO, failed, failed / "t", 3600.0, Quiet())
+    found, _ = shrink_real_run(SCENARIO, failed, failed / "t", 3600.0, SilentProgress())
     assert (found.scenario.plan.nodes, found.scenario.plan.concurrency) == (5, 1)
 
 
@@ -212,7 +218,7 @@ def of_a_store(folder: Path, **changes: Any) -> Scenario:
         **{"nodes": 3, "seconds": 3.0, "concurrency": 6, "workloads": ("read-write",), "faults": (), "led": False}
         | {"system": "my_store.py", **changes}
     )
-    return Scenario(plan, Conditions(), (), None, failure=Failure("history", "read-write"), recurs=(8, 8))
+    return Scenario(plan, Conditions(), (), None, failure=Failure("history", "read-write"), recurrence=(8, 8))
 
 
 @pytest.mark.thorough
@@ -237,7 +243,7 @@ def test_the_folder_works_wherever_the_store_is_cloned(
     elsewhere = tmp_path / "other"
     clone.rename(elsewhere)
     monkeypatch.chdir(tmp_path)
-    read = original_of(tmp_path, "other/tests/my_store-stale-read/scenario.json").scenario
+    read = load_replay_source(tmp_path, "other/tests/my_store-stale-read/scenario.json").scenario
     assert Path(read.plan.system).samefile(elsewhere / "tests" / "my_store.py")
 
 
@@ -245,14 +251,14 @@ def test_a_kept_scenario_is_run_as_often_as_it_takes_to_see_it_fail(
     failed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    folder = write_bug_report(replace(of_a_store(tmp_path), recurs=(4, 8)), failed, None)
+    folder = write_bug_report(replace(of_a_store(tmp_path), recurrence=(4, 8)), failed, None)
     file, nightly = tmp_path / "regressions.toml", tmp_path / "nightly.toml"
-    assert "[[scenario]]" in keep(folder, file)
-    assert keep(folder / "scenario.json", file) == "", "it has that one already"
+    assert "[[scenario]]" in add_regression(folder, file)
+    assert add_regression(folder / "scenario.json", file) == "", "it has that one already"
     nightly.write_text('name = "x"\nregressions = "regressions.toml"\n[[matrix]]\nseeds = "1"\n')
-    first, other = cells_of(read_campaign(nightly), nightly, "x")
+    first, other = expand_campaign(read_campaign(nightly), nightly, "x")
     assert (first.regression, first.scenario, first.count) == (True, "my_store-stale-read/scenario.json", 11)
-    assert first.enough == 1, "once it has failed, the night has better things to do"
+    assert first.max_violations == 1, "once it has failed, the night has better things to do"
     assert not other.scenario
 
 
@@ -261,8 +267,8 @@ def test_a_run_that_is_more_than_its_seed_is_kept_as_a_scenario(failed: Path, tm
     shutil.copytree(failed, run)
     facts = json.loads((run / "run.json").read_text())
     (run / "run.json").write_text(json.dumps({**facts, "command": "splitbrain replay x"}))
-    assert 'file = "run.json"' in keep(run, tmp_path / "regressions.toml")
-    planned = original_of(tmp_path, str(tmp_path / "run.json")).scenario.operations
+    assert 'file = "run.json"' in add_regression(run, tmp_path / "regressions.toml")
+    planned = load_replay_source(tmp_path, str(tmp_path / "run.json")).scenario.operations
     assert planned
     assert isinstance(planned[0], PlannedOp)
 
@@ -274,7 +280,7 @@ def test_a_failure_of_a_revision_becomes_a_test_of_what_is_checked_out(
     monkeypatch.chdir(tmp_path)
     folder = write_bug_report(of_a_store(tmp_path, build="git:v1.2"), failed, None)
     assert folder.name == "my_store-stale-read"
-    assert original_of(tmp_path, str(folder / "scenario.json")).scenario.plan.build == "current"
+    assert load_replay_source(tmp_path, str(folder / "scenario.json")).scenario.plan.build == "current"
     assert " --build git:" in (folder / "issue.md").read_text()
 
 
@@ -310,18 +316,18 @@ def test_runs_that_test_nothing_are_no_passes(
 ) -> None:
     def run(scenario: Scenario, *_: object, draw: bool) -> RunResult:
         (tmp_path / "faults.jsonl").write_text(json.dumps({"phase": phase, "fault": "partition-1"}) + "\n")
-        result = result_of(scenario.plan, "inconclusive", ["too few operations"])
+        result = make_run_result(scenario.plan, "inconclusive", ["too few operations"])
         result.run, result.operations = str(tmp_path), {"ok": ok}
         return result
 
     monkeypatch.setattr(replay, "run_scenario", run)
     file = tmp_path / "scenario.json"
-    file.write_bytes(as_text(SCENARIO))
+    file.write_bytes(encode_scenario(SCENARIO))
     if ok and phase == "bitten":
-        replay.must_hold(file, 3, tmp_path)
+        replay.assert_scenario_passes(file, 3, tmp_path)
     else:
         with pytest.raises(AssertionError, match="nothing was tested in any of 3 runs: too few operations"):
-            replay.must_hold(file, 3, tmp_path)
+            replay.assert_scenario_passes(file, 3, tmp_path)
 
 
 @pytest.mark.thorough
@@ -331,8 +337,8 @@ def test_a_failed_run_becomes_a_small_scenario(tmp_path: Path, monkeypatch: pyte
     words = ["--system", "my_store.py", "--nodes", "3", "--faults", "partition", "--time", "12", "--rate", "100"]
     assert run_command_line(["run", *words]) == 1
     assert run_command_line(["shrink", "latest-violation", "--out", "small", "--budget", "200"]) == 0
-    left = original_of(tmp_path, "small/scenario.json").scenario
+    left = load_replay_source(tmp_path, "small/scenario.json").scenario
     assert not left.faults
     assert left.plan.concurrency <= real.CLIENTS
-    assert left.recurs[0] >= real.HALF * left.recurs[1] > 0
+    assert left.recurrence[0] >= real.HALF * left.recurrence[1] > 0
     assert not list(tmp_path.glob("results/shrink-*"))

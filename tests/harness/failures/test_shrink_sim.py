@@ -7,21 +7,27 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from removals import passes, removals
 
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import Scenario, as_text, from_text, scenario_of
+from splitbrain.harness.driver.scenario import Scenario, decode_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures import shrink_passes
-from splitbrain.harness.failures.shrink_passes import replaced
-from splitbrain.harness.failures.shrink_sim import Acceptance, Rate, Shrunk, fails, shrink
-from splitbrain.harness.failures.summary import watched
-from splitbrain.harness.runner.run import run
+from splitbrain.harness.failures.failure_summary import simulate_with_events
+from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
+from splitbrain.harness.failures.shrink_sim import (
+    AcceptanceRule,
+    FailureRate,
+    ShrinkResult,
+    reproduces_failure,
+    shrink_simulated_run,
+)
+from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.sim.run import simulate
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.workloads.scripted import PlannedOp
+from tests.support.harness.shrink_minimality import salt_if_accepted, single_removal_candidates
 
 CHAOS = Plan(cluster="sim", faults=("chaos",))
 
@@ -30,7 +36,7 @@ def failing(bug: str, strategy: str = "storm") -> Scenario:
     """The first run of chaos that shows a bug. Which seed that is changes whenever chaos is drawn otherwise."""
     for seed in range(1, 1000):
         plan = msgspec.structs.replace(CHAOS, build=f"bug:{bug}", seed=seed, strategy=strategy)
-        if simulate(scenario := scenario_of(plan)).failure:
+        if simulate(scenario := generate_scenario(plan)).failure:
             return scenario
     raise AssertionError(f"no seed shows {bug}")
 
@@ -41,37 +47,39 @@ def original() -> Scenario:
 
 
 @pytest.fixture(scope="module")
-def stale(original: Scenario) -> Shrunk:
+def stale(original: Scenario) -> ShrinkResult:
     """A run with many faults, shrunk."""
-    return shrink(original, 300.0, Quiet())
+    return shrink_simulated_run(original, 300.0, SilentProgress())
 
 
-def test_each_element_that_is_left_is_needed(stale: Shrunk) -> None:
+def test_each_element_that_is_left_is_needed(stale: ShrinkResult) -> None:
     """Done-when 4: "minimal by the acceptance rule with fixed reseeds (a test removes each element)"."""
     assert stale.minimal
     found, failure = stale.scenario, Failure("invariant", "promise-kept")
     assert found.failure == failure
-    assert passes(found, failure, stale.asked) == found.salt
-    taken = removals(found)
+    assert salt_if_accepted(found, failure, stale.asked) == found.salt
+    taken = single_removal_candidates(found)
     assert len(taken) >= 3
-    assert [name for name, less in taken.items() if passes(less, failure, stale.asked) is not None] == []
+    assert [name for name, less in taken.items() if salt_if_accepted(less, failure, stale.asked) is not None] == []
 
 
-def test_little_is_left_and_it_fails_as_often_in_other_worlds(stale: Shrunk) -> None:
+def test_little_is_left_and_it_fails_as_often_in_other_worlds(stale: ShrinkResult) -> None:
     """A candidate is accepted only if it fails in at least as many of 12 reseeded runs as the original."""
     assert stale.before.faults > 4
     assert stale.after.faults <= 4
     assert stale.after.operations <= 12
     failure = Failure("invariant", "promise-kept")
-    assert sum(fails(stale.scenario, failure, salt) for salt in range(1, 13)) >= stale.asked[0].failed
-    assert 0 < len(stale.scenario.story) <= 12
+    assert sum(reproduces_failure(stale.scenario, failure, salt) for salt in range(1, 13)) >= stale.asked[0].failed
+    assert 0 < len(stale.scenario.summary) <= 12
     assert not stale.fragile
 
 
 @pytest.mark.thorough
-def test_the_same_run_shrinks_to_the_same_scenario_on_any_number_of_cores(original: Scenario, stale: Shrunk) -> None:
-    again = shrink(original, 300.0, Quiet(), processes=1)
-    assert as_text(again.scenario) == as_text(stale.scenario)
+def test_the_same_run_shrinks_to_the_same_scenario_on_any_number_of_cores(
+    original: Scenario, stale: ShrinkResult
+) -> None:
+    again = shrink_simulated_run(original, 300.0, SilentProgress(), processes=1)
+    assert encode_scenario(again.scenario) == encode_scenario(stale.scenario)
     assert again.candidates <= stale.candidates  # with more cores some are tried that turn out not to be needed
 
 
@@ -79,9 +87,9 @@ def test_a_candidate_that_fails_often_enough_in_the_end_passes_however_its_failu
     """7 of the first 12 worlds, 20 of the first 36: a row of worlds without a failure between them decides nothing."""
     fate = [*[False, False, True, False, True, True, False], *[True] * 5, *[False, True, True, True, True, True, True]]
     fate += [*[False] * 4, True, True, False, False, True, False, *[True] * 7]
-    trial = Acceptance([Rate(7, 12), Rate(20, 36)])
-    while worlds := trial.wanted():
-        trial.take([fate[world - 1] for world in worlds])
+    trial = AcceptanceRule([FailureRate(7, 12), FailureRate(20, 36)])
+    while worlds := trial.next_salts():
+        trial.record_results([fate[world - 1] for world in worlds])
     assert trial.passed
     assert trial.salt == 3
 
@@ -90,35 +98,35 @@ def test_another_failure_does_not_count() -> None:
     """A smaller scenario that breaks another promise is another bug."""
     scenario = failing("leader-counts-itself-twice")
     failure = Failure("invariant", "commit-on-quorum")
-    assert fails(scenario, failure)
-    assert not fails(scenario, Failure("invariant", "promise-kept"))
-    assert passes(scenario, failure, [Rate(0, 12)]) == 0
-    assert passes(scenario, failure, [Rate(13, 12)]) is None
+    assert reproduces_failure(scenario, failure)
+    assert not reproduces_failure(scenario, Failure("invariant", "promise-kept"))
+    assert salt_if_accepted(scenario, failure, [FailureRate(0, 12)]) == 0
+    assert salt_if_accepted(scenario, failure, [FailureRate(13, 12)]) is None
 
 
 def test_a_budget_that_is_over_leaves_the_best_so_far_and_no_claim(original: Scenario) -> None:
-    found = shrink(original, 0.01, Quiet())
+    found = shrink_simulated_run(original, 0.01, SilentProgress())
     assert found.ended_by == "budget"
     assert not found.minimal
-    assert fails(found.scenario, Failure("invariant", "promise-kept"))
+    assert reproduces_failure(found.scenario, Failure("invariant", "promise-kept"))
 
 
-class Impatient(Quiet):
+class Impatient(SilentProgress):
     """Presses Ctrl-C once many faults are gone."""
 
-    def clock(self, seconds: float, whole: float, state: str) -> None:
+    def update_progress(self, seconds: float, whole: float, state: str) -> None:
         if state.startswith(("0 faults", "1 fault,", "2 faults")):
             raise KeyboardInterrupt
 
 
 @pytest.mark.thorough
 def test_ctrl_c_leaves_the_best_so_far_and_no_claim(original: Scenario) -> None:
-    found = shrink(original, 300.0, Impatient(), processes=1)
+    found = shrink_simulated_run(original, 300.0, Impatient(), processes=1)
     assert found.ended_by == "interrupt"
     assert not found.minimal
     assert found.after.faults < found.before.faults
-    assert fails(found.scenario, Failure("invariant", "promise-kept"))
-    assert found.scenario.story
+    assert reproduces_failure(found.scenario, Failure("invariant", "promise-kept"))
+    assert found.scenario.summary
 
 
 # --- what is taken away -------------------------------------------------------------------------------------------------
@@ -135,7 +143,7 @@ def asked_by(*workers: int) -> tuple[PlannedOp, ...]:
 ONE_CUT = cut("once", ("leader",), ("n1", "n2", "n3", "n4", "n5"))
 FIVE = Scenario(
     Plan(cluster="sim", faults=("chaos",), nodes=5, concurrency=10),
-    conditions=scenario_of(CHAOS).conditions,
+    conditions=generate_scenario(CHAOS).conditions,
     faults=(
         cut("both", ("n2", "n4"), ("n5", "n4", "n3", "n2", "n1")),
         cut("gone", ("n1",), ("n1", "n2", "n3", "n4", "n5")),
@@ -147,7 +155,7 @@ FIVE = Scenario(
 
 def test_a_smaller_cluster_keeps_who_is_left_with_their_faults_and_clients() -> None:
     """The brief: "faults and edges that name them filtered; workers keep their node"."""
-    left = shrink_passes.with_nodes(FIVE, ["n2", "n4", "n5"])
+    left = shrink_passes.keep_nodes(FIVE, ["n2", "n4", "n5"])
     assert left.plan.node_ids == ("n1", "n2", "n3")
     assert [(fault.id, fault.targets, fault.parameters["order"]) for fault in left.faults] == [
         ("both", ("n1", "n2"), ("n3", "n2", "n1")),
@@ -161,15 +169,19 @@ def test_a_smaller_cluster_keeps_who_is_left_with_their_faults_and_clients() -> 
 
 
 def test_a_cluster_to_which_nodes_were_added_is_tried_as_one_that_began_whole() -> None:
-    scenario = scenario_of(Plan(cluster="sim", nodes=3))
-    grown = replaced(scenario, conditions=msgspec.structs.replace(scenario.conditions, founders=1))
-    assert [edit(grown) for edit in shrink_passes.simpler_conditions(grown)] == [scenario]
-    assert shrink_passes.simpler_conditions(scenario) == []
+    scenario = generate_scenario(Plan(cluster="sim", nodes=3))
+    grown = replace_scenario_fields(scenario, conditions=msgspec.structs.replace(scenario.conditions, founders=1))
+    assert [edit(grown) for edit in shrink_passes.default_condition_edits(grown)] == [scenario]
+    assert shrink_passes.default_condition_edits(scenario) == []
 
 
 def test_what_a_shorter_run_never_comes_to_is_left_out() -> None:
-    late = replaced(FIVE, operations=(PlannedOp(5_000_000_000, 7, "register", "read", "r1"), *asked_by(1, 1)))
-    left = shrink_passes.tidied(replaced(late, seconds=1.0, faults=(cut("late", ("n1",), ("n1",), 3_000_000_000),)))
+    late = replace_scenario_fields(
+        FIVE, operations=(PlannedOp(5_000_000_000, 7, "register", "read", "r1"), *asked_by(1, 1))
+    )
+    left = shrink_passes.remove_unused_parts(
+        replace_scenario_fields(late, seconds=1.0, faults=(cut("late", ("n1",), ("n1",), 3_000_000_000),))
+    )
     assert left.faults == ()
     assert [each.worker for each in left.operations or ()] == [1, 1]
     assert left.plan.workloads == ("append",)
@@ -179,24 +191,24 @@ def test_what_a_shorter_run_never_comes_to_is_left_out() -> None:
 def test_a_fault_at_a_time_is_keyed_to_what_happened_right_before_it() -> None:
     """The time of a fault is replaced by the nearest preceding event of the protocol, with the offset kept."""
     timed = msgspec.structs.replace(ONE_CUT, at=900_000_000, until=1_200_000_000)
-    scenario = replaced(FIVE, faults=(timed,), build="current", seconds=2.0)
-    before = watched(scenario)
-    found = list(shrink_passes.keyed(scenario, timed, before.moments))
+    scenario = replace_scenario_fields(FIVE, faults=(timed,), build="current", seconds=2.0)
+    before = simulate_with_events(scenario)
+    found = list(shrink_passes.event_trigger_candidates(scenario, timed, before.moments))
     assert {each.faults[0].at.on for each in found if isinstance(each.faults[0].at, Trigger)} >= {"appended", "op-ok"}
     for keyed in found:
         assert keyed.faults[0].until == Trigger(on="installed", after=300_000_000)
-        installed = [step.at for step in simulate(keyed).log.progress if step.phase == "installed"]
+        installed = [step.at for step in simulate(keyed).log.fault_steps if step.phase == "installed"]
         assert installed == [900_000_000], keyed.faults[0].at
 
 
 # --- as a file, and as a command -----------------------------------------------------------------------------------------
 
 
-def test_a_scenario_is_a_file_that_people_read(stale: Shrunk) -> None:
-    text = as_text(stale.scenario)
-    assert from_text(text) == msgspec.json.decode(msgspec.json.encode(stale.scenario), type=Scenario)
-    assert as_text(from_text(text)) == text
-    assert f'  "{stale.scenario.story[-1]}"\n' in text.decode()
+def test_a_scenario_is_a_file_that_people_read(stale: ShrinkResult) -> None:
+    text = encode_scenario(stale.scenario)
+    assert decode_scenario(text) == msgspec.json.decode(msgspec.json.encode(stale.scenario), type=Scenario)
+    assert encode_scenario(decode_scenario(text)) == text
+    assert f'  "{stale.scenario.summary[-1]}"\n' in text.decode()
     assert max(map(len, text.decode().splitlines())) < 400
 
 
@@ -204,7 +216,7 @@ def test_a_scenario_is_a_file_that_people_read(stale: Shrunk) -> None:
 def failed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     plan = failing("leader-counts-itself-twice").plan
     drawn = msgspec.structs.replace(CHAOS, build=plan.build, seed=plan.seed, strategy="storm")
-    record = run(msgspec.structs.replace(drawn, out=str(tmp_path_factory.mktemp("out"))), Quiet())
+    record = run_plan(msgspec.structs.replace(drawn, out=str(tmp_path_factory.mktemp("out"))), SilentProgress())
     assert record.outcome == "violation"
     return Path(record.run)
 
@@ -218,13 +230,13 @@ def test_the_command_writes_the_scenario_and_tells_it(
     answer = json.loads(capsys.readouterr().out)
     assert answer["minimal"] is True
     assert answer["failure"] == {"check": "invariant", "kind": "commit-on-quorum"}
-    kept = from_text(target.read_bytes())
-    assert list(kept.story) == answer["story"]
+    kept = decode_scenario(target.read_bytes())
+    assert list(kept.summary) == answer["story"]
     assert simulate(kept).failure == kept.failure
     # What was shrunk can be shrunk again, and nothing more is found.
     assert run_command_line(["shrink", str(target), "--out", str(target)]) == 0
     assert "1-minimal" in capsys.readouterr().out
-    assert from_text(target.read_bytes()) == kept
+    assert decode_scenario(target.read_bytes()) == kept
 
 
 def test_what_cannot_be_shrunk_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str], failed: Path) -> None:
@@ -239,10 +251,10 @@ def test_what_cannot_be_shrunk_is_refused(tmp_path: Path, capsys: pytest.Capture
     assert "cannot be replayed" in refused(str(real))
     (real / "scenario.json").write_text('{"plan": 7}')
     assert "cannot be replayed" in refused(str(real))
-    scenario = from_text((failed / "scenario.json").read_bytes())
-    (real / "scenario.json").write_bytes(as_text(replaced(scenario, failure=None)))
+    scenario = decode_scenario((failed / "scenario.json").read_bytes())
+    (real / "scenario.json").write_bytes(encode_scenario(replace_scenario_fields(scenario, failure=None)))
     assert "did not fail" in refused(str(real))
-    (real / "scenario.json").write_bytes(as_text(replaced(scenario, build="current")))
+    (real / "scenario.json").write_bytes(encode_scenario(replace_scenario_fields(scenario, build="current")))
     assert "not as invariant commit-on-quorum" in refused(str(real))
     assert "there is no folder" in refused(str(failed), "--out", str(tmp_path / "no" / "where.json"))
     assert "--budget" in refused(str(failed), "--budget", "0")

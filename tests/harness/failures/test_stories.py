@@ -5,19 +5,20 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from removals import passes, removals
 
 from splitbrain.harness.campaigns.detection_table import read_detections
-from splitbrain.harness.driver.scenario import Scenario, as_text, from_text
-from splitbrain.harness.failures.shrink_passes import replaced
-from splitbrain.harness.failures.shrink_sim import Rate
-from splitbrain.harness.failures.summary import MOST_LINES, story_of
+from splitbrain.harness.driver.scenario import Scenario, decode_scenario, encode_scenario
+from splitbrain.harness.failures.failure_summary import MOST_LINES, summarize_scenario
+from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
+from splitbrain.harness.failures.shrink_sim import FailureRate
 from splitbrain.harness.sim.run import simulate
+from tests.support.harness.shrink_minimality import salt_if_accepted, single_removal_candidates
 
 KEPT = {
-    path.stem: from_text(path.read_bytes()) for path in sorted((Path(__file__).parent / "scenarios").glob("*.json"))
+    path.stem: decode_scenario(path.read_bytes())
+    for path in sorted((Path(__file__).parent / "scenarios").glob("*.json"))
 }
-STORIES = {row.bug: row.story for row in read_detections()}
+STORIES = {row.bug: row.shrunk for row in read_detections()}
 EACH = pytest.mark.parametrize("bug", KEPT)
 
 
@@ -35,7 +36,7 @@ def test_it_fails_as_it_says(bug: str) -> None:
 
 @EACH
 def test_the_right_node_does_not(bug: str) -> None:
-    done = simulate(replaced(KEPT[bug], build="current"))
+    done = simulate(replace_scenario_fields(KEPT[bug], build="current"))
     assert done.outcome in {"pass", "inconclusive"}, done.judgement.findings
 
 
@@ -43,14 +44,14 @@ def test_the_right_node_does_not(bug: str) -> None:
 def test_it_reads_as_a_story(bug: str) -> None:
     """A story has at most 12 lines."""
     scenario = KEPT[bug]
-    assert 0 < len(scenario.story) <= MOST_LINES
-    assert story_of(scenario) == scenario.story
+    assert 0 < len(scenario.summary) <= MOST_LINES
+    assert summarize_scenario(scenario) == scenario.summary
 
 
 @EACH
 def test_it_is_written_as_it_is_read(bug: str) -> None:
     path = Path(__file__).parent / "scenarios" / f"{bug}.json"
-    assert as_text(KEPT[bug]) == path.read_bytes()
+    assert encode_scenario(KEPT[bug]) == path.read_bytes()
 
 
 @pytest.mark.thorough
@@ -61,8 +62,8 @@ def test_nothing_more_can_be_taken_away(bug: str) -> None:
     assert scenario.failure is not None
     assert story is not None
     assert story.minimal
-    asked = [Rate(*counts) for counts in story.asked]
-    assert passes(scenario, scenario.failure, asked) == scenario.salt
-    taken: dict[str, Scenario] = removals(scenario)
+    asked = [FailureRate(*counts) for counts in story.thresholds]
+    assert salt_if_accepted(scenario, scenario.failure, asked) == scenario.salt
+    taken: dict[str, Scenario] = single_removal_candidates(scenario)
     assert taken
-    assert [name for name, less in taken.items() if passes(less, scenario.failure, asked) is not None] == []
+    assert [name for name, less in taken.items() if salt_if_accepted(less, scenario.failure, asked) is not None] == []

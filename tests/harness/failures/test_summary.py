@@ -10,8 +10,13 @@ import pytest
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.summary import MOST_LINES, story, story_of, watched
-from splitbrain.harness.faults.partition import silence
+from splitbrain.harness.failures.failure_summary import (
+    MOST_LINES,
+    simulate_with_events,
+    summarize_scenario,
+    summarize_simulation,
+)
+from splitbrain.harness.faults.partition import describe_blocked_links
 from splitbrain.harness.sim.env.config import Conditions
 from splitbrain.harness.sim.run import simulate
 from splitbrain.raftnode.messages import Limits
@@ -41,7 +46,7 @@ KILLED = Scenario(
 
 def test_a_story_tells_what_was_asked_what_broke_and_which_promise_fell() -> None:
     """A scenario reads as a story: n1 is elected in term 2; n1 appends X; n1 is cut from n2 and n3; ..."""
-    lines = story_of(KILLED)
+    lines = summarize_scenario(KILLED)
     assert len(lines) <= MOST_LINES
     assert "n3 is elected in term 1" in lines[:3]
     assert any("to append 5 to a1" in line for line in lines)
@@ -52,11 +57,11 @@ def test_a_story_tells_what_was_asked_what_broke_and_which_promise_fell() -> Non
 def test_the_right_node_has_no_story() -> None:
     right = msgspec.structs.replace(KILLED, plan=msgspec.structs.replace(KILLED.plan, build="current"))
     assert simulate(right).failure is None
-    assert story_of(right) == ()
+    assert summarize_scenario(right) == ()
 
 
 def test_looking_on_does_not_change_what_happens() -> None:
-    assert watched(KILLED).simulated.log.trace_hash == simulate(KILLED).log.trace_hash
+    assert simulate_with_events(KILLED).simulated.log.trace_hash == simulate(KILLED).log.trace_hash
 
 
 def test_what_matters_less_is_left_out_of_a_long_run() -> None:
@@ -68,8 +73,8 @@ def test_what_matters_less_is_left_out_of_a_long_run() -> None:
     )
     plan = msgspec.structs.replace(KILLED.plan, seed=5, seconds=4.0)
     quick = Conditions(limits=Limits(election_min=150 * MILLISECOND, election_max=300 * MILLISECOND))
-    told = watched(Scenario(plan, quick, cuts, many))
-    lines = story(cuts, told)
+    told = simulate_with_events(Scenario(plan, quick, cuts, many))
+    lines = summarize_simulation(cuts, told)
     assert len(told.events) > 200
     assert len(lines) <= MOST_LINES
     assert any("cut off from" in line for line in lines)
@@ -91,4 +96,4 @@ def test_what_matters_less_is_left_out_of_a_long_run() -> None:
     ],
 )
 def test_a_cut_is_told_by_who_no_longer_hears_whom(edges: list[tuple[str, str]], words: str) -> None:
-    assert silence(edges) == words
+    assert describe_blocked_links(edges) == words

@@ -11,13 +11,17 @@ from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import Scenario, as_text, scenario_of
-from splitbrain.harness.failures.shrink_sim import sane, shrink
-from splitbrain.harness.failures.validate_scenario import beyond_raft, problems, require_sense
-from splitbrain.harness.faults.triggers import grounded
+from splitbrain.harness.driver.scenario import Scenario, encode_scenario, generate_scenario
+from splitbrain.harness.failures.shrink_sim import normalize_candidate, shrink_simulated_run
+from splitbrain.harness.failures.validate_scenario import (
+    explain_unsurvivable_faults,
+    find_scenario_problems,
+    validate_scenario,
+)
+from splitbrain.harness.faults.triggers import remove_dangling_references
 from splitbrain.harness.sim.env.config import Conditions
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.raftnode.messages import Limits
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.scripted import PlannedOp
@@ -108,7 +112,7 @@ WRONG = [
 @pytest.mark.parametrize("scenario, sentence", WRONG)
 def test_what_makes_no_sense_is_said_with_its_place_and_what_is_expected(scenario: Scenario, sentence: str) -> None:
     with pytest.raises(UsageError) as raised:
-        require_sense(scenario, "story.json")
+        validate_scenario(scenario, "story.json")
     assert str(raised.value).startswith("story.json is not valid: ")
     assert sentence in str(raised.value)
 
@@ -119,7 +123,7 @@ def test_every_command_on_a_scenario_says_so(
     command: list[str], scenario: Scenario, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "story.json"
-    file.write_bytes(as_text(scenario))
+    file.write_bytes(encode_scenario(scenario))
     assert run_command_line([*command, str(file)]) == 2
     told = capsys.readouterr().err
     assert "is not valid: " in told
@@ -127,14 +131,21 @@ def test_every_command_on_a_scenario_says_so(
 
 
 def test_what_runs_draw_makes_sense() -> None:
-    assert list(problems(SOUND)) == []
+    assert list(find_scenario_problems(SOUND)) == []
     for seed in range(60):
         for faults in (("chaos",), ("chaos", "-kill", "-partition")):
-            scenario = scenario_of(Plan(cluster="sim", faults=faults, seed=seed))
-            assert list(problems(scenario)) == [], seed
-            assert beyond_raft(scenario) == ""
+            scenario = generate_scenario(Plan(cluster="sim", faults=faults, seed=seed))
+            assert list(find_scenario_problems(scenario)) == [], seed
+            assert explain_unsurvivable_faults(scenario) == ""
     for seed in range(10):
-        assert list(problems(scenario_of(Plan(faults=("partition", "kill", "pause", "delay"), seed=seed)))) == []
+        assert (
+            list(
+                find_scenario_problems(
+                    generate_scenario(Plan(faults=("partition", "kill", "pause", "delay"), seed=seed))
+                )
+            )
+            == []
+        )
 
 
 def rotten(*targets: str, nodes: int = 3) -> Scenario:
@@ -146,13 +157,13 @@ def rotten(*targets: str, nodes: int = 3) -> Scenario:
 def test_rot_on_more_than_one_node_or_without_a_majority_beside_it_is_beyond_raft() -> None:
     """Faults that Raft must survive are told apart from those that it cannot."""
     for sound in (rotten("one"), rotten("n2"), rotten("actor", nodes=5)):
-        assert beyond_raft(sound) == ""
-        assert sane(sound) is not None
+        assert explain_unsurvivable_faults(sound) == ""
+        assert normalize_candidate(sound) is not None
     for absurd in (rotten("one", nodes=2), rotten("one", nodes=1), rotten("n1", "n2"), rotten("majority", nodes=5)):
-        assert "rot on" in beyond_raft(absurd)
-        assert sane(absurd) is None, "a shrinking must not end there"
+        assert "rot on" in explain_unsurvivable_faults(absurd)
+        assert normalize_candidate(absurd) is None, "a shrinking must not end there"
         with pytest.raises(UsageError, match="Raft does not guarantee anything here"):
-            shrink(absurd, 1.0, Quiet())
+            shrink_simulated_run(absurd, 1.0, SilentProgress())
 
 
 def test_what_waits_for_a_fault_that_is_gone_is_grounded() -> None:
@@ -161,6 +172,6 @@ def test_what_waits_for_a_fault_that_is_gone_is_grounded() -> None:
     waiting = msgspec.structs.replace(KILL, id="b", at=Trigger(on="x:installed"))
     after = msgspec.structs.replace(KILL, id="c", targets=("$b",))
     own = msgspec.structs.replace(KILL, id="d", until=Trigger(on="installed"))
-    found = grounded([KILL, lasting, waiting, after, own], end)
+    found = remove_dangling_references([KILL, lasting, waiting, after, own], end)
     assert [fault.id for fault in found] == ["k", "a", "d"]
     assert [fault.until for fault in found] == [KILL.until, 5 * 10**9, own.until]

@@ -8,10 +8,10 @@ import msgspec
 import pytest
 
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.faults.catalog import SCHEDULED
-from splitbrain.harness.runner.results import RunResult
-from splitbrain.harness.runner.run import run
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.progress import SilentProgress
 
 AT_ONCE = (  # with one at most of those that end processes, and nothing that a node must be up for beside a power cut
     ("partition", "delay", "packets", "clog", "reset"),
@@ -32,7 +32,7 @@ LATER = pytest.mark.thorough
 
 def run_with(families: tuple[str, ...], cluster: str, out: Path) -> RunResult:
     plan = Plan(cluster=cluster, nodes=3, faults=families, seconds=10.0, rate=100.0, concurrency=9, out=str(out))
-    return run(msgspec.structs.replace(plan, other_build="current"), Quiet())
+    return run_plan(msgspec.structs.replace(plan, other_build="current"), SilentProgress())
 
 
 def shown(record: RunResult) -> dict[str, set[str]]:
@@ -45,7 +45,7 @@ def shown(record: RunResult) -> dict[str, set[str]]:
 
 
 def test_no_family_is_left_out() -> None:
-    assert {family for families in AT_ONCE for family in families} == set(SCHEDULED)
+    assert {family for families in AT_ONCE for family in families} == set(SCHEDULABLE_TYPES)
 
 
 @pytest.mark.slow
@@ -63,7 +63,7 @@ def test_several_families_at_once_take_effect_on_local_nodes(families: tuple[str
 
 @pytest.mark.slow
 @pytest.mark.thorough
-@pytest.mark.parametrize("family", SCHEDULED)
+@pytest.mark.parametrize("family", SCHEDULABLE_TYPES)
 @pytest.mark.parametrize("cluster", ["local", pytest.param("docker", marks=pytest.mark.docker)])
 def test_a_right_node_passes_under_each_family(family: str, cluster: str, tmp_path: Path) -> None:
     record = run_with((family,), cluster, tmp_path)

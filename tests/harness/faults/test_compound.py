@@ -7,18 +7,25 @@ from types import SimpleNamespace
 import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault
-from splitbrain.harness.clusters import local
+from splitbrain.harness.clusters import local_cluster
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import scenario_of
-from splitbrain.harness.faults.catalog import SCHEDULED
-from splitbrain.harness.faults.compound.catalog import MOVES, expand_to_possible_moves, kinds_without
-from splitbrain.harness.faults.compound.script import Script, parse_step
+from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
+from splitbrain.harness.faults.compound.catalog import (
+    COMPOUND_FAULTS,
+    expand_to_possible_compound_faults,
+    possible_compound_kinds,
+)
+from splitbrain.harness.faults.compound.script import Script, parse_script_step
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import HostError
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
 
-SIMULATED_MOVES = ["followers-lose-power", *(name for name, move in MOVES.items() if move.simulated_play is None)]
+SIMULATED_MOVES = [
+    "followers-lose-power",
+    *(name for name, move in COMPOUND_FAULTS.items() if move.simulated_run is None),
+]
 
 
 def plan_with(moves, nodes=3, seconds_per_move=3.0, **options):
@@ -32,17 +39,23 @@ def plan_with(moves, nodes=3, seconds_per_move=3.0, **options):
     )
     seconds = 5.0 + seconds_per_move * len(moves)
     return Plan(
-        nodes=nodes, faults=("compound",), planned=faults, seconds=seconds, rate=100.0, concurrency=9, **options
+        nodes=nodes,
+        faults=("compound",),
+        scheduled_faults=faults,
+        seconds=seconds,
+        rate=100.0,
+        concurrency=9,
+        **options,
     )
 
 
 def simulate_move(move, **options):
-    return simulate(scenario_of(plan_with([move], cluster="sim", **options)))
+    return simulate(generate_scenario(plan_with([move], cluster="sim", **options)))
 
 
 def steps_of(run):
     (healed,) = [step for step in run.log.progress if step.phase == "healed"]
-    return [parse_step(line)[1] for line in healed.evidence["steps"]]
+    return [parse_script_step(line)[1] for line in healed.evidence["steps"]]
 
 
 @pytest.mark.parametrize("move", SIMULATED_MOVES)
@@ -72,7 +85,7 @@ def test_a_returning_leader_is_not_taken_for_the_successor():
         is_serving=lambda _node: True,
         leader_term=terms.get,
     )
-    script = Script(plan_with(["handover"]).planned[0], controls, terms)
+    script = Script(plan_with(["handover"]).scheduled_faults[0], controls, terms)
     assert script.current_leader() == "n1"
     wait = script.wait_for_successor("n2")
     wait.send(None)  # it sleeps instead of returning
@@ -108,15 +121,15 @@ def test_a_few_tries_of_a_move_find_the_bug_that_it_aims_at(move, bug):
 
 
 def test_moves_name_only_families_that_can_be_left_out():
-    assert {family for move in MOVES.values() for family in move.families} <= set(SCHEDULED)
+    assert {family for move in COMPOUND_FAULTS.values() for family in move.fault_types} <= set(SCHEDULABLE_TYPES)
 
 
 def test_moves_are_left_out_with_the_families_that_they_use():
     def kinds(*families, node_count=3, has_leader=True):
-        names = kinds_without(families, node_count=node_count, has_leader=has_leader)
+        names = possible_compound_kinds(families, node_count=node_count, has_leader=has_leader)
         return {name.removeprefix("compound:") for name in names}
 
-    assert kinds() == set(MOVES) - {"stopped-clock"}
+    assert kinds() == set(COMPOUND_FAULTS) - {"stopped-clock"}
     assert kinds() - kinds("clock") == {"clock-rollback"}
     assert "relapse" in kinds("power") - kinds("kill")
     assert "swizzle" in kinds(has_leader=False)
@@ -127,13 +140,18 @@ def test_moves_are_left_out_with_the_families_that_they_use():
 
 def test_the_family_stands_for_the_moves_that_suit_the_store():
     names = ("pause", "compound")
-    assert expand_to_possible_moves(names, (), node_count=3, has_leader=True) == names
-    assert expand_to_possible_moves(names, {"kill"}, node_count=3, has_leader=False) == ("pause", "compound:swizzle")
+    assert expand_to_possible_compound_faults(names, (), node_count=3, has_leader=True) == names
+    assert expand_to_possible_compound_faults(names, {"kill"}, node_count=3, has_leader=False) == (
+        "pause",
+        "compound:swizzle",
+    )
 
 
 def run_on_real_nodes(moves, tmp_path):
     """Returns the last phases of the faults that took effect or were passed over, by the name of the move."""
-    record = run_scenario(scenario_of(plan_with(moves, seconds_per_move=6.0, out=str(tmp_path))), Quiet(), draw=False)
+    record = run_scenario(
+        generate_scenario(plan_with(moves, seconds_per_move=6.0, out=str(tmp_path))), SilentProgress(), report=False
+    )
     assert record.outcome in {"pass", "inconclusive"}, record.reasons
     phases = {}
     for line in map(json.loads, Path(record.run, "faults.jsonl").read_text().splitlines()):
@@ -154,7 +172,7 @@ def test_without_namespaces_moves_work_through_relays_unless_they_need_disks(tmp
     def refuse(*_arguments):
         raise HostError("namespaces are restricted")
 
-    monkeypatch.setattr(local, "NamespaceNetwork", refuse)
+    monkeypatch.setattr(local_cluster, "NamespaceNetwork", refuse)
     phases = run_on_real_nodes(["followers-lose-power", "late-connection", "paused-leader"], tmp_path)
     assert "not-reached" in phases["followers-lose-power"]
     assert {"bitten", "heal-shown"} <= phases["late-connection"] & phases["paused-leader"]

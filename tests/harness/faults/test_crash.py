@@ -8,13 +8,13 @@ import pytest
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_coverage import Phase
-from splitbrain.harness.driver.scenario import scenario_of
+from splitbrain.harness.disk.crash_coverage import NodePhase
+from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.faults import crash_phases
-from splitbrain.harness.faults.lifecycle import FaultLife
-from splitbrain.harness.reports.report import render
-from splitbrain.harness.runner.run import run, run_scenario
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.faults.lifecycle import FaultLifecycle
+from splitbrain.harness.reports.run_report import render_report
+from splitbrain.harness.runner.run import run_plan, run_scenario
+from splitbrain.harness.util.progress import SilentProgress
 
 ADAPTER = '''
 """The small store, with a metadata file that it replaces at each start, and a backup that maintenance replaces."""
@@ -108,8 +108,8 @@ def run_crashes(adapter, tmp_path):
     def run_fault(build, parameters):
         """Runs one crash fault on a single node."""
         crash = Fault("crash-1", "crash", "kill", ("one",), parameters, 2 * NANOSECONDS, 2 * NANOSECONDS + 1)
-        plan = Plan(**single_node(adapter, build, tmp_path), planned=(crash,))
-        return run_scenario(scenario_of(plan), Quiet(), draw=False)
+        plan = Plan(**single_node(adapter, build, tmp_path), scheduled_faults=(crash,))
+        return run_scenario(generate_scenario(plan), SilentProgress(), report=False)
 
     return run_fault
 
@@ -126,7 +126,7 @@ def test_a_crash_chooses_its_point_and_saves_it_for_replays(run_crashes):
     assert (tries["create meta.new"], tries["rename meta"]) == ({}, {"kill after": 1})
     parameters = saved_parameters(record)
     assert (parameters["method"], parameters["point"]) == ("kill after", "rename meta")
-    assert "rename meta" in render(Path(record.run))
+    assert "rename meta" in render_report(Path(record.run))
 
 
 @pytest.mark.slow
@@ -144,7 +144,7 @@ def test_a_search_does_not_even_watch_the_first_start_of_a_shell(adapter, tmp_pa
         adapter.read_text().replace("[sys.executable,", """["sh", "-c", 'exec "$@"', "sh", sys.executable,""")
     )
     plan = Plan(**{**single_node(adapter, "safe", tmp_path), "faults": ("crash:kill",), "seconds": 10.0})
-    phases = {point.phase for point in run(plan, Quiet(), draw="unless-pass").crash_points}
+    phases = {point.phase for point in run_plan(plan, SilentProgress(), report="unless-pass").crash_points}
     assert phases
     assert "first-start" not in phases
 
@@ -152,7 +152,7 @@ def test_a_search_does_not_even_watch_the_first_start_of_a_shell(adapter, tmp_pa
 @pytest.mark.thorough
 def test_a_search_watches_one_first_start_and_crashes_the_next(adapter, tmp_path):
     plan = Plan(**{**single_node(adapter, "safe", tmp_path), "faults": ("crash:kill",), "seconds": 10.0})
-    records = [run(plan, Quiet(), draw="unless-pass") for _ in range(2)]
+    records = [run_plan(plan, SilentProgress(), report="unless-pass") for _ in range(2)]
     assert "violation" not in {record.outcome for record in records}
     assert [saved_parameters(record).get("phase") == "first-start" for record in records] == [False, True]
     assert any(point.tries for point in records[1].crash_points if point.phase == "first-start")
@@ -203,9 +203,9 @@ def test_a_crash_waits_for_a_node_that_has_exited_once(stage, monkeypatch):
     monkeypatch.setattr(crash_phases, "HEALTH_SECONDS", 0.01)
     monkeypatch.setattr(crash_phases, "STABLE_SECONDS", 0.3)
     fault = Fault("crash-1", "crash", "kill", ("one",), {"order": ("n1", "n2")}, 0, 1)
-    life = FaultLife(fault, lambda *_: None, leader="n1")
+    life = FaultLifecycle(fault, lambda *_: None, leader="n1")
     stage.nodes["n2"].unexpected_exit_at = life.now_seconds()
-    assert crash_phases.CrashScript(life, stage.context, Phase.RESTART, preferred="n2").await_health()
+    assert crash_phases.CrashScript(life, stage.context, NodePhase.RESTART, preferred="n2").await_health()
 
 
 def test_no_crash_starts_while_a_node_in_a_crash_loop_happens_to_listen(stage, monkeypatch):

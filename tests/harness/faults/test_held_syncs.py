@@ -9,10 +9,12 @@ import pytest
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.interface import Syncs, TrapState
-from splitbrain.harness.faults.compound import disk_holds
-from splitbrain.harness.faults.compound.controls import Injection
-from splitbrain.harness.faults.compound.disk_holds import (
+from splitbrain.harness.disk.interface import SyncCounts, TrapState
+from splitbrain.harness.faults.compound import sync_blocker
+from splitbrain.harness.faults.compound.blocked_syncs import fail_syncs
+from splitbrain.harness.faults.compound.cluster_controls import Injection
+from splitbrain.harness.faults.compound.script import NoLeaderError, Script
+from splitbrain.harness.faults.compound.sync_blocker import (
     ANY_SYNC,
     CampaignHold,
     DiskHold,
@@ -21,10 +23,8 @@ from splitbrain.harness.faults.compound.disk_holds import (
     find_log_sync,
     wait_for_starts,
 )
-from splitbrain.harness.faults.compound.held_syncs import fail_syncs
-from splitbrain.harness.faults.compound.script import NoLeaderError, Script
-from splitbrain.harness.runner.run import run
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.util.progress import SilentProgress
 
 NODES = ("n1", "n2", "n3")
 
@@ -33,7 +33,7 @@ class FakeCluster:
     """Nodes that make a given sequence of file system calls in simulated time. It serves as controls and as disks."""
 
     has_leader = True
-    tempo = 1.0
+    time_scale = 1.0
 
     def __init__(self, calls, leader_after=None):
         """`calls` are (earliest time, node, point), in order. `leader_after` is (number of completed calls, node)."""
@@ -103,7 +103,7 @@ def fake_disks(monkeypatch):
     def real_controls(script):
         return SimpleNamespace(context=SimpleNamespace(disks=script.controls))
 
-    monkeypatch.setattr(disk_holds, "real_controls", real_controls)
+    monkeypatch.setattr(sync_blocker, "real_controls", real_controls)
 
 
 def test_the_sync_of_the_log_is_the_one_that_comes_with_every_update():
@@ -177,7 +177,7 @@ def test_syncs_fail_until_the_power_is_cut_and_do_not_excuse_a_crash_in_the_reco
     disks = SimpleNamespace(
         begin=lambda *_: steps.append("fail syncs"),
         end=lambda *_: steps.append("repair"),
-        syncs=lambda _node: Syncs(failed=next(failed_counts)),
+        syncs=lambda _node: SyncCounts(failed=next(failed_counts)),
     )
 
     def cut_power(_nodes):
@@ -197,5 +197,5 @@ def test_syncs_fail_until_the_power_is_cut_and_do_not_excuse_a_crash_in_the_reco
 def test_double_vote_exposes_an_unsynced_vote_and_spares_a_correct_store(build, outcome, tmp_path, monkeypatch):
     monkeypatch.undo()
     plan = Plan(build=build, nodes=3, faults=("compound:double-vote",), seconds=40.0, rate=100.0, out=str(tmp_path))
-    record = run(plan, Quiet())
+    record = run_plan(plan, SilentProgress())
     assert record.outcome == outcome, record.reasons

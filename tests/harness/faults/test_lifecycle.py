@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.faults import lifecycle as fault_life
-from splitbrain.harness.faults.lifecycle import Abandoned, FaultLife
+from splitbrain.harness.faults.lifecycle import FaultAbandonedError, FaultLifecycle
 
 FAULT = Fault(id="f", family="kill", kind="kill", targets=(), parameters={}, at=0, until=0)
 
@@ -22,8 +22,10 @@ def told(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return []
 
 
-def life_of(told: list[str]) -> FaultLife:
-    return FaultLife(FAULT, lambda fault, phase, resolved, evidence: told.append(f"{phase} {evidence}"), leader="n1")
+def life_of(told: list[str]) -> FaultLifecycle:
+    return FaultLifecycle(
+        FAULT, lambda fault, phase, resolved, evidence: told.append(f"{phase} {evidence}"), leader="n1"
+    )
 
 
 def after(times: int, evidence: dict[str, Any]) -> Any:
@@ -34,12 +36,12 @@ def after(times: int, evidence: dict[str, Any]) -> Any:
 
 def test_a_fault_bites_when_there_is_evidence_and_then_waits_for_its_end(told: list[str]) -> None:
     life = life_of(told)
-    thread = threading.Thread(target=life.until_ended, args=(after(3, {"packets": 7}),))
+    thread = threading.Thread(target=life.await_effect_and_heal_request, args=(after(3, {"packets": 7}),))
     thread.start()
     while not told:
         assert thread.is_alive()
     assert thread.is_alive()
-    life.end()
+    life.request_heal()
     thread.join(10)
     assert told == ["bitten {'packets': 7}"]
 
@@ -47,22 +49,22 @@ def test_a_fault_bites_when_there_is_evidence_and_then_waits_for_its_end(told: l
 def test_a_fault_that_ends_before_there_is_evidence_did_not_bite(told: list[str]) -> None:
     """Quote: a pass is earned: 'each fault requested must have been shown to bite'."""
     life = life_of(told)
-    life.end()
-    life.until_ended(lambda: None)
+    life.request_heal()
+    life.await_effect_and_heal_request(lambda: None)
     assert told == ["not-bitten {}"]
 
 
 def test_a_fault_that_others_kept_from_biting_holds_on_for_a_while(told: list[str]) -> None:
     life = life_of(told)
-    life.end()
-    life.until_ended(after(5, {"late": True}), hold_seconds=10)
+    life.request_heal()
+    life.await_effect_and_heal_request(after(5, {"late": True}), hold_seconds=10)
     assert told == ["bitten {'late': True}"]
 
 
 def test_a_heal_is_shown_or_said_to_be_missing(told: list[str]) -> None:
     life = life_of(told)
-    life.until_healed(after(2, {"answering": ["n1"]}))
-    life.until_healed(lambda: None, lambda: {"still_blocked": ["n2"]})
+    life.await_recovery(after(2, {"answering": ["n1"]}))
+    life.await_recovery(lambda: None, lambda: {"still_blocked": ["n2"]})
     assert told == [
         "healed {}",
         "heal-shown {'answering': ['n1']}",
@@ -73,9 +75,9 @@ def test_a_heal_is_shown_or_said_to_be_missing(told: list[str]) -> None:
 
 def test_an_abandoned_fault_stops_where_it_is(told: list[str]) -> None:
     life = life_of(told)
-    life.end(abandon=True)
-    with pytest.raises(Abandoned):
-        life.until_ended(lambda: None)
-    with pytest.raises(Abandoned):
-        life.until_healed(lambda: None)
+    life.request_heal(abandon=True)
+    with pytest.raises(FaultAbandonedError):
+        life.await_effect_and_heal_request(lambda: None)
+    with pytest.raises(FaultAbandonedError):
+        life.await_recovery(lambda: None)
     assert told == ["healed {}"]

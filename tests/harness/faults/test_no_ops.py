@@ -9,19 +9,19 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.adapters.admin import Operator
+from splitbrain.harness.adapters.cluster_operator import ClusterOperator
 from splitbrain.harness.adapters.operator_calls import OperatorCalls
-from splitbrain.harness.clusters.nemesis import Agent
+from splitbrain.harness.clusters.nemesis import Nemesis
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.client import KeptDisks
-from splitbrain.harness.faults import memory
+from splitbrain.harness.disk.daemon_client import DiskDaemonClient
+from splitbrain.harness.faults import out_of_memory
 from splitbrain.harness.faults.bitrot import Flipped
-from splitbrain.harness.faults.catalog import SCHEDULED
-from splitbrain.harness.net.remote import RemoteNetwork
-from splitbrain.harness.nodes.node import ClusterNode
-from splitbrain.harness.process.faketime import Clocks
-from splitbrain.harness.runner.run import run
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
+from splitbrain.harness.net.remote_network import RemoteNetwork
+from splitbrain.harness.nodes.cluster_node import ClusterNode
+from splitbrain.harness.process.faketime import ProcessClocks
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.util.progress import SilentProgress
 
 
 def nothing(*_: Any) -> None:
@@ -30,7 +30,7 @@ def nothing(*_: Any) -> None:
 
 def pretended(node: ClusterNode) -> bool:
     """A pause that sends no signal."""
-    return node.serving
+    return node.is_serving
 
 
 @contextmanager
@@ -39,7 +39,7 @@ def let_go(_node: ClusterNode) -> Iterator[bool]:
     yield True
 
 
-def promised(operator: Operator, leader: str, _heir: str) -> str:
+def promised(operator: ClusterOperator, leader: str, _heir: str) -> str:
     """A leader that says that another node leads now, and goes on."""
     return next(node for node in operator.nodes if node != leader)
 
@@ -57,22 +57,22 @@ DOES_NOTHING: dict[str, dict[tuple[Any, str], Callable[..., Any]]] = {
     "packets": {(RemoteNetwork, "spoil"): nothing, (RemoteNetwork, "mend"): nothing},
     "clog": {(RemoteNetwork, "spoil"): nothing, (RemoteNetwork, "mend"): nothing},
     "reset": {(RemoteNetwork, "break_off"): lambda *_: 0},
-    "members": {(Operator, "change"): nothing},
-    "transfer": {(Operator, "hand_over"): promised},
-    "snapshot": {(Operator, "take_snapshot"): nothing},
-    "maintenance": {(Operator, "maintain"): lambda *_, **__: False, (OperatorCalls, "recent_errors"): refused},
+    "members": {(ClusterOperator, "change"): nothing},
+    "transfer": {(ClusterOperator, "hand_over"): promised},
+    "snapshot": {(ClusterOperator, "take_snapshot"): nothing},
+    "maintenance": {(ClusterOperator, "maintain"): lambda *_, **__: False, (OperatorCalls, "recent_errors"): refused},
     "restart": {(ClusterNode, "kill_running"): lambda _node: 0},
     "rot": {(Flipped, "in_folder"): nothing},
     "power": {(ClusterNode, "kill"): nothing},
-    "disk": {(KeptDisks, "begin"): nothing, (KeptDisks, "end"): nothing},
-    "stall": {(KeptDisks, "begin"): nothing, (KeptDisks, "end"): nothing},
+    "disk": {(DiskDaemonClient, "begin"): nothing, (DiskDaemonClient, "end"): nothing},
+    "stall": {(DiskDaemonClient, "begin"): nothing, (DiskDaemonClient, "end"): nothing},
     "slow": {(ClusterNode, "held"): let_go},
-    "clock": {(Clocks, "change"): nothing},
-    "point": {(Operator, "arm"): lambda *_: True},
-    "memory": {(memory, "kill_largest"): lambda _pids: 0},
-    "replace": {(Operator, "change"): nothing},
+    "clock": {(ProcessClocks, "change"): nothing},
+    "point": {(ClusterOperator, "arm"): lambda *_: True},
+    "memory": {(out_of_memory, "kill_largest"): lambda _pids: 0},
+    "replace": {(ClusterOperator, "change"): nothing},
     "version": {(ClusterNode, "between_lives"): let_go},
-    "crash": {(KeptDisks, "arm_trap"): nothing},
+    "crash": {(DiskDaemonClient, "arm_trap"): nothing},
     "compound": {(RemoteNetwork, name): nothing for name in ("cut", "heal", "spoil", "mend")},
 }
 
@@ -83,7 +83,7 @@ LATER = pytest.mark.thorough
 
 
 def test_no_family_is_left_out() -> None:
-    assert set(DOES_NOTHING) == set(SCHEDULED)
+    assert set(DOES_NOTHING) == set(SCHEDULABLE_TYPES)
 
 
 @pytest.mark.slow
@@ -97,7 +97,7 @@ def test_a_run_whose_faults_do_nothing_does_not_pass(
     for (where, name), instead in DOES_NOTHING[family].items():
         monkeypatch.setattr(where, name, instead)
     # Trying a family out before the run would refuse it at once.
-    monkeypatch.setattr(Agent, "refusal", lambda *_: "")
+    monkeypatch.setattr(Nemesis, "refusal", lambda *_: "")
     plan = Plan(
         nodes=3,
         faults=(KINDS.get(family, family),),
@@ -108,7 +108,7 @@ def test_a_run_whose_faults_do_nothing_does_not_pass(
         seed=1,
         out=str(tmp_path),
     )
-    record = run(plan, Quiet())
+    record = run_plan(plan, SilentProgress())
     assert record.outcome == "inconclusive", record.reasons
     if family == "crash":  # it waits for its point, like a fault with a trigger
         assert any("crashes at crash points" in reason for reason in record.reasons), record.reasons

@@ -4,19 +4,19 @@ from random import Random
 
 import msgspec
 import pytest
-from fake_cluster import FakeCluster, right_answer
 
-from splitbrain.harness.analysis.pass_criteria import requirements
-from splitbrain.harness.analysis.run_log import describe_in, new_log
-from splitbrain.harness.cluster import NANOSECONDS, Attempt, Fault, FaultProgress
+from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
+from splitbrain.harness.analysis.run_log import create_run_log, describe_fault_as_run
+from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress, OperationAttempt
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.loop import drive, new_loop
-from splitbrain.harness.driver.recorder import Memory
-from splitbrain.harness.driver.scenario import resolved, scenario_of
-from splitbrain.harness.faults.schedule import draw_schedule
-from splitbrain.harness.runner import setup
+from splitbrain.harness.driver.loop import create_loop, run_loop
+from splitbrain.harness.driver.recorder import MemoryRecording
+from splitbrain.harness.driver.scenario import generate_scenario, scenario_as_run
+from splitbrain.harness.faults.schedule import generate_schedule
+from splitbrain.harness.runner import cluster_lifecycle
 from splitbrain.harness.runner.run import run_scenario
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
+from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
 ELECTION_NS = 5 * NANOSECONDS
 TUTORIAL = Plan(nodes=3, faults=("partition", "kill", "pause", "power"), seconds=60.0, rate=30.0, concurrency=6)
@@ -28,11 +28,11 @@ class SlowCluster(FakeCluster):
     def __init__(self):
         self.recovers_at = None
         super().__init__(TUTORIAL.node_ids)
-        self.elects = False
-        self.answers = self.respond
+        self.elects_leaders = False
+        self.respond = self.respond
 
     def respond(self, request, state):
-        return right_answer(request, state) if self.recovers_at is None else Attempt("n1", error="timeout")
+        return correct_response(request, state) if self.recovers_at is None else OperationAttempt("n1", error="timeout")
 
     def inject(self, fault):
         super().inject(fault)
@@ -41,13 +41,15 @@ class SlowCluster(FakeCluster):
     def poll(self, until):
         if self.recovers_at is not None and self.now() >= self.recovers_at:
             self.recovers_at = None
-            self._elect(0)
+            self._elect_next_leader(0)
         return super().poll(until)
 
 
 def drive_with(plan, cluster):
-    log = new_log(plan, draw_schedule(plan.seed, plan.faults, plan.node_ids, plan.calibration, plan.faults_end))
-    drive(new_loop(plan, cluster, Memory(), log, Quiet()))
+    log = create_run_log(
+        plan, generate_schedule(plan.seed, plan.faults, plan.node_ids, plan.baseline_ns, plan.faults_end_ns)
+    )
+    run_loop(create_loop(plan, cluster, MemoryRecording(), log, SilentProgress()))
     return log
 
 
@@ -56,22 +58,22 @@ def drive_with(plan, cluster):
 def test_a_slow_cluster_gets_time_to_recover_between_faults(seed, seconds):
     cluster = SlowCluster()
     log = drive_with(msgspec.structs.replace(TUTORIAL, seed=seed, seconds=seconds), cluster)
-    assert [requirement for requirement in requirements(log) if not requirement.met] == []
+    assert [requirement for requirement in evaluate_pass_criteria(log) if not requirement.met] == []
     assert {fault.family for _, fault in cluster.injected} == set(TUTORIAL.faults)
 
 
 def test_a_replay_injects_the_faults_at_the_times_that_they_really_had():
-    original, replay, recording = SlowCluster(), SlowCluster(), Memory()
+    original, replay, recording = SlowCluster(), SlowCluster(), MemoryRecording()
     plan = msgspec.structs.replace(TUTORIAL, seconds=30.0, rate=15.0)
-    scenario = scenario_of(plan)
-    log = new_log(plan, scenario.faults)
-    drive(new_loop(plan, original, recording, log, Quiet()))
+    scenario = generate_scenario(plan)
+    log = create_run_log(plan, scenario.faults)
+    run_loop(create_loop(plan, original, recording, log, SilentProgress()))
     log.history = recording.events
-    assert log.held
-    assert log.extended
-    saved = resolved(scenario, log, None)
-    replay_log = new_log(saved.plan, saved.faults, saved.periods)
-    drive(new_loop(saved.plan, replay, Memory(), replay_log, Quiet(), saved.operations))
+    assert log.faults_delayed
+    assert log.extended_ns
+    saved = scenario_as_run(scenario, log, None)
+    replay_log = create_run_log(saved.plan, saved.faults, saved.periods)
+    run_loop(create_loop(saved.plan, replay, MemoryRecording(), replay_log, SilentProgress(), saved.operations))
     assert [fault.id for _, fault in replay.injected] == [fault.id for _, fault in original.injected]
     for (replayed_at, _), (original_at, _) in zip(replay.injected, original.injected, strict=True):
         assert abs(replayed_at - original_at) < NANOSECONDS
@@ -87,11 +89,11 @@ def test_no_other_fault_overlaps_a_crash():
 
 def test_chaos_draws_again_if_the_cluster_can_do_none_of_its_faults(tmp_path, monkeypatch):
     plans = (Plan(faults=("chaos",), seed=seed, seconds=12.0, rate=30.0, out=str(tmp_path)) for seed in range(100))
-    scenario = next(scenario for scenario in map(scenario_of, plans) if scenario.faults[0].family == "crash")
+    scenario = next(scenario for scenario in map(generate_scenario, plans) if scenario.faults[0].family == "crash")
     cluster = FakeCluster()
-    cluster.refuses = dict.fromkeys(("crash", "power", "disk", "stall"), "no namespaces")
-    monkeypatch.setitem(setup.OPENERS, "local", lambda **_: cluster)
-    record = run_scenario(scenario, Quiet(), draw=False)
+    cluster.unsupported_faults = dict.fromkeys(("crash", "power", "disk", "stall"), "no namespaces")
+    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: cluster)
+    record = run_scenario(scenario, SilentProgress(), report=False)
     assert record.outcome == "pass", record.reasons
     assert cluster.injected
 
@@ -105,9 +107,9 @@ def test_a_cluster_that_stays_available_gets_its_faults_as_planned():
 @pytest.mark.parametrize("led", [True, False])
 def test_a_fault_is_named_after_the_node_that_stood_in_for_the_leader(led):
     pause = Fault("pause-1", "pause", "pause", ("leader",), {"order": ("n4", "n1")}, 0, 1)
-    log = new_log(Plan(led=led), (pause,))
-    log.progress.append(FaultProgress("pause-1", "requested", 0, {"stands_in_for_leader": "n1", "nodes": ["n1"]}))
-    assert describe_in(log, pause) == "pause n1"
+    log = create_run_log(Plan(has_leader=led), (pause,))
+    log.fault_steps.append(FaultProgress("pause-1", "requested", 0, {"stands_in_for_leader": "n1", "nodes": ["n1"]}))
+    assert describe_fault_as_run(log, pause) == "pause n1"
 
 
 def test_equal_responses_end_the_wait_for_agreement_whichever_nodes_give_them():
@@ -116,9 +118,11 @@ def test_equal_responses_end_the_wait_for_agreement_whichever_nodes_give_them():
 
     def respond(request, state):
         primary = "n1" if cluster.now() < 2 * NANOSECONDS else rng.choice(["n2", "n3", "n4", "n5"])
-        return msgspec.structs.replace(right_answer(request, state), node=request.prefer or primary, by=primary)
+        return msgspec.structs.replace(
+            correct_response(request, state), node=request.preferred_node or primary, served_by=primary
+        )
 
-    cluster.answers = respond
+    cluster.respond = respond
     plan = Plan(workloads=("append",), faults=(), promises="stale reads", seconds=2.5, rate=20.0, concurrency=5)
     drive_with(plan, cluster)
-    assert cluster.now() < plan.end + plan.recovery_seconds * NANOSECONDS / 4
+    assert cluster.now() < plan.end_ns + plan.recovery_seconds * NANOSECONDS / 4

@@ -10,16 +10,16 @@ from typing import Any
 
 import msgspec
 import pytest
-from stage import Stage
 
 from splitbrain.harness.cluster import NANOSECONDS, Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.interface import Manner, Syncs
-from splitbrain.harness.driver.scenario import scenario_of
-from splitbrain.harness.faults import power
-from splitbrain.harness.faults.schedule import draw_schedule
-from splitbrain.harness.runner.run import run, run_scenario
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.disk.interface import SyncCounts, SyncFault
+from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.faults import power_cut
+from splitbrain.harness.faults.schedule import generate_schedule
+from splitbrain.harness.runner.run import run_plan, run_scenario
+from splitbrain.harness.util.progress import SilentProgress
+from tests.support.harness.fault_fixture import FaultFixture
 
 STORE = '''
 """One node that keeps registers in a log, which is synced before each answer or once a second."""
@@ -103,13 +103,13 @@ if __name__ == "__main__":
 class PlayedDisks:
     """See `Disks`. Notes what the nodes were doing when it was asked something."""
 
-    def __init__(self, stage: Stage) -> None:
+    def __init__(self, stage: FaultFixture) -> None:
         self._stage = stage
         self.asked: list[tuple[str, str, str]] = []
 
     def _note(self, what: str, node: str) -> None:
         machine = self._stage.machines[node]
-        state = "ended" if machine.ended() is not None else "stopped" if machine.paused else "serves"
+        state = "ended" if machine.exit_status() is not None else "stopped" if machine.paused else "serves"
         self.asked.append((what, node, state))
 
     def keep(self, node: str) -> None:
@@ -125,33 +125,35 @@ class PlayedDisks:
         self._note("strict cut" if strict_names else "cut", node)
         return {"blocks": 1}
 
-    def begin(self, node: str, manner: Manner) -> None: ...
-    def end(self, node: str, manner: Manner) -> None: ...
-    def syncs(self, node: str) -> Syncs:
-        return Syncs()
+    def begin(self, node: str, manner: SyncFault) -> None: ...
+    def end(self, node: str, manner: SyncFault) -> None: ...
+    def syncs(self, node: str) -> SyncCounts:
+        return SyncCounts()
 
 
 @pytest.fixture
-def disks(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> PlayedDisks:
-    monkeypatch.setattr(power, "EXPECTED", 0)
+def disks(stage: FaultFixture, monkeypatch: pytest.MonkeyPatch) -> PlayedDisks:
+    monkeypatch.setattr(power_cut, "EXPECTED", 0)
     played = PlayedDisks(stage)
     acknowledged = itertools.count()
-    stage.context = msgspec.structs.replace(stage.context, disk_keeper=played, acknowledged=lambda: next(acknowledged))
+    stage.context = msgspec.structs.replace(
+        stage.context, optional_disks=played, acknowledged_updates=lambda: next(acknowledged)
+    )
     return played
 
 
-def test_nodes_serve_until_their_power_is_cut(stage: Stage, disks: PlayedDisks) -> None:
+def test_nodes_serve_until_their_power_is_cut(stage: FaultFixture, disks: PlayedDisks) -> None:
     """They used to be stopped first, so a store that syncs once a second had lost nothing by then."""
-    power.mark_durable(stage.context)
-    stage.live("power", ["n1", "n2"])
+    power_cut.mark_durable(stage.context)
+    stage.run_fault("power", ["n1", "n2"])
     assert sorted(disks.asked[:2]) == [("keep", "n1", "serves"), ("keep", "n2", "serves")]
     assert sorted(disks.asked[2:4]) == [("expect", "n1", "serves"), ("expect", "n2", "serves")]
     assert sorted(disks.asked[4:]) == [("cut", "n1", "ended"), ("cut", "n2", "ended")]
-    assert dict(stage.told)["bitten"]["lost"] == {"n1": {"blocks": 1}, "n2": {"blocks": 1}}
+    assert dict(stage.progress)["bitten"]["lost"] == {"n1": {"blocks": 1}, "n2": {"blocks": 1}}
 
 
 def drawn_kinds(*faults):
-    schedule = draw_schedule(1, faults, ("n1", "n2", "n3"), 0, 100 * NANOSECONDS)
+    schedule = generate_schedule(1, faults, ("n1", "n2", "n3"), 0, 100 * NANOSECONDS)
     return {fault.kind for fault in schedule}
 
 
@@ -161,21 +163,21 @@ def test_cuts_with_strict_names_are_drawn_only_on_request():
     assert drawn_kinds("power", "power:unsynced-names") == {"power", "unsynced-names"}
 
 
-def test_a_cut_before_which_nothing_was_acknowledged_is_no_evidence(stage: Stage, disks: PlayedDisks) -> None:
-    stage.context = msgspec.structs.replace(stage.context, acknowledged=lambda: 7)
-    stage.lose_patience()
-    stage.live("power", ["n1"])
-    assert stage.told == [
+def test_a_cut_before_which_nothing_was_acknowledged_is_no_evidence(stage: FaultFixture, disks: PlayedDisks) -> None:
+    stage.context = msgspec.structs.replace(stage.context, acknowledged_updates=lambda: 7)
+    stage.shorten_timeouts()
+    stage.run_fault("power", ["n1"])
+    assert stage.progress == [
         ("not-reached", {"reason": "no update was acknowledged in time, so there was nothing to lose"})
     ]
     assert [what for what, *_ in disks.asked] == ["expect", "cancel"]
 
 
 @pytest.mark.usefixtures("disks")
-def test_a_slow_disk_that_nobody_noticed_names_what_it_cannot_hold_back(stage: Stage) -> None:
-    stage.lose_patience()
-    stage.live("stall", ["n1"], slow_ns=1)
-    assert "opened with O_DSYNC" in dict(stage.told)["not-bitten"]["reason"]
+def test_a_slow_disk_that_nobody_noticed_names_what_it_cannot_hold_back(stage: FaultFixture) -> None:
+    stage.shorten_timeouts()
+    stage.run_fault("stall", ["n1"], slow_ns=1)
+    assert "opened with O_DSYNC" in dict(stage.progress)["not-bitten"]["reason"]
 
 
 LATE_INITIALIZER = """
@@ -223,14 +225,14 @@ def test_files_written_between_listening_and_the_load_survive_a_power_cut(tmp_pa
         workloads=("register",),
         nodes=1,
         faults=("power",),
-        planned=(cut,),
+        scheduled_faults=(cut,),
         skip_adapter_check=True,
         seconds=4.0,
         rate=100.0,
         concurrency=3,
         out=str(tmp_path),
     )
-    record = run_scenario(scenario_of(plan), Quiet(), draw=False)
+    record = run_scenario(generate_scenario(plan), SilentProgress(), report=False)
     phases = [json.loads(line)["phase"] for line in Path(record.run, "faults.jsonl").read_text().splitlines()]
     assert phases[-1] == "heal-shown", record.reasons
     assert record.outcome != "violation", record.reasons
@@ -279,14 +281,14 @@ def test_a_violation_after_a_cut_with_strict_names_says_so(tmp_path):
         workloads=("register",),
         nodes=1,
         faults=("power:unsynced-names",),
-        planned=(cut,),
+        scheduled_faults=(cut,),
         skip_adapter_check=True,
         seconds=3.0,
         rate=100.0,
         concurrency=3,
         out=str(tmp_path),
     )
-    record = run_scenario(scenario_of(plan), Quiet(), draw=False)
+    record = run_scenario(generate_scenario(plan), SilentProgress(), report=False)
     assert record.outcome == "violation", record.reasons
     assert "the marker is gone" in record.reasons[0]
     assert any("power:unsynced-names undid" in reason for reason in record.reasons), record.reasons
@@ -314,5 +316,5 @@ def test_a_store_that_answers_before_it_syncs_loses_updates(how: str, outcome: s
         seed=1,
         out=str(tmp_path),
     )
-    record = run(plan, Quiet())
+    record = run_plan(plan, SilentProgress())
     assert record.outcome == outcome, record.reasons

@@ -7,8 +7,8 @@ import subprocess
 import sys
 import threading
 
-from splitbrain.harness.faults.memory import restart_if_exited
-from splitbrain.harness.nodes.node import ClusterNode
+from splitbrain.harness.faults.out_of_memory import restart_if_exited
+from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process import init
 
 
@@ -39,7 +39,7 @@ class RestartedMeanwhile:
 
 def test_the_end_of_a_memory_fault_does_not_start_a_node_that_was_just_restarted(tmp_path):
     machine = RestartedMeanwhile(tmp_path)
-    machine.node.down = False
+    machine.node.is_down = False
     restart_if_exited(machine.node, "memory-1")
     machine.other_fault.join()
     assert machine.starts == 1

@@ -14,21 +14,21 @@ import pytest
 
 from splitbrain.harness.adapters.stores.ovsdb import Ovsdb
 from splitbrain.harness.cluster import ClusterError, Fault
-from splitbrain.harness.clusters.first_start import FirstStartCrash, runs_shell
+from splitbrain.harness.clusters.first_start_crash import FirstStartCrash, runs_shell
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_coverage import Choice, Phase
-from splitbrain.harness.disk.interface import Disks, Syncs, TrapState
-from splitbrain.harness.failures.replay import scheduled
+from splitbrain.harness.disk.crash_coverage import CrashChoice, NodePhase
+from splitbrain.harness.disk.interface import Disks, SyncCounts, TrapState
+from splitbrain.harness.failures.replay import plan_with_schedule_file
 from splitbrain.harness.faults import crash, crash_series
-from splitbrain.harness.faults.compound import held_syncs, real
-from splitbrain.harness.faults.compound.move import Move
+from splitbrain.harness.faults.compound import blocked_syncs, real_driver
+from splitbrain.harness.faults.compound.definition import CompoundFault
 from splitbrain.harness.faults.compound.script import GaveUpError, NoLeaderError, Script
-from splitbrain.harness.faults.context import Hit
-from splitbrain.harness.faults.crash_parameters import validate_parameters
+from splitbrain.harness.faults.context import FaultTargets
+from splitbrain.harness.faults.crash_parameters import validate_crash_parameters
 from splitbrain.harness.faults.crash_phases import CrashScript
-from splitbrain.harness.faults.lifecycle import FaultLife
+from splitbrain.harness.faults.lifecycle import FaultLifecycle
 from splitbrain.harness.faults.restarts import RESTART
-from splitbrain.harness.nodes.node import Program
+from splitbrain.harness.nodes.cluster_node import NodeProgram
 from splitbrain.harness.nodes.node_output import STDERR, NodeOutput
 from splitbrain.harness.util.errors import HostError, UsageError
 
@@ -42,11 +42,11 @@ def disks(stage, monkeypatch):
     mock = create_autospec(Disks, instance=True)
     mock.trap_state.return_value = TrapState(None, ())
     mock.close_trap.return_value = None
-    mock.syncs.return_value = Syncs()
+    mock.syncs.return_value = SyncCounts()
     acknowledged = itertools.count(step=1000)
     operator = Mock(maintenance_actions=["compact"])
     stage.context = msgspec.structs.replace(
-        stage.context, disk_keeper=mock, acknowledged=lambda: next(acknowledged), operator=operator
+        stage.context, optional_disks=mock, acknowledged=lambda: next(acknowledged), admin=operator
     )
     for name in ("FREEZE", "LATE", "BACKGROUND", "FIRST_POINT", "QUIET", "ERROR"):
         monkeypatch.setattr(crash_series, f"{name}_SECONDS", 0)
@@ -58,21 +58,23 @@ def fault_with(parameters, kind="kill"):
 
 
 def life_on(stage, fault):
-    return FaultLife(fault, lambda _id, phase, _resolved, evidence: stage.told.append((phase, evidence)), leader="n1")
+    return FaultLifecycle(
+        fault, lambda _id, phase, _resolved, evidence: stage.told.append((phase, evidence)), leader="n1"
+    )
 
 
 def test_a_succession_that_meets_no_leader_is_not_reached(stage, disks, monkeypatch):
-    stage.context.operator.leader.return_value = None
+    stage.context.admin.leader.return_value = None
     life = life_on(stage, Fault("restart-1", "restart", "succession", ("all",), {"order": ("n1", "n2")}, 0, 1))
     monkeypatch.setattr(life, "wait_for_end", Mock(side_effect=[False, True]))
-    RESTART.on_nodes.live(life, stage.context, Hit(("n1", "n2"), ()))
+    RESTART.real.run(life, stage.context, FaultTargets(("n1", "n2"), ()))
     assert [phase for phase, _ in stage.told] == ["installed", "not-reached"]
 
 
 def run_crash(stage, kind, **parameters):
     """Crashes n2, and returns the parameters with which a replay would repeat that."""
     life = life_on(stage, fault_with(parameters, kind))
-    crash.CRASH.on_nodes.live(life, stage.context, Hit(("n2",), ()))
+    crash.CRASH.real.run(life, stage.context, FaultTargets(("n2",), ()))
     return parameters | life.resolved["parameters"]
 
 
@@ -97,9 +99,11 @@ def log_at_each_start(stage, name, folder, monkeypatch):
 def test_the_log_of_the_recovery_from_a_crash_in_the_first_start_is_checked(stage, disks, tmp_path, monkeypatch):
     output = log_at_each_start(stage, "n1", tmp_path, monkeypatch)
     fire_traps(disks)
-    first_start = FirstStartCrash(fault_with({}), Choice(Phase.FIRST_START, {SYNC: "kill before"}), Plan(nodes=2))
-    first_start.arm(disks)
-    first_start.strike(stage.context)
+    first_start = FirstStartCrash(
+        fault_with({}), CrashChoice(NodePhase.FIRST_START, {SYNC: "kill before"}), Plan(nodes=2)
+    )
+    first_start.arm_crash_trap(disks)
+    first_start.crash_and_restart_node(stage.context)
     assert len(output.unexcused_spans()) == 1
 
 
@@ -112,8 +116,8 @@ def test_an_error_that_never_came_excuses_nothing(stage, tmp_path, monkeypatch):
 
 def test_withdrawing_an_excuse_keeps_that_of_another_fault(tmp_path):
     output = NodeOutput(tmp_path)
-    output.excuse("memory-1")
-    output.excuse("crash-1")
+    output.excuse_errors("memory-1")
+    output.excuse_errors("crash-1")
     (tmp_path / STDERR).write_text("panic: out of memory\n")
     output.withdraw_excuse("crash-1")
     assert output.unexcused_spans() == []
@@ -139,11 +143,11 @@ def test_a_shell_script_is_known_by_its_first_line(tmp_path, first_line, is_shel
     ],
 )
 def test_a_search_spares_the_first_start_of_a_shell(disks, tmp_path, command, is_scheduled, is_armed):
-    choice = Choice(Phase.FIRST_START, {})
+    choice = CrashChoice(NodePhase.FIRST_START, {})
     first_start = FirstStartCrash(fault_with({}), choice, Plan(nodes=2), is_scheduled=is_scheduled)
-    first_start.inspect(Program("n1", "", command, {}, tmp_path, ""))
-    first_start.arm(disks)
-    assert disks.arm_trap.called == is_armed
+    first_start.inspect_program(NodeProgram("n1", "", command, {}, tmp_path, ""))
+    first_start.arm_crash_trap(disks)
+    assert disks.arm_trap.display_name == is_armed
 
 
 def test_the_set_up_of_ovsdb_leaves_no_database_if_it_is_killed(tmp_path):
@@ -196,14 +200,14 @@ def test_a_replay_adds_no_crash_to_a_start_that_met_no_point(stage, disks):
 
 @pytest.mark.parametrize("family", ["disk", "power"])
 def test_errors_are_left_out_with_either_of_their_mechanisms(family):
-    assert "crash:error" in crash.kinds_without([])
-    assert "crash:error" not in crash.kinds_without([family])
+    assert "crash:error" in crash.possible_crash_kinds([])
+    assert "crash:error" not in crash.possible_crash_kinds([family])
 
 
 def test_a_node_that_exits_just_before_a_script_kills_it_is_reported(stage, monkeypatch):
     machine = stage.machines["n2"]
     monkeypatch.setattr(machine, "send", lambda _signal: setattr(machine, "_code", 1))
-    script = CrashScript(life_on(stage, fault_with({})), stage.context, Phase.RESTART, preferred="n2")
+    script = CrashScript(life_on(stage, fault_with({})), stage.context, NodePhase.RESTART, preferred="n2")
     script.kill([script.victim])
     assert stage.died == [stage.nodes["n2"]]
 
@@ -231,7 +235,7 @@ def test_a_node_that_exits_just_before_a_script_kills_it_is_reported(stage, monk
 )
 def test_a_bad_parameter_is_named(kind, parameters, name):
     with pytest.raises(ClusterError) as error:
-        validate_parameters(fault_with(parameters, kind))
+        validate_crash_parameters(fault_with(parameters, kind))
     assert str(error.value).startswith(f"the parameter {name} of crash-1 must be ")
 
 
@@ -239,14 +243,14 @@ def test_a_schedule_with_a_bad_crash_is_refused_before_the_run(tmp_path):
     path = tmp_path / "schedule.json"
     path.write_bytes(msgspec.json.encode([fault_with({"crashes": "3"})]))
     with pytest.raises(UsageError, match=r"faults\[0\].parameters.crashes is '3'"):
-        scheduled(Plan(), str(path))
+        plan_with_schedule_file(Plan(), str(path))
 
 
 def run_move(stage, monkeypatch, play):
     """Plays a move on the stage, and returns the evidence that it took effect."""
-    monkeypatch.setattr(real, "_why_impossible", lambda *_: None)
-    move = Move(name="test", summary="", play=play, families=frozenset())
-    real.run_move(move, life_on(stage, fault_with({})), stage.context)
+    monkeypatch.setattr(real_driver, "_why_impossible", lambda *_: None)
+    move = CompoundFault(name="test", summary="", run=play, fault_types=frozenset())
+    real_driver.run_move(move, life_on(stage, fault_with({})), stage.context)
     assert stage.phases[-1] == "heal-shown"
     return dict(stage.told)["bitten"]
 
@@ -259,7 +263,7 @@ def test_a_move_reports_whether_it_ran_to_its_end(stage, monkeypatch, ending):
         if ending == "no leader":
             raise NoLeaderError
         if ending == "too late":
-            monkeypatch.setattr(real, "MAX_MOVE_SECONDS", 0)
+            monkeypatch.setattr(real_driver, "MAX_MOVE_SECONDS", 0)
         await script.sleep(0)
 
     assert run_move(stage, monkeypatch, play)["completed"] == (ending == "regular")
@@ -267,7 +271,7 @@ def test_a_move_reports_whether_it_ran_to_its_end(stage, monkeypatch, ending):
 
 @pytest.mark.usefixtures("disks")
 def test_all_disks_fail_shows_the_recovery_even_if_no_sync_failed(stage, monkeypatch):
-    assert run_move(stage, monkeypatch, held_syncs.all_disks_fail)["completed"] is False
+    assert run_move(stage, monkeypatch, blocked_syncs.all_disks_fail)["completed"] is False
 
 
 def test_a_move_withdraws_the_cuts_that_it_has_announced(stage, disks, monkeypatch):
@@ -281,9 +285,9 @@ def test_a_move_withdraws_the_cuts_that_it_has_announced(stage, disks, monkeypat
 
 def test_syncs_that_cannot_fail_on_one_node_are_repaired_on_the_others(stage, disks):
     disks.begin.side_effect = [None, HostError("the keeper is gone")]
-    controls = real.RealControls(life_on(stage, fault_with({})), stage.context)
+    controls = real_driver.RealControls(life_on(stage, fault_with({})), stage.context)
     with pytest.raises(HostError):
-        held_syncs.fail_syncs(controls, ["n1", "n2"], errno.EIO)
+        blocked_syncs.fail_syncs(controls, ["n1", "n2"], errno.EIO)
     assert [call.args[0] for call in disks.end.call_args_list] == ["n1"]
     assert not any(node.may_exit or node.down for node in stage.nodes.values())
 
@@ -296,20 +300,20 @@ def script(monkeypatch):
     mock.configure_mock(nodes=nodes, controls=Mock(tempo=1.0), failover_seconds=1.0)
     mock.others.side_effect = lambda *excluded: [node for node in nodes if node not in excluded]
     mock.wait_for_stable_leader.return_value = "n1"
-    monkeypatch.setattr(held_syncs, "DiskHold", Mock())
-    monkeypatch.setattr(held_syncs, "CampaignHold", Mock())
-    monkeypatch.setattr(held_syncs, "find_log_sync", AsyncMock())
-    monkeypatch.setattr(held_syncs, "wait_for_all", AsyncMock(return_value=False))
-    monkeypatch.setattr(held_syncs, "catch_new_leader", AsyncMock(return_value=AsyncMock(node="n2")))
+    monkeypatch.setattr(blocked_syncs, "DiskHold", Mock())
+    monkeypatch.setattr(blocked_syncs, "CampaignHold", Mock())
+    monkeypatch.setattr(blocked_syncs, "find_log_sync", AsyncMock())
+    monkeypatch.setattr(blocked_syncs, "wait_for_all", AsyncMock(return_value=False))
+    monkeypatch.setattr(blocked_syncs, "catch_new_leader", AsyncMock(return_value=AsyncMock(node="n2")))
     return mock
 
 
 def test_double_vote_gives_up_if_no_node_campaigns(script):
     with pytest.raises(GaveUpError):
-        held_syncs.double_vote(script).send(None)
+        blocked_syncs.double_vote(script).send(None)
 
 
 def test_figure_8_announces_its_second_cut_and_gives_up_if_the_wrong_node_wins(script):
     with pytest.raises(GaveUpError):
-        held_syncs.figure_8(script).send(None)
+        blocked_syncs.figure_8(script).send(None)
     assert [call.args[0] for call in script.controls.expect_power_cut.call_args_list] == [["n2", "n3"], ["n3"]]

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from splitbrain.harness.analysis.node_logs import ignore_pattern
+from splitbrain.harness.analysis.node_logs import suggest_ignore_pattern
 from splitbrain.harness.nodes.log_patterns import DEFAULT_PATTERNS
 from splitbrain.harness.nodes.log_scanner import scan_log
 
@@ -106,7 +106,7 @@ def test_a_bug_is_found_once_with_its_place(tmp_path, report, frame):
     (error,) = scan(tmp_path, f"starting\n{report}serving\n")
     assert (error.frame, error.may_be_deliberate) == (frame, False)
     assert error.message in " ".join(report.split())
-    assert re.search(ignore_pattern(error), error.frame or error.message)
+    assert re.search(suggest_ignore_pattern(error), error.frame or error.message)
 
 
 @pytest.mark.parametrize("report", ABORTS)

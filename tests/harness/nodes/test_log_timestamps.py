@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.nodes import log_timestamps
-from splitbrain.harness.nodes.log_timestamps import LogTimes, timed_lines
+from splitbrain.harness.nodes.log_timestamps import LogSizeRecorder, read_timestamped_lines
 
 
 class Node:
@@ -17,17 +17,17 @@ class Node:
     def __init__(self, folder: Path) -> None:
         self.folder, self.now = folder, 0
         (folder / "data").mkdir()
-        self.times = LogTimes([folder], lambda: self.now)
+        self.times = LogSizeRecorder([folder], lambda: self.now)
 
     def write(self, name: str, text: str, at: int) -> None:
         """Appends to a log at a moment."""
         with (self.folder / name).open("a") as file:
             file.write(text)
         self.now = at
-        self.times.look()
+        self.times.record_sizes()
 
     def lines(self, since: int = 0, until: int = 1_000) -> list[tuple[int, str, str]]:
-        return sorted(timed_lines(self.folder, since, until))
+        return sorted(read_timestamped_lines(self.folder, since, until))
 
 
 def test_a_line_has_the_time_at_which_it_was_whole(tmp_path: Path) -> None:
@@ -76,7 +76,7 @@ def test_a_damaged_note_costs_nothing_but_itself(tmp_path: Path) -> None:
     with (tmp_path / "log-times.jsonl").open("a") as file:
         file.write('["stderr.log",')
     assert node.lines() == [(10, "stderr.log", "one")]
-    assert list(timed_lines(tmp_path / "elsewhere", 0, 1)) == []
+    assert list(read_timestamped_lines(tmp_path / "elsewhere", 0, 1)) == []
 
 
 def test_a_store_that_makes_a_file_with_each_write_is_not_searched_all_the_time(
@@ -94,5 +94,5 @@ def test_a_store_that_makes_a_file_with_each_write_is_not_searched_all_the_time(
     for number in range(1_000):  # five seconds
         (tmp_path / "data" / f"key-{number}").touch()
         node.now += 5_000_000
-        node.times.look()
+        node.times.record_sizes()
     assert 3 <= searches <= 8, "it would take the time that clients need"

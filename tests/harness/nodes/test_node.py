@@ -7,46 +7,46 @@ import threading
 from pathlib import Path
 
 import pytest
-from stage import PlayedMachine
 
-from splitbrain.harness.nodes.node import ClusterNode
+from splitbrain.harness.nodes.cluster_node import ClusterNode
+from tests.support.harness.fault_fixture import FakeMachine
 
 
 @pytest.fixture
 def node() -> ClusterNode:
-    made = ClusterNode("n1", "address", Path("/no/folder"), PlayedMachine())
+    made = ClusterNode("n1", "address", Path("/no/folder"), FakeMachine())
     made.start()
-    made.listens(made.pid)
+    made.mark_listening(made.pid)
     return made
 
 
 def test_a_node_that_is_paused_can_be_looked_at_and_stays_paused(node: ClusterNode) -> None:
     """A clock was left bent, since its node was paused when the fault ended."""
-    with node.held() as serves:
-        assert (serves, node.machine.stopped()) == (True, True)
-    assert not node.machine.stopped()
+    with node.suspend_temporarily() as serves:
+        assert (serves, node.runtime.is_stopped()) == (True, True)
+    assert not node.runtime.is_stopped()
     assert node.pause()
-    with node.held() as serves:
-        assert (serves, node.machine.stopped()) == (True, True)
-    assert node.machine.stopped()
+    with node.suspend_temporarily() as serves:
+        assert (serves, node.runtime.is_stopped()) == (True, True)
+    assert node.runtime.is_stopped()
     node.kill()
-    with node.held() as serves:
+    with node.suspend_temporarily() as serves:
         assert not serves
 
 
 def test_nobody_starts_a_node_whose_data_are_being_replaced(node: ClusterNode) -> None:
     first = node.pid
     other = threading.Thread(target=node.start)
-    with node.between_lives():
-        assert node.machine.ended() == -signal.SIGKILL
+    with node.kill_then_restart():
+        assert node.runtime.exit_status() == -signal.SIGKILL
         other.start()
         other.join(0.05)
         assert node.pid == first
     other.join()
-    assert (node.pid, node.down) == (first + 1, False)
-    assert node.while_down(lambda: "changed") is None
+    assert (node.pid, node.is_down) == (first + 1, False)
+    assert node.call_while_down(lambda: "changed") is None
     node.kill()
-    assert node.while_down(lambda: "changed") == "changed"
+    assert node.call_while_down(lambda: "changed") == "changed"
 
 
 def test_an_exit_is_excused_until_the_last_of_two_overlapping_faults_ends(node):

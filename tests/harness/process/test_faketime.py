@@ -14,7 +14,13 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.process import faketime
-from splitbrain.harness.process.faketime import MONOTONIC, WALL, Busy, Clocks, with_children
+from splitbrain.harness.process.faketime import (
+    CLOCK_MONOTONIC,
+    CLOCK_REALTIME,
+    ClockBusyError,
+    ProcessClocks,
+    live_process_tree,
+)
 
 SECOND = 1_000_000_000
 HOUR = 3600 * SECOND
@@ -68,9 +74,9 @@ class Teller:
         finally:
             self._process.send_signal(signal.SIGCONT)
 
-    def change(self, act: Callable[[Clocks], object]) -> None:
+    def change(self, act: Callable[[ProcessClocks], object]) -> None:
         while True:
-            with suppress(Busy), self.stopped() as pid, closing(Clocks(pid)) as found:
+            with suppress(ClockBusyError), self.stopped() as pid, closing(ProcessClocks(pid)) as found:
                 act(found)
                 return
 
@@ -87,23 +93,23 @@ def teller() -> Iterator[Teller]:
 
 def test_each_clock_jumps_by_itself(teller: Teller) -> None:
     assert teller.ahead() == (0, 0, 0)
-    teller.change(lambda found: found.change(WALL, jump=HOUR))
+    teller.change(lambda found: found.skew_clock(CLOCK_REALTIME, jump_ns=HOUR))
     assert teller.ahead() == (36_000, 0, 0)
-    teller.change(lambda found: found.change(MONOTONIC, jump=SECOND))
+    teller.change(lambda found: found.skew_clock(CLOCK_MONOTONIC, jump_ns=SECOND))
     assert teller.ahead() == (36_000, 10, 0)
-    teller.change(lambda found: found.change(WALL, jump=-2 * HOUR))
+    teller.change(lambda found: found.skew_clock(CLOCK_REALTIME, jump_ns=-2 * HOUR))
     assert teller.ahead() == (-36_000, 10, 0)
 
 
 def test_a_monotonic_clock_never_goes_back(teller: Teller) -> None:
     """One that is ahead stands still until it is true."""
-    teller.change(lambda found: found.change(MONOTONIC, jump=SECOND // 2))
+    teller.change(lambda found: found.skew_clock(CLOCK_MONOTONIC, jump_ns=SECOND // 2))
     left: list[int] = []
-    teller.change(lambda found: left.append(found.mend()))
+    teller.change(lambda found: left.append(found.reset_clocks()))
     assert 0 < left[0] <= SECOND // 2
     assert 0 <= teller.ahead()[1] <= 5
     time.sleep(left[0] / SECOND)
-    teller.change(lambda found: left.append(found.mend()))
+    teller.change(lambda found: left.append(found.reset_clocks()))
     assert left[1] == 0
     assert teller.ahead() == (0, 0, 0)
 
@@ -111,7 +117,7 @@ def test_a_monotonic_clock_never_goes_back(teller: Teller) -> None:
 def test_a_clock_runs_at_another_rate(teller: Teller) -> None:
     """Three times as fast: as far ahead as twice the time since then."""
     since = time.monotonic_ns()
-    teller.change(lambda found: found.change(MONOTONIC, rate_ppm=2_000_000))
+    teller.change(lambda found: found.skew_clock(CLOCK_MONOTONIC, rate_ppm=2_000_000))
     time.sleep(0.5)
     least = time.monotonic_ns()
     ahead = teller.ahead()[1]
@@ -124,16 +130,16 @@ def test_a_stopped_clock_is_corrected_although_threads_always_ask_for_the_time(
 ) -> None:
     """The threads of a JVM do that, because their timed waits end at once."""
 
-    def stop_clock_and_spin(found: Clocks) -> None:
-        found.change(MONOTONIC, rate_ppm=-1_000_000, jump=-SECOND)
+    def stop_clock_and_spin(found: ProcessClocks) -> None:
+        found.skew_clock(CLOCK_MONOTONIC, rate_ppm=-1_000_000, jump_ns=-SECOND)
         monkeypatch.setattr(faketime, "_place", lambda _task: found._after_syscall)
 
     teller.change(stop_clock_and_spin)
-    with teller.stopped() as pid, closing(Clocks(pid)) as found:
-        assert found.ahead(MONOTONIC) < 0
-        with pytest.raises(Busy):
-            found.change(MONOTONIC, rate_ppm=1_000_000)
-        assert found.mend() == 0
+    with teller.stopped() as pid, closing(ProcessClocks(pid)) as found:
+        assert found.offset_ns(CLOCK_MONOTONIC) < 0
+        with pytest.raises(ClockBusyError):
+            found.skew_clock(CLOCK_MONOTONIC, rate_ppm=1_000_000)
+        assert found.reset_clocks() == 0
     assert teller.ahead() == (0, 0, 0)
 
 
@@ -141,7 +147,7 @@ def test_the_processes_of_a_node_are_found() -> None:
     with subprocess.Popen(["sh", "-c", "sleep 60 & echo; wait"], stdout=subprocess.PIPE) as shell:
         assert shell.stdout
         shell.stdout.readline()
-        found = with_children(shell.pid)
+        found = live_process_tree(shell.pid)
         assert len(found) == 2
         for pid in found:
             subprocess.run(["kill", "-9", str(pid)], check=True)
@@ -158,13 +164,13 @@ def test_the_machine_code_is_that_of_its_source(tmp_path: Path) -> None:
 
 def test_a_process_that_has_just_ended_is_looked_for_again() -> None:
     """A store may end because its clock is wrong, while that is being set right."""
-    with pytest.raises(Busy, match="has ended"):
-        Clocks(2**22 + 1)  # more than any process has
+    with pytest.raises(ClockBusyError, match="has ended"):
+        ProcessClocks(2**22 + 1)  # more than any process has
 
 
 def test_a_process_that_is_killed_during_a_change_is_looked_for_again() -> None:
     teller = Teller()
-    with teller.stopped() as pid, closing(Clocks(pid)) as found:
+    with teller.stopped() as pid, closing(ProcessClocks(pid)) as found:
         teller.close()
-        with pytest.raises(Busy, match="has ended"):
-            found.change(WALL, jump=HOUR)
+        with pytest.raises(ClockBusyError, match="has ended"):
+            found.skew_clock(CLOCK_REALTIME, jump_ns=HOUR)

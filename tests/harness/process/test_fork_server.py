@@ -10,18 +10,18 @@ import threading
 from pathlib import Path
 
 import pytest
-from local_runs import eventually, is_running
 
-from splitbrain.harness.disk import client
+from splitbrain.harness.disk import daemon_client
 from splitbrain.harness.process.fork_client import FORK_SERVER
-from splitbrain.harness.process.rpc_client import RpcServerProcess
+from splitbrain.harness.process.rpc_client import DaemonProcess
+from tests.support.harness.local_clusters import eventually, is_running
 
 
-def start_keeper(folder: Path) -> tuple[RpcServerProcess, int]:
+def start_keeper(folder: Path) -> tuple[DaemonProcess, int]:
     """Returns a disk keeper, and the id of its parent."""
     with (folder / "errors").open("ab") as errors:
-        keeper = RpcServerProcess("a keeper", client.MODULE, errors, pytest.fail)
-    keeper.calls.result_of(keeper.calls.started)
+        keeper = DaemonProcess("a keeper", daemon_client.MODULE, errors, pytest.fail)
+    keeper.rpc.await_reply(keeper.rpc.startup_reply)
     return keeper, int(Path(f"/proc/{keeper.pid}/stat").read_text().rpartition(")")[2].split()[1])
 
 

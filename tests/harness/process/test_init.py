@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from local_runs import eventually, is_running
 
 from splitbrain.harness.process import init, tree
+from tests.support.harness.local_clusters import eventually, is_running
 
 Start = Callable[..., subprocess.Popen[str]]
 
@@ -29,7 +29,7 @@ def start() -> Iterator[Start]:
     yield begin
     for each in begun:
         if each.poll() is None:
-            tree.send(each.pid, signal.SIGKILL)
+            tree.signal_tree(each.pid, signal.SIGKILL)
         each.wait()
         assert each.stdout
         each.stdout.close()
@@ -65,7 +65,7 @@ def test_what_a_program_has_left_ends_when_it_fails(start: Start) -> None:
 def test_a_program_that_is_missing_is_named(start: Start) -> None:
     missing = start("no-such-store", "--option")
     assert missing.communicate()[0] == "no-such-store cannot be started: No such file or directory\n"
-    assert missing.returncode == init.NOT_STARTED
+    assert missing.returncode == init.EXIT_NOT_STARTED
 
 
 def test_daemons_are_asked_to_stop_and_have_the_time_for_it(start: Start) -> None:
@@ -102,9 +102,9 @@ def test_a_process_whose_first_thread_has_ended_is_stopped_only_with_its_others(
     node = start(sys.executable, "-c", THREADS)
     assert node.stdout
     store = int(node.stdout.readline())
-    assert tree.below(node.pid) == {store}
+    assert tree.descendant_pids(node.pid) == {store}
     node.send_signal(signal.SIGSTOP)
     eventually(lambda: Path(f"/proc/{node.pid}/stat").read_text().split()[2] == "T", "a first process that is stopped")
-    assert not tree.stopped(node.pid)
-    tree.send(node.pid, signal.SIGSTOP)
-    eventually(lambda: tree.stopped(node.pid), "all stopped")
+    assert not tree.is_tree_stopped(node.pid)
+    tree.signal_tree(node.pid, signal.SIGSTOP)
+    eventually(lambda: tree.is_tree_stopped(node.pid), "all stopped")

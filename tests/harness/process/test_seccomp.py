@@ -7,7 +7,7 @@ import struct
 import pytest
 
 from splitbrain.harness.net.proxy.connect_intercept import CONNECTS
-from splitbrain.harness.process.seccomp import ALLOW, KILL, PROCESSORS, REFUSE, REPORT, SYNCS, filter_for
+from splitbrain.harness.process.seccomp import ALLOW, ARCHITECTURES, KILL, REFUSE, REPORT, SYNCS, build_bpf_filter
 
 I386 = 0x40000003  # AUDIT_ARCH_I386
 ENOSYS = 38
@@ -32,8 +32,8 @@ def verdict(steps: bytes, processor: int, number: int, *arguments: int) -> int:
 
 @pytest.mark.parametrize("name, connect, write", [("x86_64", 42, 1), ("aarch64", 203, 64)])
 def test_connect_is_reported_and_io_uring_is_missing(name: str, connect: int, write: int) -> None:
-    numbers = PROCESSORS[name]
-    steps = filter_for(numbers, CONNECTS)
+    numbers = ARCHITECTURES[name]
+    steps = build_bpf_filter(numbers, CONNECTS)
     assert verdict(steps, numbers.audit, connect) == REPORT
     assert verdict(steps, numbers.audit, write) == ALLOW
     assert verdict(steps, numbers.audit, 425) == REFUSE | ENOSYS
@@ -44,8 +44,8 @@ def test_connect_is_reported_and_io_uring_is_missing(name: str, connect: int, wr
 def test_syncs_are_reported_and_files_whose_writes_are_syncs(
     name: str, fsync: int, fdatasync: int, openat: int
 ) -> None:
-    numbers = PROCESSORS[name]
-    steps = filter_for(numbers, SYNCS)
+    numbers = ARCHITECTURES[name]
+    steps = build_bpf_filter(numbers, SYNCS)
     assert [verdict(steps, numbers.audit, call, 3) for call in (fsync, fdatasync)] == [REPORT, REPORT]
     assert verdict(steps, numbers.audit, openat, 0, 0, O_WRONLY | O_SYNC) == REPORT
     assert verdict(steps, numbers.audit, openat, 0, 0, O_WRONLY) == ALLOW

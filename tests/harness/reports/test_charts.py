@@ -8,14 +8,14 @@ import altair as alt
 import pytest
 import vl_convert
 from jsonschema import ValidationError
-from source_tree import ROOT
 
-from splitbrain.harness.reports.charts import charts, vega_bundle
-from splitbrain.harness.reports.loader import read_run
+from splitbrain.harness.reports.charts import build_charts, load_vega_bundle
+from splitbrain.harness.reports.run_loader import read_run
+from tests.support.source_tree import ROOT
 
 
 def test_the_charts_follow_the_schema_of_vega_lite() -> None:
-    drawn = charts(read_run(ROOT / "results" / "sample"))
+    drawn = build_charts(read_run(ROOT / "results" / "sample"))
     assert set(drawn) == {"rate", "latency"}
     for specification in drawn.values():
         assert len(specification["layer"]) == 3, "faults, the impossible operation, and what was measured"
@@ -32,5 +32,5 @@ def test_the_script_that_draws_them_is_made_once_where_it_can_be_kept(
     (tmp_path / "a-file").touch()
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / cache))
     monkeypatch.setattr(vl_convert, "javascript_bundle", lambda script: asked.append(script) or "draw()")
-    assert vega_bundle() == vega_bundle() == "(() => {draw()\n})();"
+    assert load_vega_bundle() == load_vega_bundle() == "(() => {draw()\n})();"
     assert len(asked) == made

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from recorded_run import write_run
 
 from splitbrain.runs import run, runs
+from tests.support.harness.sample_run_folder import write_run_folder
 
 ROOT = Path(__file__).parents[3]
 
@@ -30,7 +30,7 @@ def test_the_notebook_of_the_documents_draws_a_chart() -> None:
 
 
 def test_a_run_opens_as_tables_that_agree_with_its_files(tmp_path: Path) -> None:
-    folder = write_run(tmp_path / "results" / "runs" / "one", violation=True)
+    folder = write_run_folder(tmp_path / "results" / "runs" / "one", violation=True)
     found = run(folder)
     assert found.outcome == found.facts["outcome"] == "violation"
     events = [msgspec.json.decode(line) for line in (folder / "history.jsonl").read_bytes().splitlines()]

@@ -7,21 +7,21 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from recorded_run import write_broken_run, write_run
 
 from benchmarks.bugs import plan_of
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.raft import invariants as raft_events
 from splitbrain.harness.campaigns.detection_table import read_detections
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.reports.highlights import Chapter, Play, played
-from splitbrain.harness.reports.loader import read_run
 from splitbrain.harness.reports.node_logs import TRACE, last_letters
-from splitbrain.harness.reports.rules import RULES, rule_of
-from splitbrain.harness.reports.steps import SceneEvent, Storyboard
-from splitbrain.harness.runner.run import run
-from splitbrain.harness.sim.invariants import step
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS, find_violated_rule
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.visualiser_chapters import Chapter, Walkthrough, build_walkthrough
+from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, VisualiserEvent
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.sim.invariants import step_checks
+from splitbrain.harness.util.progress import SilentProgress
+from tests.support.harness.sample_run_folder import write_broken_invariant_run, write_run_folder
 
 
 @pytest.fixture(scope="module")
@@ -29,21 +29,21 @@ def passed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A run of the right node with a cut-off leader."""
     out = tmp_path_factory.mktemp("played")
     plan = Plan(cluster="sim", faults=("partition:isolate-leader",), seconds=12.0, rate=60.0, seed=3, out=str(out))
-    record = run(plan, Quiet())
+    record = run_plan(plan, SilentProgress())
     assert record.outcome == "pass", record.reasons
     return Path(record.run)
 
 
-def chapter(play: Play, title: str) -> Chapter:
+def chapter(play: Walkthrough, title: str) -> Chapter:
     return next(each for each in play.chapters if each.title.startswith(title))
 
 
 def says(found: Chapter) -> list[str]:
-    return [scene.says for scene in found.scenes]
+    return [scene.text for scene in found.steps]
 
 
 def test_an_election_is_told_from_the_first_doubt_to_the_last_follower(passed: Path) -> None:
-    told = says(chapter(played(read_run(passed)), "Election of"))
+    told = says(chapter(build_walkthrough(read_run(passed)), "Election of"))
     assert "has had no contact with a leader" in told[0]
     assert "starts an election" in told[1]
     assert sum(" votes for " in each for each in told) >= 2
@@ -54,7 +54,7 @@ def test_an_election_is_told_from_the_first_doubt_to_the_last_follower(passed: P
 
 
 def test_the_votes_are_counted_while_they_come(passed: Path) -> None:
-    scenes = chapter(played(read_run(passed)), "Election of").scenes
+    scenes = chapter(build_walkthrough(read_run(passed)), "Election of").steps
     counts = [int(scene.tally.split(" has ")[1].split(";")[0]) for scene in scenes if " has " in scene.tally]
     assert counts == sorted(counts)
     assert counts[0] == 1
@@ -62,9 +62,9 @@ def test_the_votes_are_counted_while_they_come(passed: Path) -> None:
 
 
 def test_an_entry_is_a_proposal_first_and_committed_at_every_node_in_the_end(passed: Path) -> None:
-    scenes = chapter(played(read_run(passed)), "The life of an entry").scenes
+    scenes = chapter(build_walkthrough(read_run(passed)), "The life of an entry").steps
     index = scenes[0].focus
-    assert scenes[0].says.startswith("A client asks")
+    assert scenes[0].text.startswith("A client asks")
     final = [sum(cell.final for node in scene.nodes for cell in node.cells if cell.index == index) for scene in scenes]
     assert final[0] == 0
     assert final == sorted(final)
@@ -74,52 +74,54 @@ def test_an_entry_is_a_proposal_first_and_committed_at_every_node_in_the_end(pas
 
 
 def test_a_cut_shows_the_links_over_which_nothing_passes(tmp_path: Path) -> None:
-    play = played(read_run(write_run(tmp_path / "run", violation=True)))
-    assert play.rule == RULES["linearizable"]
+    play = build_walkthrough(read_run(write_run_folder(tmp_path / "run", violation=True)))
+    assert play.rule == RULE_DESCRIPTIONS["linearizable"]
     assert play.broken
     assert play.chapters[0].title == "Where it broke"
-    last = play.chapters[0].scenes[-1]
-    assert last.says == "This answer is impossible: no order of the operations explains it."
-    assert "A client asks" in play.chapters[0].scenes[-2].says
+    last = play.chapters[0].steps[-1]
+    assert last.text == "This answer is impossible: no order of the operations explains it."
+    assert "A client asks" in play.chapters[0].steps[-2].text
 
 
 def test_a_broken_rule_ends_the_first_chapter(tmp_path: Path) -> None:
-    play = played(read_run(write_broken_run(tmp_path / "run")))
-    assert play.chapters[0].scenes[-1].says.startswith("Here a rule is broken: ")
+    play = build_walkthrough(read_run(write_broken_invariant_run(tmp_path / "run")))
+    assert play.chapters[0].steps[-1].text.startswith("Here a rule is broken: ")
 
 
 def test_a_run_without_events_has_no_chapters(tmp_path: Path) -> None:
     (tmp_path / "run.json").write_bytes(msgspec.json.encode({"outcome": "pass", "plan": {"nodes": 3}}))
-    assert played(read_run(tmp_path)).chapters == []
+    assert build_walkthrough(read_run(tmp_path)).chapters == []
 
 
 def test_what_was_cut_is_gone_and_what_a_snapshot_stands_for_too() -> None:
-    stage = Storyboard(["n1"], {2: {1: "x = 1"}})
-    actor = stage.actors["n1"]
+    stage = ClusterStateTracker(["n1"], {2: {1: "x = 1"}})
+    actor = stage.nodes["n1"]
     for kind, fields in (
         ("appended", {"first": 1, "last": 4, "term": 2}),
         ("cut", {"from": 3}),
         ("compacted", {"index": 1}),
     ):
-        stage.take(SceneEvent(0, "n1", kind, fields))
+        stage.apply_event(VisualiserEvent(0, "n1", kind, fields))
     assert actor.terms == {2: 1}  # its own term is known, since it says something
     assert actor.last == 2
 
 
 def test_a_node_that_starts_while_others_are_paused_runs() -> None:
-    stage = Storyboard(["n1", "n2"], {})
-    stage.take(SceneEvent(0, "", "fault", {"fault": "f", "says": "", "begins": True, "paused": ["n1", "n2"]}))
-    stage.take(SceneEvent(1, "n1", "started", {"term": 1}))
-    assert [stage.actors[node].paused for node in ("n1", "n2")] == [False, True]
+    stage = ClusterStateTracker(["n1", "n2"], {})
+    stage.apply_event(
+        VisualiserEvent(0, "", "fault", {"fault": "f", "says": "", "begins": True, "paused": ["n1", "n2"]})
+    )
+    stage.apply_event(VisualiserEvent(1, "n1", "started", {"term": 1}))
+    assert [stage.nodes[node].paused for node in ("n1", "n2")] == [False, True]
 
 
-@pytest.mark.parametrize("module", [step, raft_events], ids=lambda each: each.__name__.rpartition(".")[2])
+@pytest.mark.parametrize("module", [step_checks, raft_events], ids=lambda each: each.__name__.rpartition(".")[2])
 def test_every_invariant_has_a_rule(module: object) -> None:
     """The tables at the heads of the modules name them all."""
     rows = (module.__doc__ or "").split("name  ", 1)[1].split("\n\n")[0].splitlines()[1:]
     named = {row.split()[0] for row in rows if row[:1].strip()}
     assert named
-    assert named <= RULES.keys()
+    assert named <= RULE_DESCRIPTIONS.keys()
 
 
 def test_every_way_in_which_a_planted_bug_was_found_has_a_rule() -> None:
@@ -129,15 +131,15 @@ def test_every_way_in_which_a_planted_bug_was_found_has_a_rule() -> None:
                 finding = Finding(
                     "violation", kind, row.failure.kind if kind != "history" else "", promise="linearizable"
                 )
-                assert rule_of([finding]), row
+                assert find_violated_rule([finding]), row
 
 
 def test_the_last_messages_say_how_a_rule_came_to_be_broken(tmp_path: Path) -> None:
     """A follower says that it has an entry which it never got: the page shows it the question and the answer."""
     row = next(each for each in read_detections() if each.bug == "append-over-gap")
-    record = run(msgspec.structs.replace(plan_of(row.bug, row.seed), out=str(tmp_path)), Quiet())
+    record = run_plan(msgspec.structs.replace(plan_of(row.bug, row.seed), out=str(tmp_path)), SilentProgress())
     assert record.outcome == "violation"
-    told = says(played(read_run(Path(record.run))).chapters[0])
+    told = says(build_walkthrough(read_run(Path(record.run))).chapters[0])
     asked, answered, broken = told[-3:]
     assert " after entry " in asked
     assert "I have your log up to entry" in answered
@@ -153,15 +155,15 @@ def test_what_was_held_for_long_is_told_when_it_comes(tmp_path: Path) -> None:
     lines = b"".join(msgspec.json.encode(record) + b"\n" for record in records)
     (tmp_path / TRACE).write_bytes(gzip.compress(lines))
     (told,) = last_letters(tmp_path, "n1", offset=0)
-    assert (told.t, told.fields["late"]) == (6_999_999_999, 7.0)
+    assert (told.at_ns, told.fields["late"]) == (6_999_999_999, 7.0)
     (tmp_path / TRACE).write_bytes(b"torn")
     assert last_letters(tmp_path, "n1", offset=0) == []
 
 
 def test_damaged_files_cost_no_page(tmp_path: Path) -> None:
-    folder = write_run(tmp_path / "run", violation=True)
+    folder = write_run_folder(tmp_path / "run", violation=True)
     (folder / "log.jsonl.gz").write_bytes(gzip.compress(b'[1, 1, "x = 1"]\n' * 100)[:-20])
     for events in folder.glob("nodes/*/events.jsonl"):
         kinds = ("leader-elected", "cut", "appended", "committed", "role", "started", "configured", "no-such-kind")
         events.write_text(events.read_text() + "".join(f'{{"t": 5, "kind": "{kind}"}}\n' for kind in kinds) + "{torn")
-    assert played(read_run(folder)).chapters
+    assert build_walkthrough(read_run(folder)).chapters

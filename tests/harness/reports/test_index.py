@@ -13,8 +13,8 @@ from urllib.parse import unquote_to_bytes
 import pandas as pd
 import pytest
 
-from splitbrain.harness.reports import index
-from splitbrain.harness.reports.index import write_index
+from splitbrain.harness.reports import run_index
+from splitbrain.harness.reports.run_index import write_index
 
 
 def add_run(
@@ -134,10 +134,10 @@ def test_a_folder_with_any_name_is_linked(tmp_path: Path) -> None:
 def test_of_two_lists_written_at_once_the_last_has_every_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Else a violation that ends while another run writes the list would be missing from it."""
     add_run(tmp_path, "20261124T101500.000Z-local-current-1", "pass")
-    real = index.render_index
+    real = run_index.render_index
     others: list[threading.Thread] = []
 
-    def render_while_another_ends(entries: list[index.Entry]) -> str:
+    def render_while_another_ends(entries: list[run_index.RunIndexRow]) -> str:
         if not others:
             add_run(tmp_path, "20261124T101600.000Z-local-current-2", "violation")
             others.append(threading.Thread(target=write_index, args=(tmp_path,)))
@@ -145,7 +145,7 @@ def test_of_two_lists_written_at_once_the_last_has_every_run(tmp_path: Path, mon
             others[0].join(timeout=0.5)
         return real(entries)
 
-    monkeypatch.setattr(index, "render_index", render_while_another_ends)
+    monkeypatch.setattr(run_index, "render_index", render_while_another_ends)
     write_index(tmp_path)
     others[0].join()
     assert outcomes_on((tmp_path / "index.html").read_text()) == ["violation", "pass"]

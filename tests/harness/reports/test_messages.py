@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.reports.loader import read_run
-from splitbrain.harness.reports.messages import Message, MessageExtract, choose, collect_messages, steps_of
-from splitbrain.harness.reports.report import render
+from splitbrain.harness.reports.message_diagram import Message, MessageExtract, choose, collect_messages, steps_of
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.run_report import render_report
 
 MS = 1_000_000
 CLOCK = 5_000 * MS  # what the clock of the messages showed when the run began
@@ -99,7 +99,7 @@ def test_a_violation_is_told_by_the_messages_that_carry_its_values(folder: Path)
     assert [message.body["type"] for message in chosen.messages] == [
         *("broadcast", "state", "broadcast_ok", "read", "read_ok"),
     ]
-    page = render(folder)
+    page = render_report(folder)
     assert "Messages behind the violation" in page
     assert 'href="#messages"' in page
     assert "<b>" not in page.split('<section id="messages">')[1].split("</section>")[0]
@@ -112,7 +112,7 @@ def test_other_runs_show_what_one_operation_takes_and_stores_without_messages_no
     assert chosen is not None
     assert [message.body["type"] for message in chosen.messages] == ["broadcast", "state", "broadcast_ok"]
     (folder / "messages.jsonl").unlink()
-    assert 'id="messages"' not in render(folder)
+    assert 'id="messages"' not in render_report(folder)
 
 
 @pytest.mark.parametrize(
@@ -138,8 +138,8 @@ def test_messages_are_steps_between_nodes_and_all_clients_share_a_lane() -> None
         ("lost", "n1", "n2"),
         ("message", "lin-kv", "clients"),
     ]
-    assert steps[0].says == 'clients to n1: \u201c{"type":"read"}\u201d (c1, 5.0 ms).'
-    assert steps[1].says == 'n1 to n2: \u201c{"type":"<i>"}\u201d (lost).'
+    assert steps[0].text == 'clients to n1: \u201c{"type":"read"}\u201d (c1, 5.0 ms).'
+    assert steps[1].text == 'n1 to n2: \u201c{"type":"<i>"}\u201d (lost).'
 
 
 def test_what_nodes_repeat_for_ever_is_shown_once(folder: Path) -> None:

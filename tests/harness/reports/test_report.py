@@ -13,35 +13,40 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from recorded_run import BROKEN, SECOND, write_broken_run, write_run
-from seen_run import alone, write_seen_run
 from test_causes import STALE
 from test_tables import folder_of, operation
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.faults.catalog import DOWN
-from splitbrain.harness.reports import loader
+from splitbrain.harness.faults.catalog import SIMULTANEOUS_OUTAGE_TYPES
+from splitbrain.harness.reports import run_loader
 from splitbrain.harness.reports import timeline as timeline_module
-from splitbrain.harness.reports.causes import causes
-from splitbrain.harness.reports.counterexample import porcupine, rows, surroundings
-from splitbrain.harness.reports.headline import _claims, further_reasons, sentences_of
-from splitbrain.harness.reports.loader import FaultSpan, leaderships, outages, read_run, shorten
+from splitbrain.harness.reports.counterexample import counterexample_rows, describe_violation_context, porcupine
+from splitbrain.harness.reports.headline import _claims, explain_outcome, further_reasons
 from splitbrain.harness.reports.node_logs import clock_offset
-from splitbrain.harness.reports.report import evidence_lines, render, write_counterexample, write_report
-from splitbrain.harness.reports.rules import RULES, rule_of
+from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS, find_violated_rule
+from splitbrain.harness.reports.run_loader import RecordedFault, leaderships, outages, read_run, shorten
+from splitbrain.harness.reports.run_report import evidence_lines, render_report, write_counterexample, write_report
 from splitbrain.harness.reports.timeline import choose, label, timeline, who
+from splitbrain.harness.reports.violation_causes import explain_violation_causes
+from tests.support.harness.black_box_run import isolation_of, write_black_box_run
+from tests.support.harness.sample_run_folder import (
+    BROKEN_INVARIANT,
+    SECOND,
+    write_broken_invariant_run,
+    write_run_folder,
+)
 
 FIVE_MEBIBYTES = 5 * 1024 * 1024
 
 
 @pytest.fixture(scope="module")
 def violation(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return write_run(tmp_path_factory.mktemp("report") / "violation", violation=True)
+    return write_run_folder(tmp_path_factory.mktemp("report") / "violation", violation=True)
 
 
 @pytest.fixture(scope="module")
 def page(violation: Path) -> str:
-    return render(violation)
+    return render_report(violation)
 
 
 def data_in(page: str, name: str) -> Any:
@@ -67,7 +72,7 @@ def test_the_top_says_what_happened_and_how_to_do_it_again(page: str) -> None:
 def test_the_operations_of_the_counterexample_stand_in_a_table_with_the_states_that_were_possible(
     violation: Path,
 ) -> None:
-    found = rows(read_run(violation))
+    found = counterexample_rows(read_run(violation))
     assert [(row.operation, row.result, row.node) for row in found] == [
         ("write 9001", "ok", "n5"),
         ("write 9002", "ok", "n5"),
@@ -78,11 +83,11 @@ def test_the_operations_of_the_counterexample_stand_in_a_table_with_the_states_t
 
 
 def test_of_two_convictions_the_whole_page_is_about_the_one_that_the_headline_tells(tmp_path: Path) -> None:
-    folder = write_run(tmp_path, violation=True)
+    folder = write_run_folder(tmp_path, violation=True)
     told = json.loads((folder / "checks" / "register.json").read_text())
     other = {**told, "key": "a1", "explanation": "Read of a1 was wrong", "first_impossible": None, "core": []}
     (folder / "checks" / "append.json").write_text(json.dumps(other))
-    assert [row.operation for row in rows(read_run(folder))] == ["write 9001", "write 9002", "read"]
+    assert [row.operation for row in counterexample_rows(read_run(folder))] == ["write 9001", "write 9002", "read"]
 
 
 def test_an_operation_that_was_asked_more_than_once_says_of_whom(violation: Path, tmp_path: Path) -> None:
@@ -92,8 +97,10 @@ def test_an_operation_that_was_asked_more_than_once_says_of_whom(violation: Path
         if line["type"] == "ok" and line.get("value") == 9002:
             line["attempts"] = [{"node": "n1", "error": "timeout"}, {"node": "n5", "error": ""}]
     (folder / "history.jsonl").write_text("".join(json.dumps(line) + "\n" for line in lines))
-    assert {row.operation: row.tried for row in rows(read_run(folder))}["write 9002"] == "asked n1: timeout, n5: ok"
-    assert "asked n1: timeout, n5: ok" in render(folder)
+    assert {row.operation: row.attempts_summary for row in counterexample_rows(read_run(folder))}[
+        "write 9002"
+    ] == "asked n1: timeout, n5: ok"
+    assert "asked n1: timeout, n5: ok" in render_report(folder)
 
 
 def add_outage(folder: Path, family: str, nodes: list[str], since: int, until: int) -> None:
@@ -106,27 +113,27 @@ def add_outage(folder: Path, family: str, nodes: list[str], since: int, until: i
 
 def moment_of_violation(folder: Path) -> int:
     first = json.loads((folder / "checks" / "register.json").read_text())["first_impossible"]["invoke_index"]
-    return next(op.start for op in read_run(folder).operations if op.asked.i == first)
+    return next(op.start_ns for op in read_run(folder).operations if op.invocation.i == first)
 
 
 def test_a_paused_node_that_is_killed_is_paused_no_longer(tmp_path: Path) -> None:
     """Started again, it runs, although the pause of the others lasts."""
-    folder = write_run(tmp_path, violation=True)
+    folder = write_run_folder(tmp_path, violation=True)
     at = moment_of_violation(folder)
     add_outage(folder, "pause", ["n1", "n2", "n4"], at - 3 * SECOND, at + SECOND)
     add_outage(folder, "kill", ["n2"], at - 2 * SECOND, at - SECOND)
     add_outage(folder, "power", ["n4"], at - 4 * SECOND, at - 2 * SECOND)  # it was down when the others were paused
-    paused = {(each.node, each.start, each.end) for each in outages(read_run(folder), "pause")}
+    paused = {(each.node, each.start_ns, each.end_ns) for each in outages(read_run(folder), "pause")}
     assert paused == {("n1", at - 3 * SECOND, at + SECOND), ("n2", at - 3 * SECOND, at - 2 * SECOND)}
 
 
 def test_the_page_says_which_fault_and_which_leaders_there_were_at_that_moment(violation: Path) -> None:
     """Engineers ask next: "which fault was active then, was it really effective; leader/term of every node then"."""
-    told = {fact.name: fact.says for fact in surroundings(read_run(violation))}
+    told = {fact.name: fact.description for fact in describe_violation_context(read_run(violation))}
     assert told["Active fault"] == "partition (isolate-leader): n3 | n1 n2 n4 n5, 4.004 to 6.500 s, took effect"
     assert told["Leader"] == "n5, elected at 4.600 s in term 2"
-    assert sentences_of(read_run(violation))[1] == "The impossible answer came from n3, a deposed leader."
-    assert causes(read_run(violation)) == [
+    assert explain_outcome(read_run(violation))[1] == "The impossible answer came from n3, a deposed leader."
+    assert explain_violation_causes(read_run(violation)) == [
         "n3 had been deposed 0.52 s before: n5 was elected at 4.600 s.",
         "n3 was cut off from n1, n2, n4 and n5, and still answered.",
     ]
@@ -134,13 +141,13 @@ def test_the_page_says_which_fault_and_which_leaders_there_were_at_that_moment(v
 
 def test_an_answer_by_a_node_that_is_being_elected_is_not_said_to_come_from_a_follower(tmp_path: Path) -> None:
     """Stores that write no events are asked now and then who leads."""
-    folder = write_run(tmp_path, violation=True)
+    folder = write_run_folder(tmp_path, violation=True)
     heard = moment_of_violation(folder) + SECOND // 5
     lines = [{"t": 1, "node": "n5", "kind": "leader-elected", "term": 1}]
     lines += [{"t": heard, "node": "n3", "kind": "leader-elected", "term": 2}]
     (folder / "cluster.jsonl").write_text("".join(json.dumps(line) + "\n" for line in lines))
     said = "The impossible answer came from n3, which was elected leader at about that time."
-    assert said in sentences_of(read_run(folder))
+    assert said in explain_outcome(read_run(folder))
 
 
 def test_a_page_about_another_store_has_no_terms(violation: Path, tmp_path: Path) -> None:
@@ -148,7 +155,7 @@ def test_a_page_about_another_store_has_no_terms(violation: Path, tmp_path: Path
     lines = (folder / "cluster.jsonl").read_text().splitlines(keepends=True)
     (folder / "cluster.jsonl").write_text("".join(each for each in lines if '"leader-elected"' in each))
     shutil.rmtree(folder / "nodes")
-    page = render(folder)
+    page = render_report(folder)
     assert "n5, elected at 4.600 s<" in page
     assert data_in(page, "timeline-data")["terms"] is False
     assert re.findall(r"\bterm\b|Raft", without_scripts(page)) == []
@@ -170,24 +177,26 @@ def test_what_a_log_or_a_value_says_is_text_and_not_markup(violation: Path, page
 def test_data_cannot_end_its_script(tmp_path: Path) -> None:
     events = operation(0, "write", 1, 2)
     events[0]["value"] = events[1]["value"] = "</script><script>alert(1)</script><!--"
-    page = render(folder_of(tmp_path, events))
+    page = render_report(folder_of(tmp_path, events))
     assert "</script><script>alert(1)" not in page
     assert "alert(1)" in data_in(page, "timeline-data")["operations"]["label"][0]
 
 
 def test_every_fault_stands_with_its_evidence_and_what_was_not_shown_says_so(tmp_path: Path) -> None:
-    folder = write_run(tmp_path)
+    folder = write_run_folder(tmp_path)
     lines = [json.loads(line) for line in (folder / "faults.jsonl").read_text().splitlines()]
     kept = [line for line in lines if (line["fault"], line["phase"]) != ("kill-1", "bitten")]
     (folder / "faults.jsonl").write_text("".join(json.dumps(line) + "\n" for line in kept))
-    section = render(folder).split('id="faults"')[1].split("</section>")[0]
+    section = render_report(folder).split('id="faults"')[1].split("</section>")[0]
     assert section.count("no evidence") == 1
     assert "12 of 12 probes over cut links were dropped" in section
     assert "n5 before null, after 4377" in section
 
 
 def test_floors_that_were_missed_stand_first_and_the_others_are_folded(tmp_path: Path) -> None:
-    section = render(write_run(tmp_path, outcome="inconclusive")).split('id="floors"')[1].split("</section>")[0]
+    section = (
+        render_report(write_run_folder(tmp_path, outcome="inconclusive")).split('id="floors"')[1].split("</section>")[0]
+    )
     assert (
         section.index("elections after kills") < section.index("<details>") < section.index("register read operations")
     )
@@ -203,7 +212,7 @@ def test_floors_that_were_missed_stand_first_and_the_others_are_folded(tmp_path:
     ],
 )
 def test_every_outcome_has_its_own_banner(tmp_path: Path, outcome: str, words: str, section: str) -> None:
-    page = without_scripts(render(write_run(tmp_path, outcome=outcome, seconds=3)))
+    page = without_scripts(render_report(write_run_folder(tmp_path, outcome=outcome, seconds=3)))
     assert f'<body class="{outcome}">' in page
     assert words in page.split("</h1>")[0]
     assert section in page
@@ -224,14 +233,14 @@ def test_a_run_that_was_killed_before_its_end_still_has_a_page(tmp_path: Path) -
 def test_without_its_facts_no_page_is_drawn_and_one_sentence_says_so(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], content: str
 ) -> None:
-    folder = write_run(tmp_path / "damaged", violation=False)
+    folder = write_run_folder(tmp_path / "damaged", violation=False)
     (folder / "run.json").write_text(content)
     assert run_command_line(["report", str(folder)]) == 2
     assert "run.json is damaged" in capsys.readouterr().err
 
 
 def test_a_violation_that_no_history_shows_has_a_page_without_a_counterexample(tmp_path: Path) -> None:
-    folder = write_run(tmp_path, seconds=2)
+    folder = write_run_folder(tmp_path, seconds=2)
     facts = json.loads((folder / "run.json").read_text())
     facts |= {
         "outcome": "violation",
@@ -239,7 +248,7 @@ def test_a_violation_that_no_history_shows_has_a_page_without_a_counterexample(t
     }
     (folder / "run.json").write_text(json.dumps(facts))
     assert write_counterexample(folder) is None
-    assert "After all faults had healed, 3 of 40 keys could not be read." in without_scripts(render(folder))
+    assert "After all faults had healed, 3 of 40 keys could not be read." in without_scripts(render_report(folder))
 
 
 def test_the_timeline_opens_at_the_first_impossible_operation(page: str) -> None:
@@ -259,62 +268,66 @@ def section_of(page: str, name: str, *, before: bool = False) -> str:
 
 def test_a_fault_that_only_counts_does_not_claim_to_have_bitten_at_its_end(tmp_path: Path) -> None:
     """What was seen at the end of a fault says that it bit, and not that it took the fault's whole length to."""
-    assert section_of(render(write_broken_run(tmp_path / "sim")), "faults").count("by its end") == 3
-    local = section_of(render(write_run(tmp_path / "local", seconds=3)), "faults")
+    assert section_of(render_report(write_broken_invariant_run(tmp_path / "sim")), "faults").count("by its end") == 3
+    local = section_of(render_report(write_run_folder(tmp_path / "local", seconds=3)), "faults")
     assert local.count("after 27 ms") == 3
     assert "by its end" not in local
 
 
 def test_where_an_invariant_broke_the_page_is_about_that_moment(tmp_path: Path) -> None:
     """Engineers ask "which fault was active then, ... leader/term of every node then", of a broken invariant, too."""
-    run = read_run(write_broken_run(tmp_path))
+    run = read_run(write_broken_invariant_run(tmp_path))
     data = timeline(run)
-    assert data["broken"] == {"at": 8_500_000, "node": "n2", "sentence": BROKEN}
+    assert data["broken"] == {"at": 8_500_000, "node": "n2", "sentence": BROKEN_INVARIANT}
     assert data["first"] == -1
     assert data["open"][0] == 5_500_000
-    told = {fact.name: fact.says for fact in surroundings(run)}
+    told = {fact.name: fact.description for fact in describe_violation_context(run)}
     assert told["Broken at"] == "8.500 s, at n2"
     assert told["Active fault"] == "kill leader: n5, 8.004 to 8.900 s, took effect"
-    page = render(tmp_path)
+    page = render_report(tmp_path)
     (last,) = [scene for scene in data_in(page, "shown-data") if scene["kind"] == "broken"]
     assert last["node"] == "n2"
-    assert BROKEN.partition(": ")[2] in last["says"]
+    assert BROKEN_INVARIANT.partition(": ")[2] in last["says"]
     head = page.split("<main")[0]
     assert '<p class="headline">n2 leads' in head
     assert "<b>The broken rule:</b> An elected leader has every entry that was committed in earlier terms." in head
-    assert BROKEN not in section_of(page, "what"), "the headline has told it"
+    assert BROKEN_INVARIANT not in section_of(page, "what"), "the headline has told it"
 
 
 def test_of_a_big_history_the_operations_around_a_broken_invariant_are_sent(tmp_path: Path) -> None:
-    data = timeline(read_run(write_broken_run(tmp_path)), most=50)
+    data = timeline(read_run(write_broken_invariant_run(tmp_path)), most=50)
     assert data["window"][0] < 8_500_000 < data["window"][1]
 
 
 def test_without_a_broken_invariant_there_is_no_moment(violation: Path, tmp_path: Path) -> None:
     assert timeline(read_run(violation))["broken"] is None
-    passed = write_run(tmp_path, seconds=2)
+    passed = write_run_folder(tmp_path, seconds=2)
     assert timeline(read_run(passed))["broken"] is None
 
 
 def test_the_length_of_a_run_is_rounded_and_says_where_it_was_over(tmp_path: Path) -> None:
-    assert "14.12 s, ended at 8.50 s" in render(write_broken_run(tmp_path)).split("<main")[0]
+    assert "14.12 s, ended at 8.50 s" in render_report(write_broken_invariant_run(tmp_path)).split("<main")[0]
 
 
 def test_floors_that_a_violation_left_unmet_are_folded(tmp_path: Path) -> None:
-    folder = write_broken_run(tmp_path)
+    folder = write_broken_invariant_run(tmp_path)
     facts = json.loads((folder / "run.json").read_text())
     facts["floors"][1]["met"] = False
     (folder / "run.json").write_text(json.dumps(facts))
-    assert "1 requirement was not met" in section_of(render(folder), "floors").split("<table>")[0]
+    assert "1 requirement was not met" in section_of(render_report(folder), "floors").split("<table>")[0]
 
 
 def test_what_nodes_wrote_is_judged_without_a_budget_and_without_operations(tmp_path: Path) -> None:
-    row = section_of(render(write_broken_run(tmp_path)), "checks").split("<b>invariants</b>")[1].split("</tr>")[0]
+    row = (
+        section_of(render_report(write_broken_invariant_run(tmp_path)), "checks")
+        .split("<b>invariants</b>")[1]
+        .split("</tr>")[0]
+    )
     assert re.findall(r'<td class="number">(.*?)</td>', row) == ["", "", "", ""]
 
 
 def test_a_node_without_power_is_down_and_leads_no_more(tmp_path: Path) -> None:
-    folder = write_broken_run(tmp_path)
+    folder = write_broken_invariant_run(tmp_path)
     lines = (folder / "faults.jsonl").read_text().replace('"family":"kill"', '"family":"power"')
     (folder / "faults.jsonl").write_text(lines)
     data = timeline(read_run(folder))
@@ -323,7 +336,7 @@ def test_a_node_without_power_is_down_and_leads_no_more(tmp_path: Path) -> None:
 
 
 def test_a_pass_opens_on_the_whole_run(tmp_path: Path) -> None:
-    data = timeline(read_run(write_run(tmp_path, seconds=2)))
+    data = timeline(read_run(write_run_folder(tmp_path, seconds=2)))
     assert data["open"] == [0, data["end"]]
     assert data["first"] == -1
 
@@ -337,9 +350,9 @@ def test_of_a_big_history_the_operations_around_the_violation_are_sent_and_those
     assert len(data["operations"]["start"]) <= 300
     assert len(data["core"]) == 3
     low, high = data["window"]
-    inside = [operation for operation in run.operations if low < operation.start / 1000 < high]
+    inside = [operation for operation in run.operations if low < operation.start_ns / 1000 < high]
     assert len(inside) > 250
-    assert {operation.asked.i for operation in inside} <= set(data["operations"]["index"])
+    assert {operation.invocation.i for operation in inside} <= set(data["operations"]["index"])
     counted = sum(sum(data["density"][type_]) for type_ in ("ok", "fail", "info"))
     assert counted == len(run.operations)
 
@@ -347,7 +360,7 @@ def test_of_a_big_history_the_operations_around_the_violation_are_sent_and_those
 def test_choosing_keeps_the_core_even_where_it_is_far_away(violation: Path) -> None:
     run = read_run(violation)
     first, last = run.operations[0], run.operations[-1]
-    chosen, _ = choose(run.operations, last, "r24", {first.asked.i}, 10, last.start)
+    chosen, _ = choose(run.operations, last, "r24", {first.invocation.i}, 10, last.start_ns)
     assert first in chosen
 
 
@@ -355,14 +368,14 @@ def test_choosing_keeps_the_core_even_where_it_is_far_away(violation: Path) -> N
 @pytest.mark.thorough
 def test_a_page_of_a_hundred_thousand_operations_stays_below_five_mebibytes(tmp_path: Path) -> None:
     """Peers, idea 9: "file opens without network ... < 5 MB for 100 k ops"."""
-    folder = write_run(tmp_path, violation=True, seconds=34, rate=3000, concurrency=60)
+    folder = write_run_folder(tmp_path, violation=True, seconds=34, rate=3000, concurrency=60)
     assert len(read_run(folder).operations) > 100_000
     assert write_report(folder).stat().st_size < FIVE_MEBIBYTES
 
 
 def test_a_deposed_leader_is_drawn_for_as_long_as_it_believes_that_it_leads(violation: Path) -> None:
     spans = {
-        (span.node, span.term): (span.start / SECOND, span.end and span.end / SECOND)
+        (span.node, span.term): (span.start_ns / SECOND, span.end_ns and span.end_ns / SECOND)
         for span in leaderships(read_run(violation))
     }
     assert spans["n3", 1] == (-0.35, 6.55)
@@ -390,7 +403,7 @@ def test_nobody_leads_between_the_death_of_a_leader_and_the_next_election(violat
     ],
 )
 def test_a_cut_is_told_by_its_sides(edges: list[tuple[str, str]], words: str) -> None:
-    assert who(FaultSpan("f", "partition", "x", "x", resolved={"edges": edges})) == words
+    assert who(RecordedFault("f", "partition", "x", "x", resolved={"edges": edges})) == words
 
 
 def test_node_events_are_shown_at_their_moments_by_the_elections_that_both_clocks_saw(
@@ -409,9 +422,9 @@ def test_where_nobody_knows_when_the_lines_of_logs_came_their_ends_are_shown(pag
 def test_the_lines_of_logs_stand_at_their_times_between_answers_faults_and_leaders(tmp_path: Path) -> None:
     hostile = "<img src=x onerror=alert(1)></script> election won"
     logs = {"n1": [(1.5, "listens"), (2.6, hostile)], "n2": [(2.4, '{"level": "warn", "ts": 1, "msg": "lost n1"}')]}
-    cut = ("partition", "isolate-leader", alone("n1"), 2.0, 4.0)
-    folder = write_seen_run(tmp_path / "run", STALE, faults=[cut], leaders=[(0, "n1"), (2.5, "n2")], logs=logs)
-    page = render(folder)
+    cut = ("partition", "isolate-leader", isolation_of("n1"), 2.0, 4.0)
+    folder = write_black_box_run(tmp_path / "run", STALE, faults=[cut], leaders=[(0, "n1"), (2.5, "n2")], logs=logs)
+    page = render_report(folder)
     assert "<img" not in page
     assert "the last lines of its log" not in page
     scenes = data_in(page, "shown-data")
@@ -456,7 +469,7 @@ def test_a_verdict_on_all_keys_at_once_is_shown_at_the_key_of_the_wrong_answer(v
     check = json.loads(file.read_text())
     file.write_text(json.dumps({**check, "key": None}))
     assert f'Key "{check["key"]}", model' in explained(folder)
-    assert data_in(render(folder), "timeline-data")["key"] >= 0
+    assert data_in(render_report(folder), "timeline-data")["key"] >= 0
 
 
 def test_what_a_store_answered_is_text_in_the_summary_for_a_bug_report(violation: Path, tmp_path: Path) -> None:
@@ -543,7 +556,7 @@ def test_a_label_says_what_was_asked_and_what_came_back(tmp_path: Path) -> None:
 
 
 def test_a_failing_report_leaves_the_old_page_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    folder = write_run(tmp_path, seconds=1)
+    folder = write_run_folder(tmp_path, seconds=1)
     before = write_report(folder).read_bytes()
     broken: Callable[..., Any] = {}.__getitem__
     monkeypatch.setattr(timeline_module, "density", lambda *_: broken("density"))
@@ -570,37 +583,37 @@ def test_a_headline_is_not_cut_within_a_value(sentence: str, claim: str) -> None
 
 
 def test_the_cause_comes_before_what_clients_saw_of_it(tmp_path: Path) -> None:
-    run = read_run(write_run(tmp_path / "run", violation=True))
-    seen = run.run["reasons"][0]
+    run = read_run(write_run_folder(tmp_path / "run", violation=True))
+    seen = run.metadata["reasons"][0]
     parted = "safety: state-machine-safety: committed logs differ at index 1778: n1 and n2"
     lost = "safety: promise-kept: n3 starts with a log up to index 1775, and had told that its disk has index 1826"
     late = "not earned: elections: required at least 1, observed 0"
-    run.run["reasons"] = [seen, parted, lost, late]
-    sentences = sentences_of(run)
+    run.metadata["reasons"] = [seen, parted, lost, late]
+    sentences = explain_outcome(run)
     assert sentences[0] == "n3 starts with a log up to index 1775, and had told that its disk has index 1826."
     assert sentences[1].startswith("The impossible answer came from ")
     assert sentences[2].startswith("Read by process ")
     assert further_reasons(run) == [parted, late]
-    assert rule_of(run.findings) == RULES["promise-kept"]
-    run.run |= {"reasons": [parted, lost], "explanation": None}
-    assert (len(sentences_of(run)), further_reasons(run)) == (1, [parted])
+    assert find_violated_rule(run.findings) == RULE_DESCRIPTIONS["promise-kept"]
+    run.metadata |= {"reasons": [parted, lost], "explanation": None}
+    assert (len(explain_outcome(run)), further_reasons(run)) == (1, [parted])
 
 
 def test_an_update_is_shown_whose_leader_was_deposed_before_it_answered(tmp_path: Path) -> None:
-    run = read_run(write_run(tmp_path / "run", violation=True))
-    assert run.violated is not None
-    write = next(each for each in run.operations if each.asked.f == "write" and each.node == "n5")
-    assert write.done is not None
-    run.violated["core"].append({"invoke_index": write.asked.i})
-    before = causes(run)
-    run.cluster.append({"t": write.done.t - 1, "node": "n5", "kind": "resigned"})
-    (says,) = (each for each in causes(run) if each not in before)
+    run = read_run(write_run_folder(tmp_path / "run", violation=True))
+    assert run.invalid_verdict is not None
+    write = next(each for each in run.operations if each.invocation.f == "write" and each.node == "n5")
+    assert write.completion is not None
+    run.invalid_verdict["core"].append({"invoke_index": write.invocation.i})
+    before = explain_violation_causes(run)
+    run.cluster_events.append({"t": write.completion.t - 1, "node": "n5", "kind": "resigned"})
+    (says,) = (each for each in explain_violation_causes(run) if each not in before)
     assert says.startswith("n5 was deposed at ")
-    assert says.endswith(f"in the middle of write {write.asked.value}, and then acknowledged it.")
+    assert says.endswith(f"in the middle of write {write.invocation.value}, and then acknowledged it.")
 
 
 def test_a_report_is_not_drawn_anew_where_its_history_is_gone(tmp_path: Path) -> None:
-    run = write_run(tmp_path / "results" / "runs" / "20261124T101500.000Z-a")
+    run = write_run_folder(tmp_path / "results" / "runs" / "20261124T101500.000Z-a")
     write_report(run)
     before = (run / "report.html").read_bytes()
     (run / "history.jsonl").unlink()
@@ -609,30 +622,30 @@ def test_a_report_is_not_drawn_anew_where_its_history_is_gone(tmp_path: Path) ->
 
 
 def test_a_pass_says_no_more_than_what_was_promised(tmp_path: Path) -> None:
-    run = write_run(tmp_path / "run")
-    assert "The history is linearizable: a single correct machine could have given all answers." in render(run)
+    run = write_run_folder(tmp_path / "run")
+    assert "The history is linearizable: a single correct machine could have given all answers." in render_report(run)
     facts = json.loads((run / "run.json").read_text())
     facts["reasons"] = ["as promised (sequential); every fault took effect and recovered"]
     (run / "run.json").write_text(json.dumps(facts))
-    page = render(run)
+    page = render_report(run)
     assert "The history is as promised (sequential). It has " in page
     assert "single correct machine" not in page
 
 
 def test_a_file_with_any_name_is_linked_and_stays_a_file(tmp_path: Path) -> None:
-    run = write_run(tmp_path / "run")
+    run = write_run_folder(tmp_path / "run")
     for name in (b"javascript:alert(1)", b"a#b?c%", b"\xff"):
         (run / os.fsdecode(name)).write_text("")
-    page = render(run)
+    page = render_report(run)
     assert 'href="javascript%3Aalert%281%29"' in page
     assert 'href="a%23b%3Fc%25"' in page
     assert 'href="%FF"' in page
 
 
 def test_around_a_violation_on_a_busy_key_all_clients_are_drawn(tmp_path: Path) -> None:
-    run = read_run(write_run(tmp_path / "run", violation=True))
+    run = read_run(write_run_folder(tmp_path / "run", violation=True))
     for each in run.operations:
-        each.asked.key = "r77"
+        each.invocation.key = "r77"
     data = timeline(run, most=400)
     near, far = data["window"]
     shown = sum(near <= start <= far for start in data["operations"]["start"])
@@ -642,4 +655,4 @@ def test_around_a_violation_on_a_busy_key_all_clients_are_drawn(tmp_path: Path) 
 
 def test_reports_know_which_faults_end_nodes() -> None:
     """They read files alone, and have the list for themselves."""
-    assert loader.DOWN == DOWN
+    assert run_loader.NODE_DOWN_FAMILIES == SIMULTANEOUS_OUTAGE_TYPES

@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from opened_page import Opened
 from playwright.sync_api import Browser
-from recorded_run import BROKEN, write_broken_run, write_run
 
-from splitbrain.harness.reports.index import write_index
-from splitbrain.harness.reports.report import write_counterexample, write_report
+from splitbrain.harness.reports.run_index import write_index
+from splitbrain.harness.reports.run_report import write_counterexample, write_report
 from splitbrain.harness.reports.tables import write_tables
+from tests.support.harness.browser_page import BrowserPage
+from tests.support.harness.sample_run_folder import BROKEN_INVARIANT, write_broken_invariant_run, write_run_folder
 
 pytestmark = [pytest.mark.browser, pytest.mark.slow]
 
@@ -30,12 +30,12 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> Path:
         ("20261124T101500.000Z-local-current-7", False),
         ("20261124T101600.000Z-local-bug-7", True),
     ):
-        folder = write_run(place / "runs" / name, violation=violation)
+        folder = write_run_folder(place / "runs" / name, violation=violation)
         write_tables(folder)
         write_counterexample(folder)
         write_report(folder)
     write_index(place)
-    write_report(write_broken_run(place / "others" / "broken"))
+    write_report(write_broken_invariant_run(place / "others" / "broken"))
     return place
 
 
@@ -51,7 +51,7 @@ def test_a_report_opens_from_its_file_and_draws_everything(
 ) -> None:
     """The report opens in headless Chromium; a screenshot is kept."""
     path = run_in(results, part) / "report.html"
-    opened = Opened(browser, path, width=width, scheme=scheme)
+    opened = BrowserPage(browser, path, width=width, scheme=scheme)
     opened.page.wait_for_selector("#chart-latency canvas")
     opened.picture(f"report-{words.lower()}-{width}-{scheme}")
     assert opened.page.inner_text("h1").strip() == words
@@ -75,40 +75,40 @@ def test_everybody_can_read_the_pages(browser: Browser, results: Path, width: in
         results / "others" / "broken" / "report.html",
         results / "index.html",
     ]
-    assert [Opened(browser, page, width=width, scheme=scheme).hurdles() for page in pages] == [[], [], []]
+    assert [BrowserPage(browser, page, width=width, scheme=scheme).hurdles() for page in pages] == [[], [], []]
 
 
 def test_the_address_leads_to_the_same_place_of_the_timeline(browser: Browser, results: Path) -> None:
     page = run_in(results, "bug") / "report.html"
-    opened = Opened(browser, page)
+    opened = BrowserPage(browser, page)
     opened.page.locator("canvas.lanes").press("f")
     opened.page.locator("canvas.lanes").press("+")
     opened.page.wait_for_function("location.hash.startsWith('#time&')")
     opened.page.wait_for_timeout(300)  # the address follows the last move
     told, address = opened.page.inner_text(".told"), opened.page.evaluate("location.hash")
-    again = Opened(browser, page, place=address)
+    again = BrowserPage(browser, page, place=address)
     assert again.page.inner_text(".told") == told != ""
     again.page.wait_for_timeout(300)
     assert again.page.evaluate("location.hash") == address
     again.page.evaluate("location.hash = '#time&from=0&to=5000000&key='")
     again.page.wait_for_function("document.querySelector('select[data-do=key]').value === '-1'")
     window = run_in(results, "bug") / "counterexample" / "window.html"
-    assert Opened(browser, window, place=address).complaints == []
+    assert BrowserPage(browser, window, place=address).complaints == []
     for nowhere in ("#time&from=x&key=none&event=-7", "#time&"):
-        assert Opened(browser, page, place=nowhere).complaints == []
+        assert BrowserPage(browser, page, place=nowhere).complaints == []
 
 
 def test_the_address_keeps_what_the_list_was_asked_for(browser: Browser, results: Path) -> None:
-    opened = Opened(browser, results / "index.html")
+    opened = BrowserPage(browser, results / "index.html")
     opened.page.fill("#search", "quorum read")
     opened.page.select_option("select[data-filter=outcome]", "violation")
     shown, address = opened.page.inner_text(".shown"), opened.page.evaluate("location.hash")
     assert "1 of 2" in shown
-    assert Opened(browser, results / "index.html", place=address).page.inner_text(".shown") == shown
+    assert BrowserPage(browser, results / "index.html", place=address).page.inner_text(".shown") == shown
 
 
 def test_the_first_impossible_operation_is_in_sight_at_once(browser: Browser, results: Path) -> None:
-    opened = Opened(browser, run_in(results, "bug") / "report.html")
+    opened = BrowserPage(browser, run_in(results, "bug") / "report.html")
     anchor = opened.page.locator("#first-impossible")
     box = anchor.bounding_box()
     assert box is not None
@@ -118,7 +118,7 @@ def test_the_first_impossible_operation_is_in_sight_at_once(browser: Browser, re
 
 
 def test_the_timeline_is_driven_by_keys_and_tells_what_was_chosen(browser: Browser, results: Path) -> None:
-    opened = Opened(browser, run_in(results, "bug") / "report.html")
+    opened = BrowserPage(browser, run_in(results, "bug") / "report.html")
     lanes, told = opened.page.locator("canvas.lanes"), opened.page.locator(".told")
     lanes.focus()
     before = lanes.screenshot()
@@ -133,7 +133,7 @@ def test_the_timeline_is_driven_by_keys_and_tells_what_was_chosen(browser: Brows
 
 
 def test_where_an_invariant_broke_the_button_jumps_to_that_moment_and_tells_it(browser: Browser, results: Path) -> None:
-    opened = Opened(browser, results / "others" / "broken" / "report.html")
+    opened = BrowserPage(browser, results / "others" / "broken" / "report.html")
     button, lanes, told = (opened.page.locator(what) for what in ("button[data-do=first]", "canvas.lanes", ".told"))
     assert button.inner_text() == "Where it broke"
     assert "F: where it broke" in opened.page.inner_text(".hint")
@@ -142,7 +142,7 @@ def test_where_an_invariant_broke_the_button_jumps_to_that_moment_and_tells_it(b
     opened.page.wait_for_timeout(100)  # one frame: there is no event that says a canvas was drawn
     assert lanes.screenshot() != before
     button.click()
-    assert told.inner_text() == f"{BROKEN} · broken at 8.5000 s"
+    assert told.inner_text() == f"{BROKEN_INVARIANT} · broken at 8.5000 s"
     lanes.press("p")
     first = told.inner_text()
     lanes.press("p")
@@ -153,19 +153,19 @@ def test_where_an_invariant_broke_the_button_jumps_to_that_moment_and_tells_it(b
 
 
 def test_where_nothing_broke_there_is_no_button_and_no_key_for_it(browser: Browser, results: Path) -> None:
-    opened = Opened(browser, run_in(results, "current") / "report.html")
+    opened = BrowserPage(browser, run_in(results, "current") / "report.html")
     assert not opened.page.locator("button[data-do=first]").is_visible()
     assert not opened.page.locator(".keys-first").is_visible()
 
 
 def test_the_legend_names_only_the_faults_that_there_were(browser: Browser, results: Path) -> None:
-    legend = Opened(browser, run_in(results, "current") / "report.html").page.inner_text(".legend")
+    legend = BrowserPage(browser, run_in(results, "current") / "report.html").page.inner_text(".legend")
     assert "partition" in legend
     assert "pause" not in legend
 
 
 def test_pointing_at_an_operation_shows_its_details(browser: Browser, results: Path) -> None:
-    opened = Opened(browser, run_in(results, "bug") / "counterexample" / "window.html", width=1000)
+    opened = BrowserPage(browser, run_in(results, "bug") / "counterexample" / "window.html", width=1000)
     lanes = opened.page.locator("canvas.lanes")
     box = lanes.bounding_box()
     assert box is not None
@@ -182,7 +182,7 @@ def test_pointing_at_an_operation_shows_its_details(browser: Browser, results: P
 
 
 def test_a_key_can_be_chosen_and_the_whole_run_be_seen(browser: Browser, results: Path) -> None:
-    opened = Opened(browser, run_in(results, "bug") / "report.html")
+    opened = BrowserPage(browser, run_in(results, "bug") / "report.html")
     height = "document.querySelector('canvas.lanes').clientHeight"
     few = opened.page.evaluate(height)
     opened.page.select_option("select[data-do=key]", "-1")
@@ -194,13 +194,13 @@ def test_a_key_can_be_chosen_and_the_whole_run_be_seen(browser: Browser, results
 
 
 def test_the_command_can_be_copied(browser: Browser, results: Path) -> None:
-    opened = Opened(browser, run_in(results, "current") / "report.html")
+    opened = BrowserPage(browser, run_in(results, "current") / "report.html")
     opened.page.click(".banner button.copy")
     opened.page.wait_for_function("document.querySelector('.banner button.copy').textContent === 'Copied'")
 
 
 def test_the_list_of_runs_filters(browser: Browser, results: Path) -> None:
-    opened = Opened(browser, results / "index.html")
+    opened = BrowserPage(browser, results / "index.html")
     opened.picture("index")
     shown = (
         "[...document.querySelectorAll('.runs tbody tr')].filter(row => !row.hidden).map(row => row.dataset.outcome)"
@@ -220,7 +220,7 @@ def test_the_list_of_runs_filters(browser: Browser, results: Path) -> None:
 
 
 def test_a_long_fault_name_leaves_all_columns_in_view(browser: Browser, results: Path) -> None:
-    page = Opened(browser, run_in(results, "bug") / "report.html", width=1300).page
+    page = BrowserPage(browser, run_in(results, "bug") / "report.html", width=1300).page
     name = "kill after `truncate wal.log` (serving), then kill before `truncate wal.log` (restart)"
     page.locator(".faults td.name b").first.evaluate("(cell, name) => { cell.textContent = name; }", name)
     assert page.locator("#faults .scroll").first.evaluate("box => box.scrollWidth - box.clientWidth") == 0
@@ -229,6 +229,6 @@ def test_a_long_fault_name_leaves_all_columns_in_view(browser: Browser, results:
 def test_a_placeholder_stands_for_the_rows_of_the_nodes_until_they_are_drawn(browser: Browser, results: Path) -> None:
     path = run_in(results, "bug") / "report.html"
     assert "The rows are being drawn." in path.read_text()
-    page = Opened(browser, path).page
+    page = BrowserPage(browser, path).page
     assert page.locator("#nodes .step").count() > 0
     assert "being drawn" not in page.inner_text("#nodes")

@@ -5,26 +5,32 @@ from functools import partial
 
 import msgspec
 import pytest
-from alone import Alone
 from msgspec.structs import replace
-from opened_page import Opened
-from recorded_run import write_run
-from searched_run import HOSTILE_POINT, KINDS, after_a_night, after_first_run, write_searched_run
 
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.coverage import combine_runs
-from splitbrain.harness.campaigns.jobs import carry_out
+from splitbrain.harness.campaigns.coverage import combine_run_coverage
+from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.commands import show
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_coverage import Phase, PointSummary
-from splitbrain.harness.reports.coverage import coverage_lines
-from splitbrain.harness.reports.loader import read_run
-from splitbrain.harness.reports.report import render, write_counterexample, write_report
-from splitbrain.harness.runner.results import result_of
-from splitbrain.harness.search.coverage import KindSummary, SearchCoverage
-from splitbrain.harness.search.memory import Totals
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.disk.crash_coverage import NodePhase, PointSummary
+from splitbrain.harness.reports.coverage_text import coverage_lines
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.run_report import render_report, write_counterexample, write_report
+from splitbrain.harness.runner.run_result import make_run_result
+from splitbrain.harness.search.coverage import FaultKindSummary, SearchCoverage
+from splitbrain.harness.search.memory import SearchTotals
+from splitbrain.harness.util.progress import SilentProgress
+from tests.support.harness.browser_page import BrowserPage
+from tests.support.harness.inline_pool import InlinePool
+from tests.support.harness.sample_run_folder import write_run_folder
+from tests.support.harness.search_coverage_samples import (
+    HOSTILE_POINT,
+    KINDS,
+    after_a_night,
+    after_first_run,
+    write_searched_run,
+)
 
 
 def test_a_first_run_says_that_the_search_has_only_begun_and_names_the_gaps():
@@ -42,10 +48,12 @@ def test_kinds_that_run_only_on_request_are_named(tmp_path):
     coverage, points = after_first_run()
     coverage = replace(coverage, on_request=["power:unsynced-names"])
     assert coverage_lines(coverage, points)[-1] == "only if added to --faults: power:unsynced-names"
-    assert "survives them: power:unsynced-names." in render(write_searched_run(tmp_path / "run", coverage, points))
+    assert "survives them: power:unsynced-names." in render_report(
+        write_searched_run(tmp_path / "run", coverage, points)
+    )
     runs = [replace(run_with(1, 1), coverage=coverage), run_with(1, 1, kind="power:unsynced-names")]
-    assert combine_runs(runs[:1]).on_request == ["power:unsynced-names"]
-    assert combine_runs(runs).on_request == []
+    assert combine_run_coverage(runs[:1]).on_request == ["power:unsynced-names"]
+    assert combine_run_coverage(runs).on_request == []
 
 
 def test_a_night_reads_differently():
@@ -68,8 +76,8 @@ def test_a_failed_point_is_named_only_in_the_phase_in_which_it_failed():
 
 def test_many_crash_points_do_not_make_up_for_untried_faults_and_long_lists_are_cut():
     coverage, points = after_a_night()
-    kinds = [KindSummary(f"kill:{number}", 0, int(number == 0), 0) for number in range(11)]
-    kinds += [KindSummary(family, 0, 0, 0) for family in ("pause", "clock", "slow", "disk")]
+    kinds = [FaultKindSummary(f"kill:{number}", 0, int(number == 0), 0) for number in range(11)]
+    kinds += [FaultKindSummary(family, 0, 0, 0) for family in ("pause", "clock", "slow", "disk")]
     lines = coverage_lines(replace(coverage, kinds=kinds), points)
     assert lines[0].startswith("the search has only begun")
     assert lines[-1] == "never tried: pause, clock, slow, disk, 10 kinds of kill"
@@ -78,7 +86,9 @@ def test_many_crash_points_do_not_make_up_for_untried_faults_and_long_lists_are_
 
 
 def test_a_search_with_nothing_to_choose_from_is_not_called_complete():
-    assert coverage_lines(SearchCoverage(Totals(), Totals(), []), [])[0].startswith("the search has only begun")
+    assert coverage_lines(SearchCoverage(SearchTotals(), SearchTotals(), []), [])[0].startswith(
+        "the search has only begun"
+    )
 
 
 def test_show_prints_the_coverage_without_control_characters(tmp_path, capsys):
@@ -89,8 +99,8 @@ def test_show_prints_the_coverage_without_control_characters(tmp_path, capsys):
 
 
 def test_a_run_without_a_search_has_no_such_section_and_damaged_coverage_is_refused(tmp_path):
-    folder = write_run(tmp_path / "run", seconds=2.0, rate=20.0, concurrency=2)
-    assert "Search coverage" not in render(folder)
+    folder = write_run_folder(tmp_path / "run", seconds=2.0, rate=20.0, concurrency=2)
+    assert "Search coverage" not in render_report(folder)
     facts = json.loads((folder / "run.json").read_bytes())
     (folder / "run.json").write_text(json.dumps({**facts, "coverage": {"kinds": 3}}))
     with pytest.raises(msgspec.DecodeError, match="coverage"):
@@ -99,25 +109,25 @@ def test_a_run_without_a_search_has_no_such_section_and_damaged_coverage_is_refu
 
 def test_the_pages_of_a_violation_in_a_search_offer_its_replay(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    folder = write_run(tmp_path / "run", violation=True)
-    assert " replay run" not in render(folder)
+    folder = write_run_folder(tmp_path / "run", violation=True)
+    assert " replay run" not in render_report(folder)
     facts = json.loads((folder / "run.json").read_bytes())
     (folder / "run.json").write_bytes(msgspec.json.encode({**facts, "coverage": after_first_run()[0]}))
     place = write_counterexample(folder)
-    for text in (render(folder), (place / "window.html").read_text(), (place / "explain.md").read_text()):
+    for text in (render_report(folder), (place / "window.html").read_text(), (place / "explain.md").read_text()):
         assert " replay run" in text
 
 
 def run_with(own, total, *, kind="kill:all", ruled_out=()):
     """Returns a run that made `own` tries of one kind and one point, and then knew of `total`."""
     coverage = SearchCoverage(
-        this_run=Totals(runs=1, seconds=0.5, restarts=own),
-        so_far=Totals(runs=total, seconds=total * 0.5, restarts=total),
-        kinds=[KindSummary(kind, own, total, 0)],
+        this_run=SearchTotals(runs=1, seconds=0.5, restarts=own),
+        so_far=SearchTotals(runs=total, seconds=total * 0.5, restarts=total),
+        kinds=[FaultKindSummary(kind, own, total, 0)],
         ruled_out=list(ruled_out),
     )
-    points = [PointSummary(Phase.LEADER, "sync db", own, total)]
-    return replace(result_of(Plan(), "pass", []), coverage=coverage, crash_points=points)
+    points = [PointSummary(NodePhase.LEADER, "sync db", own, total)]
+    return replace(make_run_result(Plan(), "pass", []), coverage=coverage, crash_points=points)
 
 
 @pytest.mark.parametrize(
@@ -129,7 +139,7 @@ def run_with(own, total, *, kind="kill:all", ruled_out=()):
     ],
 )
 def test_a_campaign_counts_each_try_once(totals, expected):
-    combined = combine_runs([run_with(2, totals[0]), run_with(3, totals[1])])
+    combined = combine_run_coverage([run_with(2, totals[0]), run_with(3, totals[1])])
     (point,), (kind,) = combined.points, combined.kinds
     assert (point.total_tries, kind.total_tries, combined.so_far.restarts) == (expected,) * 3
     assert (point.recent_tries, kind.recent_tries, combined.recent.restarts) == (5, 5, 5)
@@ -137,7 +147,7 @@ def test_a_campaign_counts_each_try_once(totals, expected):
 
 def test_a_family_that_one_cell_of_a_campaign_allows_is_not_ruled_out():
     runs = [run_with(1, 1, ruled_out=["pause", "members"]), run_with(1, 1, kind="pause:leader")]
-    assert combine_runs(runs).ruled_out == ["members"]
+    assert combine_run_coverage(runs).ruled_out == ["members"]
 
 
 def run_searching_campaign(folder, builds):
@@ -145,11 +155,11 @@ def run_searching_campaign(folder, builds):
 
     def runner(plan, *_):
         coverage, points = after_a_night(has_failed=True) if plan.build == "current" else after_first_run()
-        return replace(result_of(plan, "pass", ["linearizable"]), coverage=coverage, crash_points=points)
+        return replace(make_run_result(plan, "pass", ["linearizable"]), coverage=coverage, crash_points=points)
 
     campaign = Campaign("night", (Matrix(seeds="1", builds=builds),))
-    crew = Alone(partial(carry_out, runner=runner))
-    return run_campaign(campaign, folder / "night.toml", folder / "results", Quiet(), crew=crew).folder
+    crew = InlinePool(partial(run_job, runner=runner))
+    return run_campaign(campaign, folder / "night.toml", folder / "results", SilentProgress(), pool=crew).folder
 
 
 def test_a_campaign_shows_each_build_apart_and_keeps_paths_as_text(tmp_path):
@@ -177,7 +187,7 @@ def test_the_banner_of_a_campaign_with_many_builds_has_one_line(tmp_path):
 @pytest.mark.parametrize("scheme, width", [("light", 1400), pytest.param("dark", 700, marks=pytest.mark.thorough)])
 def test_the_picture_shows_every_point_by_a_symbol_and_fits_the_page(browser, tmp_path, scheme, width):
     folder = write_searched_run(tmp_path / "run", *after_a_night(has_failed=True))
-    opened = Opened(browser, write_report(folder), width=width, scheme=scheme)
+    opened = BrowserPage(browser, write_report(folder), width=width, scheme=scheme)
     page = opened.page
     page.click("#search summary")
     opened.picture(f"search-coverage-{scheme}")

@@ -8,13 +8,13 @@ from typing import Any
 
 import pandas as pd
 import pytest
-from recorded_run import MILLISECOND, SECOND, write_run
 
 from splitbrain.checker import HistoryError
 from splitbrain.checker.command import check_file
 from splitbrain.checker.formats.files import load
-from splitbrain.harness.reports.loader import read_run
+from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.tables import OPERATION_COLUMNS, unavailability_table, write_tables
+from tests.support.harness.sample_run_folder import MILLISECOND, SECOND, write_run_folder
 
 
 def folder_of(place: Path, events: list[dict[str, Any]], **files: list[dict[str, Any]]) -> Path:
@@ -45,7 +45,7 @@ def elected(node: str, term: int, seconds: float) -> dict[str, Any]:
 
 @pytest.fixture(scope="module")
 def whole_run(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    folder = write_run(tmp_path_factory.mktemp("tables") / "run", violation=True)
+    folder = write_run_folder(tmp_path_factory.mktemp("tables") / "run", violation=True)
     write_tables(folder)
     return folder
 

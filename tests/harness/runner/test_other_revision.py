@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters.builtin.builds import ROOT
+from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.failures.replay import original_of, replay_worlds
+from splitbrain.harness.failures.replay import load_replay_source, replay_with_salts
 from splitbrain.harness.runner import other_revision
-from splitbrain.harness.runner.run import run
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.util.progress import SilentProgress
 
 MADE = "https://example.invalid"
 
@@ -28,7 +28,7 @@ def revision(*changes: tuple[str, str]) -> str:
             for what, value in (("NAME", "Test"), ("EMAIL", MADE))
         }
         done = subprocess.run(
-            ["git", "-C", str(ROOT), *words],
+            ["git", "-C", str(PROJECT_ROOT), *words],
             input=given,
             capture_output=True,
             check=True,
@@ -36,7 +36,7 @@ def revision(*changes: tuple[str, str]) -> str:
         )
         return done.stdout.decode().strip()
 
-    texts = {path.name: path.read_text(encoding="utf-8") for path in sorted((ROOT / "raftnode").glob("*.py"))}
+    texts = {path.name: path.read_text(encoding="utf-8") for path in sorted((PROJECT_ROOT / "raftnode").glob("*.py"))}
     for name, text in changes:
         texts[name] += text
     blobs = "".join(
@@ -50,19 +50,22 @@ def revision(*changes: tuple[str, str]) -> str:
 @pytest.mark.thorough
 def test_the_same_node_from_another_revision_goes_the_same_way(tmp_path: Path) -> None:
     plan = Plan(cluster="sim", faults=("chaos",), seed=3, out=str(tmp_path))
-    here = run(plan, Quiet())
-    there = run(Plan(cluster="sim", faults=("chaos",), seed=3, out=str(tmp_path), build=f"git:{revision()}"), Quiet())
+    here = run_plan(plan, SilentProgress())
+    there = run_plan(
+        Plan(cluster="sim", faults=("chaos",), seed=3, out=str(tmp_path), build=f"git:{revision()}"), SilentProgress()
+    )
     assert there.trace_hash == here.trace_hash is not None
     assert (Path(there.run) / "report.html").is_file()
 
 
 @pytest.mark.thorough
 def test_a_wrong_revision_is_told_from_a_right_one_and_from_one_that_does_not_fit(tmp_path: Path) -> None:
-    wrong = run(
-        Plan(cluster="sim", faults=("chaos",), build="bug:vote-twice", seed=5_000_003, out=str(tmp_path)), Quiet()
+    wrong = run_plan(
+        Plan(cluster="sim", faults=("chaos",), build="bug:vote-twice", seed=5_000_003, out=str(tmp_path)),
+        SilentProgress(),
     )
     assert wrong.outcome == "violation"
-    original = original_of(tmp_path, wrong.run)
+    original = load_replay_source(tmp_path, wrong.run)
     bad = revision(
         (
             "build.py",
@@ -70,11 +73,11 @@ def test_a_wrong_revision_is_told_from_a_right_one_and_from_one_that_does_not_fi
         )
     )
     found = [
-        replay_worlds(original, 1, 12, tmp_path, build, Quiet())
+        replay_with_salts(original, 1, 12, tmp_path, build, SilentProgress())
         for build in ("bug:vote-twice", f"git:{bad}", f"git:{revision()}")
     ]
     assert found[0].same == found[1].same > 0
     assert found[2].same == 0
     broken = f"git:{revision(('core.py', 'import nothing_of_this_name'))}"
     with pytest.raises(ClusterError, match="does not answer --formats"):
-        other_revision.must_fit(broken)
+        other_revision.require_compatible_revision(broken)

@@ -14,31 +14,31 @@ from typing import Any
 import msgspec
 import pandas as pd
 import pytest
-from fake_cluster import LATENCY, MILLISECOND, FakeCluster, right_answer
-from recorded_run import write_run
 
 from splitbrain.checker import Budget, History, Model, Verdict
 from splitbrain.harness import run_dir
 from splitbrain.harness.analysis import analyze as judge_module
 from splitbrain.harness.cluster import (
     NANOSECONDS,
-    Attempt,
     ClusterError,
     Completion,
     Fault,
-    Moment,
+    FaultTime,
     NodeEvent,
-    Request,
+    OperationAttempt,
+    OperationRequest,
     Trigger,
 )
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver import scenario
-from splitbrain.harness.reports import report
-from splitbrain.harness.run_dir import RunFolder, StoreError, find_run
-from splitbrain.harness.runner import results, setup
-from splitbrain.harness.runner.results import RunResult
-from splitbrain.harness.runner.run import run, run_scenario
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.reports import run_report
+from splitbrain.harness.run_dir import ResultsWriteError, RunFolder, find_run_folder
+from splitbrain.harness.runner import cluster_lifecycle, run_result
+from splitbrain.harness.runner.run import run_plan, run_scenario
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.progress import SilentProgress
+from tests.support.harness.fake_cluster import LATENCY_NS, MILLISECOND, FakeCluster, correct_response
+from tests.support.harness.sample_run_folder import write_run_folder
 
 Runner = Callable[..., RunResult]
 READS = {"read", "elements"}
@@ -49,12 +49,12 @@ FIRED = ("triggered", "installed", "healed")
 def make_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Runner:
     def make(fake: FakeCluster, *, drawn: bool = False, **options: Any) -> RunResult:
         """Without its tables and pages, which take most of the time, unless they are asked for."""
-        monkeypatch.setitem(setup.OPENERS, "local", lambda **_: fake)
+        monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: fake)
         plan = Plan(**{"seconds": 12.0, "rate": 100.0, "concurrency": 10, "out": str(tmp_path), **options})
         with monkeypatch.context() as patch:
             if not drawn:
-                patch.setattr(results, "_draw", lambda *_: None)
-            return run(plan, Quiet())
+                patch.setattr(run_result, "_draw", lambda *_: None)
+            return run_plan(plan, SilentProgress())
 
     return make
 
@@ -67,7 +67,7 @@ def test_a_right_store_under_faults_that_bite_passes_and_leaves_its_folder(make_
     cluster = FakeCluster()
     record = make_run(cluster, faults=("partition", "kill", "pause"), drawn=True)
     assert (record.outcome, record.explanation) == ("pass", None)
-    assert cluster.closed == 1
+    assert cluster.close_count == 1
     folder = Path(record.run)
     names = {path.relative_to(folder).as_posix() for path in folder.rglob("*") if path.is_file()}
     expected = {"run.json", "schedule.json", "history.jsonl", "faults.jsonl", "cluster.jsonl", "report.html"}
@@ -75,7 +75,7 @@ def test_a_right_store_under_faults_that_bite_passes_and_leaves_its_folder(make_
     kept = json.loads((folder / "run.json").read_text())
     assert (kept["phase"], kept["outcome"], kept["seed"]) == ("reported", "pass", 1)
     assert all(floor["met"] for floor in kept["floors"])
-    assert find_run(tmp_path, "latest") == folder
+    assert find_run_folder(tmp_path, "latest") == folder
 
 
 @pytest.mark.parametrize("lost", [False, True], ids=["pass", "violation"])
@@ -87,14 +87,18 @@ def test_the_nodes_data_are_kept_unless_the_run_passed(
     def opener(folder: Path, **_: Any) -> FakeCluster:
         (folder / "nodes" / "n1" / "data").mkdir(parents=True)
         fake = FakeCluster()
-        fake.answers = forgetful if lost else fake.answers
+        fake.respond = forgetful if lost else fake.respond
         return fake
 
-    def forgetful(request: Request, state: dict[str, Any]) -> Attempt:
-        return Attempt("n1", 200, body={"value": None}) if request.f in READS else right_answer(request, state)
+    def forgetful(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+        return (
+            OperationAttempt("n1", 200, body={"value": None})
+            if request.f in READS
+            else correct_response(request, state)
+        )
 
-    monkeypatch.setitem(setup.OPENERS, "local", opener)
-    record = run(Plan(seconds=12.0, rate=100.0, concurrency=10, out=str(tmp_path)), Quiet())
+    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", opener)
+    record = run_plan(Plan(seconds=12.0, rate=100.0, concurrency=10, out=str(tmp_path)), SilentProgress())
     assert record.outcome == ("violation" if lost else "pass"), record.reasons
     assert (Path(record.run) / "nodes" / "n1" / "data").exists() == lost
 
@@ -149,14 +153,14 @@ def test_the_same_seed_asks_the_same_of_the_same_cluster(make_run: Runner) -> No
 @pytest.mark.parametrize("families", [("partition", "kill"), ("pause",), ("delay",)])
 def test_a_nemesis_that_does_nothing_earns_no_pass(make_run: Runner, families: tuple[str, ...]) -> None:
     cluster = FakeCluster()
-    cluster.bites = False
+    cluster.faults_take_effect = False
     record = make_run(cluster, faults=families)
     assert record.outcome == "inconclusive"
     assert "took effect" in record.reasons[0]
     assert record.extended_seconds == 0, "more time would not have helped"
 
 
-def keyed(name: str, at: Moment, until: Moment, family: str = "kill", target: str = "actor") -> Fault:
+def keyed(name: str, at: FaultTime, until: FaultTime, family: str = "kill", target: str = "actor") -> Fault:
     return Fault(name, family, family, (target,), {"order": ("n1", "n2", "n3", "n4", "n5")}, at, until)
 
 
@@ -195,7 +199,7 @@ def test_a_fault_follows_the_event_that_its_trigger_names_and_hits_the_node_whos
     kept = json.loads((Path(record.run) / "schedule.json").read_text())
     assert kept[1]["at"] == {"on": "leader-elected", "nth": 1, "after": 3 * MILLISECOND, "within": 0, "node": ""}
     assert kept[1]["targets"] == ["actor"]
-    assert "leader-elected" in cluster.watched
+    assert "leader-elected" in cluster.subscribed_kinds
 
 
 @pytest.mark.parametrize("elects", [True, False])
@@ -207,7 +211,7 @@ def test_a_kill_of_the_leader_waits_for_one_until_its_end(
     second = keyed("f2", 31 * tenth, 40 * tenth, target="leader")
     with_schedule(monkeypatch, first, second)
     cluster = FakeCluster()
-    cluster.elects = elects
+    cluster.elects_leaders = elects
     make_run(cluster, faults=("kill",))
     elected, end = 33 * tenth, second.until
     assert [at for at, _ in cluster.injected] == [first.at, elected if elects else end]
@@ -259,7 +263,7 @@ def test_a_fault_that_nothing_ends_is_healed_at_the_end_of_the_faults(
     with_schedule(monkeypatch, keyed("f1", 3 * NANOSECONDS, Trigger(on="cut"), "pause", "n1"))
     record = make_run(FakeCluster(), faults=("pause",))
     steps = {each["phase"]: each["t"] for each in lines(record, "faults.jsonl")}
-    assert steps["end-not-reached"] == steps["healed"] == Plan(seconds=12.0).faults_end
+    assert steps["end-not-reached"] == steps["healed"] == Plan(seconds=12.0).faults_end_ns
     assert record.outcome == "pass", record.reasons
 
 
@@ -279,7 +283,7 @@ def test_a_broken_invariant_that_the_cluster_itself_sees_ends_the_run(make_run: 
 
 def test_kills_of_the_leader_that_force_no_election_earn_no_pass(make_run: Runner) -> None:
     cluster = FakeCluster()
-    cluster.elects = False
+    cluster.elects_leaders = False
     record = make_run(cluster, faults=("kill",))
     assert record.outcome == "inconclusive"
     assert any("elections after kills of the leader" in reason for reason in record.reasons)
@@ -287,7 +291,7 @@ def test_kills_of_the_leader_that_force_no_election_earn_no_pass(make_run: Runne
 
 def test_clients_that_never_get_an_ok_earn_no_pass(make_run: Runner) -> None:
     cluster = FakeCluster()
-    cluster.answers = lambda _request, _state: Attempt("n1", error="timeout")
+    cluster.respond = lambda _request, _state: OperationAttempt("n1", error="timeout")
     record = make_run(cluster, recovery_seconds=1.0)
     assert record.outcome != "pass"
     assert any("register write operations answered before the faults" in reason for reason in record.reasons)
@@ -299,18 +303,18 @@ def test_clients_that_never_get_an_ok_earn_no_pass(make_run: Runner) -> None:
 def test_a_lost_write_is_a_violation_with_a_sentence_and_a_counterexample(make_run: Runner, tmp_path: Path) -> None:
     count = itertools.count()
 
-    def forgetful(request: Request, state: dict[str, Any]) -> Attempt:
+    def forgetful(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
         if request.f == "append" and next(count) % 50 == 49:
-            return Attempt("n1", 200, body={"index": 1})
-        return right_answer(request, state)
+            return OperationAttempt("n1", 200, body={"index": 1})
+        return correct_response(request, state)
 
     cluster = FakeCluster()
-    cluster.answers = forgetful
+    cluster.respond = forgetful
     record = make_run(cluster, drawn=True)
     assert record.outcome == "violation"
     assert record.reasons[0].startswith("safety: append is not linearizable: ")
     assert record.explanation
-    folder = find_run(tmp_path, "latest-violation")
+    folder = find_run_folder(tmp_path, "latest-violation")
     assert folder == Path(record.run)
     assert (folder / "counterexample" / "explain.md").exists()
 
@@ -322,8 +326,8 @@ def test_a_failed_run_leaves_little_of_what_its_nodes_wrote_and_can_be_read(
     monkeypatch.setattr(run_dir, "MOST_OF_NODES", 1000)
     said: list[str] = []
 
-    class Listening(Quiet):
-        def say(self, sentence: str) -> None:
+    class Listening(SilentProgress):
+        def print_message(self, sentence: str) -> None:
             said.append(sentence)
 
     def opened(*, folder: Path, **_: Any) -> FakeCluster:
@@ -331,30 +335,30 @@ def test_a_failed_run_leaves_little_of_what_its_nodes_wrote_and_can_be_read(
         for name in ("stderr.log", "data/small", "data/large"):
             (folder / "nodes" / "n1" / name).write_bytes(b"x" * (5000 if name == "data/large" else 300))
         cluster = FakeCluster()
-        cluster.answers = lambda request, state: (
-            Attempt("n1", 200, body={"value": 77}) if request.f == "read" else right_answer(request, state)
+        cluster.respond = lambda request, state: (
+            OperationAttempt("n1", 200, body={"value": 77}) if request.f == "read" else correct_response(request, state)
         )
         return cluster
 
-    monkeypatch.setitem(setup.OPENERS, "local", opened)
+    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", opened)
     plan = Plan(seconds=12.0, rate=100.0, concurrency=10, workloads=("register",), faults=(), out=str(tmp_path))
-    folder = Path(run(plan, Listening()).run)
+    folder = Path(run_plan(plan, Listening()).run)
     left = {str(path.relative_to(folder)) for path in folder.glob("nodes/**/*") if path.is_file()}
     assert left == {"nodes/n1/stderr.log", "nodes/n1/data/small", "nodes/left-out.txt"}
     assert (folder / "nodes" / "left-out.txt").read_text() == "5000 bytes of n1/data/large\n"
     assert any("nodes/left-out.txt" in each for each in said)
     page = (folder / "report.html").read_text()
-    report.write_report(folder)
+    run_report.write_report(folder)
     assert (folder / "report.html").read_text() == page
-    without_a_page = Path(run_scenario(scenario.scenario_of(plan), Quiet(), draw=False).run)
+    without_a_page = Path(run_scenario(scenario.generate_scenario(plan), SilentProgress(), report=False).run)
     assert not (without_a_page / "nodes" / "n1" / "data" / "large").exists(), "bisect leaves many such runs"
 
 
 def test_the_moment_of_a_failure_is_known_by_the_clock(tmp_path: Path) -> None:
-    folder = write_run(tmp_path / "run", violation=True)
+    folder = write_run_folder(tmp_path / "run", violation=True)
     end = json.loads((folder / "history.jsonl").read_text().splitlines()[-1])["t"] / NANOSECONDS
     os.utime(folder / "history.jsonl", (1000 + end, 1000 + end))
-    assert results._broke_at(folder) == pytest.approx(1005.12, abs=0.01)
+    assert run_result._broke_at(folder) == pytest.approx(1005.12, abs=0.01)
 
 
 GARBAGE = ("garbage", 7, {"of": "another kind"}, True)
@@ -366,13 +370,13 @@ def test_an_answer_outside_the_model_is_a_violation_and_the_other_workload_is_ju
 ) -> None:
     """It used to end the run as a mistake of the user's, with whatever else had been proved."""
 
-    def absurd(request: Request, state: dict[str, Any]) -> Attempt:
+    def absurd(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
         if request.f in READS and request.key.startswith("a"):
-            return Attempt("n1", 200, body={"value": garbage})
-        return right_answer(request, state)
+            return OperationAttempt("n1", 200, body={"value": garbage})
+        return correct_response(request, state)
 
     cluster = FakeCluster()
-    cluster.answers = absurd
+    cluster.respond = absurd
     record = make_run(cluster, drawn=True)
     assert record.outcome == "violation"
     assert record.reasons[0].startswith("safety: append is not linearizable: the read of a")
@@ -386,18 +390,18 @@ def test_an_answer_outside_the_model_is_a_violation_and_the_other_workload_is_ju
 @pytest.mark.parametrize("garbage", [*GARBAGE, None, [1, "x", {}, None, [2]], [[], 1.5, -0.0], 2**70])
 def test_whatever_a_store_answers_it_is_judged(make_run: Runner, garbage: object) -> None:
     cluster = FakeCluster()
-    cluster.answers = lambda request, state: (
-        Attempt("n1", 200, body={"value": garbage}) if request.f in READS else right_answer(request, state)
+    cluster.respond = lambda request, state: (
+        OperationAttempt("n1", 200, body={"value": garbage}) if request.f in READS else correct_response(request, state)
     )
     assert make_run(cluster).outcome == "violation"
 
 
 def test_answers_without_what_they_must_tell_end_no_run(make_run: Runner) -> None:
-    def mute(request: Request, state: dict[str, Any]) -> Attempt:
-        return msgspec.structs.replace(right_answer(request, state), body={})
+    def mute(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+        return msgspec.structs.replace(correct_response(request, state), body={})
 
     cluster = FakeCluster()
-    cluster.answers = mute
+    cluster.respond = mute
     record = make_run(cluster, recovery_seconds=1.0)
     assert record.outcome != "pass"
     assert lines(record, "history.jsonl")[-1]["t"] >= 12 * NANOSECONDS
@@ -419,8 +423,8 @@ def test_a_check_that_breaks_hides_no_violation_of_another_workload(
     assert record.outcome == "infrastructure"
     assert record.reasons[0].startswith("register was not judged: internal error: ZeroDivision")
     cluster = FakeCluster()
-    cluster.answers = lambda request, state: (
-        Attempt("n1", 200, body={"value": None}) if request.f in READS else right_answer(request, state)
+    cluster.respond = lambda request, state: (
+        OperationAttempt("n1", 200, body={"value": None}) if request.f in READS else correct_response(request, state)
     )
     record = make_run(cluster)
     assert record.outcome == "violation"
@@ -436,8 +440,8 @@ def test_a_mistake_of_our_own_in_the_midst_of_a_run_hides_no_violation(make_run:
 
     assert make_run(Breaking()).outcome == "infrastructure"
     cluster = Breaking()
-    cluster.answers = lambda request, state: (
-        Attempt("n1", 200, body={"value": None}) if request.f in READS else right_answer(request, state)
+    cluster.respond = lambda request, state: (
+        OperationAttempt("n1", 200, body={"value": None}) if request.f in READS else correct_response(request, state)
     )
     assert make_run(cluster).outcome == "violation"
 
@@ -472,8 +476,8 @@ def test_two_leaders_in_a_term_are_a_violation_after_what_the_clients_saw(make_r
     assert "two leaders in term 13: n2 and n5" in (Path(record.run) / "report.html").read_text()
     shutil.rmtree(record.run)
     cluster = Split()
-    cluster.answers = lambda request, state: (
-        Attempt("n1", 200, body={"value": None}) if request.f in READS else right_answer(request, state)
+    cluster.respond = lambda request, state: (
+        OperationAttempt("n1", 200, body={"value": None}) if request.f in READS else correct_response(request, state)
     )
     reasons = make_run(cluster, drawn=True).reasons
     subjects = list(dict.fromkeys(reason.partition(":")[2][:10] for reason in reasons))[:3]
@@ -482,7 +486,7 @@ def test_two_leaders_in_a_term_are_a_violation_after_what_the_clients_saw(make_r
 
 def test_a_node_that_dies_by_itself_ends_the_run_with_its_last_lines(make_run: Runner) -> None:
     cluster = FakeCluster()
-    cluster.dies_at = 3 * NANOSECONDS
+    cluster.node_exit_at_ns = 3 * NANOSECONDS
     record = make_run(cluster)
     assert record.outcome == "infrastructure"
     assert record.reasons[0] == (
@@ -500,13 +504,13 @@ def test_a_node_that_ends_by_itself_is_a_finding_and_the_run_goes_on(
 ) -> None:
     """It is started again: whether it comes up only later, or never, is seen at the end."""
     cluster = FakeCluster()
-    cluster.dies_at = 3 * NANOSECONDS
-    cluster.last_words = {"starts_again": True, "crashed": crashed}
+    cluster.node_exit_at_ns = 3 * NANOSECONDS
+    cluster.exit_fields = {"starts_again": True, "crashed": crashed}
     if silent:
-        cluster.answers = lambda request, state: (
-            Attempt("n2", error="connect-failed", sent=False)
-            if request.prefer == "n2"
-            else right_answer(request, state)
+        cluster.respond = lambda request, state: (
+            OperationAttempt("n2", error="connect-failed", sent=False)
+            if request.preferred_node == "n2"
+            else correct_response(request, state)
         )
     record = make_run(cluster)
     assert record.outcome == outcome
@@ -522,10 +526,12 @@ def test_a_node_that_ends_by_itself_is_a_finding_and_the_run_goes_on(
 def test_only_a_crash_loop_that_is_a_violation_already_ends_the_run_early(make_run: Runner, *, crashed: bool) -> None:
     """A node that has never accepted connections may yet come up, so it gets all the time for recovery."""
     cluster = FakeCluster()
-    cluster.dies_at, cluster.dies_again_after = 3 * NANOSECONDS, NANOSECONDS
-    cluster.last_words = {"starts_again": True, "crashed": crashed}
-    cluster.answers = lambda request, state: (
-        Attempt("n2", error="connect-failed", sent=False) if request.prefer == "n2" else right_answer(request, state)
+    cluster.node_exit_at_ns, cluster.node_exit_interval_ns = 3 * NANOSECONDS, NANOSECONDS
+    cluster.exit_fields = {"starts_again": True, "crashed": crashed}
+    cluster.respond = lambda request, state: (
+        OperationAttempt("n2", error="connect-failed", sent=False)
+        if request.preferred_node == "n2"
+        else correct_response(request, state)
     )
     record = make_run(cluster)
     assert record.reasons[0].startswith("safety: exit: n2")
@@ -536,26 +542,26 @@ def test_only_a_crash_loop_that_is_a_violation_already_ends_the_run_early(make_r
 def test_what_this_machine_has_ended_is_no_crash_of_the_store(make_run: Runner, words: dict[str, Any]) -> None:
     """Memory or disk were short; a shell that started the store hands the signal on as a status."""
     cluster = FakeCluster()
-    cluster.dies_at = 3 * NANOSECONDS
-    cluster.last_words = {"starts_again": True, "crashed": True, **words}
+    cluster.node_exit_at_ns = 3 * NANOSECONDS
+    cluster.exit_fields = {"starts_again": True, "crashed": True, **words}
     assert make_run(cluster).outcome == "infrastructure"
 
 
 @pytest.mark.parametrize("family", ["members", "clock"])
 def test_a_node_may_end_when_it_was_removed_or_cannot_trust_its_clock(make_run: Runner, family: str) -> None:
     cluster = FakeCluster()
-    cluster.last_words = {"starts_again": True, "crashed": True}
-    cluster.ends_under = family
+    cluster.exit_fields = {"starts_again": True, "crashed": True}
+    cluster.node_exits_under = family
     record = make_run(cluster, faults=(family,))
-    assert cluster.ends_under == ""
+    assert cluster.node_exits_under == ""
     assert record.outcome == "pass", record.reasons
 
 
 def test_a_node_may_not_end_because_another_ones_clock_is_wrong(make_run: Runner) -> None:
     cluster = FakeCluster()
-    cluster.last_words = {"starts_again": True, "crashed": True}
-    cluster.ends_under = "clock"
-    cluster._elect(0)  # n3 leads now, which the fault hits
+    cluster.exit_fields = {"starts_again": True, "crashed": True}
+    cluster.node_exits_under = "clock"
+    cluster._elect_next_leader(0)  # n3 leads now, which the fault hits
     record = make_run(cluster, faults=("clock",))
     assert record.outcome == "violation"
     assert record.reasons[0].startswith("safety: exit: n2 ended by itself")
@@ -567,10 +573,10 @@ def test_a_node_may_end_when_its_clock_is_set_right(make_run: Runner) -> None:
     class TurnsBack(FakeCluster):
         def heal(self, fault: str) -> None:
             super().heal(fault)
-            self.dies_at = self.dies_at or self.now() + 100 * MILLISECOND
+            self.node_exit_at_ns = self.node_exit_at_ns or self.now() + 100 * MILLISECOND
 
     cluster = TurnsBack()
-    cluster.last_words = {"starts_again": True, "crashed": True}
+    cluster.exit_fields = {"starts_again": True, "crashed": True}
     record = make_run(cluster, faults=("clock",))
     assert record.outcome == "pass", record.reasons
     assert "n2 ended, and started again" in record.reasons[0]
@@ -578,9 +584,9 @@ def test_a_node_may_end_when_its_clock_is_set_right(make_run: Runner) -> None:
 
 def test_ctrl_c_heals_stops_and_judges_what_there_is(make_run: Runner) -> None:
     cluster = FakeCluster()
-    cluster.interrupt_at = 4 * NANOSECONDS
+    cluster.interrupt_at_ns = 4 * NANOSECONDS
     record = make_run(cluster)
-    assert cluster.closed == 1
+    assert cluster.close_count == 1
     assert record.outcome == "inconclusive"
     assert record.reasons[0] == "interrupted before the end"
     assert record.operations["ok"] > 100
@@ -588,9 +594,9 @@ def test_ctrl_c_heals_stops_and_judges_what_there_is(make_run: Runner) -> None:
 
 def test_ctrl_c_does_not_hide_a_violation(make_run: Runner) -> None:
     cluster = FakeCluster()
-    cluster.interrupt_at = 4 * NANOSECONDS
-    cluster.answers = lambda request, state: (
-        Attempt("n1", 200, body={"value": None}) if request.f in READS else right_answer(request, state)
+    cluster.interrupt_at_ns = 4 * NANOSECONDS
+    cluster.respond = lambda request, state: (
+        OperationAttempt("n1", 200, body={"value": None}) if request.f in READS else correct_response(request, state)
     )
     assert make_run(cluster).outcome == "violation"
 
@@ -605,7 +611,7 @@ def test_ctrl_c_later_on_stops_what_is_left_and_keeps_what_there_is(
     def interrupted(*_: Any) -> None:
         raise KeyboardInterrupt
 
-    owner = {"close": cluster, "check": judge_module, "write_tables": results}[where]
+    owner = {"close": cluster, "check": judge_module, "write_tables": run_result}[where]
     monkeypatch.setattr(owner, where, interrupted)
     record = make_run(cluster, drawn=True)
     assert record.outcome == "inconclusive"
@@ -623,10 +629,10 @@ def test_ctrl_c_while_the_report_is_drawn_does_not_hide_a_violation(
         raise KeyboardInterrupt
 
     cluster = FakeCluster()
-    cluster.answers = lambda request, state: (
-        Attempt("n1", 200, body={"value": None}) if request.f in READS else right_answer(request, state)
+    cluster.respond = lambda request, state: (
+        OperationAttempt("n1", 200, body={"value": None}) if request.f in READS else correct_response(request, state)
     )
-    monkeypatch.setattr(results, "write_tables", interrupted)
+    monkeypatch.setattr(run_result, "write_tables", interrupted)
     assert make_run(cluster, drawn=True).outcome == "violation"
 
 
@@ -663,14 +669,14 @@ def test_a_cluster_that_does_not_start_is_infrastructure_and_keeps_its_reason(
 
     cluster = FakeCluster()
     make_run(cluster)
-    monkeypatch.setitem(setup.OPENERS, "docker", broken)
+    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "docker", broken)
     record = make_run(cluster, cluster="docker")
     assert (record.outcome, record.reasons[0]) == ("infrastructure", "no free port between 1 and 2")
 
 
 def test_a_fault_that_the_machine_cannot_do_is_said_before_the_run(make_run: Runner) -> None:
     cluster = FakeCluster()
-    cluster.refuses = {"pause": "Operation not permitted"}
+    cluster.unsupported_faults = {"pause": "Operation not permitted"}
     record = make_run(cluster, faults=("partition", "pause"))
     assert record.outcome == "infrastructure"
     assert record.reasons[0] == "pause faults do not work here with --cluster local: Operation not permitted"
@@ -680,13 +686,13 @@ def test_a_fault_that_the_machine_cannot_do_is_said_before_the_run(make_run: Run
 def test_final_reads_ask_for_every_key_at_every_node(make_run: Runner) -> None:
     asked: list[tuple[str, str]] = []
 
-    def noting(request: Request, state: dict[str, Any]) -> Attempt:
-        if request.prefer:
-            asked.append((request.prefer, request.key))
-        return right_answer(request, state)
+    def noting(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+        if request.preferred_node:
+            asked.append((request.preferred_node, request.key))
+        return correct_response(request, state)
 
     cluster = FakeCluster()
-    cluster.answers = noting
+    cluster.respond = noting
     events = lines(make_run(cluster), "history.jsonl")
     keys = {event["key"] for event in events}
     assert set(asked) >= {(node, key) for node in cluster.node_ids for key in keys}
@@ -696,12 +702,12 @@ def test_unanswered_final_reads_are_asked_again_until_recovery_is_over(make_run:
     silent_until = 14 * NANOSECONDS
     cluster = FakeCluster()
 
-    def late(request: Request, state: dict[str, Any]) -> Attempt:
+    def late(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
         if cluster.now() > 12 * NANOSECONDS + 100 * MILLISECOND and cluster.now() < silent_until:
-            return Attempt("n1", 503, "no-leader", definite=True)
-        return right_answer(request, state)
+            return OperationAttempt("n1", 503, "no-leader", definite=True)
+        return correct_response(request, state)
 
-    cluster.answers = late
+    cluster.respond = late
     assert make_run(cluster).outcome == "pass"
 
 
@@ -709,11 +715,11 @@ def test_a_node_that_serves_nobody_once_all_has_healed_is_named(make_run: Runner
     """Its clients go on to the next node, and that one's answers used to count as its own."""
     cluster = FakeCluster()
 
-    def without_n4(request: Request, state: dict[str, Any]) -> Attempt:
-        answer = right_answer(request, state)
-        return msgspec.structs.replace(answer, node="n5") if request.prefer == "n4" else answer
+    def without_n4(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+        answer = correct_response(request, state)
+        return msgspec.structs.replace(answer, node="n5") if request.preferred_node == "n4" else answer
 
-    cluster.answers = without_n4
+    cluster.respond = without_n4
     record = make_run(cluster, recovery_seconds=1.0)
     assert record.outcome == "violation"
     assert record.reasons[0] == (
@@ -731,14 +737,18 @@ def test_a_node_that_stays_unavailable_serves_nobody_where_all_nodes_answered_be
     """Where only the leader answers, its followers may say so in that way."""
 
     class WithoutN4(FakeCluster):
-        def submit(self, request: Request) -> None:
+        def submit(self, request: OperationRequest) -> None:
             home = self.node_ids[request.worker % len(self.node_ids)] if all_answer else "n1"
-            answer = msgspec.structs.replace(right_answer(request, self._state), node=request.prefer or home)
-            unavailable = Attempt("n4", error="KeyError", body={"answered": 503})
-            attempts = (
-                (unavailable, msgspec.structs.replace(answer, node="n1")) if request.prefer == "n4" else (answer,)
+            answer = msgspec.structs.replace(
+                correct_response(request, self._state), node=request.preferred_node or home
             )
-            self._later(LATENCY, Completion(request.worker, request.op, attempts))
+            unavailable = OperationAttempt("n4", error="KeyError", body={"answered": 503})
+            attempts = (
+                (unavailable, msgspec.structs.replace(answer, node="n1"))
+                if request.preferred_node == "n4"
+                else (answer,)
+            )
+            self._schedule_report(LATENCY_NS, Completion(request.worker, request.op, attempts))
 
     record = make_run(WithoutN4(), recovery_seconds=1.0)
     assert record.outcome == outcome, record.reasons
@@ -748,20 +758,20 @@ def test_a_node_that_stays_unavailable_serves_nobody_where_all_nodes_answered_be
 def test_a_node_that_serves_late_is_asked_again_until_it_does(make_run: Runner) -> None:
     cluster = FakeCluster()
 
-    def late_n4(request: Request, state: dict[str, Any]) -> Attempt:
-        answer = right_answer(request, state)
-        late = request.prefer == "n4" and cluster.now() < 13 * NANOSECONDS
+    def late_n4(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+        answer = correct_response(request, state)
+        late = request.preferred_node == "n4" and cluster.now() < 13 * NANOSECONDS
         return msgspec.structs.replace(answer, node="n5") if late else answer
 
-    cluster.answers = late_n4
+    cluster.respond = late_n4
     assert make_run(cluster).outcome == "pass"
 
 
 def test_results_that_cannot_be_written_are_said_before_anything_starts(tmp_path: Path) -> None:
     blocked = tmp_path / "file"
     blocked.write_text("in the way")
-    with pytest.raises(StoreError, match=r"cannot write results to .*choose another place with --out"):
-        run(Plan(out=str(blocked)), Quiet())
+    with pytest.raises(ResultsWriteError, match=r"cannot write results to .*choose another place with --out"):
+        run_plan(Plan(out=str(blocked)), SilentProgress())
 
 
 def test_what_happened_before_the_start_has_a_time_below_zero(make_run: Runner) -> None:
@@ -794,19 +804,23 @@ def test_a_run_stops_at_the_first_violation_and_the_check_of_the_whole_is_what_c
 ) -> None:
     """The run can stop at the first violation; it heals, and checks what there is."""
     watching = Watching(looks=700)
-    monkeypatch.setattr(setup, "StreamingChecks", lambda *_: watching)
+    monkeypatch.setattr(cluster_lifecycle, "StreamingChecks", lambda *_: watching)
 
-    def forgetful(request: Request, state: dict[str, Any]) -> Attempt:
-        return Attempt("n1", 200, body={"value": None}) if request.f in READS else right_answer(request, state)
+    def forgetful(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+        return (
+            OperationAttempt("n1", 200, body={"value": None})
+            if request.f in READS
+            else correct_response(request, state)
+        )
 
     cluster = FakeCluster()
-    cluster.answers = forgetful if lost else cluster.answers
+    cluster.respond = forgetful if lost else cluster.respond
     record = make_run(cluster, stop_at_violation=True, faults=("partition",), seconds=60.0)
     assert record.outcome == outcome
     assert "stopped before the end, at the first violation" in record.reasons
     retracted = "the live check stopped the run, but the check of the whole history found no violation"
     assert (retracted in record.reasons) != lost
-    assert (watching.closed, cluster.closed) == (1, 1)
+    assert (watching.closed, cluster.close_count) == (1, 1)
     assert lines(record, "history.jsonl")[-1]["t"] < 30 * NANOSECONDS
     steps = [step["phase"] for step in lines(record, "faults.jsonl")]
     assert steps.count("installed") == steps.count("heal-shown")
@@ -819,19 +833,23 @@ def test_a_verdict_that_cannot_be_written_is_told_all_the_same(
     make_run: Runner, monkeypatch: pytest.MonkeyPatch, *, name: str, lost: bool, outcome: str
 ) -> None:
     """Nothing that fails later can turn a violation into something else."""
-    write = RunFolder.write
+    write = RunFolder.write_json
 
     def full(folder: RunFolder, place: str, value: Any) -> None:
         if place.startswith(name) and (name != "run.json" or value["phase"] == "checked"):
             raise OSError(errno.ENOSPC, "No space left on device")
         write(folder, place, value)
 
-    def forgetful(request: Request, state: dict[str, Any]) -> Attempt:
-        return Attempt("n1", 200, body={"value": None}) if request.f in READS else right_answer(request, state)
+    def forgetful(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+        return (
+            OperationAttempt("n1", 200, body={"value": None})
+            if request.f in READS
+            else correct_response(request, state)
+        )
 
     monkeypatch.setattr(RunFolder, "write", full)
     cluster = FakeCluster()
-    cluster.answers = forgetful if lost else cluster.answers
+    cluster.respond = forgetful if lost else cluster.respond
     record = make_run(cluster)
     assert record.outcome == outcome
     assert bool(record.explanation) == lost

@@ -12,26 +12,26 @@ from typer.testing import CliRunner
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.commands import run as run_command
 from splitbrain.harness.commands import run_series
-from splitbrain.harness.commands.budget import budget_seconds
+from splitbrain.harness.commands.budget import parse_budget_seconds
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.runner.results import result_of
-from splitbrain.harness.runner.run import run
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.search import memory_file
 from splitbrain.harness.search.coverage import SearchCoverage
-from splitbrain.harness.search.memory import Totals
+from splitbrain.harness.search.memory import SearchTotals
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
 
 
 @pytest.mark.parametrize("text, seconds", [("90", 90), ("1e2", 100), ("10m", 600), ("1.5h", 5400), (None, None)])
 def test_a_budget_is_seconds_or_a_duration(text, seconds):
-    assert budget_seconds(text) == seconds
+    assert parse_budget_seconds(text) == seconds
 
 
 @pytest.mark.parametrize("text", ["", "0", "0m", "-1", "inf", "ten", "10 minutes"])
 def test_any_other_budget_is_refused(text):
     with pytest.raises(UsageError, match="--budget must be"):
-        budget_seconds(text)
+        parse_budget_seconds(text)
 
 
 def search(monkeypatch, outcome, operations):
@@ -40,7 +40,7 @@ def search(monkeypatch, outcome, operations):
 
     def fake_run(plan, *_, draw):
         draws.append(draw)
-        return msgspec.structs.replace(result_of(plan, outcome, []), operations={"ok": operations})
+        return msgspec.structs.replace(make_run_result(plan, outcome, []), operations={"ok": operations})
 
     monkeypatch.setattr(run_series, "run", fake_run)
     monkeypatch.setattr(run_series.time, "monotonic", lambda: 30.0 * len(draws))
@@ -67,14 +67,14 @@ def invoke_run(*arguments):
 def store_with_two_bugs(monkeypatch):
     """Seeds 2 and 3 show one error, and seed 4 shows that one and another."""
     errors_by_seed = {2: ["bad index"], 3: ["bad index"], 4: ["bad index", "lost key"]}
-    coverage = SearchCoverage(Totals(runs=1), Totals(runs=1), [])
+    coverage = SearchCoverage(SearchTotals(runs=1), SearchTotals(runs=1), [])
 
     def fake_run(plan, *_, **__):
         findings = [
             Finding("violation", "exit", part=error, node="n1", evidence=f"seed {plan.seed}: {error}")
             for error in errors_by_seed.get(plan.seed, [])
         ] or [Finding("pass", "history", evidence="all is well")]
-        result = result_of(plan, findings[0].outcome, [finding.evidence for finding in findings])
+        result = make_run_result(plan, findings[0].outcome, [finding.evidence for finding in findings])
         return msgspec.structs.replace(result, findings=findings, run=f"folder-{plan.seed}", coverage=coverage)
 
     monkeypatch.setattr(run_series, "run", fake_run)
@@ -115,11 +115,11 @@ def test_keep_going_is_refused_where_it_would_do_nothing(options, advice):
 @pytest.mark.thorough
 def test_a_second_run_continues_the_first_unless_it_is_part_of_a_comparison(tmp_path):
     plan = Plan(nodes=3, faults=("chaos",), seconds=10, rate=50, concurrency=6, out=str(tmp_path))
-    first, second = (run(plan, Quiet(), draw="unless-pass") for _ in range(2))
+    first, second = (run_plan(plan, SilentProgress(), report="unless-pass") for _ in range(2))
     assert second.coverage.so_far == first.coverage.this_run + second.coverage.this_run
     schedules = [json.loads(Path(record.run, "schedule.json").read_text()) for record in (first, second)]
     assert schedules[0] != schedules[1]
     for record in (first, second):
         assert Path(record.run, "report.html").exists() == (record.outcome != "pass")
-    assert run(plan, Quiet(), draw="unless-pass", remember=False).coverage is None
-    assert memory_file.load(plan).totals.runs == 2
+    assert run_plan(plan, SilentProgress(), report="unless-pass", use_search_memory=False).coverage is None
+    assert memory_file.load_memory(plan).totals.runs == 2

@@ -1,10 +1,10 @@
 """On real nodes, a fault of an exclusive family never overlaps another fault, however long either of them takes."""
 
 from splitbrain.harness.analysis.fault_timing import FaultTiming
-from splitbrain.harness.analysis.run_log import new_log
+from splitbrain.harness.analysis.run_log import create_run_log
 from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.faults.triggers import Missed, Start, Triggers
+from splitbrain.harness.faults.triggers import FaultScheduler, MissedFault, StartFault
 
 TICK = NANOSECONDS // 10
 
@@ -16,21 +16,21 @@ def fault(fault_id, at_seconds):
 
 def start_times(schedule, durations):
     """Plays the schedule with faults that take so many seconds to recover. A fault that is given up has no time."""
-    log = new_log(Plan(nodes=3, faults=("chaos",), seconds=20), schedule)
-    triggers, timing = Triggers(schedule, log.faults_end), FaultTiming(log, log.plan.end, is_replay=False)
+    log = create_run_log(Plan(nodes=3, faults=("chaos",), seconds=20), schedule)
+    triggers, timing = FaultScheduler(schedule, log.faults_end_ns), FaultTiming(log, log.plan.end_ns, is_replay=False)
     starts, recovers_at = {}, {}
     for now in range(0, 30 * NANOSECONDS, TICK):
         for fault_id in [fault_id for fault_id, at in recovers_at.items() if at <= now]:
-            triggers.progressed(FaultProgress(fault_id, "heal-shown", now))
+            triggers.record_fault_progress(FaultProgress(fault_id, "heal-shown", now))
             del recovers_at[fault_id]
         if timing.must_hold(triggers, recovers_at.keys(), now):
-            triggers.hold(now, now + TICK)
-        for act in triggers.take(now):
-            if isinstance(act, Start):
+            triggers.suspend_schedule(now, now + TICK)
+        for act in triggers.pop_due_actions(now):
+            if isinstance(act, StartFault):
                 starts[act.fault.id] = now / NANOSECONDS
                 recovers_at[act.fault.id] = now + durations[act.fault.id] * NANOSECONDS
-            elif isinstance(act, Missed):
-                starts[act.fault] = None
+            elif isinstance(act, MissedFault):
+                starts[act.fault_id] = None
     return starts
 
 

@@ -3,15 +3,15 @@
 import pytest
 
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.search.coverage import KindSummary, summarize_search
-from splitbrain.harness.search.kinds import allowed_kinds
-from splitbrain.harness.search.memory import KindRecord, RunRecord, SearchMemory, Totals
+from splitbrain.harness.search.coverage import FaultKindSummary, summarize_search
+from splitbrain.harness.search.fault_kinds import allowed_fault_kinds
+from splitbrain.harness.search.memory import FaultKindStats, SearchMemory, SearchRunRecord, SearchTotals
 
 NAMES, CLOCK = "power:unsynced-names", "compound:stopped-clock"
 
 
 def summarize(plan, memory=None):
-    return summarize_search(plan, memory or SearchMemory(), RunRecord(totals=Totals(), attempts=[]), ())
+    return summarize_search(plan, memory or SearchMemory(), SearchRunRecord(totals=SearchTotals(), attempts=[]), ())
 
 
 @pytest.mark.parametrize(
@@ -29,13 +29,15 @@ def test_kinds_on_request_are_named_if_they_apply_and_were_not_asked_for(nodes, 
 
 
 def test_a_single_node_has_one_kind_for_all_targets():
-    kinds = allowed_kinds(Plan(nodes=1, faults=("chaos",)))
+    kinds = allowed_fault_kinds(Plan(nodes=1, faults=("chaos",)))
     assert (kinds["kill"], kinds["snapshot"]) == (["kill:one"], ["snapshot:all"])
     assert kinds["clock"] == [f"clock:{kind}-one" for kind in ("rate", "jump", "freeze", "strobe")]
-    assert len(allowed_kinds(Plan(nodes=3, faults=("chaos",)))["kill"]) == 6
+    assert len(allowed_fault_kinds(Plan(nodes=3, faults=("chaos",)))["kill"]) == 6
 
 
 def test_tries_on_a_single_node_count_under_any_of_their_names():
-    memory = SearchMemory(kinds={"kill:all": KindRecord(tries=2), "kill:leader": KindRecord(tries=1, failures=1)})
+    memory = SearchMemory(
+        kinds={"kill:all": FaultKindStats(tries=2), "kill:leader": FaultKindStats(tries=1, failures=1)}
+    )
     coverage = summarize(Plan(nodes=1, faults=("crash", "kill")), memory)
-    assert [kind for kind in coverage.kinds if kind.family == "kill"] == [KindSummary("kill:one", 0, 3, 1)]
+    assert [kind for kind in coverage.kinds if kind.family == "kill"] == [FaultKindSummary("kill:one", 0, 3, 1)]

@@ -7,16 +7,16 @@ import pytest
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_coverage import Phase, Visit
-from splitbrain.harness.reports.coverage import coverage_lines
+from splitbrain.harness.disk.crash_coverage import CrashAttempt, NodePhase
+from splitbrain.harness.reports.coverage_text import coverage_lines
 from splitbrain.harness.search import memory_file
 from splitbrain.harness.search.coverage import summarize_search
-from splitbrain.harness.search.memory import FailedPoint, FaultAttempt, RunRecord, Totals
+from splitbrain.harness.search.memory import FailedCrashPoint, FaultAttempt, SearchRunRecord, SearchTotals
 
-RUN = RunRecord(
-    Totals(runs=1, seconds=30, faults=1, elections=2, restarts=3),
+RUN = SearchRunRecord(
+    SearchTotals(runs=1, seconds=30, faults=1, elections=2, restarts=3),
     [FaultAttempt("kill:leader", 2.0, took_effect=True), FaultAttempt("pause:one", 1.0, took_effect=False)],
-    [Visit(Phase.RESTART, "kill before", "create lock", ("create lock", "sync log"))],
+    [CrashAttempt(NodePhase.RESTART, "kill before", "create lock", ("create lock", "sync log"))],
 )
 
 
@@ -27,43 +27,45 @@ def plan(tmp_path):
 
 def test_concurrent_runs_all_count(plan):
     with ProcessPoolExecutor(2) as pool:
-        list(pool.map(memory_file.add_run, [plan] * 8, [RUN] * 8))
-    memory = memory_file.load(plan)
-    assert memory.totals == Totals(runs=8, seconds=240, faults=8, elections=16, restarts=24)
-    assert memory.crash_points.phases[Phase.RESTART].points["create lock"].tries == {"kill before": 8}
+        list(pool.map(memory_file.add_run_to_memory, [plan] * 8, [RUN] * 8))
+    memory = memory_file.load_memory(plan)
+    assert memory.totals == SearchTotals(runs=8, seconds=240, faults=8, elections=16, restarts=24)
+    assert memory.crash_points.phases[NodePhase.RESTART].points["create lock"].tries == {"kill before": 8}
 
 
 def test_each_build_and_cluster_size_has_its_own_memory_inside_the_results_folder(plan, tmp_path):
-    memory_file.add_run(plan, RUN)
-    assert memory_file.path_for(plan).parent.parent == tmp_path
+    memory_file.add_run_to_memory(plan, RUN)
+    assert memory_file.memory_file_path(plan).parent.parent == tmp_path
     for change in ({"build": "other"}, {"nodes": 3}, {"system": "other/my store.py"}, {"options": ("a=/c",)}):
-        assert memory_file.load(msgspec.structs.replace(plan, **change)).totals.runs == 0
-    assert memory_file.load(msgspec.structs.replace(plan, seed=9, name="nightly")).totals.runs == 1
+        assert memory_file.load_memory(msgspec.structs.replace(plan, **change)).totals.runs == 0
+    assert memory_file.load_memory(msgspec.structs.replace(plan, seed=9, name="nightly")).totals.runs == 1
 
 
 def test_a_fault_without_effect_does_not_count_as_covered(plan):
-    memory_file.add_run(plan, RUN)
-    coverage = summarize_search(plan, memory_file.add_run(plan, RUN), RUN, unavailable=("memory",))
+    memory_file.add_run_to_memory(plan, RUN)
+    coverage = summarize_search(plan, memory_file.add_run_to_memory(plan, RUN), RUN, unavailable=("memory",))
     tried = {kind.kind: (kind.tries, kind.total_tries) for kind in coverage.kinds if kind.total_tries}
     assert tried == {"kill:leader": (1, 2)}
     assert {"clock", "memory"} <= set(coverage.ruled_out)
-    assert not {"clock", "memory"} & {kind.family for kind in coverage.kinds}
+    assert not {"clock", "memory"} & {kind.fault_type for kind in coverage.kinds}
 
 
 def test_a_damaged_file_is_named_and_kept(plan):
-    memory_file.add_run(plan, RUN)
-    path = memory_file.path_for(plan)
+    memory_file.add_run_to_memory(plan, RUN)
+    path = memory_file.memory_file_path(plan)
     path.write_text("{")
     with pytest.raises(ClusterError, match=r"\.json is damaged.*delete it"):
-        memory_file.add_run(plan, RUN)
+        memory_file.add_run_to_memory(plan, RUN)
     assert path.read_text() == "{"
 
 
 def test_a_changed_store_continues_the_search_but_does_not_inherit_its_hours_or_failures(plan):
-    failed = msgspec.structs.replace(RUN, fingerprint="1.0", failed_point=FailedPoint(Phase.RESTART, "create lock"))
-    coverage = summarize_search(plan, memory_file.add_run(plan, failed), failed, ())
+    failed = msgspec.structs.replace(
+        RUN, fingerprint="1.0", failed_point=FailedCrashPoint(NodePhase.RESTART, "create lock")
+    )
+    coverage = summarize_search(plan, memory_file.add_run_to_memory(plan, failed), failed, ())
     assert (coverage.since_change, len(coverage.failed_points)) == (None, 1)
     fixed = msgspec.structs.replace(RUN, fingerprint="1.1")
-    coverage = summarize_search(plan, memory_file.add_run(plan, fixed), fixed, ())
+    coverage = summarize_search(plan, memory_file.add_run_to_memory(plan, fixed), fixed, ())
     assert (coverage.so_far.runs, coverage.since_change.runs, coverage.failed_points) == (2, 1, [])
     assert "60 s under load in 2 runs, but only 30 s since" in coverage_lines(coverage, [])[0]

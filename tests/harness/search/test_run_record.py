@@ -1,13 +1,13 @@
 """What the search remembers of a run."""
 
-from splitbrain.harness.analysis.analyze import Judgement
+from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.run_log import new_log
+from splitbrain.harness.analysis.run_log import create_run_log
 from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_coverage import CrashCoverage, Phase, Visit
+from splitbrain.harness.disk.crash_coverage import CrashAttempt, CrashCoverage, NodePhase
 from splitbrain.harness.search.memory import SearchMemory
-from splitbrain.harness.search.run_record import record_run
+from splitbrain.harness.search.run_record import build_search_run_record
 
 
 def record(outcome, findings=(), *, ended=True, fault_ns=NANOSECONDS // 100):
@@ -17,16 +17,18 @@ def record(outcome, findings=(), *, ended=True, fault_ns=NANOSECONDS // 100):
         Fault("pause-1", "pause", "pause", ("leader",), {"order": ("n1",)}, NANOSECONDS, 2 * NANOSECONDS),
         Fault("crash-1", "crash", "kill", ("one",), point, 20 * NANOSECONDS, 21 * NANOSECONDS),
     )
-    log = new_log(Plan(faults=("chaos",)), faults)
-    log.ended = ended
-    log.crash_visits = [Visit(Phase.RESTART, "kill before", name, ()) for name in ("sync log", "sync log", None)]
+    log = create_run_log(Plan(faults=("chaos",)), faults)
+    log.completed = ended
+    log.crash_visits = [
+        CrashAttempt(NodePhase.RESTART, "kill before", name, ()) for name in ("sync log", "sync log", None)
+    ]
     for fault in faults:
-        log.progress += [
+        log.fault_steps += [
             FaultProgress(fault.id, "requested", fault.at),
             FaultProgress(fault.id, "bitten", fault.at, {"nodes": ["n1"]}, {"point": "sync log"}),
             FaultProgress(fault.id, "heal-shown", fault.at + fault_ns),
         ]
-    return record_run(log, Judgement(outcome, list(findings), {}, [], None), "")
+    return build_search_run_record(log, RunAnalysis(outcome, list(findings), {}, [], None), "")
 
 
 def test_a_fault_after_the_violation_is_not_blamed():
@@ -70,19 +72,19 @@ def test_an_earlier_error_in_a_log_does_not_hide_the_crash_point_that_broke_a_no
 def test_a_crash_point_after_which_the_cluster_never_formed_is_not_chosen_again():
     points = ("rename wal", "sync wal")
     memory = SearchMemory()
-    memory.crash_points.add(Visit(Phase.FIRST_START, "kill after", None, points))
+    memory.crash_points.add_attempt(CrashAttempt(NodePhase.FIRST_START, "kill after", None, points))
 
     def next_point():
         coverage = CrashCoverage()
         coverage.resume_from(memory.crash_points)
-        choice = coverage.choose([Phase.FIRST_START], ["kill after"])
+        choice = coverage.choose_next_crash([NodePhase.FIRST_START], ["kill after"])
         return next(point for point in points if choice.method_at(point))
 
     fatal_point = next_point()
-    log = new_log(Plan(faults=("chaos",)), ())
-    log.crash_visits = [Visit(Phase.FIRST_START, "kill after", fatal_point, points)]
-    judgement = Judgement("infrastructure", [], {}, [], None)
-    memory.add(record_run(log, judgement, ""))
+    log = create_run_log(Plan(faults=("chaos",)), ())
+    log.crash_visits = [CrashAttempt(NodePhase.FIRST_START, "kill after", fatal_point, points)]
+    judgement = RunAnalysis("infrastructure", [], {}, [], None)
+    memory.add_run(build_search_run_record(log, judgement, ""))
     assert next_point() != fatal_point
     log.interrupted = True
-    assert record_run(log, judgement, "").crash_visits == []
+    assert build_search_run_record(log, judgement, "").crash_visits == []

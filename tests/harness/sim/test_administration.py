@@ -9,12 +9,12 @@ from itertools import islice
 
 import msgspec
 import pytest
-from driven_cluster import cluster, fault, passes
 
 from benchmarks.bugs import plan_of
-from splitbrain.harness.driver.scenario import Scenario, scenario_of
+from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.run import simulate
+from tests.support.harness.manual_simulation import advance_time, create_cluster, make_fault
 
 SEEDS = range(1, 60)
 SEEN = {"in-joint", "leader-leaves", "leader-removed", "learner-promoted", "change-refused", "fault-members"}
@@ -22,7 +22,7 @@ SEEN = {"in-joint", "leader-leaves", "leader-removed", "learner-promoted", "chan
 
 def moving() -> list[Scenario]:
     """Some of the runs in which nodes come and go."""
-    scenarios = (scenario_of(plan_of("", seed)) for seed in SEEDS)
+    scenarios = (generate_scenario(plan_of("", seed)) for seed in SEEDS)
     return [each for each in scenarios if any(fault.family == "members" for fault in each.faults)]
 
 
@@ -31,7 +31,7 @@ def test_nodes_come_and_go_under_faults_and_every_promise_is_kept() -> None:
     for scenario in moving():
         done = simulate(scenario, None, coverage)
         assert done.failure is None, (scenario.plan.seed, done.judgement.findings)
-    assert set(coverage.seen) >= SEEN
+    assert set(coverage.runs_by_probe) >= SEEN
 
 
 def test_who_waits_to_be_added_is_called_in_at_the_end() -> None:
@@ -45,31 +45,31 @@ def test_who_waits_to_be_added_is_called_in_at_the_end() -> None:
 
 def test_a_leader_that_dies_of_the_first_request_is_not_asked_again() -> None:
     """It has a fuse: the next effect of its core ends it, in the midst of what the administrator asks for."""
-    simulated = cluster(None)
-    (leader,) = passes(simulated, 5.0)
-    simulated.inject(fault("f1", "kill", "kill", ("leader",), effects=1))
-    simulated.inject(fault("f2", "members", "remove", ("leader",), times=2))
+    simulated = create_cluster(None)
+    (leader,) = advance_time(simulated, 5.0)
+    simulated.inject(make_fault("f1", "kill", "kill", ("leader",), effects=1))
+    simulated.inject(make_fault("f2", "members", "remove", ("leader",), times=2))
     assert not simulated.hosts[leader.node].up
     simulated.heal("f1")
-    passes(simulated, 1.0)
-    assert simulated.hosts[leader.node].life == 2
+    advance_time(simulated, 1.0)
+    assert simulated.hosts[leader.node].start_count == 2
 
 
 def test_all_are_called_home_also_where_a_stopped_leader_was_asked_for_something_else_meanwhile() -> None:
     """It does that only once it goes on, long after the last change seemed to be over. Nobody else can lead meanwhile."""
-    simulated = cluster(None)
-    (leader,) = passes(simulated, 5.0)
+    simulated = create_cluster(None)
+    (leader,) = advance_time(simulated, 5.0)
     other, third = (node for node in simulated.hosts if node != leader.node)
-    simulated.inject(fault("f1", "kill", "kill", (third,)))
-    simulated.inject(fault("f2", "pause", "pause", (leader.node,)))
-    simulated.inject(fault("f3", "members", "remove", (other,)))
+    simulated.inject(make_fault("f1", "kill", "kill", (third,)))
+    simulated.inject(make_fault("f2", "pause", "pause", (leader.node,)))
+    simulated.inject(make_fault("f3", "members", "remove", (other,)))
     simulated.heal("f3")
-    passes(simulated, 0.45)  # more, and it would resign
+    advance_time(simulated, 0.45)  # more, and it would resign
     simulated.heal("f2")
     simulated.heal("f1")
-    passes(simulated, 0.05)
+    advance_time(simulated, 0.05)
     assert other not in simulated.hosts[leader.node].core.configuration.voters
-    passes(simulated, 5.0)
+    advance_time(simulated, 5.0)
     assert all(set(each.core.configuration.voters) == set(simulated.hosts) for each in simulated.hosts.values())
 
 
@@ -80,10 +80,10 @@ def test_all_are_called_home_also_where_a_stopped_leader_was_asked_for_something
 def test_without_a_family_its_situations_are_seen_no_more(family: str, hidden: set[str]) -> None:
     """If a family of faults is turned off, the table shows what is no longer seen."""
     plans = (plan_of("", seed) for seed in SEEDS)
-    drawn = (plan for plan in plans if any(fault.family == family for fault in scenario_of(plan).faults))
+    drawn = (plan for plan in plans if any(fault.family == family for fault in generate_scenario(plan).faults))
     whole, without = Coverage(), Coverage()
     for plan in islice(drawn, 4):
-        simulate(scenario_of(plan), coverage=whole)
-        simulate(scenario_of(msgspec.structs.replace(plan, faults=("chaos", f"-{family}"))), coverage=without)
-    assert hidden <= whole.seen.keys()
+        simulate(generate_scenario(plan), coverage=whole)
+        simulate(generate_scenario(msgspec.structs.replace(plan, faults=("chaos", f"-{family}"))), coverage=without)
+    assert hidden <= whole.runs_by_probe.keys()
     assert hidden <= set(without.as_dict()["never_seen"])

@@ -7,19 +7,19 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.cluster import NANOSECONDS, Completion, Fault, NodeEvent, Request
+from splitbrain.harness.cluster import NANOSECONDS, Completion, Fault, NodeEvent, OperationRequest
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import scenario_of
-from splitbrain.harness.runner.results import RunResult
-from splitbrain.harness.runner.run import run
-from splitbrain.harness.sim.cluster import STORM_OF_EVENTS, Ceiling, SimulatedCluster
+from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.sim.cluster import MAX_EVENTS_PER_SECOND, Ceiling, SimulatedCluster
 from splitbrain.harness.sim.env.config import Conditions, NetworkConditions
-from splitbrain.harness.sim.env.scheduler import World
-from splitbrain.harness.sim.invariants.step import BrokenInvariant, InvariantWatch, Watched
+from splitbrain.harness.sim.env.scheduler import SimulationScheduler
+from splitbrain.harness.sim.invariants.step_checks import InvariantChecker, InvariantViolation, ObservedHost
 from splitbrain.harness.sim.run import simulate
-from splitbrain.harness.sim.setup import build_named, open_simulated
+from splitbrain.harness.sim.setup import open_simulated_cluster, resolve_build
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import Watcher, watcher
+from splitbrain.harness.util.progress import ProgressReporter, make_progress_reporter
 from splitbrain.raftnode.build import CURRENT, Build
 from splitbrain.raftnode.messages import Effect, Event
 
@@ -28,15 +28,20 @@ NODES = ("n1", "n2", "n3")
 
 def cluster(seed: int = 1, build: Build = CURRENT, conditions: Conditions | None = None) -> SimulatedCluster:
     return SimulatedCluster(
-        node_ids=NODES, workers=3, seed=seed, conditions=conditions or Conditions(), build=build, watch=InvariantWatch()
+        node_ids=NODES,
+        workers=3,
+        seed=seed,
+        conditions=conditions or Conditions(),
+        build=build,
+        observer=InvariantChecker(),
     )
 
 
-def ask(worker: int, number: int, f: str, value: object = None) -> Request:
-    return Request(worker, f"c{worker}-{number}", f, "x", value, "", NANOSECONDS, NANOSECONDS // 2)
+def ask(worker: int, number: int, f: str, value: object = None) -> OperationRequest:
+    return OperationRequest(worker, f"c{worker}-{number}", f, "x", value, "", NANOSECONDS, NANOSECONDS // 2)
 
 
-def until_done(simulated: SimulatedCluster, request: Request) -> Completion:
+def until_done(simulated: SimulatedCluster, request: OperationRequest) -> Completion:
     simulated.submit(request)
     for _ in range(10_000):
         for report in simulated.poll(simulated.now() + NANOSECONDS):
@@ -82,7 +87,7 @@ def test_the_same_seed_goes_the_same_way_and_another_one_does_not() -> None:
         simulated = cluster(seed)
         elected(simulated)
         until_done(simulated, ask(0, 1, "write", 5))
-        digests.append(simulated.digest)
+        digests.append(simulated.trace_hash)
     assert digests[0] == digests[1] != digests[2]
 
 
@@ -96,7 +101,7 @@ def test_a_killed_leader_is_replaced_and_comes_back_with_what_its_disk_had() -> 
     simulated.heal("f1")
     elected(simulated, 1.0)
     assert simulated.hosts[first.node].up
-    assert simulated.hosts[first.node].life == 2
+    assert simulated.hosts[first.node].start_count == 2
     assert simulated.hosts[first.node].core.log.last_index >= 3
 
 
@@ -118,11 +123,11 @@ def test_what_was_held_arrives_after_the_heal() -> None:
     (first,) = elected(simulated)
     simulated.inject(fault("f1", "partition", "isolate-leader", ("leader",), hold=True))
     elected(simulated, 3.0)
-    held = sum(len(link.held) for links in simulated.network.peers.values() for link in links.values())
+    held = sum(len(link.held_messages) for links in simulated.network.peers.values() for link in links.values())
     assert held
     simulated.heal("f1")
     elected(simulated, 2.0)
-    assert not any(link.held for links in simulated.network.peers.values() for link in links.values())
+    assert not any(link.held_messages for links in simulated.network.peers.values() for link in links.values())
     assert simulated.hosts[first.node].core.role == "follower"
 
 
@@ -160,7 +165,7 @@ def test_a_clock_that_was_bent_twice_runs_on_as_before_and_wakes_its_node() -> N
 @pytest.mark.parametrize("build, says", [("current", "refused"), ("bug:damage-read-as-end", "rot-noticed")])
 def test_a_node_does_not_start_on_a_log_in_which_a_bit_has_flipped(build: str, says: str) -> None:
     """Bit rot where it can be told from a torn tail: the node refuses to start; one that does not is caught."""
-    simulated = cluster(2, build_named(build))  # flips one in a record: in the head of a file both nodes notice it
+    simulated = cluster(2, resolve_build(build))  # flips one in a record: in the head of a file both nodes notice it
     (first,) = elected(simulated)
     until_done(simulated, ask(0, 1, "write", 5))
     simulated.inject(fault("f1", "rot", "rot", ("leader",)))
@@ -209,34 +214,34 @@ def test_only_our_own_nodes_are_simulated(build: str, tmp_path: Path) -> None:
 @pytest.mark.parametrize("name", ["quorum-half", "no-prev-check", "obeys-older-term"])
 def test_bugs_that_real_clusters_show_break_invariants_here(name: str) -> None:
     plan = Plan(cluster="sim", seconds=12, rate=200, seed=1, build=f"bug:{name}")
-    assert simulate(scenario_of(plan)).outcome == "violation"
+    assert simulate(generate_scenario(plan)).outcome == "violation"
 
 
 def test_a_closed_loop_may_ask_for_any_number_of_operations_in_a_second_and_a_node_may_not_send_for_ever() -> None:
     """Clients who are answered at once ask again at once: 500 of them made more events than the bound, and Raft was accused."""
-    world = World(1)
+    world = SimulationScheduler(1)
     ceiling = Ceiling(world)
     for _ in range(90_000):
         ceiling.asked()
-    world.events = STORM_OF_EVENTS + 90_000 * 20
+    world.event_count = MAX_EVENTS_PER_SECOND + 90_000 * 20
     assert not ceiling.broken()
-    world.now = NANOSECONDS
+    world.now_ns = NANOSECONDS
     assert not ceiling.broken()
-    world.events += STORM_OF_EVENTS + 1
+    world.event_count += MAX_EVENTS_PER_SECOND + 1
     assert ceiling.broken(), "those operations were asked for in another second"
 
 
 @pytest.mark.parametrize("rate, told", [(0.0, True), (50.0, False)])
 def test_a_closed_loop_says_what_it_costs_and_what_asks_for_less(tmp_path: Path, rate: float, *, told: bool) -> None:
     said: list[str] = []
-    scenario = scenario_of(Plan(cluster="sim", rate=rate))
-    open_simulated(scenario, tmp_path, said.append).close()
+    scenario = generate_scenario(Plan(cluster="sim", rate=rate))
+    open_simulated_cluster(scenario, tmp_path, said.append).close()
     assert any("--rate 0: each client asks again" in sentence for sentence in said) == told
 
 
 def _run(tmp_path: Path, build: str = "current") -> RunResult:
-    quiet: Watcher = watcher()
-    return run(Plan(cluster="sim", seconds=12, rate=200, seed=1, build=build, out=str(tmp_path)), quiet)
+    quiet: ProgressReporter = make_progress_reporter()
+    return run_plan(Plan(cluster="sim", seconds=12, rate=200, seed=1, build=build, out=str(tmp_path)), quiet)
 
 
 @pytest.mark.parametrize("bent", [{"rate_ppm": 300_000}, {"rate_ppm": -1_000_000}, {"jump_ns": NANOSECONDS}])
@@ -252,22 +257,24 @@ def test_timers_go_on_by_a_clock_that_is_bent(bent: dict[str, int]) -> None:
     assert elected(simulated, 4.0)
 
 
-class Unforgiving(InvariantWatch):
+class Unforgiving(InvariantChecker):
     """Takes the first step after `wanted` for a broken invariant."""
 
     wanted = False
 
-    def after(self, host: Watched, event: Event, effects: list[Effect]) -> None:
-        super().after(host, event, effects)
+    def on_step(self, host: ObservedHost, event: Event, effects: list[Effect]) -> None:
+        super().on_step(host, event, effects)
         if self.wanted:
-            raise BrokenInvariant("planted", f"{host.id} takes a step", host.id)
+            raise InvariantViolation("planted", f"{host.id} takes a step", host.id)
 
 
 @pytest.mark.parametrize("family, at", [("pause", "heal"), ("reset", "inject")])
 def test_an_invariant_that_breaks_while_a_fault_begins_or_ends_is_told(family: str, at: str) -> None:
     """A node that goes on after a pause, or loses its connections, may take a turn at that very moment."""
     watch = Unforgiving()
-    simulated = SimulatedCluster(node_ids=NODES, workers=3, seed=1, conditions=Conditions(), build=CURRENT, watch=watch)
+    simulated = SimulatedCluster(
+        node_ids=NODES, workers=3, seed=1, conditions=Conditions(), build=CURRENT, observer=watch
+    )
     elected(simulated)
     one = fault("f1", family, family, ("n2",))
     watch.wanted = at == "inject"
@@ -284,10 +291,10 @@ def test_an_invariant_that_breaks_while_a_fault_begins_or_ends_is_told(family: s
 
 def test_an_entity_that_draws_one_number_has_its_own_in_each_world() -> None:
     """Choices are keyed per entity, so that removing one thing does not shift the others."""
-    world = World(1)
+    world = SimulationScheduler(1)
     names = [f"timeout/n1/1/{term}/1" for term in range(1_000)]
-    drawn = [world.once(name) for name in names]
-    assert [world.once(name) for name in reversed(names)] == drawn[::-1]
-    assert World(2).once(names[0]) != drawn[0] != World(1, salt=1).once(names[0])
+    drawn = [world.draw_once(name) for name in names]
+    assert [world.draw_once(name) for name in reversed(names)] == drawn[::-1]
+    assert SimulationScheduler(2).draw_once(names[0]) != drawn[0] != SimulationScheduler(1, salt=1).draw_once(names[0])
     assert all(0 <= number < 1 for number in drawn)
     assert [sum(place / 4 <= number < (place + 1) / 4 for number in drawn) > 200 for place in range(4)] == [True] * 4

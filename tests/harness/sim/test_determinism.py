@@ -9,7 +9,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from share import some
+
+from tests.support.sampling import some
 
 ROOT = Path(__file__).parents[3]
 

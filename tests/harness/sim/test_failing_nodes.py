@@ -14,7 +14,7 @@ from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.sim import setup as simulated_module
-from splitbrain.harness.sim.env import disk, host, pending_requests
+from splitbrain.harness.sim.env import file_system, host, pending_requests
 from splitbrain.harness.sim.env.config import Conditions
 from splitbrain.harness.sim.run import SimulatedRun, simulate
 from splitbrain.raftnode.build import CURRENT, Build
@@ -80,7 +80,7 @@ def test_a_node_that_exits_by_itself_breaks_its_promise(monkeypatch: pytest.Monk
     assert done.failure == Failure("exit")
 
 
-@pytest.mark.parametrize("owner, name", [(disk._DiskFile, "append"), (pending_requests, "answer_for")])
+@pytest.mark.parametrize("owner, name", [(file_system._DiskFile, "append"), (pending_requests, "answer_for")])
 def test_what_the_simulator_raises_is_a_mistake_of_ours(
     monkeypatch: pytest.MonkeyPatch, owner: object, name: str
 ) -> None:

@@ -9,8 +9,8 @@ from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.sim_chaos import draw_chaos
-from splitbrain.harness.driver.scenario import Scenario, scenario_of
-from splitbrain.harness.failures.validate_scenario import beyond_raft
+from splitbrain.harness.driver.scenario import Scenario, generate_scenario
+from splitbrain.harness.failures.validate_scenario import explain_unsurvivable_faults
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.env.config import MILLISECOND, Conditions, HostConditions
 from splitbrain.harness.sim.run import simulate
@@ -47,38 +47,41 @@ def test_a_clock_beyond_the_bound_lets_a_deposed_leader_answer_from_an_old_state
     Its voters are convicted before anybody reads; judged by what clients saw, the reads are.
     """
     assert Failure("invariant", "lease-kept") in [simulate(run(100_000, seed)).failure for seed in range(5)]
-    seen = [msgspec.structs.replace(run(100_000, seed), by_lines=True) for seed in range(5)]
+    seen = [msgspec.structs.replace(run(100_000, seed), black_box=True) for seed in range(5)]
     assert Failure("history", "register") in [simulate(each).failure for each in seen]
 
 
 def test_the_same_clock_within_the_bound_does_no_harm() -> None:
     coverage = Coverage()
     assert [simulate(run(BOUND, seed), coverage=coverage).failure for seed in range(5)] == [None] * 5
-    assert coverage.times["lease-read"] > 20
-    assert coverage.times["lease-over"] > 0
+    assert coverage.hits_by_probe["lease-read"] > 20
+    assert coverage.hits_by_probe["lease-over"] > 0
 
 
 def test_who_replays_a_run_is_told_that_its_clocks_are_beyond_the_bound() -> None:
-    assert beyond_raft(run(BOUND, 1)) == ""
-    assert "drift by more than lease_drift" in beyond_raft(run(100_000, 1))
-    assert beyond_raft(run(0, 1)) == ""
+    assert explain_unsurvivable_faults(run(BOUND, 1)) == ""
+    assert "drift by more than lease_drift" in explain_unsurvivable_faults(run(100_000, 1))
+    assert explain_unsurvivable_faults(run(0, 1)) == ""
 
 
 def test_who_promised_nothing_is_free_to_vote() -> None:
     """Three of five nodes have promised to wait; the fourth has answered the same heartbeat without a promise, and stands for election."""
-    plan = Plan(cluster="sim", faults=("chaos",), seed=1027665, rate=5.0, given=("rate",))
-    assert simulate(scenario_of(plan)).failure is None
+    plan = Plan(cluster="sim", faults=("chaos",), seed=1027665, rate=5.0, explicit_fields=("rate",))
+    assert simulate(generate_scenario(plan)).failure is None
 
 
 @pytest.mark.parametrize("strategy", ["storm", "swarm", "uniform"])
 def test_chaos_draws_clocks_within_the_bound_where_it_draws_leases(strategy: str) -> None:
     """Chaos draws leases in a share of runs with conditions that honour the bound."""
     plan = Plan(cluster="sim", faults=("chaos",), strategy=strategy)
-    drawn = [scenario_of(msgspec.structs.replace(plan, seed=seed)) for seed in range(400)]
+    drawn = [generate_scenario(msgspec.structs.replace(plan, seed=seed)) for seed in range(400)]
     leased = [each for each in drawn if each.conditions.limits.lease_drift]
     assert strategy == "uniform" or 20 < len(leased) < 200
-    assert all(beyond_raft(each) == "" or any(fault.family == "rot" for fault in each.faults) for each in leased)
-    assert all("clocks" not in beyond_raft(each) for each in leased)
+    assert all(
+        explain_unsurvivable_faults(each) == "" or any(fault.family == "rot" for fault in each.faults)
+        for each in leased
+    )
+    assert all("clocks" not in explain_unsurvivable_faults(each) for each in leased)
 
 
 def test_the_clocks_of_a_planted_bug_of_leases_honour_its_bound() -> None:

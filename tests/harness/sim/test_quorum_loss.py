@@ -6,7 +6,7 @@ import msgspec
 
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import Scenario, scenario_of
+from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.sim.env.config import Conditions, HostConditions
 from splitbrain.harness.sim.run import simulate
 
@@ -29,4 +29,4 @@ def test_a_node_that_follows_whoever_leads_loses_it() -> None:
 
 def test_what_was_on_its_way_from_a_lost_disk_accuses_nobody() -> None:
     """A heartbeat that was sent before the disks were lost arrives afterwards, and names a leader that leads no more."""
-    assert simulate(scenario_of(Plan(cluster="sim", faults=("chaos",), seed=1009350, rate=5.0))).failure is None
+    assert simulate(generate_scenario(Plan(cluster="sim", faults=("chaos",), seed=1009350, rate=5.0))).failure is None

@@ -20,7 +20,7 @@ def test_in_a_clone_the_command_is_there_from_where_the_user_is(
         (tmp_path, f"{ROOT}/splitbrain"),
     ):
         monkeypatch.chdir(place)
-        assert program._called() == command
+        assert program._find_program_command() == command
 
 
 def test_installed_the_command_is_a_path_unless_the_shell_finds_it(
@@ -33,8 +33,8 @@ def test_installed_the_command_is_a_path_unless_the_shell_finds_it(
     monkeypatch.setenv("PATH", "/nowhere")
     monkeypatch.setattr(program, "__file__", str(tmp_path / ".venv/lib/splitbrain/harness/util/program.py"))
     monkeypatch.setattr(program.sysconfig, "get_path", lambda _: str(scripts))
-    assert program._called() == "splitbrain"
+    assert program._find_program_command() == "splitbrain"
     (scripts / "splitbrain").touch(mode=0o755)
-    assert program._called() == "./.venv/bin/splitbrain"
+    assert program._find_program_command() == "./.venv/bin/splitbrain"
     monkeypatch.setenv("PATH", str(scripts))
-    assert program._called() == "splitbrain"
+    assert program._find_program_command() == "splitbrain"

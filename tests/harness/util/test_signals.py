@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.util.signals import SIGNALS, held_back, listen
+from splitbrain.harness.util.signals import STOP_SIGNALS, defer_interrupts, install_signal_handlers
 
 ROOT = Path(__file__).resolve().parents[3]
 SECONDS = 10
@@ -20,14 +20,14 @@ SECONDS = 10
 
 @pytest.fixture(autouse=True)
 def listening() -> Iterator[None]:
-    before = {number: signal.getsignal(number) for number in SIGNALS}
-    listen()
+    before = {number: signal.getsignal(number) for number in STOP_SIGNALS}
+    install_signal_handlers()
     yield
     for number, handler in before.items():
         signal.signal(number, handler)
 
 
-@pytest.mark.parametrize("number", SIGNALS)
+@pytest.mark.parametrize("number", STOP_SIGNALS)
 def test_each_signal_is_a_wish_to_stop(number: signal.Signals) -> None:
     with pytest.raises(KeyboardInterrupt):
         signal.raise_signal(number)
@@ -36,22 +36,22 @@ def test_each_signal_is_a_wish_to_stop(number: signal.Signals) -> None:
 def test_what_is_held_back_is_done_whole_and_the_wish_is_heard_once_afterwards() -> None:
     done = []
 
-    @held_back()
+    @defer_interrupts()
     def take_down() -> None:
         signal.raise_signal(signal.SIGINT)
-        with held_back():
+        with defer_interrupts():
             signal.raise_signal(signal.SIGTERM)
         done.append("all of it")
 
     with pytest.raises(KeyboardInterrupt):
         take_down()
     assert done == ["all of it"]
-    with held_back():
+    with defer_interrupts():
         done.append("and nothing is left of the wish")
 
 
 def test_a_failure_while_a_wish_waits_does_not_lose_the_wish() -> None:
-    @held_back()
+    @defer_interrupts()
     def take_down() -> None:
         signal.raise_signal(signal.SIGINT)
         raise ValueError("no")
@@ -59,24 +59,24 @@ def test_a_failure_while_a_wish_waits_does_not_lose_the_wish() -> None:
     with pytest.raises(KeyboardInterrupt) as caught:
         take_down()
     assert isinstance(caught.value.__context__, ValueError)
-    with held_back():
+    with defer_interrupts():
         pass
 
 
 def test_who_was_started_to_ignore_a_closed_terminal_goes_on() -> None:
     """Under nohup SIGHUP is ignored from the start."""
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    listen()
+    install_signal_handlers()
     signal.raise_signal(signal.SIGHUP)
 
 
-@pytest.mark.parametrize("number", SIGNALS)
+@pytest.mark.parametrize("number", STOP_SIGNALS)
 def test_a_wish_that_comes_while_the_command_starts_is_heard_without_a_traceback(number: signal.Signals) -> None:
     """Ctrl-C: 1 if a violation was proved, else 3. `./splitbrain` starts Python with these signals kept."""
     start = (
         "import os, signal, sys\n"
         "signal.signal(signal.SIGINT, signal.SIG_DFL)\n"  # a runner in the background of a script ignores it
-        f"signal.pthread_sigmask(signal.SIG_BLOCK, {[int(each) for each in SIGNALS]})\n"
+        f"signal.pthread_sigmask(signal.SIG_BLOCK, {[int(each) for each in STOP_SIGNALS]})\n"
         f"os.kill(os.getpid(), {int(number)})\n"
         "os.execv(sys.executable, [sys.executable, '-m', 'splitbrain', 'list', 'models'])\n"
     )

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from splitbrain.harness.util.stats import Estimate, is_often, more_often, runs_to_show, wilson
+from splitbrain.harness.util.stats import (
+    Estimate,
+    fisher_exact_p_value,
+    is_frequent_failure,
+    runs_needed_to_reproduce,
+    wilson_interval,
+)
 
 
 @pytest.mark.parametrize(
@@ -18,33 +24,33 @@ from splitbrain.harness.util.stats import Estimate, is_often, more_often, runs_t
     ],
 )
 def test_wilsons_interval(hits: int, tries: int, low: float, high: float) -> None:
-    estimate = wilson(hits, tries)
+    estimate = wilson_interval(hits, tries)
     assert estimate.value == hits / tries
     assert (estimate.low, estimate.high) == (pytest.approx(low, abs=5e-5), pytest.approx(high, abs=5e-5))
 
 
 def test_never_begins_at_nothing_and_always_ends_at_one() -> None:
-    assert {(wilson(0, tries).low, wilson(tries, tries).high) for tries in range(1, 50)} == {(0, 1)}
+    assert {(wilson_interval(0, tries).low, wilson_interval(tries, tries).high) for tries in range(1, 50)} == {(0, 1)}
 
 
 def test_nothing_tried_is_no_rate() -> None:
-    assert wilson(0, 0) == Estimate(None)
+    assert wilson_interval(0, 0) == Estimate(None)
 
 
 def test_chance_is_counted_exactly() -> None:
     """Fisher's tea: of eight cups, four with milk first, the lady names three or all four of them right."""
-    assert more_often((1, 3), (4, 4)) == pytest.approx(17 / 70)
-    assert more_often((0, 4), (4, 4)) == pytest.approx(1 / 70)
-    assert more_often((0, 0), (5, 5)) == 1
+    assert fisher_exact_p_value((1, 3), (4, 4)) == pytest.approx(17 / 70)
+    assert fisher_exact_p_value((0, 4), (4, 4)) == pytest.approx(1 / 70)
+    assert fisher_exact_p_value((0, 0), (5, 5)) == 1
 
 
 def test_few_runs_decide_whether_something_fails_often() -> None:
-    assert [is_often(failed, tried) for failed, tried in ((3, 3), (0, 2), (2, 2), (1, 2), (2, 5))] == [
+    assert [is_frequent_failure(failed, tried) for failed, tried in ((3, 3), (0, 2), (2, 2), (1, 2), (2, 5))] == [
         *(True, False, None, None, False)
     ]
 
 
 def test_the_rarer_a_failure_the_more_runs_show_it() -> None:
     """All rates from 0 to 1 are as likely beforehand: after 8 failures in 8 runs, m passes in a row come in m! 9! / (9 + m)! of all cases."""
-    assert runs_to_show(8, 8) == 3
-    assert [runs_to_show(failed, 10) for failed in (10, 5, 1)] == [3, 10, 95]
+    assert runs_needed_to_reproduce(8, 8) == 3
+    assert [runs_needed_to_reproduce(failed, 10) for failed in (10, 5, 1)] == [3, 10, 95]

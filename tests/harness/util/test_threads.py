@@ -6,14 +6,14 @@ import threading
 import time
 from pathlib import Path
 
-from splitbrain.harness.util.threads import meet
+from splitbrain.harness.util.threads import wait_at_file_barrier
 
 
 def test_whoever_comes_first_waits_for_the_other(tmp_path: Path) -> None:
     files, left = (tmp_path / "a", tmp_path / "b"), dict[str, int]()
 
     def come(name: str, *places: Path) -> None:
-        assert meet(*places, seconds=60)
+        assert wait_at_file_barrier(*places, timeout_seconds=60)
         left[name] = time.time_ns()
 
     early = threading.Thread(target=come, args=("early", *files))
@@ -26,4 +26,4 @@ def test_whoever_comes_first_waits_for_the_other(tmp_path: Path) -> None:
 
 
 def test_who_waits_in_vain_goes_on_alone(tmp_path: Path) -> None:
-    assert not meet(tmp_path / "a", tmp_path / "b", seconds=0.05)
+    assert not wait_at_file_barrier(tmp_path / "a", tmp_path / "b", timeout_seconds=0.05)

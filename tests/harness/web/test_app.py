@@ -14,13 +14,13 @@ from pathlib import Path
 import httpx
 import msgspec
 import pytest
-from command_line import Splitbrain
-from recorded_run import write_run
-from served import served
 
-from splitbrain.harness.reports.report import write_report
-from splitbrain.harness.web.app import PAGE, site
-from splitbrain.harness.web.live_runs import Live
+from splitbrain.harness.reports.run_report import write_report
+from splitbrain.harness.web.app import RUNS_PER_PAGE, create_results_app
+from splitbrain.harness.web.live_runs import LiveRunIndex
+from tests.support.harness.cli import RunCli
+from tests.support.harness.sample_run_folder import write_run_folder
+from tests.support.harness.web_server import serve_in_thread
 
 HOSTILE = "<script>alert(1)</script>"
 
@@ -32,7 +32,7 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> Path:
         ("20261124T101500.000Z-local-current-7", False),
         ("20261124T101600.000Z-local-bug-7", True),
     ):
-        write_report(write_run(place / "runs" / name, violation=violation))
+        write_report(write_run_folder(place / "runs" / name, violation=violation))
     (place.parent / "secret.txt").write_text("nobody's business")
     (place / "out").symlink_to(place.parent)
     return place
@@ -40,7 +40,7 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def client(results: Path) -> Iterator[httpx.Client]:
-    with served(site(results)) as client:
+    with serve_in_thread(create_results_app(results)) as client:
         yield client
 
 
@@ -118,12 +118,12 @@ def test_what_is_under_way_comes_by_itself(client: httpx.Client) -> None:
 
 
 def test_a_page_of_somebody_else_cannot_ask_through_a_browser(results: Path) -> None:
-    with served(site(results), "elsewhere.example") as client:
+    with serve_in_thread(create_results_app(results), "elsewhere.example") as client:
         assert client.get("/runs.json").status_code == 400
 
 
 def test_others_need_the_token(results: Path) -> None:
-    with served(site(results, "a-token"), "elsewhere.example") as client:
+    with serve_in_thread(create_results_app(results, "a-token"), "elsewhere.example") as client:
         assert client.get("/").status_code == 401
         assert client.get("/?token=another").status_code == 401
         assert client.get("/runs.json", headers={"Authorization": "Bearer a-token"}).status_code == 200
@@ -137,21 +137,21 @@ def test_what_users_wrote_stays_text_and_what_is_damaged_hides_nothing(tmp_path:
     add_run(tmp_path, "20261124T101500.000Z-a", build=HOSTILE, reasons=[HOSTILE], outcome="violation")
     add_run(tmp_path, "20261124T101600.000Z-b")
     (tmp_path / "many" / "20261124T101600.000Z-b" / "run.json").write_text("{")
-    with served(site(tmp_path)) as client:
+    with serve_in_thread(create_results_app(tmp_path)) as client:
         page = client.get("/").text
     assert HOSTILE not in page
     assert "&lt;script&gt;alert(1)" in page
 
 
 def test_many_runs_come_page_by_page_and_only_what_changed_is_read_again(tmp_path: Path) -> None:
-    for number in range(PAGE + 20):
+    for number in range(RUNS_PER_PAGE + 20):
         add_run(tmp_path, f"20261124T{number:06}.000Z-x", seed=number)
-    with served(site(tmp_path)) as client:
-        assert client.get("/").text.count('class="outcome pass"') == PAGE
+    with serve_in_thread(create_results_app(tmp_path)) as client:
+        assert client.get("/").text.count('class="outcome pass"') == RUNS_PER_PAGE
         assert client.get("/?page=2").text.count('class="outcome pass"') == 20
-    shelf = Live(tmp_path)
-    before = shelf.entries()
-    assert all(now is then for now, then in zip(shelf.entries(), before, strict=True))
+    shelf = LiveRunIndex(tmp_path)
+    before = shelf.list_runs()
+    assert all(now is then for now, then in zip(shelf.list_runs(), before, strict=True))
 
 
 def test_a_run_under_way_is_told_and_one_that_was_killed_long_ago_is_not(tmp_path: Path) -> None:
@@ -161,11 +161,11 @@ def test_a_run_under_way_is_told_and_one_that_was_killed_long_ago_is_not(tmp_pat
     (folder / "history.jsonl").write_bytes(
         b"".join(msgspec.json.encode(line) + b"\n" for line in lines) + b'{"i": 4, "t'
     )
-    (told,) = Live(tmp_path).underway()
+    (told,) = LiveRunIndex(tmp_path).underway()
     assert told.says.endswith("events in 3 s") or told.says.endswith("events in 2 s")
     for path in (*folder.iterdir(), folder):
         os.utime(path, (time.time() - 3600,) * 2)
-    assert Live(tmp_path).underway() == []
+    assert LiveRunIndex(tmp_path).underway() == []
 
 
 @pytest.mark.parametrize(
@@ -177,20 +177,20 @@ def test_a_run_under_way_is_told_and_one_that_was_killed_long_ago_is_not(tmp_pat
 )
 def test_violations_are_grouped_by_what_they_have_in_common(tmp_path: Path, reason: str, kind: str) -> None:
     add_run(tmp_path, "20261124T101500.000Z-a", reasons=[reason], outcome="violation")
-    (entry,) = Live(tmp_path).entries()
+    (entry,) = LiveRunIndex(tmp_path).list_runs()
     assert entry.kind == kind
 
 
 def test_a_report_that_comes_after_its_run_is_linked(tmp_path: Path) -> None:
     """The list is looked at once a second, also between the end of a run and its report."""
     add_run(tmp_path, "20261124T101500.000Z-a")
-    shelf = Live(tmp_path)
-    assert [entry.link for entry in shelf.entries()] == [""]
+    shelf = LiveRunIndex(tmp_path)
+    assert [entry.link for entry in shelf.list_runs()] == [""]
     (tmp_path / "many" / "20261124T101500.000Z-a" / "report.html").write_text("here")
-    assert [entry.link for entry in shelf.entries()] == ["many/20261124T101500.000Z-a/report.html"]
+    assert [entry.link for entry in shelf.list_runs()] == ["many/20261124T101500.000Z-a/report.html"]
 
 
-def test_a_port_that_is_taken_is_said(tmp_path: Path, splitbrain: Splitbrain) -> None:
+def test_a_port_that_is_taken_is_said(tmp_path: Path, splitbrain: RunCli) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = str(other.getsockname()[1])
         for words in (("serve", "--out", str(tmp_path)), ("play",)):
@@ -199,7 +199,7 @@ def test_a_port_that_is_taken_is_said(tmp_path: Path, splitbrain: Splitbrain) ->
             assert "choose another --port" in refused.stderr
 
 
-def test_others_may_not_listen_in_without_a_token(tmp_path: Path, splitbrain: Splitbrain) -> None:
+def test_others_may_not_listen_in_without_a_token(tmp_path: Path, splitbrain: RunCli) -> None:
     refused = splitbrain("serve", "--out", str(tmp_path), "--host", "192.0.2.1")
     assert refused.returncode == 2
     assert "give a --token" in refused.stderr
@@ -214,7 +214,7 @@ def test_a_campaign_under_way_says_how_much_is_done(tmp_path: Path) -> None:
         ({"asked": 0, "ended": False, "seconds": 60}, "2 runs", 0.5),
     ):
         (folder / "campaign.json").write_bytes(msgspec.json.encode(facts))
-        shelf = Live(tmp_path)
+        shelf = LiveRunIndex(tmp_path)
         (told,) = shelf.underway()
         assert (told.name, told.says, told.share) == ("night-1", says, share)
         assert shelf.underway() == [told]
@@ -222,4 +222,4 @@ def test_a_campaign_under_way_says_how_much_is_done(tmp_path: Path) -> None:
         journal.write('{"at": 45.0}\n{"at": 5')  # the last line is still being written
     assert [(told.says, told.share) for told in shelf.underway()] == [("3 runs", 0.75)]
     (folder / "campaign.json").write_text('{"version": 1, "plans": [], "done": []}')
-    assert Live(tmp_path).underway() == []
+    assert LiveRunIndex(tmp_path).underway() == []

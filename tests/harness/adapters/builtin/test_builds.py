@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from docker.errors import APIError, ImageNotFound
 
-from splitbrain.harness.adapters import image as contained
+from splitbrain.harness.adapters import container_image as contained
 from splitbrain.harness.adapters.builtin import builds
 from splitbrain.harness.adapters.builtin.builds import ASKS_FOR_EVENTS, SPOKEN, resolve_build
 from splitbrain.harness.cluster import ClusterError
@@ -53,7 +53,7 @@ def tree(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return folder
 
 
-def call(build: builds.Build, *words: str, cwd: Path | None = None) -> str:
+def call(build: builds.NodeBuild, *words: str, cwd: Path | None = None) -> str:
     environment = {**os.environ, **build.env}
     return subprocess.run(
         [*build.argv, *words], env=environment, cwd=cwd, capture_output=True, text=True, check=True
@@ -224,7 +224,7 @@ class Engine:
 
 
 def answered(monkeypatch: pytest.MonkeyPatch, said: str) -> None:
-    contained.said_inside.cache_clear()
+    contained.run_in_system_image.cache_clear()
     monkeypatch.setattr(contained, "connect", lambda: Engine(said))
 
 

@@ -17,16 +17,16 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.adapters.api import Node, NotDone, Unreachable
-from splitbrain.harness.adapters.catalog import digest_of, find, make_ready
+from splitbrain.harness.adapters.catalog import compute_store_digest, find_adapter, prepare_adapter
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.adapters.maelstrom.adapter import Maelstrom, grid, plain
 from splitbrain.harness.adapters.maelstrom.node import Diary
-from splitbrain.harness.adapters.return_values import complaint, taken
+from splitbrain.harness.adapters.return_values import find_result_error, normalize_result
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.runner.run import run
+from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import Quiet
+from splitbrain.harness.util.progress import SilentProgress
 
 PROGRAM = Path(__file__).with_name("maelstrom_program.py")
 START_SECONDS = 30.0
@@ -238,10 +238,10 @@ def test_no_two_identifiers_are_alike_that_differ_in_json(make: Make) -> None:
     cluster = make("register", "answering", 1).wait()
     for identifier in (["n1", 5], 5.5, {"a": 1}):
         cluster.adapter.call(cluster.nodes[0], "write", value={"type": "generate_ok", "id": identifier})
-        assert not complaint("generate", cluster.adapter.generate(cluster.nodes[0], "ids"), None)
+        assert not find_result_error("generate", cluster.adapter.generate(cluster.nodes[0], "ids"), None)
     for answer, read in ((5, 5), ("5", "'5'"), (None, None), ([5], "[5]")):
         cluster.adapter.call(cluster.nodes[0], "write", value={"type": "read_ok", "value": answer})
-        assert taken("read", cluster.adapter.read(cluster.nodes[0], "r1"), None) == read
+        assert normalize_result("read", cluster.adapter.read(cluster.nodes[0], "r1"), None) == read
 
 
 @pytest.mark.parametrize(
@@ -346,29 +346,29 @@ def test_files_in_the_command_are_found_from_where_it_was_given(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "node.py").write_text("")
-    ready = make_ready("maelstrom:python3 node.py --fast", "current", {"cluster": "local"}, print)
-    assert ready.chosen.settings["words"] == ["python3", str(tmp_path / "node.py"), "--fast"]
-    assert (ready.offer.durable, ready.offer.leads) == (False, False)
+    ready = prepare_adapter("maelstrom:python3 node.py --fast", "current", {"cluster": "local"}, print)
+    assert ready.choice.settings["words"] == ["python3", str(tmp_path / "node.py"), "--fast"]
+    assert (ready.capabilities.durable, ready.capabilities.has_leader) == (False, False)
     for command, sentence in (("./node.py", "is not executable"), ("./nod", "does not exist")):
         with pytest.raises(ClusterError, match=sentence):
-            make_ready(f"maelstrom:{command}", "current", {"cluster": "local"}, print)
+            prepare_adapter(f"maelstrom:{command}", "current", {"cluster": "local"}, print)
     with pytest.raises(ClusterError, match="from 0 on, not -5"):
-        make_ready("maelstrom:python3 node.py", "current", {"cluster": "local", "latency": -5}, print)
+        prepare_adapter("maelstrom:python3 node.py", "current", {"cluster": "local", "latency": -5}, print)
     for text, sentence in (
         ("maelstrom", "starts a node: maelstrom:COMMAND"),
         ("maelstrom:'node", "No closing quotation"),
     ):
         with pytest.raises(UsageError, match=sentence):
-            find(text)
+            find_adapter(text)
 
 
 def test_a_campaign_knows_when_the_program_has_changed(tmp_path: Path) -> None:
     program = tmp_path / "node.py"
     program.write_text("1")
-    first = digest_of(f"maelstrom:python3 {program}", "current", "local", print)
-    assert digest_of(f"maelstrom:python3 {program} ", "current", "local", print) == first
+    first = compute_store_digest(f"maelstrom:python3 {program}", "current", "local", print)
+    assert compute_store_digest(f"maelstrom:python3 {program} ", "current", "local", print) == first
     program.write_text("2")
-    assert digest_of(f"maelstrom:python3 {program}", "current", "local", print) != first
+    assert compute_store_digest(f"maelstrom:python3 {program}", "current", "local", print) != first
 
 
 def test_what_nodes_say_to_each_other_may_have_any_form(tmp_path: Path) -> None:
@@ -438,7 +438,7 @@ def test_partitions_show_which_programs_are_wrong(workload: str, program: str, v
         system=f"maelstrom:{sys.executable} {PROGRAM} {program}",
         workloads=(workload,),
         promises="totally-available-read-committed" if program.startswith("available") else "linearizable",
-        given=("promises",),
+        explicit_fields=("promises",),
         faults=("partition",),
         nodes=3,
         seconds=10.0,
@@ -447,7 +447,7 @@ def test_partitions_show_which_programs_are_wrong(workload: str, program: str, v
         seed=1,
         out=str(tmp_path),
     )
-    record = run(plan, Quiet(), [])
+    record = run_plan(plan, SilentProgress(), [])
     found = json.loads((Path(record.run) / "checks" / f"{workload}.json").read_text())
     assert found["verdict"] == verdict, record.reasons
     assert (record.outcome == "violation") == (verdict == "invalid"), record.reasons

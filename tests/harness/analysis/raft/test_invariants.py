@@ -7,14 +7,14 @@ import time
 from pathlib import Path
 
 import pytest
-from share import seeds, some
 
-from splitbrain.harness.analysis.findings import Failure, failures_of
-from splitbrain.harness.analysis.raft.invariants import RaftCheck, judge_lines, lines_below
+from splitbrain.harness.analysis.findings import Failure, extract_failures
+from splitbrain.harness.analysis.raft.invariants import RaftCheck, check_raft_events, find_event_files
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import scenario_of
-from splitbrain.harness.sim.invariants.step import InvariantWatch
+from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
 from splitbrain.harness.sim.run import simulate
+from tests.support.sampling import seeds, some
 
 Told = dict[str, object]
 NODES = ("n1", "n2", "n3")
@@ -88,7 +88,7 @@ def judge(folder: Path, *told: tuple[str, Told], nodes: tuple[str, ...] = NODES)
             if who == node
         ]
         (folder / node / "events.jsonl").write_text("".join(line + "\n" for line in lines))
-    return judge_lines(lines_below(folder))
+    return check_raft_events(find_event_files(folder))
 
 
 # n1 is elected in term 1 by n2, and both have its first two entries.
@@ -264,8 +264,8 @@ def test_a_broken_invariant_is_named(what: str, tmp_path: Path) -> None:
     sentence, lines = WRONG[what]
     found = judge(tmp_path, *BEGINNING, *lines)
     assert found.verdict == "invalid"
-    assert sentence in found.broken
-    assert Failure("invariant", sentence.split(":")[0]) in failures_of(found.findings)
+    assert sentence in found.messages
+    assert Failure("invariant", sentence.split(":")[0]) in extract_failures(found.findings)
 
 
 RIGHT: dict[str, tuple[tuple[str, Told], ...]] = {
@@ -342,7 +342,7 @@ RIGHT: dict[str, tuple[tuple[str, Told], ...]] = {
 @pytest.mark.parametrize("what", RIGHT)
 def test_what_looks_wrong_and_is_not_breaks_nothing(what: str, tmp_path: Path) -> None:
     found = judge(tmp_path, *BEGINNING, *RIGHT[what])
-    assert (found.verdict, found.broken) == ("valid", [])
+    assert (found.verdict, found.messages) == ("valid", [])
     assert found.lines == len(BEGINNING) + len(RIGHT[what])
 
 
@@ -355,13 +355,13 @@ def test_the_first_index_at_which_committed_logs_differ_is_named(tmp_path: Path)
         ("n2", committed(4, 2, "xx")),
         ("n2", committed(3, 2, "yy")),
     )
-    assert found.broken[0] == "state-machine-safety: committed logs differ at index 3: n1 (cc) and n2 (yy)"
+    assert found.messages[0] == "state-machine-safety: committed logs differ at index 3: n1 (cc) and n2 (yy)"
 
 
 def test_a_node_that_commits_something_else_in_a_later_life_is_convicted_by_itself(tmp_path: Path) -> None:
     lines = [("n1", committed(1, 1, "aa")), ("n1", started()), ("n1", committed(1, 2, "bb"))]
     found = judge(tmp_path, *lines)
-    assert "state-machine-safety: committed logs differ at index 1: n1 (aa) and n1 (bb)" in found.broken
+    assert "state-machine-safety: committed logs differ at index 1: n1 (aa) and n1 (bb)" in found.messages
 
 
 def test_torn_and_strange_lines_are_passed_over(tmp_path: Path) -> None:
@@ -370,7 +370,7 @@ def test_torn_and_strange_lines_are_passed_over(tmp_path: Path) -> None:
         file.write(b'{"v":1,"kind":"committed","index":1,"dig\n\xff\x00"kind":"committed"\n')
         file.write(b'{"kind":"committed","index":"one","digest":"bb"}\n[]\n{"kind":"committed","index":1,"di')
     (tmp_path / "n4" / "events.jsonl").unlink()
-    found = judge_lines(lines_below(tmp_path))
+    found = check_raft_events(find_event_files(tmp_path))
     assert (found.commits, found.leaders) == (3, 1)
 
 
@@ -383,7 +383,7 @@ def test_what_an_older_build_does_not_tell_is_not_judged(tmp_path: Path) -> None
         lines += [(node, appended(1, term, term, f"{term}"))]
         lines += [(node, {"kind": "committed", "index": term, "term": term, "digest": f"{term}"})]
     lines += [("n2", {"kind": "vote-granted", "term": 3, "candidate": "n3"})]
-    assert judge(tmp_path, *lines).broken == []
+    assert judge(tmp_path, *lines).messages == []
 
 
 LATE: Told = {"kind": "events-late"}
@@ -402,20 +402,20 @@ def test_nobody_is_accused_by_lines_that_may_be_missing(tmp_path: Path, lines: l
     """The votes of n2 are not there: without the gap n1 would lead by a minority."""
     told = [("n1", started()), ("n1", stands(1)), *(("n2", line) for line in lines), ("n1", elected(1))]
     found = judge(tmp_path, *told)
-    assert found.gaps == (["n2"] if gap else [])
+    assert found.nodes_with_gaps == (["n2"] if gap else [])
     assert found.verdict == ("unknown" if gap else "invalid")
-    assert bool(found.broken) is not gap
+    assert bool(found.messages) is not gap
 
 
 def test_two_lines_that_contradict_each_other_convict_whatever_else_is_missing(tmp_path: Path) -> None:
     for name in ("elections", "commits"):
         (tmp_path / name).mkdir()
     found = judge(tmp_path / "elections", ("n1", elected(1)), ("n2", elected(1)), ("n3", LATE))
-    assert (found.verdict, found.gaps) == ("invalid", ["n3"])
-    assert [sentence.split(":")[0] for sentence in found.broken] == ["election-safety"]
+    assert (found.verdict, found.nodes_with_gaps) == ("invalid", ["n3"])
+    assert [sentence.split(":")[0] for sentence in found.messages] == ["election-safety"]
     told = ("n1", committed(1, 1, "aa")), ("n2", committed(1, 1, "bb")), ("n3", LATE)
     found = judge(tmp_path / "commits", *told)
-    assert "state-machine-safety: committed logs differ at index 1: n1 (aa) and n2 (bb)" in found.broken
+    assert "state-machine-safety: committed logs differ at index 1: n1 (aa) and n2 (bb)" in found.messages
 
 
 def test_a_long_run_is_judged_at_once(tmp_path: Path) -> None:
@@ -426,25 +426,25 @@ def test_a_long_run_is_judged_at_once(tmp_path: Path) -> None:
         lines += [(node, committed(index, 1, f"{index:016x}")) for node in NODES]
     began = time.process_time()
     found = judge(tmp_path, *lines)
-    assert (found.commits, found.broken) == (60_000, [])
+    assert (found.commits, found.messages) == (60_000, [])
     assert time.process_time() - began < 6.0
 
 
 # --- whole runs ---------------------------------------------------------------------------------------------------------
 
 
-class Blind(InvariantWatch):
+class Blind(InvariantChecker):
     """Sees nothing: what the nodes tell must convict them."""
 
-    def after(self, *_: object) -> None: ...
-    def crashed(self, *_: object) -> None: ...
-    def durable(self, *_: object) -> None: ...
-    def everything(self) -> None: ...
-    def left(self, *_: object) -> None: ...
-    def restarted(self, *_: object) -> None: ...
+    def on_step(self, *_: object) -> None: ...
+    def on_crash(self, *_: object) -> None: ...
+    def on_durable(self, *_: object) -> None: ...
+    def run_full_check(self) -> None: ...
+    def on_send(self, *_: object) -> None: ...
+    def on_restart(self, *_: object) -> None: ...
 
 
-def told_by_a_run(folder: Path, seed: int, build: str, watch: InvariantWatch | None = None) -> tuple[RaftCheck, bool]:
+def told_by_a_run(folder: Path, seed: int, build: str, watch: InvariantChecker | None = None) -> tuple[RaftCheck, bool]:
     """What the nodes of a chaotic run told, and whether its history is linearizable."""
     place = folder / f"{build}-{seed}".replace(":", "-")
 
@@ -453,8 +453,10 @@ def told_by_a_run(folder: Path, seed: int, build: str, watch: InvariantWatch | N
         (place / node / "events.jsonl").write_bytes(lines)
 
     plan = Plan(cluster="sim", faults=("chaos",), seed=seed, build=build)
-    done = simulate(scenario_of(plan), watch, keep=keep)
-    return judge_lines(lines_below(place)), not any(each.check == "history" for each in done.judgement.findings)
+    done = simulate(generate_scenario(plan), watch, save_events=keep)
+    return check_raft_events(find_event_files(place)), not any(
+        each.check == "history" for each in done.judgement.findings
+    )
 
 
 @pytest.mark.thorough
@@ -463,7 +465,7 @@ def test_nodes_that_keep_the_invariants_are_never_accused(tmp_path: Path) -> Non
     lines = 0
     for seed in seeds(1, 201):
         found, _ = told_by_a_run(tmp_path, seed, "current")
-        assert found.broken == [], seed
+        assert found.messages == [], seed
         lines += found.lines
     assert lines > some(100_000)
 
@@ -490,8 +492,8 @@ def test_bugs_that_clients_hardly_see_are_told_by_the_nodes(bug: str, tmp_path: 
     unseen = 0
     for seed in range(1, 101):
         found, linearizable = told_by_a_run(tmp_path, seed, f"bug:{bug}", Blind())
-        names |= {sentence.split(":")[0] for sentence in found.broken}
-        unseen += bool(found.broken) and linearizable
+        names |= {sentence.split(":")[0] for sentence in found.messages}
+        unseen += bool(found.messages) and linearizable
         if unseen >= 3 and CONVICTED[bug] in names:
             break
     assert CONVICTED[bug] in names

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.raft.consensus_properties import MINORITY_WRITE_RULE, evaluate_consensus_properties
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
-from splitbrain.harness.analysis.raft.properties import JUDGED, promises
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import NANOSECONDS, Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
@@ -44,17 +44,19 @@ def judged(
     observed = RunLog(
         plan=Plan(cluster="local"),
         schedule=(cut, *further),
-        families=("partition",),
-        calibration_end=SECOND,
-        faults_end=25 * SECOND,
-        progress=[FaultProgress("partition-1", phase, at * SECOND, {"edges": CUT}) for phase, at in steps],
-        ended=True,
+        fault_types=("partition",),
+        baseline_end_ns=SECOND,
+        faults_end_ns=25 * SECOND,
+        fault_steps=[FaultProgress("partition-1", phase, at * SECOND, {"edges": CUT}) for phase, at in steps],
+        completed=True,
         history=events,
         **final,
     )
     findings = [Finding("violation", "invariant", rule, evidence="n1 and n2 differ") for rule in broken]
     found = RaftCheck("valid", 1, leaders=2, commits=3, findings=findings)
-    return {each.name: each.holds for each in promises(observed, found, by_majority=by_majority)}
+    return {
+        each.name: each.holds for each in evaluate_consensus_properties(observed, found, requires_majority=by_majority)
+    }
 
 
 def test_a_run_in_which_all_is_well() -> None:
@@ -98,10 +100,12 @@ def test_an_update_is_acknowledged_without_a_majority(
     node: str, start: float, end: float, kind: str, holds: object
 ) -> None:
     events = history((node, "register", "write", 1, start, end, "ok"))
-    assert judged(events, kind)[JUDGED] is holds
+    assert judged(events, kind)[MINORITY_WRITE_RULE] is holds
     members = Fault("members-1", "members", "remove", ("one",), {"order": NODES}, 0, 1)
-    assert judged(events, kind, (members,))[JUDGED] is None  # it may be a majority now
-    assert judged(events, kind, by_majority=False)[JUDGED] is None  # a store with one primary for ever is right, too
+    assert judged(events, kind, (members,))[MINORITY_WRITE_RULE] is None  # it may be a majority now
+    assert (
+        judged(events, kind, by_majority=False)[MINORITY_WRITE_RULE] is None
+    )  # a store with one primary for ever is right, too
 
 
 def test_what_the_nodes_wrote_themselves_counts() -> None:

@@ -9,34 +9,46 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-import fake_cluster
 import msgspec
 import pandas as pd
 import pytest
-from command_line import Splitbrain
-from fake_cluster import FakeCluster, right_answer
 
-from splitbrain.harness.adapters.catalog import Adapter
-from splitbrain.harness.analysis.findings import INTERRUPTED
-from splitbrain.harness.campaigns.compare.metrics import FIGURES, Sample, _taken, _under_way, sample_of
+from splitbrain.harness.adapters.catalog import PreparedAdapter
+from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE
+from splitbrain.harness.campaigns.compare.metrics import (
+    METRICS,
+    RunMetrics,
+    _busy_time_ns,
+    _resource_use_per_operation,
+    measure_run,
+)
 from splitbrain.harness.campaigns.compare.result import (
     Comparison,
-    Pairs,
-    is_decided,
-    judge,
-    render_page,
-    render_table,
-    table_of,
+    PairedRuns,
+    analyze_comparison,
+    format_comparison_table,
+    is_comparison_decided,
+    render_comparison_markdown,
+    render_comparison_page,
 )
-from splitbrain.harness.campaigns.compare.run import Question, compare, limits_of, planned, turn_for
-from splitbrain.harness.cluster import Attempt, Request
+from splitbrain.harness.campaigns.compare.run import (
+    ComparisonSpec,
+    choose_turn_ms,
+    compare_builds,
+    parse_limits,
+    prepare_comparison_plan,
+)
+from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.commands import compare as compare_command
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.runner import setup
-from splitbrain.harness.runner.results import RunResult
-from splitbrain.harness.runner.run import run
+from splitbrain.harness.runner import cluster_lifecycle
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import Quiet, Watcher
+from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
+from tests.support.harness import fake_cluster
+from tests.support.harness.cli import RunCli
+from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
 STALE = "safety: register is not linearizable: a read saw 1"
 LOST = "safety: append is not linearizable: an element was lost"
@@ -70,21 +82,21 @@ def record(outcome: str, reason: str = "because", *, build: str = "current", see
     )
 
 
-def sample(outcome: str, reason: str = "because", *, seed: int = 1, latency: float = 2.0) -> Sample:
-    figures = {figure.key: 2.0 for figure in FIGURES}
+def sample(outcome: str, reason: str = "because", *, seed: int = 1, latency: float = 2.0) -> RunMetrics:
+    figures = {figure.key: 2.0 for figure in METRICS}
     figures |= {"availability": 0.75, "throughput": 0.3, "p50": latency, "p99": 3.0, "failover": 0.5}
-    return Sample(record(outcome, reason, seed=seed), figures)
+    return RunMetrics(record(outcome, reason, seed=seed), figures)
 
 
-def pairs_of(first: Sequence[Sample], second: Sequence[Sample]) -> Pairs:
-    return Pairs("current", BUG, [*(("a", each) for each in first), *(("b", each) for each in second)])
+def pairs_of(first: Sequence[RunMetrics], second: Sequence[RunMetrics]) -> PairedRuns:
+    return PairedRuns("current", BUG, [*(("a", each) for each in first), *(("b", each) for each in second)])
 
 
-def judged(first: Sequence[Sample], second: Sequence[Sample], tmp_path: Path, **limits: float) -> Comparison:
-    return judge(pairs_of(first, second), tmp_path, limits)
+def judged(first: Sequence[RunMetrics], second: Sequence[RunMetrics], tmp_path: Path, **limits: float) -> Comparison:
+    return analyze_comparison(pairs_of(first, second), tmp_path, limits)
 
 
-def slower(times: float, pairs: int = 10) -> tuple[list[Sample], list[Sample]]:
+def slower(times: float, pairs: int = 10) -> tuple[list[RunMetrics], list[RunMetrics]]:
     """B takes so many times as long as A, give or take a little."""
     first = [sample("pass", seed=seed, latency=2.0 + seed) for seed in range(pairs)]
     second = [sample("pass", seed=seed, latency=times * (2.0 + seed) * (1.01, 0.99)[seed % 2]) for seed in range(pairs)]
@@ -126,7 +138,7 @@ class TestTheOutcome:
         """Exit 1 if and only if B violates in a way that A does not; both violating is reported."""
         result = judged([sample(*first)], [sample(*second)], tmp_path)
         assert result.outcome == outcome
-        assert words in result.sentence
+        assert words in result.message
 
     def test_one_violation_among_many_runs_is_enough(self, tmp_path: Path) -> None:
         result = judged(
@@ -153,13 +165,13 @@ class TestTheOutcome:
             f"only {proved} of 5 pairs of runs were conclusive on both sides"
             f" (5 of 5 runs of current, {proved} of 5 of bug:no-dedup): too few to compare; one of the reasons: because"
         )
-        assert (result.sentence == told) == (outcome != "pass")
+        assert (result.message == told) == (outcome != "pass")
 
     def test_runs_of_different_seeds_are_no_pairs(self, tmp_path: Path) -> None:
         first = [sample("pass" if seed < 2 else "inconclusive", seed=seed) for seed in range(4)]
         second = [sample("inconclusive" if seed < 2 else "pass", seed=seed) for seed in range(4)]
         result = judged(first, second, tmp_path)
-        assert (result.outcome, result.sentence[:12]) == ("inconclusive", "only 0 of 4 ")
+        assert (result.outcome, result.message[:12]) == ("inconclusive", "only 0 of 4 ")
 
     def test_reasons_of_a_run_that_is_no_violation_break_no_promise(self, tmp_path: Path) -> None:
         assert judged([sample("pass")], [sample("pass", STALE)], tmp_path).broken_by_b == []
@@ -168,10 +180,10 @@ class TestTheOutcome:
         first = [sample("violation" if seed == 0 else "pass", STALE, seed=seed) for seed in range(20)]
         second = [sample("violation" if seed < 12 else "pass", STALE, seed=seed) for seed in range(20)]
         result = judged(first, second, tmp_path)
-        assert (result.outcome, "is worse" in result.sentence) == ("pass", True)
+        assert (result.outcome, "is worse" in result.message) == ("pass", True)
         assert (
             "current in 1 of 20 runs, bug:no-dedup in 12 of 20 runs, a difference that chance alone makes in 0.022 %"
-            in result.sentence
+            in result.message
         )
 
 
@@ -179,15 +191,15 @@ class TestTheFigures:
     def test_a_slower_build_is_told_and_is_no_violation(self, tmp_path: Path) -> None:
         result = judged(*slower(1.2), tmp_path)
         assert result.outcome == "pass"
-        assert "bug:no-dedup is worse" in result.sentence
-        assert "latency p50 is 1.2 times that of current [1.17, 1.23]; nothing else differs" in result.sentence
+        assert "bug:no-dedup is worse" in result.message
+        assert "latency p50 is 1.2 times that of current [1.17, 1.23]; nothing else differs" in result.message
 
     def test_equal_builds_differ_in_nothing_and_it_is_said_what_could_not_have_been_seen(self, tmp_path: Path) -> None:
         result = judged(*slower(1.0), tmp_path)
-        assert result.sentence.startswith(
+        assert result.message.startswith(
             "no difference: neither current nor bug:no-dedup had a violation; no figure differs; a "
         )
-        assert result.sentence.endswith("3.1 % in the median latency would not show")
+        assert result.message.endswith("3.1 % in the median latency would not show")
 
     @pytest.mark.parametrize(
         "times, pairs, outcome",
@@ -198,8 +210,8 @@ class TestTheFigures:
     ) -> None:
         result = judged(*slower(times, pairs), tmp_path, p50=0.2)
         assert result.outcome == outcome
-        assert ("beyond the limit: latency p50" in result.sentence) == (outcome == "violation")
-        assert ("more seeds are needed" in result.sentence) == (outcome == "inconclusive")
+        assert ("beyond the limit: latency p50" in result.message) == (outcome == "violation")
+        assert ("more seeds are needed" in result.message) == (outcome == "inconclusive")
 
     @pytest.mark.parametrize("cluster, differs", [("local", False), ("sim", True)])
     def test_real_pairs_that_agree_better_than_new_clusters_do_show_no_difference(
@@ -208,91 +220,98 @@ class TestTheFigures:
         first, second = slower(1.016, 8)
         for each in (*first, *second):
             each.record.cluster = cluster
-        assert judged(first, second, tmp_path).sentence.startswith("bug:no-dedup is worse") == differs
+        assert judged(first, second, tmp_path).message.startswith("bug:no-dedup is worse") == differs
 
     def test_many_pairs_show_a_small_difference_and_few_show_one_in_bytes(self, tmp_path: Path) -> None:
-        assert "latency p50 is 1.02 times" in judged(*slower(1.016, 60), tmp_path).sentence
+        assert "latency p50 is 1.02 times" in judged(*slower(1.016, 60), tmp_path).message
         first, second = slower(1.0, 8)
         for each in second:
-            each.figures["written"] *= 1.016
-        assert "written to disk per operation is 1.02 times" in judged(first, second, tmp_path).sentence
+            each.metrics["written"] *= 1.016
+        assert "written to disk per operation is 1.02 times" in judged(first, second, tmp_path).message
 
     def test_too_few_pairs_say_what_they_measured_and_that_it_proves_nothing(self, tmp_path: Path) -> None:
-        sentence = judge(pairs_of(*slower(3.4, 1)), tmp_path, {}, see=0.05).sentence
+        sentence = analyze_comparison(pairs_of(*slower(3.4, 1)), tmp_path, {}, target_difference=0.05).message
         assert sentence.startswith("no difference shown: ")
         assert sentence.endswith("the median latency was 3.43 times that of A, but it takes 8 pairs of runs to tell")
 
     def test_whole_hashes_stand_in_the_table_and_not_in_the_sentence(self, tmp_path: Path) -> None:
-        result = judge(Pairs("current", f"git:{'e6' * 20}", pairs_of(*slower(1.2)).runs), tmp_path, {})
-        assert result.sentence.startswith("B is worse: neither A nor B")
-        assert table_of(result)[0][2] == f"B: git:{'e6' * 20}"
+        result = analyze_comparison(
+            PairedRuns("current", f"git:{'e6' * 20}", pairs_of(*slower(1.2)).runs), tmp_path, {}
+        )
+        assert result.message.startswith("B is worse: neither A nor B")
+        assert format_comparison_table(result)[0][2] == f"B: git:{'e6' * 20}"
 
     def test_of_many_differences_the_sentence_tells_the_main_one_first(self, tmp_path: Path) -> None:
         first, second = slower(1.05)
         for each in second:
-            each.figures.update(dict.fromkeys(("reads", "updates", "p90", "cpu"), 3.0))
-        said = judged(first, second, tmp_path).sentence.split("; ")
+            each.metrics.update(dict.fromkeys(("reads", "updates", "p90", "cpu"), 3.0))
+        said = judged(first, second, tmp_path).message.split("; ")
         assert said[1] == "latency p50 is 1.05 times that of current [1.03, 1.07]"
         assert said[4] == "the table has 2 more differences"
 
     def test_it_says_how_much_longer_a_smaller_difference_takes(self, tmp_path: Path) -> None:
         pairs = pairs_of(*slower(1.0))
-        assert "would show after" not in judge(pairs, tmp_path, {}, see=0.05).sentence
-        needed = [int(judge(pairs, tmp_path, {}, see=see).sentence.rpartition("--seeds ")[2]) for see in (0.004, 0.002)]
+        assert "would show after" not in analyze_comparison(pairs, tmp_path, {}, target_difference=0.05).message
+        needed = [
+            int(analyze_comparison(pairs, tmp_path, {}, target_difference=see).message.rpartition("--seeds ")[2])
+            for see in (0.004, 0.002)
+        ]
         assert needed[0] > 10
         assert needed[1] == pytest.approx(4 * needed[0], rel=0.05)
 
     def test_the_first_words_say_no_more_than_was_shown(self, tmp_path: Path) -> None:
         first, second = slower(1.2)
-        assert judged(first, second, tmp_path).sentence.startswith("bug:no-dedup is worse: ")
-        assert judged(second, first, tmp_path).sentence.startswith("bug:no-dedup is better: ")
+        assert judged(first, second, tmp_path).message.startswith("bug:no-dedup is worse: ")
+        assert judged(second, first, tmp_path).message.startswith("bug:no-dedup is better: ")
         first[0] = sample("violation", STALE)
-        assert "is worse in one way and may be better in another: " in judged(first, second, tmp_path).sentence
+        assert "is worse in one way and may be better in another: " in judged(first, second, tmp_path).message
 
     def test_runs_that_answer_next_to_nothing_count(self, tmp_path: Path) -> None:
         """They have no figures, and a build that dies in half of its runs would look as good as another."""
         first, second = slower(1.0, 20)
         for each in second[:10]:
-            each.figures.update(availability=0.01, p50=900.0)
+            each.metrics.update(availability=0.01, p50=900.0)
         result = judged(first, second, tmp_path, p50=0.2)
-        assert (result.outcome, "is worse: " in result.sentence) == ("violation", True)
-        assert "current answered hardly anything in 0 of 20 runs, bug:no-dedup in 10 of 20" in result.sentence
+        assert (result.outcome, "is worse: " in result.message) == ("violation", True)
+        assert "current answered hardly anything in 0 of 20 runs, bug:no-dedup in 10 of 20" in result.message
         result = judged(first, [*second[:1], *second[10:], *first[11:]], tmp_path, p50=0.2)
-        assert (result.outcome, "limit of runs that answer" in result.sentence) == ("inconclusive", True)
+        assert (result.outcome, "limit of runs that answer" in result.message) == ("inconclusive", True)
 
     def test_a_limit_of_what_no_run_has_is_none(self, tmp_path: Path) -> None:
         first, second = slower(1.0)
         for each in (*first, *second):
-            each.figures["failover"] = math.nan
+            each.metrics["failover"] = math.nan
         assert judged(first, second, tmp_path, p50=0.2, failover=0.2).outcome == "pass"
         alone = judged(first, second, tmp_path, failover=0.2)
-        assert (alone.outcome, "no run has a figure for the limit of failover" in alone.sentence) == (
+        assert (alone.outcome, "no run has a figure for the limit of failover" in alone.message) == (
             "inconclusive",
             True,
         )
-        assert "the limit of failover" in judged(first, second, tmp_path, p50=0.2, failover=0.2).sentence
+        assert "the limit of failover" in judged(first, second, tmp_path, p50=0.2, failover=0.2).message
 
     def test_something_is_beyond_every_limit_of_nothing(self, tmp_path: Path) -> None:
         first, second = slower(1.0)
         for each in first:
-            each.figures["written"] = 0.0
+            each.metrics["written"] = 0.0
         assert judged(first, second, tmp_path, written=0.2).outcome == "violation"
         assert judged(second, first, tmp_path, written=0.2).outcome == "pass"
 
     def test_fewer_answers_are_worse(self, tmp_path: Path) -> None:
         first, second = ([sample("pass", seed=seed) for seed in range(10)] for _ in "ab")
         for number, each in enumerate(second):
-            each.figures["availability"] *= 0.8 + 0.001 * number
+            each.metrics["availability"] *= 0.8 + 0.001 * number
         result = judged(first, second, tmp_path, availability=0.1)
-        assert (result.outcome, "is worse" in result.sentence) == ("violation", True)
+        assert (result.outcome, "is worse" in result.message) == ("violation", True)
 
     def test_a_comparison_ends_when_what_matters_would_show_whether_the_builds_differ_or_not(self) -> None:
         for times in (1.0, 1.5):
-            assert is_decided(pairs_of(*slower(times)), {}, 0.05)
-            assert not is_decided(pairs_of(*slower(times)), {}, 0.005)
-            assert not is_decided(pairs_of(*slower(times, 7)), {}, 0.05), "few pairs may agree by chance"
-        assert is_decided(pairs_of(*slower(1.0)), {"p50": 0.05}, 0.05)
-        assert not is_decided(pairs_of(*slower(1.05)), {"p50": 0.05}, 0.05), "the limit is neither kept nor broken"
+            assert is_comparison_decided(pairs_of(*slower(times)), {}, 0.05)
+            assert not is_comparison_decided(pairs_of(*slower(times)), {}, 0.005)
+            assert not is_comparison_decided(pairs_of(*slower(times, 7)), {}, 0.05), "few pairs may agree by chance"
+        assert is_comparison_decided(pairs_of(*slower(1.0)), {"p50": 0.05}, 0.05)
+        assert not is_comparison_decided(pairs_of(*slower(1.05)), {"p50": 0.05}, 0.05), (
+            "the limit is neither kept nor broken"
+        )
 
 
 class TestTheTable:
@@ -300,19 +319,19 @@ class TestTheTable:
         first = [sample("pass", seed=seed, latency=2.0 + seed) for seed in range(4)]
         second = [sample("violation", STALE, seed=seed, latency=4.0 + 2 * seed) for seed in range(4)]
         result = judged(first, second, tmp_path)
-        rows = {row[0]: row[1:] for row in table_of(result)[1:]}
+        rows = {row[0]: row[1:] for row in format_comparison_table(result)[1:]}
         assert rows["runs"] == ("4", "4", "-", "")
         assert rows["violation (share of runs)"] == ("0  [0, 0.4899]", "1  [0.5101, 1]", "-", "")
         assert rows["availability (share of operations answered)"][0].startswith("0.75  [0.75, 0.75]")
         assert rows["latency p50 (ms)"][2] == "2  [1.882, 2.125]"
         assert rows["without an answered write after a killed leader, median (s)"][0].startswith("0.5")
-        text = render_table(result)
+        text = render_comparison_markdown(result)
         assert "| latency p99 (ms) |" in text
         assert text.count("| violation |") == 4
 
     def test_runs_without_tables_have_no_numbers_and_no_false_ones(self, tmp_path: Path) -> None:
-        empty = sample_of(record("infrastructure", "no port", run=str(tmp_path / "nowhere")), Plan())
-        rows = {row[0]: row[1:] for row in table_of(judged([empty], [sample("pass")], tmp_path))[1:]}
+        empty = measure_run(record("infrastructure", "no port", run=str(tmp_path / "nowhere")), Plan())
+        rows = {row[0]: row[1:] for row in format_comparison_table(judged([empty], [sample("pass")], tmp_path))[1:]}
         assert rows["latency p50 (ms)"] == ("-", "2", "-", "")
         assert rows["availability (share of operations answered)"][0] == "-"
 
@@ -342,8 +361,8 @@ class TestTheTable:
             for node in ("n1", "n2")
         ]
         (tmp_path / "cluster.jsonl").write_text("".join(json.dumps(line) + "\n" for line in lines))
-        seen = sample_of(record("pass", run=str(tmp_path)), Plan(seconds=10.0, side=side)).figures
-        assert seen.keys() == {figure.key for figure in FIGURES}
+        seen = measure_run(record("pass", run=str(tmp_path)), Plan(seconds=10.0, side=side)).metrics
+        assert seen.keys() == {figure.key for figure in METRICS}
         assert (seen["availability"], seen["failover"]) == (2 / 5 if side else 5 / 8, 0.7)
         assert (seen["reads"], seen["updates"]) == (reads, 8.0)
         assert seen["p50"] == pytest.approx(math.sqrt(reads * 8)), "neither reads nor updates decide alone"
@@ -356,30 +375,30 @@ def test_a_node_that_restarts_takes_nothing_back(tmp_path: Path) -> None:
     taken = [(1, 1.0), (2, 1.5), (3, 0.1), (4, 0.6)]
     lines = [{"t": at, "node": "n1", "kind": "resources", "cpu_seconds": cpu, "written_bytes": 0} for at, cpu in taken]
     (tmp_path / "cluster.jsonl").write_text("".join(json.dumps(line) + "\n" for line in lines))
-    assert _taken(tmp_path, pd.Series([2, 3]), 0, 5) == (pytest.approx(500), 0)
+    assert _resource_use_per_operation(tmp_path, pd.Series([2, 3]), 0, 5) == (pytest.approx(500), 0)
 
 
 def test_a_limit_for_all_figures_leaves_the_named_ones_alone() -> None:
-    limits = limits_of("p99=50%,10%")
+    limits = parse_limits("p99=50%,10%")
     assert (limits["p99"], limits["p50"]) == (0.5, 0.1)
 
 
 def test_throughput_counts_the_time_that_operations_took_of_the_next_turn() -> None:
     """Two rounds of 66 ms begin in a turn of 100 ms, as do two of 50 ms."""
     rounds = [(turn + at, turn + at + 66) for turn in (0, 200) for at in (0, 0, 66, 66)]
-    assert _under_way(pd.DataFrame(rounds, columns=["start", "end"])) == 4 * 66
+    assert _busy_time_ns(pd.DataFrame(rounds, columns=["start", "end"])) == 4 * 66
 
 
 @pytest.mark.parametrize(
     "latencies, turn", [((), 20), ((math.nan,), 20), ((2, 3, 90), 20), ((8, math.nan), 50), ((15,), 100), ((900,), 100)]
 )
 def test_a_slower_store_gets_longer_turns(latencies: tuple[float, ...], turn: int) -> None:
-    assert turn_for(Pairs("A", "B", [("a", sample("pass", latency=each)) for each in latencies])) == turn
+    assert choose_turn_ms(PairedRuns("A", "B", [("a", sample("pass", latency=each)) for each in latencies])) == turn
 
 
 def test_the_page_draws_one_line_a_figure(tmp_path: Path) -> None:
-    page = render_page(judged(*slower(1.2), tmp_path))
-    assert page.count("<svg viewBox") == len(FIGURES)
+    page = render_comparison_page(judged(*slower(1.2), tmp_path))
+    assert page.count("<svg viewBox") == len(METRICS)
     assert page.count('class="worse"') == 1, "the latency that is 1.2 times as long"
 
 
@@ -392,26 +411,26 @@ class Runs:
             workloads=("append",), faults=("kill",), seconds=10.0, rate=60.0, concurrency=5, out=str(tmp_path)
         )
 
-        def open_fake(adapter: Adapter, **_: Any) -> FakeCluster:
+        def open_fake(adapter: PreparedAdapter, **_: Any) -> FakeCluster:
             cluster = FakeCluster()
             count = itertools.count()
 
-            def forgetful(request: Request, state: dict[str, Any]) -> Attempt:
+            def forgetful(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
                 if request.f == "append" and next(count) % 50 == 49:
-                    return Attempt("n1", 200, body={"index": 1})
-                return right_answer(request, state)
+                    return OperationAttempt("n1", 200, body={"index": 1})
+                return correct_response(request, state)
 
-            if adapter.chosen.build == BUG:
-                cluster.answers = forgetful
+            if adapter.choice.build == BUG:
+                cluster.respond = forgetful
             return cluster
 
-        monkeypatch.setitem(setup.OPENERS, "local", open_fake)
+        monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", open_fake)
         monkeypatch.setattr(fake_cluster, "LATENCY", 40 * fake_cluster.MILLISECOND)  # clients that never rest ask often
 
-    def __call__(self, plan: Plan, progress: Watcher, argv: list[str] | None) -> RunResult:
+    def __call__(self, plan: Plan, progress: ProgressReporter, argv: list[str] | None) -> RunResult:
         if plan.seed >= self.interrupted:
-            return record("inconclusive", INTERRUPTED, build=plan.build, seed=plan.seed)
-        return run(plan, progress, argv)
+            return record("inconclusive", INTERRUPTED_MESSAGE, build=plan.build, seed=plan.seed)
+        return run_plan(plan, progress, argv)
 
 
 @pytest.fixture
@@ -422,7 +441,7 @@ def runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Runs:
 @pytest.mark.slow
 class TestWholeComparisons:
     def test_a_bug_against_the_right_build(self, runs: Runs) -> None:
-        result = compare(Question(runs.plan, "current", BUG, (1, 2)), Quiet(), runs)
+        result = compare_builds(ComparisonSpec(runs.plan, "current", BUG, (1, 2)), SilentProgress(), runs)
         assert [(each.build, each.seed) for each in result.runs] == [("current", 1), (BUG, 1), ("current", 2), (BUG, 2)]
         assert (result.outcome, result.same_schedules) == ("violation", True)
         turns = [json.loads(Path(each.run, "run.json").read_text())["plan"]["turn_ms"] for each in result.runs]
@@ -441,17 +460,17 @@ class TestWholeComparisons:
 
     @pytest.mark.thorough
     def test_a_build_against_itself(self, runs: Runs) -> None:
-        result = compare(Question(runs.plan, "current", "current", (1,)), Quiet(), runs)
+        result = compare_builds(ComparisonSpec(runs.plan, "current", "current", (1,)), SilentProgress(), runs)
         assert result.outcome == "pass"
-        assert result.sentence.startswith("no difference shown: neither A nor B had a violation; no figure differs; ")
+        assert result.message.startswith("no difference shown: neither A nor B had a violation; no figure differs; ")
 
     @pytest.mark.thorough
     def test_an_interrupted_comparison_tells_what_there_is(self, runs: Runs) -> None:
         runs.interrupted = 2
-        result = compare(Question(runs.plan, "current", BUG, (1, 2, 3)), Quiet(), runs)
+        result = compare_builds(ComparisonSpec(runs.plan, "current", BUG, (1, 2, 3)), SilentProgress(), runs)
         assert len(result.runs) == 4
         assert (result.interrupted, result.outcome) == (True, "violation")
-        assert result.sentence.endswith("; it was interrupted")
+        assert result.message.endswith("; it was interrupted")
 
 
 @pytest.mark.parametrize(
@@ -466,7 +485,7 @@ def test_what_cannot_be_compared_is_refused_before_anything_starts(
     runs: Runs, tmp_path: Path, a: str, b: str, seeds: tuple[int, ...], words: str
 ) -> None:
     with pytest.raises(UsageError, match=words):
-        compare(Question(runs.plan, a, b, seeds), Quiet(), runs)
+        compare_builds(ComparisonSpec(runs.plan, a, b, seeds), SilentProgress(), runs)
     assert list(tmp_path.iterdir()) == []
 
 
@@ -477,7 +496,7 @@ def test_a_slow_store_gets_more_time_for_its_faults(
     """In the six seconds that suffice for the built-in store, it would get no fault, and every run would be inconclusive."""
     (tmp_path / "slow.py").write_text(SLOW_STORE)
     plan = Plan(system=str(tmp_path / "slow.py"), seconds=asked, faults=faults)
-    assert planned(Question(plan, "current", "current"), Quiet()).seconds == seconds
+    assert prepare_comparison_plan(ComparisonSpec(plan, "current", "current"), SilentProgress()).seconds == seconds
 
 
 @pytest.mark.parametrize(
@@ -491,18 +510,18 @@ def test_a_slow_store_gets_more_time_for_its_faults(
     ],
 )
 def test_seeds_that_are_asked_for_are_all_run(
-    splitbrain: Splitbrain, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, options: str, *, early: bool, rate: float
+    splitbrain: RunCli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, options: str, *, early: bool, rate: float
 ) -> None:
     """Who asks for forty looks for a rare violation. Chaos has no turns from which a rate could follow."""
-    asked: list[Question] = []
+    asked: list[ComparisonSpec] = []
     found = judged([], [], tmp_path)
     monkeypatch.setattr(compare_command, "compare", lambda question, _: asked.append(question) or found)
     splitbrain("compare", "current", "current", *options.split())
-    assert (asked[0].early, asked[0].plan.rate) == (early, rate)
+    assert (asked[0].stop_early, asked[0].plan.rate) == (early, rate)
 
 
 @pytest.mark.parametrize("see", ["", "0%", "p99=5%", "little"])
-def test_a_difference_that_is_none_cannot_be_seen(splitbrain: Splitbrain, see: str) -> None:
+def test_a_difference_that_is_none_cannot_be_seen(splitbrain: RunCli, see: str) -> None:
     done = splitbrain("compare", "current", "current", "--see", see)
     assert (done.returncode, "--see must be a difference like 5%" in done.stderr) == (2, True)
 
@@ -513,7 +532,7 @@ def test_the_table_shows_builds_whole_however_narrow_the_screen(
     """Names of builds differ at their ends, which used to be cut off."""
     monkeypatch.setenv("COLUMNS", "60")
     build = "bug:read-without-quorum-and-more"
-    compare_command._tell(judge(Pairs("current", build, []), Path("/nowhere"), {}))
+    compare_command._tell(analyze_comparison(PairedRuns("current", build, []), Path("/nowhere"), {}))
     table = capsys.readouterr().out.partition("violation")[0]
     assert "and-more" in table
     assert "…" not in table

@@ -12,9 +12,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from splitbrain.harness.net.netns.bridge_network import table_of_cuts
 from splitbrain.harness.net.netns.links import Interfaces
-from splitbrain.harness.net.netns.network import table_of_cuts
-from splitbrain.harness.net.netns.nftables import PairTable, _counted, sweep_tables
+from splitbrain.harness.net.netns.nftables import PairTable, _counted, remove_orphaned_tables
 from splitbrain.harness.util.errors import HostError
 
 PREFIX = f"splitbrain-test-{os.getpid()}-"
@@ -96,7 +96,7 @@ def test_a_closed_table_is_gone_and_may_be_closed_again(table: PairTable) -> Non
 def test_tables_made_and_changed_by_many_at_once_do_not_disturb_each_other(table: PairTable) -> None:
     """Libnftables 1.0.6 aborted its process here: a listing is interrupted whenever somebody changes a table."""
     churn = f"""
-from splitbrain.harness.net.netns.network import table_of_cuts
+from splitbrain.harness.net.netns.bridge_network import table_of_cuts
 for _ in range(200):
     other = table_of_cuts({PREFIX + "churn"!r})
     other.add([({A!r}, {B!r})])
@@ -106,7 +106,7 @@ for _ in range(200):
         while other.poll() is None:
             table.add([(A, B), (B, C)])
             assert set(table.counted()) == {(A, B), (B, C)}
-            sweep_tables(f"{PREFIX}none", [])
+            remove_orphaned_tables(f"{PREFIX}none", [])
             table.take([(A, B), (B, C)])
     assert other.returncode == 0
 
@@ -115,7 +115,7 @@ def test_a_table_goes_with_its_owner_even_by_sigkill() -> None:
     """`flags owner` removes the table when its owner dies, even by kill -9."""
     name = f"{PREFIX}owned"
     program = f"""
-from splitbrain.harness.net.netns.network import table_of_cuts
+from splitbrain.harness.net.netns.bridge_network import table_of_cuts
 table = table_of_cuts({name!r})
 print("made", flush=True)
 input()
@@ -132,7 +132,7 @@ input()
         if not owner.stdout.readline():
             pytest.skip(owner.stderr.read().strip().splitlines()[-1])
         assert name in shown("tables")
-        assert sweep_tables(PREFIX, []) == []  # a living owner's table stays
+        assert remove_orphaned_tables(PREFIX, []) == []  # a living owner's table stays
         owner.send_signal(signal.SIGKILL)
         owner.wait()
     assert name not in shown("tables")
@@ -147,7 +147,7 @@ def test_tables_of_runs_that_are_gone_are_swept_and_others_stay() -> None:
         if made.returncode:
             pytest.skip(made.stderr.strip().splitlines()[0])
     try:
-        assert sweep_tables(PREFIX, ["there"]) == [f"table bridge {PREFIX}gone"]
+        assert remove_orphaned_tables(PREFIX, ["there"]) == [f"table bridge {PREFIX}gone"]
         assert names[1] in shown("tables")
     finally:
         subprocess.run(["nft", "delete", "table", "bridge", names[1]], check=True)

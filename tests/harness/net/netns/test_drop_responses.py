@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.net.interface import FIRST_HOME, FIRST_NODE, Process
-from splitbrain.harness.net.local import LocalNetwork, NamespaceNetwork, RedirectedNetwork
+from splitbrain.harness.net.interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET, ProcessHandle
+from splitbrain.harness.net.local_network import LocalNetwork, NamespaceNetwork, ProxyNetwork
 from splitbrain.harness.util.errors import HostError
 
 PATIENCE = 20.0
@@ -45,11 +45,11 @@ class Talk:
         self._folder = folder
         with (folder / "ground.log").open("wb") as errors:
             self.lab = opened(errors, lambda error: None)
-        self.node, self.home = self.lab.address(FIRST_NODE), self.lab.address(FIRST_HOME)
+        self.node, self.home = self.lab.address(FIRST_NODE_OCTET), self.lab.address(FIRST_CLIENT_OCTET)
         self.start("node", self.node, ANSWERING, self.node)
         until(lambda: self.says("node"))
 
-    def start(self, name: str, address: str, program: str, *words: str) -> Process:
+    def start(self, name: str, address: str, program: str, *words: str) -> ProcessHandle:
         with (self._folder / name).open("ab") as output, open(os.devnull, "rb") as nothing:
             streams = (nothing.fileno(), output.fileno(), output.fileno())
             return self.lab.start(
@@ -70,7 +70,7 @@ def until(holds: Callable[[], object]) -> None:
         time.sleep(0.01)
 
 
-@pytest.fixture(params=[NamespaceNetwork, RedirectedNetwork])
+@pytest.fixture(params=[NamespaceNetwork, ProxyNetwork])
 def talk(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Talk]:
     try:
         made = Talk(tmp_path, request.param)
@@ -101,7 +101,7 @@ def test_a_connection_that_breaks_is_heard_of_though_its_answer_is_lost(talk: Ta
 
 
 def test_other_pairs_are_not_concerned(talk: Talk) -> None:
-    talk.lab.network.mute([(talk.node, talk.lab.address(FIRST_HOME + 1))], 0)
+    talk.lab.network.mute([(talk.node, talk.lab.address(FIRST_CLIENT_OCTET + 1))], 0)
     talk.ask("third")
     until(lambda: talk.says("third") == ["opened", "heard third"])
     assert list(talk.lab.network.unmute().values()) == [0]

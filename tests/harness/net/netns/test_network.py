@@ -11,7 +11,7 @@ import pytest
 PROGRAM = """
 import json, os, sys, time
 from splitbrain.harness.util.errors import HostError
-from splitbrain.harness.net.netns.network import HostNetwork
+from splitbrain.harness.net.netns.bridge_network import HostNetwork
 from splitbrain.harness.net.netns.links import Interfaces
 from splitbrain.harness.net.netns.unshare import isolate
 from splitbrain.harness.process.setns import new_network, within

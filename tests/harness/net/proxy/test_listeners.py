@@ -12,7 +12,7 @@ from typing import TypeVar
 
 import pytest
 
-from splitbrain.harness.net.proxy.listeners import Relays
+from splitbrain.harness.net.proxy.relays import Relays
 from splitbrain.harness.process.event_loop import EventLoop
 
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")  # relays are open until their process ends
@@ -54,8 +54,8 @@ class Site:
 
     def take_turns(self, seconds: float) -> None:
         over: list[str] = []
-        self.turns.later(seconds, partial(over.append, "over"))
-        self.turns.run(partial(len, over))
+        self.turns.call_later(seconds, partial(over.append, "over"))
+        self.turns.run_until(partial(len, over))
 
     def until_connected(self, caller: Caller) -> None:
         end = time.monotonic() + PATIENCE

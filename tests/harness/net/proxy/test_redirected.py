@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.containers.client import labels_of
-from splitbrain.harness.containers.node_image import ROOT, ensure_image
-from splitbrain.harness.net.interface import FIRST_HOME, FIRST_NODE
-from splitbrain.harness.net.local import ProcessInNetwork, RedirectedNetwork
+from splitbrain.harness.containers.docker_engine import labels_for_run
+from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_image
+from splitbrain.harness.net.interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
+from splitbrain.harness.net.local_network import NetworkProcessHandle, ProxyNetwork
 from splitbrain.harness.process import tree
 from splitbrain.harness.util.errors import HostError
 
@@ -33,17 +33,17 @@ class Site:
         self.folder = folder
         self.broken: list[BaseException] = []
         with (folder / "relays.log").open("wb") as errors:
-            self.ground: RedirectedNetwork = RedirectedNetwork(errors, self.broken.append)
+            self.ground: ProxyNetwork = ProxyNetwork(errors, self.broken.append)
         self.network = self.ground.network
-        self.one, self.two = (self.ground.address(FIRST_NODE + place) for place in range(2))
+        self.one, self.two = (self.ground.address(FIRST_NODE_OCTET + place) for place in range(2))
 
-    def start(self, address: str, command: Sequence[str], output: str = "") -> ProcessInNetwork:
+    def start(self, address: str, command: Sequence[str], output: str = "") -> NetworkProcessHandle:
         """`output` is the name of a file for what it writes."""
         with open(self.folder / output if output else os.devnull, "ab") as written, open(os.devnull, "rb") as nothing:
             streams = (nothing.fileno(), written.fileno(), written.fileno())
             return self.ground.start(address, command, os.environ, self.folder, streams)
 
-    def python(self, address: str, program: str, output: str = "") -> ProcessInNetwork:
+    def python(self, address: str, program: str, output: str = "") -> NetworkProcessHandle:
         return self.start(address, [sys.executable, "-I", "-S", "-c", program, self.one, self.two], output)
 
     def said(self, output: str) -> list[str]:
@@ -101,15 +101,15 @@ def test_a_connection_is_silent_while_it_is_cut_and_misses_nothing_after_the_hea
     until(lambda: len(site.said("client")) > 10)
     assert site.said("server")[1:] == [f"from {site.one}"]
     both = [(site.one, site.two), (site.two, site.one)]
-    assert site.network.passing(both) == dict.fromkeys(both, True)
-    site.network.cut(both)
-    assert site.network.passing(both) == dict.fromkeys(both, False)
-    assert all(site.network.dropped().values())
+    assert site.network.probe_reachability(both) == dict.fromkeys(both, True)
+    site.network.install_partition(both)
+    assert site.network.probe_reachability(both) == dict.fromkeys(both, False)
+    assert all(site.network.dropped_packet_counts().values())
     during = len(site.said("client"))
-    assert site.network.passing(both) == dict.fromkeys(both, False)
+    assert site.network.probe_reachability(both) == dict.fromkeys(both, False)
     assert len(site.said("client")) == during
-    site.network.heal(both)
-    assert site.network.dropped() == {}
+    site.network.heal_partition(both)
+    assert site.network.dropped_packet_counts() == {}
     until(lambda: len(site.said("client")) > during + 10)
     assert site.said("client") == [str(number) for number in range(len(site.said("client")))]
 
@@ -139,14 +139,14 @@ def test_one_direction_can_be_cut(site: Site) -> None:
     site.serve(CHAT, "server")
     site.start(site.one, [sys.executable, "-I", "-S", "-c", CHAT, site.one, site.two, "dial"], "client")
     until(lambda: len(site.said("client")) > 10 and len(site.said("server")) > 10)
-    site.network.cut([(site.one, site.two)])
+    site.network.install_partition([(site.one, site.two)])
     pairs = [(site.one, site.two), (site.two, site.one)]
-    assert site.network.passing(pairs) == {pairs[0]: False, pairs[1]: True}
+    assert site.network.probe_reachability(pairs) == {pairs[0]: False, pairs[1]: True}
     server, client = len(site.said("server")), len(site.said("client"))
     until(lambda: len(site.said("client")) > client + 10)
     assert len(site.said("server")) == server
-    assert site.network.connects(*pairs[1], PORT) is False  # its answer would not arrive
-    site.network.heal([(site.one, site.two)])
+    assert site.network.can_connect(*pairs[1], PORT) is False  # its answer would not arrive
+    site.network.heal_partition([(site.one, site.two)])
     until(lambda: len(site.said("server")) > server + 10)
 
 
@@ -165,26 +165,26 @@ else:
 
 def test_who_connects_gets_no_answer_during_a_cut_and_one_after_the_heal(site: Site) -> None:
     site.serve(ECHO, "server")
-    assert site.network.connects(site.one, site.two, PORT) is None  # nothing is at the first address yet
-    site.network.cut([(site.two, site.one)])
+    assert site.network.can_connect(site.one, site.two, PORT) is None  # nothing is at the first address yet
+    site.network.install_partition([(site.two, site.one)])
     client = site.python(site.one, DIAL, "client")
-    until(lambda: site.network.dropped()[site.two, site.one])
-    assert site.network.connects(site.one, site.two, PORT) is False
+    until(lambda: site.network.dropped_packet_counts()[site.two, site.one])
+    assert site.network.can_connect(site.one, site.two, PORT) is False
     assert site.said("client") == ["dials"]
     assert site.said("server") == ["listening"]
-    site.network.heal([(site.two, site.one)])
+    site.network.heal_partition([(site.two, site.one)])
     assert client.wait(PATIENCE) == 0
     assert site.said("client") == ["dials", "hello"]
-    assert site.network.connects(site.one, site.two, PORT) is True
+    assert site.network.can_connect(site.one, site.two, PORT) is True
 
 
 def test_a_port_on_which_nobody_listens_refuses(site: Site) -> None:
     assert site.python(site.one, DIAL, "client").wait(PATIENCE) == 0
     assert site.said("client") == ["dials", "Connection refused"]
     site.start(site.two, ["true"])
-    assert site.network.connects(site.one, site.two, PORT) is False
+    assert site.network.can_connect(site.one, site.two, PORT) is False
     site.serve(ECHO, "server")  # and a relay that has refused once does not go on with it
-    assert site.network.connects(site.one, site.two, PORT) is True
+    assert site.network.can_connect(site.one, site.two, PORT) is True
 
 
 AGAIN = f"""
@@ -212,18 +212,18 @@ def test_delays_count_in_each_direction(site: Site) -> None:
     site.python(site.one, COUNT, "client")
     until(lambda: site.said("client"))
     there, back = (site.one, site.two), (site.two, site.one)
-    site.network.spoil([there], {"delay": 0.03, "jitter": 0.01})
-    site.network.spoil([there, back], {"delay": 0.02, "jitter": 0})
-    took = site.network.times([there, back], PATIENCE)
+    site.network.add_impairment([there], {"delay": 0.03, "jitter": 0.01})
+    site.network.add_impairment([there, back], {"delay": 0.02, "jitter": 0})
+    took = site.network.probe_latencies_ms([there, back], PATIENCE)
     assert took[there] >= 50
     assert took[back] >= 20
-    assert site.network.passing([there, back]) == {there: True, back: True}
+    assert site.network.probe_reachability([there, back]) == {there: True, back: True}
     began, before = time.monotonic(), len(site.said("client"))
     until(lambda: len(site.said("client")) > before + 4)
     assert time.monotonic() - began > 3 * 0.07
-    site.network.mend([there], {"delay": 0.03, "jitter": 0.01})
-    site.network.mend([there, back], {"delay": 0.02, "jitter": 0})
-    assert min(site.network.times([there], PATIENCE)[there] for _ in range(5)) < 20
+    site.network.remove_impairment([there], {"delay": 0.03, "jitter": 0.01})
+    site.network.remove_impairment([there, back], {"delay": 0.02, "jitter": 0})
+    assert min(site.network.probe_latencies_ms([there], PATIENCE)[there] for _ in range(5)) < 20
 
 
 SELF = f"""
@@ -289,19 +289,19 @@ def test_two_grounds_do_not_meet(site: Site, tmp_path: Path) -> None:
         for each in (site, other):
             each.serve(ECHO, "server")
             each.start(each.one, ["true"])
-        site.network.cut([(site.one, site.two)])
-        assert site.network.connects(site.one, site.two, PORT) is False
-        assert other.network.connects(other.one, other.two, PORT) is True
+        site.network.install_partition([(site.one, site.two)])
+        assert site.network.can_connect(site.one, site.two, PORT) is False
+        assert other.network.can_connect(other.one, other.two, PORT) is True
     finally:
         other.ground.close()
 
 
 def test_probes_say_nothing_of_an_address_where_nothing_was_started(site: Site) -> None:
-    home = site.ground.address(FIRST_HOME)
+    home = site.ground.address(FIRST_CLIENT_OCTET)
     site.start(site.one, ["true"])
-    assert site.network.passing([(site.one, home), (home, site.one)]) == {}
+    assert site.network.probe_reachability([(site.one, home), (home, site.one)]) == {}
     site.start(home, ["true"])
-    assert site.network.passing([(site.one, home)]) == {(site.one, home): True}
+    assert site.network.probe_reachability([(site.one, home)]) == {(site.one, home): True}
 
 
 def test_exit_statuses_and_signals(site: Site) -> None:
@@ -312,7 +312,7 @@ def test_exit_statuses_and_signals(site: Site) -> None:
     assert os.getsid(child) == group.pid
     assert group.poll() is None
     assert group.wait(0.01) is None
-    tree.send(group.pid, signal.SIGKILL)
+    tree.signal_tree(group.pid, signal.SIGKILL)
     assert group.wait(PATIENCE) == group.poll() == -9
     until(lambda: not is_there(child))
 
@@ -323,7 +323,7 @@ def test_a_signal_reaches_what_has_left_the_group(site: Site) -> None:
     until(lambda: site.said("grandchild"))
     child = int(site.said("grandchild")[0])
     assert os.getsid(child) != group.pid
-    tree.send(group.pid, signal.SIGKILL)
+    tree.signal_tree(group.pid, signal.SIGKILL)
     assert group.wait(PATIENCE) == -9
     until(lambda: not is_there(child))
 
@@ -392,7 +392,7 @@ def test_the_death_of_relays_that_had_stopped_is_heard_of(tmp_path: Path) -> Non
     relays = parent_of(sleeping.pid)
     os.kill(relays, signal.SIGSTOP)
     with ThreadPoolExecutor(1) as pool:
-        cut = pool.submit(site.network.cut, [(site.one, site.two)])
+        cut = pool.submit(site.network.install_partition, [(site.one, site.two)])
         until(lambda: Path(f"/proc/{relays}/stat").read_text().rpartition(")")[2].split()[0] == "T")
         time.sleep(0.1)  # for the call to be sent
         os.kill(relays, signal.SIGKILL)
@@ -404,7 +404,7 @@ def test_the_death_of_relays_that_had_stopped_is_heard_of(tmp_path: Path) -> Non
 
 NESTED = """
 import sys
-from splitbrain.harness.net.local import RedirectedNetwork
+from splitbrain.harness.net.local_network import RedirectedNetwork
 RedirectedNetwork(sys.stderr.buffer, print)
 """
 
@@ -422,7 +422,7 @@ def test_a_kernel_that_refuses_is_quoted(site: Site) -> None:
 HARNESS = f"""
 import os, sys
 from pathlib import Path
-from splitbrain.harness.net.local import RedirectedNetwork
+from splitbrain.harness.net.local_network import RedirectedNetwork
 ground = RedirectedNetwork(sys.stderr.buffer, print)
 one, two = ground.address(11), ground.address(12)
 null = os.open(os.devnull, os.O_RDWR)
@@ -458,7 +458,7 @@ def test_nothing_is_left_of_a_harness_that_was_killed() -> None:
 IN_CONTAINER = f"""
 import os, sys, time
 from pathlib import Path
-from splitbrain.harness.net.local import RedirectedNetwork
+from splitbrain.harness.net.local_network import RedirectedNetwork
 broken = []
 ground = RedirectedNetwork(sys.stderr.buffer, broken.append)
 one, two = ground.address(11), ground.address(12)
@@ -491,13 +491,13 @@ ground.close()
 @pytest.mark.parametrize("user", ["0:0", "65534:65534"])
 def test_a_default_container_can_do_all_this(engine: Any, user: str) -> None:
     said = engine.containers.run(
-        ensure_image(ROOT, print, engine),
+        ensure_node_image(PROJECT_ROOT, print, engine),
         ["-P", "-c", IN_CONTAINER],
         entrypoint="python3",
         user=user,
         environment={"PYTHONPATH": "/splitbrain/libraries:/beside", "XDG_CACHE_HOME": "/tmp"},
-        volumes={str(ROOT / "harness"): {"bind": "/beside/splitbrain/harness", "mode": "ro"}},
-        labels=labels_of("test"),
+        volumes={str(PROJECT_ROOT / "harness"): {"bind": "/beside/splitbrain/harness", "mode": "ro"}},
+        labels=labels_for_run("test"),
         remove=True,
         stderr=True,
     )

@@ -35,7 +35,7 @@ class Wire:
     def until(self, holds: Callable[[], object]) -> None:
         """Takes turns until something holds."""
         late: list[str] = []
-        timer = self.turns.later(PATIENCE, lambda: late.append("late"))
+        timer = self.turns.call_later(PATIENCE, lambda: late.append("late"))
         while not late and not holds():
             self.settle(1)
         timer.cancel()
@@ -45,8 +45,8 @@ class Wire:
         """Lets happen what can happen now."""
         for _ in range(turns):
             taken: list[str] = []
-            self.turns.later(0.001, partial(taken.append, "turn"))
-            self.turns.run(partial(len, taken))
+            self.turns.call_later(0.001, partial(taken.append, "turn"))
+            self.turns.run_until(partial(len, taken))
 
     def hears(self, at: socket.socket, count: int) -> bytes:
         """Exactly so many bytes."""

@@ -17,7 +17,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from splitbrain.harness.sim.env.disk import SECTOR, Damage, PowerCut, SimulatedFiles
+from splitbrain.harness.sim.env.file_system import SECTOR, PowerCut, PowerCutDamage, SimulatedFiles
 from splitbrain.raftnode.messages import Entry, HardState, Identity, Persist, Put
 from splitbrain.raftnode.storage import (
     DURABLE,
@@ -66,7 +66,7 @@ def recovered(files: SimulatedFiles) -> int:
 def crashed(files: SimulatedFiles, seed: object) -> SimulatedFiles:
     """The disk as one power cut at this moment leaves it; the moment itself can be tried again."""
     after = copy.deepcopy(files)
-    after.crash(Random(f"{seed}"))
+    after.cut_power(Random(f"{seed}"))
     return after
 
 
@@ -184,7 +184,7 @@ def test_kill_9_loses_nothing_and_lets_go_of_locks_and_handles() -> None:
     files.lock("lock")
     with pytest.raises(BlockingIOError):
         files.lock("lock")
-    files.kill()
+    files.on_process_killed()
     assert files.read("f") == b"oldnew"
     files.lock("lock")
     with pytest.raises(OSError, match="Bad file descriptor"):
@@ -197,14 +197,14 @@ def test_a_power_cut_lets_go_of_locks_and_handles_and_says_what_it_took() -> Non
     files.lock("lock")
     for _ in range(40):
         files.append(handle, bytes([1]) * 2000)
-    damage = files.crash(Random("seed"))
+    damage = files.cut_power(Random("seed"))
     assert min(damage.survived, damage.vanished, damage.grown, damage.torn) > 0
     assert damage.survived + damage.vanished + damage.grown + damage.torn == 40
     files.lock("lock")
     with pytest.raises(OSError, match="Bad file descriptor"):
         files.sync(handle)
     files.sync_directory("")
-    assert files.crash(Random("again")) == Damage(), "nothing was left to lose"
+    assert files.cut_power(Random("again")) == PowerCutDamage(), "nothing was left to lose"
 
 
 def test_what_is_lost_depends_on_the_random_that_was_passed_alone() -> None:
@@ -220,7 +220,7 @@ def test_what_is_lost_depends_on_the_random_that_was_passed_alone() -> None:
 
 def test_a_power_cut_while_a_sync_runs_finds_it_pending_and_one_after_it_does_not() -> None:
     files, handle = file_of(b"old")
-    files.instant = False
+    files.syncs_instantly = False
     files.append(handle, b"new")
     files.sync(handle)
     assert b"old" in outcomes(files)
@@ -231,7 +231,7 @@ def test_a_power_cut_while_a_sync_runs_finds_it_pending_and_one_after_it_does_no
 def test_who_goes_on_has_seen_the_sync_end_so_no_order_is_lost_in_a_sequence() -> None:
     """Write, sync, rename, sync the directory, all at one moment: old or new, never a part, though only the last takes time."""
     files, _ = file_of(b"old")
-    files.instant = False
+    files.syncs_instantly = False
     other = files.open("f.new")
     files.append(other, b"new")
     files.sync(other)
@@ -245,11 +245,11 @@ def test_who_goes_on_has_seen_the_sync_end_so_no_order_is_lost_in_a_sequence() -
 def test_the_life_after_a_crash_starts_with_syncs_that_complete_at_once() -> None:
     """Recovery is one event in a simulation; a power cut within it is asked for by `cut_after`."""
     files, _ = file_of(b"")
-    for end in (files.kill, lambda: files.crash(Random("seed"))):
-        files.instant, files.cut_after = False, 100
+    for end in (files.on_process_killed, lambda: files.cut_power(Random("seed"))):
+        files.syncs_instantly, files.operations_until_power_cut = False, 100
         end()
-        assert files.instant
-        assert files.cut_after is None
+        assert files.syncs_instantly
+        assert files.operations_until_power_cut is None
 
 
 # --- against a reference ---------------------------------------------------------------------------------------------
@@ -301,7 +301,7 @@ OPERATIONS = st.one_of(
 
 
 @settings(max_examples=300, deadline=None)
-@given(st.lists(OPERATIONS, max_size=25))
+@given(st.keys_hold_lists(OPERATIONS, max_size=25))
 def test_any_sequence_of_operations_reads_as_the_reference_does_and_loses_no_more(
     operations: list[tuple[str, object]],
 ) -> None:
@@ -318,7 +318,7 @@ def test_any_sequence_of_operations_reads_as_the_reference_does_and_loses_no_mor
             files.sync(handle)
             reference.sync()
         else:
-            files.kill() if name == "kill" else files.crash(Random(f"{value}"))
+            files.on_process_killed() if name == "kill" else files.cut_power(Random(f"{value}"))
             image = files.read("f")
             assert reference.allows(image) if name == "crash" else image == reference.cached
             if name == "crash":
@@ -326,7 +326,7 @@ def test_any_sequence_of_operations_reads_as_the_reference_does_and_loses_no_mor
             handle = files.open("f")
         assert files.read("f") == reference.cached
     files.sync(handle)
-    files.crash(Random("last"))
+    files.cut_power(Random("last"))
     assert files.read("f") == reference.cached
 
 
@@ -344,7 +344,7 @@ def lives_of(files: SimulatedFiles) -> Iterator[int]:
 
 def promised_at(files: SimulatedFiles, operations: int) -> int | None:
     """Cuts the power after so many operations; what the node had promised until then, None if it finished before."""
-    files.cut_after = operations
+    files.operations_until_power_cut = operations
     promised = 0
     try:
         for promised in lives_of(files):  # noqa: B007 - the last one is asked for
@@ -369,7 +369,7 @@ def test_after_a_power_cut_at_any_operation_the_storage_finds_all_that_it_promis
 
 
 @settings(max_examples=150, deadline=None)
-@given(st.lists(st.tuples(st.integers(0, 30), st.integers(0, 1000), st.booleans()), min_size=1, max_size=6))
+@given(st.keys_hold_lists(st.tuples(st.integers(0, 30), st.integers(0, 1000), st.booleans()), min_size=1, max_size=6))
 def test_a_node_that_is_killed_again_and_again_also_while_it_recovers_keeps_its_promises(
     ends: list[tuple[int, int, bool]],
 ) -> None:
@@ -377,7 +377,7 @@ def test_a_node_that_is_killed_again_and_again_also_while_it_recovers_keeps_its_
     files = SimulatedFiles()
     promised = 0
     for operations, seed, power in ends:
-        files.cut_after = operations
+        files.operations_until_power_cut = operations
         try:
             log, found = opened(files)
             count = STATES.index((found.hard_state, found.entries))
@@ -388,7 +388,7 @@ def test_a_node_that_is_killed_again_and_again_also_while_it_recovers_keeps_its_
                 promised += 1
         except PowerCut:
             pass
-        files.crash(Random(f"{seed}")) if power else files.kill()
+        files.cut_power(Random(f"{seed}")) if power else files.on_process_killed()
     assert recovered(files) >= promised
 
 
@@ -397,10 +397,10 @@ def test_what_recovery_reads_it_makes_durable_before_it_counts_on_it() -> None:
     so no power cut may take it from then on.
     """
     files, log = written(1)
-    files.instant = False
+    files.syncs_instantly = False
     log.write(BATCHES[1])
     assert {recovered(crashed(files, seed)) for seed in range(40)} == {1, 2}
-    files.kill()
+    files.on_process_killed()
     assert recovered(files) == 2
     assert {recovered(crashed(files, seed)) for seed in range(40)} == {2}
 
@@ -408,7 +408,7 @@ def test_what_recovery_reads_it_makes_durable_before_it_counts_on_it() -> None:
 @pytest.mark.parametrize("last", range(len(BATCHES)))
 def test_a_record_whose_sync_runs_may_be_lost_and_one_whose_sync_is_done_may_not(last: int) -> None:
     files, log = written(last)
-    files.instant = False
+    files.syncs_instantly = False
     log.write(BATCHES[last])
     assert {recovered(crashed(files, seed)) for seed in range(60)} == {last, last + 1}
     files.complete_sync()
@@ -420,18 +420,18 @@ def test_a_new_directory_is_not_half_made_whatever_is_lost() -> None:
     for operations in range(20):
         for seed in range(30):
             files = SimulatedFiles()
-            files.cut_after = operations
+            files.operations_until_power_cut = operations
             used = 0
             for life in range(4):
                 try:
                     _, found = opened(files)
                 except PowerCut:
-                    files.crash(Random(f"{seed}/{life}"))
+                    files.cut_power(Random(f"{seed}/{life}"))
                     continue
                 assert found.starts > used
                 used = found.starts
-                files.crash(Random(f"{seed}/{life}"))
-                files.cut_after = operations
+                files.cut_power(Random(f"{seed}/{life}"))
+                files.operations_until_power_cut = operations
             assert used >= 2
 
 
@@ -462,11 +462,13 @@ def test_a_sync_of_a_directory_that_failed_loses_its_names() -> None:
     files.sync_directory("")
     assert files.exists("f")
     assert outcomes(files) == {None}
-    files.kill()
+    files.on_process_killed()
     assert not files.exists("f"), "the next life does not count on a name that is not there"
 
 
-@pytest.mark.parametrize("end", [SimulatedFiles.kill, lambda files: files.crash(Random("seed"))], ids=["kill", "power"])
+@pytest.mark.parametrize(
+    "end", [SimulatedFiles.on_process_killed, lambda files: files.crash(Random("seed"))], ids=["kill", "power"]
+)
 def test_a_node_that_stops_at_a_failed_sync_comes_back_with_what_it_had_promised(
     end: Callable[[SimulatedFiles], object],
 ) -> None:
@@ -487,7 +489,7 @@ def test_a_node_that_retries_a_failed_sync_breaks_its_promise() -> None:
     files.sync(log.handle)
     assert {recovered(crashed(files, seed)) for seed in range(20)} == {2}
     log.write(BATCHES[3])
-    files.crash(Random("seed"))
+    files.cut_power(Random("seed"))
     with pytest.raises(DamagedError):
         recovered(files)
 
@@ -495,19 +497,19 @@ def test_a_node_that_retries_a_failed_sync_breaks_its_promise() -> None:
 @pytest.mark.parametrize("room", [0, 1, 600, 1400])
 def test_a_full_disk_ends_a_write_perhaps_in_its_midst_and_costs_no_promise(room: int) -> None:
     files, log = written(1)
-    files.room = room
+    files.free_bytes = room
     with pytest.raises(OSError, match="No space left on device") as error:
         log.write(BATCHES[1])
     assert error.value.errno == errno.ENOSPC
-    files.room = None
+    files.free_bytes = None
     assert {recovered(crashed(files, seed)) for seed in range(20)} == {1}
-    files.kill()
+    files.on_process_killed()
     assert recovered(files) == 1
 
 
 def test_a_disk_with_room_takes_what_fits() -> None:
     files, handle = file_of(b"")
-    files.room = 5
+    files.free_bytes = 5
     files.append(handle, b"abc")
     with pytest.raises(OSError, match="No space left"):
         files.append(handle, b"defg")
@@ -516,7 +518,7 @@ def test_a_disk_with_room_takes_what_fits() -> None:
 
 def test_a_log_that_cannot_be_read_stops_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
     files, _ = written()
-    files.kill()
+    files.on_process_killed()
 
     def read(path: str) -> bytes:
         if path == LOG:
@@ -527,7 +529,7 @@ def test_a_log_that_cannot_be_read_stops_the_start(monkeypatch: pytest.MonkeyPat
     with pytest.raises(OSError, match="a latent sector error") as error:
         opened(files)
     assert error.value.errno == errno.EIO
-    files.kill()
+    files.on_process_killed()
     monkeypatch.undo()
     assert recovered(files) == len(BATCHES)
 
@@ -540,8 +542,8 @@ def test_rot_before_the_last_record_is_damage_and_never_taken_for_a_torn_tail() 
         log.write(BATCHES[count]) if count % 2 else log.files.append(log.handle, b"torn")
         for seed in range(150):
             after = crashed(files, seed)
-            end = after.settled(LOG)
-            place, _ = after.rot(Random(f"rot/{seed}"), LOG, 0, end)
+            end = after.settled_size(LOG)
+            place, _ = after.flip_bit(Random(f"rot/{seed}"), LOG, 0, end)
             places.add(place)
             assert place < end < len(after.read(LOG))
             with pytest.raises(DamagedError):
@@ -552,7 +554,7 @@ def test_rot_before_the_last_record_is_damage_and_never_taken_for_a_torn_tail() 
 def test_rot_flips_one_bit_of_the_medium() -> None:
     files, handle = file_of(bytes(100))
     files.append(handle, bytes(100))
-    place, bit = files.rot(Random("rot"), "f", 10, 20)
+    place, bit = files.flip_bit(Random("rot"), "f", 10, 20)
     assert 10 <= place < 20
     assert files.read("f") == bytes(place) + bytes([1 << bit]) + bytes(199 - place)
     assert all(image and image[place] == 1 << bit for image in outcomes(files, tries=20))
@@ -561,24 +563,24 @@ def test_rot_flips_one_bit_of_the_medium() -> None:
 def test_what_was_settled_stays_before_the_last_record_over_restarts() -> None:
     """Torn tails that are cut and syncs of nothing do not move it: the record that stands last is never in reach of rot."""
     files, log = written(2)
-    settled = files.settled(LOG)
+    settled = files.settled_size(LOG)
     files.sync(log.handle)
-    assert files.settled(LOG) == settled
+    assert files.settled_size(LOG) == settled
     log.files.append(log.handle, b"torn")
-    files.kill()
+    files.on_process_killed()
     assert recovered(files) == 2
-    assert files.settled(LOG) == settled
+    assert files.settled_size(LOG) == settled
     size = len(files.read(LOG))
-    files.kill()
+    files.on_process_killed()
     log, _ = opened(files)
     log.write(BATCHES[2])
-    assert files.settled(LOG) == size
+    assert files.settled_size(LOG) == size
 
 
 def test_a_disk_that_lies_about_a_sync_breaks_a_promise() -> None:
     """Outside Raft's contract: a positive control. It goes unnoticed until the power is cut."""
     files, log = written(1)
-    files.lying = True
+    files.ignores_syncs = True
     log.write(BATCHES[1])
     log.write(BATCHES[2])
     kept: set[int | str] = set()
@@ -588,7 +590,7 @@ def test_a_disk_that_lies_about_a_sync_breaks_a_promise() -> None:
         except DamagedError:
             kept.add("refused")
     assert kept == {1, 2, 3, "refused"}
-    files.kill()
+    files.on_process_killed()
     assert recovered(files) == 3
 
 
@@ -596,7 +598,7 @@ def test_the_directory_of_a_process_that_runs_is_refused_and_free_when_it_is_gon
     files, _ = written(1)
     with pytest.raises(ForeignError, match="in use"):
         opened(files)
-    files.kill()
+    files.on_process_killed()
     assert recovered(files) == 1
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.sim.env.scheduler import World
+from splitbrain.harness.sim.env.scheduler import SimulationScheduler
 
 
 def idle(_one: object, _other: object) -> None:
@@ -10,20 +10,20 @@ def idle(_one: object, _other: object) -> None:
 
 
 def happened(*times: int, late: bool = False) -> str:
-    world = World(1)
+    world = SimulationScheduler(1)
     if late:
-        world.at(10**9, idle)
+        world.call_at(10**9, idle)
     for time in times:
-        world.at(time, idle)
-    world.run(10**8, [], 100)
-    return world.digest
+        world.call_at(time, idle)
+    world.run_until(10**8, [], 100)
+    return world.trace_hash
 
 
 def mixed(*many: tuple[int, ...]) -> str:
-    world = World(1)
+    world = SimulationScheduler(1)
     for numbers in many:
-        world.mix(*numbers)
-    return world.digest
+        world.mix_into_hash(*numbers)
+    return world.trace_hash
 
 
 def test_a_later_time_of_an_earlier_event_is_another_run() -> None:

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from watched_runs import led_by_n1
 
-from splitbrain.harness.sim.invariants import step
-from splitbrain.harness.sim.invariants.step import BrokenInvariant
+from splitbrain.harness.sim.invariants import step_checks
+from splitbrain.harness.sim.invariants.step_checks import InvariantViolation
 from splitbrain.raftnode.messages import (
     Entry,
     Noop,
@@ -17,6 +16,7 @@ from splitbrain.raftnode.messages import (
 )
 from splitbrain.raftnode.replica import LEADER, Core
 from splitbrain.raftnode.storage import Recovered
+from tests.support.harness.invariant_fixtures import create_cluster_led_by_n1
 
 
 def change_entry(core: Core) -> None:
@@ -67,49 +67,49 @@ def reorder_sessions(core: Core) -> None:
     ],
 )
 def test_the_plain_versions_see_what_no_step_has_done(node: str, tamper: Callable[[Core], None], text: str) -> None:
-    cluster = led_by_n1()
+    cluster = create_cluster_led_by_n1()
     for ask in (Put("x", 1), Register(), Register()):
         cluster.submit("n1", ask)
         cluster.deliver_all()
     cluster.heartbeat("n1")
-    cluster.watcher.everything()
+    cluster.watcher.run_full_check()
     tamper(cluster.nodes[node].core)
-    with pytest.raises(BrokenInvariant) as caught:
-        cluster.watcher.everything()
+    with pytest.raises(InvariantViolation) as caught:
+        cluster.watcher.run_full_check()
     assert str(caught.value) == text
 
 
 def test_the_plain_version_of_durability_reads_the_records_of_the_disks() -> None:
-    cluster = led_by_n1()
-    cluster.watcher.everything()
+    cluster = create_cluster_led_by_n1()
+    cluster.watcher.run_full_check()
     for name in ("n2", "n3"):
         seen = cluster.watcher.record.nodes[name]
         del seen.disk[2:]
         if name == "n2":
             del seen.entries[1:]
-    with pytest.raises(BrokenInvariant, match=r"^form: n3 has 2 entries on disk and 1 digests"):
-        cluster.watcher.everything()
+    with pytest.raises(InvariantViolation, match=r"^form: n3 has 2 entries on disk and 1 digests"):
+        cluster.watcher.run_full_check()
     del seen.entries[1:]
-    with pytest.raises(BrokenInvariant, match=r"^promise-kept: .* have committed 2; a majority of disks has 1"):
-        cluster.watcher.everything()
+    with pytest.raises(InvariantViolation, match=r"^promise-kept: .* have committed 2; a majority of disks has 1"):
+        cluster.watcher.run_full_check()
 
 
 def test_the_plain_version_of_what_leaders_know_reads_the_disks() -> None:
-    cluster = led_by_n1()
+    cluster = create_cluster_led_by_n1()
     cluster.cut("n1", "n2")
     cluster.submit("n1", Put("x", 1))
     cluster.deliver_all()
-    cluster.watcher.everything()
+    cluster.watcher.run_full_check()
     cluster.nodes["n1"].core.progress["n2"].match = 3
     with pytest.raises(
-        BrokenInvariant, match=r"^match-is-true: n1 takes its log up to 3 for acknowledged by n2, whose disk"
+        InvariantViolation, match=r"^match-is-true: n1 takes its log up to 3 for acknowledged by n2, whose disk"
     ):
-        cluster.watcher.everything()
+        cluster.watcher.run_full_check()
 
 
 def test_the_plain_versions_run_now_and_then() -> None:
-    cluster = led_by_n1()
-    cluster.watcher.everything()
+    cluster = create_cluster_led_by_n1()
+    cluster.watcher.run_full_check()
     change_entry(cluster.nodes["n2"].core)
     before = cluster.watcher.changes
 
@@ -118,14 +118,14 @@ def test_the_plain_versions_run_now_and_then() -> None:
             cluster.submit("n1", Put("x", 1))
             cluster.deliver_all()
 
-    with pytest.raises(BrokenInvariant, match=r"^log-matching"):
+    with pytest.raises(InvariantViolation, match=r"^log-matching"):
         work()
-    assert step.PLAIN_EVERY <= cluster.watcher.changes - before < 2 * step.PLAIN_EVERY
+    assert step_checks.PLAIN_EVERY <= cluster.watcher.changes - before < 2 * step_checks.PLAIN_EVERY
 
 
 def test_a_life_that_nobody_was_told_of_is_found() -> None:
-    cluster = led_by_n1()
+    cluster = create_cluster_led_by_n1()
     node = cluster.nodes["n2"]
     node.core = cluster._recover_core("n2", Recovered(node.hard_state, tuple(node.entries), None, 2))
-    with pytest.raises(BrokenInvariant, match=r"^form: n2 has begun or ended a life that nobody was told of"):
-        cluster.watcher.everything()
+    with pytest.raises(InvariantViolation, match=r"^form: n2 has begun or ended a life that nobody was told of"):
+        cluster.watcher.run_full_check()

@@ -13,15 +13,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from meeting_watch import LazyInvariantWatch
-from memory_cluster import MemoryCluster
 from msgspec.structs import replace as replaced
-from scenario import run_scenario
-from watched_runs import broken_by_chance, cluster_of, found_by_chance, started, tamper_with
-from wrong_nodes import buggy_build
 
-from splitbrain.harness.driver.scenario import from_text
-from splitbrain.harness.sim.invariants.step import BrokenInvariant
+from splitbrain.harness.driver.scenario import decode_scenario
+from splitbrain.harness.sim.invariants.step_checks import InvariantViolation
 from splitbrain.harness.sim.run import simulate
 from splitbrain.raftnode import configuration, elections
 from splitbrain.raftnode.machine import KEY_VALUE, execute_command
@@ -41,6 +36,17 @@ from splitbrain.raftnode.messages import (
 )
 from splitbrain.raftnode.replica import CANDIDATE, Core, truncate_log
 from splitbrain.raftnode.rules import RAFT, Rules
+from tests.support.harness.invariant_fixtures import (
+    create_checked_cluster,
+    find_random_violations,
+    find_violation,
+    tamper_with_steps,
+    tick_all_nodes,
+)
+from tests.support.raftnode.buggy_builds import buggy_build
+from tests.support.raftnode.lazy_invariant_checker import LazyInvariantWatch
+from tests.support.raftnode.memory_cluster import MemoryCluster
+from tests.support.raftnode.scenario_runner import run_scenario
 
 # --- wrong rules, found by random schedules ----------------------------------------------------------------------------------
 
@@ -99,10 +105,10 @@ LATER = pytest.mark.thorough
     ],
 )
 def test_a_wrong_rule_breaks_the_invariant_that_names_it(name: str, sentence: str, rules: Rules) -> None:
-    found = found_by_chance(name, sentence, rules=rules)
+    found = find_violation(name, sentence, rules=rules)
     assert found.node in {"n1", "n2", "n3", "n4", "n5"}
-    assert found.sentence.startswith(f"{found.node} ")
-    assert str(found) == f"{name}: {found.sentence}"
+    assert found.message.startswith(f"{found.node} ")
+    assert str(found) == f"{name}: {found.message}"
 
 
 @pytest.mark.parametrize(
@@ -124,12 +130,12 @@ def test_a_wrong_rule_breaks_the_invariant_that_names_it(name: str, sentence: st
     ],
 )
 def test_the_sentence_names_the_probable_cause(bug: str, name: str, cause: str) -> None:
-    found_by_chance(name, cause, rules=buggy_build(bug).rules)
+    find_violation(name, cause, rules=buggy_build(bug).rules)
 
 
 def test_the_same_run_breaks_the_same_invariant() -> None:
     rules = buggy_build("truncates-on-reorder").rules
-    first, again = ([str(found) for found in islice(broken_by_chance(rules=rules), 6)] for _ in range(2))
+    first, again = ([str(found) for found in islice(find_random_violations(rules=rules), 6)] for _ in range(2))
     assert first == again
     assert len(first) == 6
 
@@ -147,31 +153,33 @@ def test_a_pre_vote_that_raises_the_term_leaves_a_trace(monkeypatch: pytest.Monk
         right(core, now, message)
 
     monkeypatch.setattr(elections, "on_request_vote", on_request)
-    found_by_chance("prevote-leaves-no-trace", "no message that may do that")
+    find_violation("prevote-leaves-no-trace", "no message that may do that")
 
 
 def test_pre_votes_of_an_earlier_round_do_not_make_a_candidate() -> None:
     """Thesis 9.6, tikv/raft-rs#83: a candidacy follows grants of its own round."""
-    cluster = started(cluster_of(3, rules=buggy_build("prevote-old-round").rules))
+    cluster = tick_all_nodes(create_checked_cluster(3, rules=buggy_build("prevote-old-round").rules))
     cluster.tick("n1")
     cluster.deliver_all(only_to=["n2", "n3"])
     late = [packet for packet in cluster.network if packet.to == "n1"]
     cluster.network.clear()
     cluster.tick("n1")
     with pytest.raises(
-        BrokenInvariant, match=r"^prevote-quorum: n1 stands in term 1 after 1 pre-votes of its last round"
+        InvariantViolation, match=r"^prevote-quorum: n1 stands in term 1 after 1 pre-votes of its last round"
     ):
         cluster.deliver(late[0])
 
 
 def test_a_vote_counts_once_however_often_it_arrives() -> None:
     """ktoso/akka-raft#45."""
-    cluster = started(cluster_of(5, rules=buggy_build("votes-counted-by-message").rules, pre_vote=False))
+    cluster = tick_all_nodes(
+        create_checked_cluster(5, rules=buggy_build("votes-counted-by-message").rules, pre_vote=False)
+    )
     cluster.tick("n1")
     cluster.deliver_all(only_to=["n2"])
     (vote,) = (packet for packet in cluster.network if packet.to == "n1")
     cluster.network.append(vote)
-    with pytest.raises(BrokenInvariant, match=r"^vote-quorum: n1 leads term 1 of 5 nodes, but 2 votes reached it"):
+    with pytest.raises(InvariantViolation, match=r"^vote-quorum: n1 leads term 1 of 5 nodes, but 2 votes reached it"):
         cluster.deliver_all(only_to=["n1"])
 
 
@@ -183,8 +191,8 @@ def test_a_leader_follows_itself(monkeypatch: pytest.MonkeyPatch) -> None:
         core.leader = ""
 
     monkeypatch.setattr(elections, "_become_leader", lead)
-    with pytest.raises(BrokenInvariant, match=r"^leader-is-itself: n1 leads term 1, follows '', voted for 'n1'"):
-        cluster_of(3).elect("n1")
+    with pytest.raises(InvariantViolation, match=r"^leader-is-itself: n1 leads term 1, follows '', voted for 'n1'"):
+        create_checked_cluster(3).elect("n1")
 
 
 def test_replicas_that_apply_the_same_have_the_same_state() -> None:
@@ -196,15 +204,15 @@ def test_replicas_that_apply_the_same_have_the_same_state() -> None:
         applied += 1
         return execute_command(data, Put(command.key, [applied]) if applied == 5 else command, index)
 
-    found_by_chance(
+    find_violation(
         "same-state", "has another state than a right machine", machine=replace(KEY_VALUE, execute_command=by_chance)
     )
 
 
 def test_a_request_that_is_applied_twice_is_told_from_a_wrong_state() -> None:
     """Thesis 6.3, first for the state, then for the answer alone."""
-    found_by_chance("exactly-once", "has another state than a right machine", machine=buggy_build("no-dedup").machine)
-    found_by_chance("exactly-once", "a right machine gives", machine=buggy_build("no-dedup").machine)
+    find_violation("exactly-once", "has another state than a right machine", machine=buggy_build("no-dedup").machine)
+    find_violation("exactly-once", "a right machine gives", machine=buggy_build("no-dedup").machine)
 
 
 # --- what cannot be found by chance: one directed run each -------------------------------------------------------------------
@@ -215,7 +223,7 @@ def test_two_leaders_of_one_term_break_election_safety() -> None:
     watch = LazyInvariantWatch()
     halves = [MemoryCluster(ids, Limits(), watcher=watch) for ids in (["n1", "n2"], ["n3", "n4"])]
     halves[0].elect("n1")
-    with pytest.raises(BrokenInvariant, match=r"^election-safety: n3 leads term 1, which n1 leads") as caught:
+    with pytest.raises(InvariantViolation, match=r"^election-safety: n3 leads term 1, which n1 leads") as caught:
         halves[1].elect("n3")
     assert (caught.value.name, caught.value.node) == ("election-safety", "n3")
 
@@ -224,7 +232,7 @@ def test_voters_change_by_a_joint_configuration(monkeypatch: pytest.MonkeyPatch)
     """Thesis 4.3."""
     monkeypatch.setattr(configuration, "enter_joint", lambda _present, target: target)
     with pytest.raises(
-        BrokenInvariant, match=r"^joint-consensus: n1 .* changes the voters without a joint one before it"
+        InvariantViolation, match=r"^joint-consensus: n1 .* changes the voters without a joint one before it"
     ):
         changed(Change(remove=("n3",)))
 
@@ -234,13 +242,13 @@ def test_a_change_is_answered_once_it_is_made(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(
         configuration, "target_configuration", lambda present, change: right(present, replaced(change, remove=()))
     )
-    with pytest.raises(BrokenInvariant, match=r"^change-made: n1 answers Change"):
+    with pytest.raises(InvariantViolation, match=r"^change-made: n1 answers Change"):
         changed(Change(voters=(Member("n2", "new:1"),), remove=("n3",)))
 
 
 def changed(change: Change) -> None:
     """A leader is asked for a change, and everything arrives."""
-    cluster = cluster_of(3)
+    cluster = create_checked_cluster(3)
     cluster.elect("n1")
     cluster.heartbeat("n1")
     cluster.submit("n1", change)
@@ -257,8 +265,8 @@ def test_who_stands_for_a_transfer_was_told_to(monkeypatch: pytest.MonkeyPatch) 
         right(core, term, pre=pre, transfer=transfer or not pre)
 
     monkeypatch.setattr(elections, "_request_votes", ask)
-    with pytest.raises(BrokenInvariant, match=r"^transfer-told: n1 asks for votes in term 1"):
-        cluster_of(3).elect("n1")
+    with pytest.raises(InvariantViolation, match=r"^transfer-told: n1 asks for votes in term 1"):
+        create_checked_cluster(3).elect("n1")
 
 
 def test_a_leader_that_cuts_its_log_is_found() -> None:
@@ -266,15 +274,19 @@ def test_a_leader_that_cuts_its_log_is_found() -> None:
         truncate_log(cluster.nodes["n1"].core, cluster.nodes["n1"].core.log.last_index)
         return command
 
-    cluster = cluster_of(3, rules=replace(RAFT, admit=admit))
+    cluster = create_checked_cluster(3, rules=replace(RAFT, admit=admit))
     cluster.elect("n1")
-    with pytest.raises(BrokenInvariant, match=r"^leader-append-only: n1 leads term 1 and cuts its log from index 1 on"):
+    with pytest.raises(
+        InvariantViolation, match=r"^leader-append-only: n1 leads term 1 and cuts its log from index 1 on"
+    ):
         cluster.submit("n1", Put("x", 1))
 
 
 def test_a_late_leader_commits_nothing_that_a_newer_one_lacks() -> None:
     """Stale logs get votes: n2 is elected without what n1 has on a majority, and n1 learns of that majority only then."""
-    cluster = cluster_of(3, rules=buggy_build("vote-for-stale-log").rules, pre_vote=False, sticky=False, check_quorum=0)
+    cluster = create_checked_cluster(
+        3, rules=buggy_build("vote-for-stale-log").rules, pre_vote=False, sticky=False, check_quorum=0
+    )
     cluster.elect("n1")
     cluster.heartbeat("n1")
     cluster.submit("n1", Put("x", 1))
@@ -285,7 +297,9 @@ def test_a_late_leader_commits_nothing_that_a_newer_one_lacks() -> None:
     cluster.tick("n2")
     for name in ("n3", "n2"):
         cluster.deliver_all(only_to=[name])
-    with pytest.raises(BrokenInvariant, match=r"^leader-completeness: n1 commits index 2 in term 1; n2 leads term 2"):
+    with pytest.raises(
+        InvariantViolation, match=r"^leader-completeness: n1 commits index 2 in term 1; n2 leads term 2"
+    ):
         cluster.deliver(late[-1])
 
 
@@ -306,11 +320,11 @@ def test_a_late_leader_commits_nothing_that_a_newer_one_lacks() -> None:
 def test_a_state_that_no_step_leads_to_is_found(
     name: str, sentence: str, tamper: Callable[[Core], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = cluster_of(3)
+    cluster = create_checked_cluster(3)
     cluster.elect("n1")
     cluster.heartbeat("n1")
-    tamper_with(monkeypatch, "n2", lambda core, _event, _effects: tamper(core))
-    with pytest.raises(BrokenInvariant, match=sentence) as caught:
+    tamper_with_steps(monkeypatch, "n2", lambda core, _event, _effects: tamper(core))
+    with pytest.raises(InvariantViolation, match=sentence) as caught:
         cluster.tick("n2") if name == "terms-rule" else cluster.step("n2", Arrived())
     assert (caught.value.name, caught.value.node) == (name, "n2")
 
@@ -320,9 +334,9 @@ def test_a_step_writes_once_and_in_order(monkeypatch: pytest.MonkeyPatch) -> Non
         if any(isinstance(effect, Persist) for effect in effects):
             core.issued += 1
 
-    cluster = cluster_of(3)
-    tamper_with(monkeypatch, "n1", write_again)
-    with pytest.raises(BrokenInvariant, match=r"^form: n1 gives persist 2 after 0; one a step comes first"):
+    cluster = create_checked_cluster(3)
+    tamper_with_steps(monkeypatch, "n1", write_again)
+    with pytest.raises(InvariantViolation, match=r"^form: n1 gives persist 2 after 0; one a step comes first"):
         cluster.elect("n1")
 
 
@@ -331,17 +345,17 @@ def test_entries_are_written_as_they_stand_in_the_log(monkeypatch: pytest.Monkey
         if effects and isinstance(effects[0], Persist):
             effects[0] = Persist(effects[0].number, effects[0].hard_state, effects[0].first)
 
-    cluster = cluster_of(3)
-    tamper_with(monkeypatch, "n2", leave_out)
-    with pytest.raises(BrokenInvariant, match=r"^form: n2 writes entries 1\.\.0 of a log 0\.\.1"):
+    cluster = create_checked_cluster(3)
+    tamper_with_steps(monkeypatch, "n2", leave_out)
+    with pytest.raises(InvariantViolation, match=r"^form: n2 writes entries 1\.\.0 of a log 0\.\.1"):
         cluster.elect("n1")
 
 
 def test_a_vote_is_given_to_who_asked_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """Also in the very first step of a node."""
-    tamper_with(monkeypatch, "n2", lambda core, _event, _effects: setattr(core, "vote", "n3"))
-    with pytest.raises(BrokenInvariant, match=r"^terms-rule: n2 votes for n3 in term 0, which did not ask for it"):
-        started(cluster_of(3))
+    tamper_with_steps(monkeypatch, "n2", lambda core, _event, _effects: setattr(core, "vote", "n3"))
+    with pytest.raises(InvariantViolation, match=r"^terms-rule: n2 votes for n3 in term 0, which did not ask for it"):
+        tick_all_nodes(create_checked_cluster(3))
 
 
 def obey(term: int, prev: int, prev_term: int, *entries: Entry) -> Arrived:
@@ -349,19 +363,19 @@ def obey(term: int, prev: int, prev_term: int, *entries: Entry) -> Arrived:
 
 
 def test_terms_never_fall_along_a_log_nor_pass_that_of_the_node() -> None:
-    cluster = cluster_of(3)
+    cluster = create_checked_cluster(3)
     cluster.elect("n1")
-    with pytest.raises(BrokenInvariant, match=r"^form: n2 has an entry of term 3 in term 1"):
+    with pytest.raises(InvariantViolation, match=r"^form: n2 has an entry of term 3 in term 1"):
         cluster.step("n2", obey(1, 1, 1, Entry(3, Put("x", 1))))
-    other = cluster_of(3)
+    other = create_checked_cluster(3)
     other.elect("n1")
-    with pytest.raises(BrokenInvariant, match=r"^form: n2 has an entry of term 0 at index 2 behind one of term 1"):
+    with pytest.raises(InvariantViolation, match=r"^form: n2 has an entry of term 0 at index 2 behind one of term 1"):
         other.step("n2", obey(1, 1, 1, Entry(0, Put("x", 1))))
 
 
 def test_messages_of_an_older_term_change_nothing() -> None:
     """Bug 12: n1 takes what was acknowledged in term 1 for an acknowledgement of term 3."""
-    cluster = cluster_of(5, rules=buggy_build("reply-of-old-term").rules)
+    cluster = create_checked_cluster(5, rules=buggy_build("reply-of-old-term").rules)
     cluster.elect("n1")
     cluster.isolate("n1", "n2")
     for number in range(3):
@@ -376,7 +390,8 @@ def test_messages_of_an_older_term_change_nothing() -> None:
     cluster.isolate("n2")
     cluster.elect("n1")
     with pytest.raises(
-        BrokenInvariant, match=r"^terms-rule: n1 is in term \d+, and obeys messages of an earlier one: it must ignore"
+        InvariantViolation,
+        match=r"^terms-rule: n1 is in term \d+, and obeys messages of an earlier one: it must ignore",
     ):
         cluster.step("n1", Arrived((late.message,)))
 
@@ -386,7 +401,7 @@ def test_messages_of_an_older_term_change_nothing() -> None:
 
 def test_a_leader_may_commit_what_its_own_disk_has_not_got_yet() -> None:
     """Thesis 10.2.1: a majority of others suffices. If it crashes then, its disk has not promised anything."""
-    cluster = cluster_of(3)
+    cluster = create_checked_cluster(3)
     cluster.elect("n1")
     cluster.heartbeat("n1")
     cluster.lagging.add("n1")
@@ -395,12 +410,12 @@ def test_a_leader_may_commit_what_its_own_disk_has_not_got_yet() -> None:
     assert (cluster.nodes["n1"].core.commit, cluster.nodes["n1"].core.durable) == (2, 1)
     cluster.restart("n1")
     assert len(cluster.nodes["n1"].entries) == 1
-    cluster.watcher.everything()
+    cluster.watcher.run_full_check()
 
 
 def test_the_disk_of_a_crashed_node_counts() -> None:
     """Its acknowledgement arrives after it has gone."""
-    cluster = cluster_of(3)
+    cluster = create_checked_cluster(3)
     cluster.elect("n1")
     cluster.isolate("n3")
     cluster.submit("n1", Put("x", 1))
@@ -408,12 +423,12 @@ def test_the_disk_of_a_crashed_node_counts() -> None:
     cluster.crash("n2")
     cluster.deliver_all()
     assert cluster.nodes["n1"].core.commit == 2
-    cluster.watcher.everything()
+    cluster.watcher.run_full_check()
 
 
 def test_what_was_acknowledged_may_be_cut_by_a_later_leader() -> None:
     """n2 acknowledges to n1 what no majority has; n3 leads without it, and n2 restarts without it."""
-    cluster = cluster_of(5)
+    cluster = create_checked_cluster(5)
     cluster.elect("n1")
     cluster.isolate("n1", "n2")
     cluster.submit("n1", Put("x", 1))
@@ -424,7 +439,7 @@ def test_what_was_acknowledged_may_be_cut_by_a_later_leader() -> None:
         cluster.heartbeat("n3")
     assert cluster.nodes["n2"].core.log.term_at(2) == 2
     cluster.restart("n2")
-    cluster.watcher.everything()
+    cluster.watcher.run_full_check()
 
 
 def test_figures_of_the_paper_are_given_as_they_are() -> None:
@@ -435,5 +450,5 @@ def test_figures_of_the_paper_are_given_as_they_are() -> None:
 
 def test_a_voter_that_promises_nothing_is_not_accused_of_a_lease_that_others_have_given() -> None:
     """Seed 879 of chaos: the leader's lease came from a round that another voter had answered before it was cut off."""
-    scenario = from_text(Path(__file__).with_name("lease_by_others.json").read_bytes())
+    scenario = decode_scenario(Path(__file__).with_name("lease_by_others.json").read_bytes())
     assert simulate(scenario).failure is None

@@ -1,0 +1,139 @@
+"""The replica oracle: compares the nodes' own copies of the data after the faults have healed.
+
+Replicas may lag, and operations with an unknown outcome may still take effect. So a difference is a violation only if
+it does not change at all for the whole recovery time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from typing import Any
+
+import msgspec
+
+from splitbrain.harness.analysis.fault_history import corrupted_nodes
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.run_log import RunLog, is_membership_restored
+from splitbrain.harness.cluster import NANOSECONDS
+from splitbrain.harness.util.text import format_count, join_with_and
+
+MIN_STABLE_ROUNDS = 3  # so that a stall of this machine does not pass for a stable difference
+MAX_RECOVERY_TIMES = 3  # replicas that keep changing for so long are left undecided
+UNREADABLE_PATIENCE_NS = 3 * NANOSECONDS
+MAX_VALUE_LENGTH = 80
+
+ReadState = Callable[[str], Mapping[str, Any] | None]
+"""Returns a node's own copy of the data, or None if it cannot be read now."""
+
+Differences = dict[str, dict[str, str]]
+"""For each key on which the replicas differ, the value at each node as JSON."""
+
+
+def comparable_nodes(log: RunLog, unhealed: Collection[str]) -> list[str]:
+    """Returns the nodes whose replicas must agree. None must while a fault may still keep nodes apart."""
+    if unhealed or not is_membership_restored(log):
+        return []
+    excluded = {*corrupted_nodes(log), *log.refused_starts, *(node for _, node in log.unresponsive_nodes)}
+    return [node for node in log.plan.node_ids if node not in excluded]
+
+
+class ReplicaComparison:
+    """Compares the replicas in rounds. The caller lets time pass between the rounds."""
+
+    def __init__(
+        self, nodes: Collection[str], read_state: ReadState, used_keys: Collection[str], start_ns: int, recovery_ns: int
+    ) -> None:
+        self._nodes, self._read_state, self._used_keys = nodes, read_state, used_keys
+        self._start_ns, self._recovery_ns = start_ns, recovery_ns
+        self._differences: Differences = {}
+        self._stable_since_ns = start_ns
+        self._stable_rounds = 0
+        self._all_read_ns = start_ns  # when all replicas that differ were last read
+        self.finding: Finding | None = None
+        self.summary: str | None = None  # set when the comparison is over
+
+    def run_round(self, now_ns: int) -> None:
+        """Reads every replica once, and sets `summary` if no further round is needed."""
+        states = {node: state for node in self._nodes if (state := self._read_state(node)) is not None}
+        differences = find_differences(states)
+        if differences and not self._holds_client_data(states):
+            self.summary = "the replicas could not be compared: `local_state` returns no key that the clients used"
+            return
+        if self._has_lost_sight_of_a_difference(states, now_ns):
+            return
+        if differences != self._differences:
+            self._differences, self._stable_since_ns, self._stable_rounds = differences, now_ns, 0
+        self._stable_rounds += 1
+        stable_ns = now_ns - self._stable_since_ns
+        if not differences:
+            if len(states) == len(self._nodes) or stable_ns >= UNREADABLE_PATIENCE_NS:
+                self.summary = self._describe_agreement(states)
+        elif stable_ns >= self._recovery_ns and self._stable_rounds >= MIN_STABLE_ROUNDS:
+            self.finding = _finding(differences, self._stable_since_ns, stable_ns)
+            self.summary = f"the replicas differ in {format_count(len(differences), 'key')}"
+        if self.summary is None and now_ns - self._start_ns >= MAX_RECOVERY_TIMES * self._recovery_ns:
+            self.summary = "the replicas could not be compared, because they kept changing"
+
+    def _has_lost_sight_of_a_difference(self, states: Mapping[str, Mapping[str, Any]], now_ns: int) -> bool:
+        """Returns whether a replica that differed is unreadable for the moment, so that this round shows nothing."""
+        compared = {node for values in self._differences.values() for node in values}
+        if compared <= states.keys():
+            self._all_read_ns = now_ns
+        return not compared <= states.keys() and now_ns - self._all_read_ns < self._recovery_ns
+
+    def _holds_client_data(self, states: Mapping[str, Mapping[str, Any]]) -> bool:
+        """An older adapter's `local_state` may return a status instead. A store may put a prefix before keys."""
+        return any(used in key for state in states.values() for key in state for used in self._used_keys)
+
+    def _describe_agreement(self, states: Mapping[str, Mapping[str, Any]]) -> str:
+        unreadable = [node for node in self._nodes if node not in states]
+        failure = f"`local_state` failed for {join_with_and(unreadable)}" if unreadable else None
+        if len(states) < 2:
+            return f"the replicas could not be compared: {failure}"
+        keys = format_count(max(map(len, states.values())), "key")
+        agreement = f"the replicas of {join_with_and(list(states))} agree on {keys}"
+        return f"{agreement}; {failure}" if failure else agreement
+
+
+def find_differences(states: Mapping[str, Mapping[str, Any]]) -> Differences:
+    """Returns the keys on which the states differ. A missing key equals one whose value is None."""
+    differences = {}
+    for key in sorted({key for state in states.values() for key in state}):
+        values = {node: msgspec.json.encode(state.get(key), order="sorted").decode() for node, state in states.items()}
+        if len(set(values.values())) > 1:
+            differences[key] = values
+    return differences
+
+
+def _finding(differences: Differences, since_ns: int, stable_ns: int) -> Finding:
+    key, values = next(iter(differences.items()))
+    groups: dict[str, list[str]] = {}
+    for node, value in values.items():
+        groups.setdefault(value, []).append(node)
+    minority_first = sorted(groups.items(), key=lambda group: len(group[1]))
+    lines = [f"the replicas differ in key {key[:MAX_VALUE_LENGTH]!r}"]
+    for value, nodes in minority_first:
+        lines.append(
+            f"{join_with_and(nodes)} {'has' if len(nodes) == 1 else 'have'} {_show_value(value, groups.keys())}"
+        )
+    if len(differences) > 1:
+        lines.append(f"they also differ in {format_count(len(differences) - 1, 'other key')}")
+    lines.append(f"all faults had healed, and the difference did not change for {stable_ns / NANOSECONDS:.0f} s")
+    (_, rarest), (_, next_rarest), *_ = minority_first
+    outlier = rarest[0] if len(rarest) == 1 < len(next_rarest) else ""
+    return Finding("violation", "replicas", node=outlier, evidence="\n".join(lines), at_ns=since_ns)
+
+
+def _show_value(value: str, all_values: Collection[str]) -> str:
+    """Returns a value for display. A long one is cut to the part where the values begin to differ."""
+    if value == "null":
+        return "no value"
+    if len(value) <= MAX_VALUE_LENGTH:
+        return value
+    columns = zip(*(other for other in all_values if other != "null"), strict=False)
+    first_difference = next((i for i, column in enumerate(columns) if len(set(column)) > 1), None)
+    if first_difference is None:
+        first_difference = min(map(len, all_values))
+    start = max(0, first_difference - MAX_VALUE_LENGTH // 2)
+    end = start + MAX_VALUE_LENGTH
+    return f"{'...' if start else ''}{value[start:end]}{'...' if end < len(value) else ''}"

@@ -1,0 +1,103 @@
+"""Describes in a few lines what a search has covered, and what it has never tried."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from splitbrain.harness.disk.crash_coverage import PointSummary
+from splitbrain.harness.reports.coverage_map import (
+    CoverageMap,
+    SearchDepth,
+    Tile,
+    TileState,
+    count_tried,
+    map_coverage,
+    median_tries,
+)
+from splitbrain.harness.search.coverage import SearchCoverage
+from splitbrain.harness.util.text import format_count
+
+MAX_NAMES = 6  # in one list; pages show all
+DEPTH_PHRASES = {
+    SearchDepth.BEGUN: "the search has only begun",
+    SearchDepth.PARTIAL: "the search has not tried everything yet",
+    SearchDepth.COMPLETE: "the search has tried everything that it knows of",
+}
+
+
+def coverage_lines(coverage: SearchCoverage, crash_points: Sequence[PointSummary]) -> list[str]:
+    return describe_coverage_map(map_coverage(coverage, crash_points))
+
+
+def describe_coverage_map(coverage: CoverageMap) -> list[str]:
+    """Returns a headline, followed by one fact per line."""
+    totals = coverage.so_far
+    events = [
+        format_count(totals.faults, "fault"),
+        format_count(totals.elections, "election"),
+        format_count(totals.restarts, "restart"),
+    ]
+    lines = [coverage_headline(coverage), ", ".join(events)]
+    if coverage.points:
+        lines.append(f"crash points: {_describe_tries(coverage.points)}")
+    lines.append(f"kinds of faults: {_describe_tries(coverage.kinds)}")
+    for label, names in (
+        ("last fault before a violation", failed_names(coverage)),
+        ("never tried", _untried_names(coverage)),
+        ("ruled out", coverage.ruled_out),
+        ("only if added to --faults", coverage.on_request),
+    ):
+        if names:
+            lines.append(f"{label}: {_abbreviate(names)}")
+    return lines
+
+
+def coverage_headline(coverage: CoverageMap) -> str:
+    totals = coverage.so_far
+    effort = f"{format_duration(totals.seconds)} under load in {format_count(totals.runs, 'run')}"
+    if coverage.since_change is not None:
+        effort += f", but only {format_duration(coverage.since_change.seconds)} since the store or its adapter changed"
+    return f"{DEPTH_PHRASES[coverage.depth]} ({effort})"
+
+
+def failed_names(coverage: CoverageMap) -> list[str]:
+    """Lists the crash points and kinds of faults that a violation followed."""
+    points = [
+        f"{tile.name} ({phase.name})"
+        for phase in coverage.phases
+        for tile in phase.tiles
+        if tile.state is TileState.FAILED
+    ]
+    return points + [tile.name for tile in coverage.kinds if tile.state is TileState.FAILED]
+
+
+def format_duration(seconds: float) -> str:
+    """Returns text such as `48 s`, `10 min` or `7 h 12 min`."""
+    if seconds < 100:
+        return f"{seconds:.0f} s"
+    hours, minutes = divmod(round(seconds / 60), 60)
+    return f"{hours} h {minutes} min" if hours else f"{minutes} min"
+
+
+def _describe_tries(tiles: Sequence[Tile]) -> str:
+    description = f"{count_tried(tiles):,} of {len(tiles):,} tried"
+    median = median_tries(tiles)
+    return f"{description}, half of them {median:,} times or more" if median > 1 else description
+
+
+def _untried_names(coverage: CoverageMap) -> list[str]:
+    """Lists the largest gaps first: crash points as a number, whole families, then the rest of other families."""
+    untried_points = len(coverage.points) - count_tried(coverage.points)
+    names = [format_count(untried_points, "crash point")] if untried_points else []
+    names += [family.name for family in coverage.families if not family.tried]
+    begun_families = [family for family in coverage.families if family.tried]
+    for family in sorted(begun_families, key=lambda family: family.tried - len(family.tiles)):
+        kinds = [tile.name for tile in family.tiles if tile.state is TileState.UNTRIED]
+        names += [f"{len(kinds)} kinds of {family.name}"] if len(kinds) > 1 else kinds
+    return names
+
+
+def _abbreviate(names: Sequence[str]) -> str:
+    if len(names) <= MAX_NAMES + 1:  # "and 1 more" would be no shorter than the name
+        return ", ".join(names)
+    return f"{', '.join(names[:MAX_NAMES])} and {len(names) - MAX_NAMES} more"

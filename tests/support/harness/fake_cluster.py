@@ -1,0 +1,130 @@
+"""A cluster in memory and virtual time that is right unless told otherwise, for tests of the run loop."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable
+from typing import Any
+
+from splitbrain.harness.analysis.failover import isolates_leader
+from splitbrain.harness.cluster import (
+    ClusterReport,
+    Completion,
+    Fault,
+    FaultProgress,
+    NodeEvent,
+    OperationAttempt,
+    OperationRequest,
+    UnsupportedFault,
+)
+
+MILLISECOND = 1_000_000
+LATENCY_NS = 2 * MILLISECOND
+
+
+class FakeCluster:
+    """One map answers everything after two milliseconds; faults take effect and recover; leaders that are killed or cut off are replaced."""
+
+    def __init__(self, node_ids: tuple[str, ...] = ("n1", "n2", "n3", "n4", "n5")) -> None:
+        self.node_ids = node_ids
+        self.event_latency_ns = 0
+        self.subscribed_kinds: frozenset[str] = frozenset()
+        self.injected: list[tuple[int, Fault]] = []
+        self.close_count = 0
+        self.respond: Callable[[OperationRequest, dict[str, Any]], OperationAttempt] = correct_response
+        self.faults_take_effect = True
+        self.elects_leaders = True
+        self.election_delay_ns = 300 * MILLISECOND
+        self.kills_miss_leader_until_ns = 0  # kills before that hit another node than the leader
+        self.unsupported_faults: dict[str, str] = {}
+        self.node_exit_at_ns: int | None = None
+        self.node_exit_interval_ns: int | None = None
+        self.node_exits_under = ""  # the family of faults under which it does
+        self.exit_fields: dict[str, Any] = {}  # more of what is told of that
+        self.interrupt_at_ns: int | None = None
+        self._clock = 0
+        self._state: dict[str, Any] = {}
+        self._events: list[tuple[int, int, ClusterReport]] = []
+        self._number = 0
+        self._term = 0
+        self._elect_next_leader(0)
+
+    def now(self) -> int:
+        return self._clock
+
+    def check_fault_support(self, family: str) -> UnsupportedFault | None:
+        return UnsupportedFault(family, self.unsupported_faults[family]) if family in self.unsupported_faults else None
+
+    def subscribe(self, kinds: frozenset[str]) -> None:
+        self.subscribed_kinds = kinds
+
+    def submit(self, request: OperationRequest) -> None:
+        attempt = self.respond(request, self._state)
+        self._schedule_report(LATENCY_NS, Completion(request.worker, request.op, (attempt,)))
+
+    def inject(self, fault: Fault) -> None:
+        self.injected.append((self._clock, fault))
+        if fault.family == self.node_exits_under:
+            self.node_exit_at_ns, self.node_exits_under = self._clock + 100 * MILLISECOND, ""
+        misses = fault.family == "kill" and self._clock < self.kills_miss_leader_until_ns
+        hit = next(node for node in self.node_ids if node != self._leader) if misses else self._leader
+        resolved = {"leader": self._leader, "nodes": [hit]}
+        for phase in ("requested", "installed", "bitten")[: 3 if self.faults_take_effect else 1]:
+            self._schedule_report(0, FaultProgress(fault.id, phase, self._clock, resolved))
+        if (fault.family == "kill" or isolates_leader(fault)) and self.elects_leaders and not misses:
+            self._elect_next_leader(self.election_delay_ns)
+
+    def heal(self, fault: str) -> None:
+        for phase in ("healed", "heal-shown"):
+            self._schedule_report(0, FaultProgress(fault, phase, self._clock))
+
+    def poll(self, until: int) -> list[ClusterReport]:
+        if self.interrupt_at_ns is not None and self._clock >= self.interrupt_at_ns:
+            raise KeyboardInterrupt
+        if self.node_exit_at_ns is not None and self._clock >= self.node_exit_at_ns:
+            self._schedule_report(
+                0,
+                NodeEvent(
+                    "n2", "process-exited", self._clock, {"code": 3, "last_lines": ["out of paper"], **self.exit_fields}
+                ),
+            )
+            self.node_exit_at_ns = (
+                None if self.node_exit_interval_ns is None else self._clock + self.node_exit_interval_ns
+            )
+        self._clock = max(self._clock, min(until, self._events[0][0] if self._events else until))
+        due = []
+        while self._events and self._events[0][0] <= self._clock:
+            due.append(heapq.heappop(self._events)[2])
+        return due
+
+    def close(self) -> None:
+        self.close_count += 1
+
+    def _schedule_report(self, delay: int, report: ClusterReport) -> None:
+        self._number += 1
+        heapq.heappush(self._events, (self._clock + delay, self._number, report))
+
+    def _elect_next_leader(self, delay: int) -> None:
+        self._term += 1
+        self._leader = self.node_ids[self._term % len(self.node_ids)]
+        at = self._clock + delay
+        self._schedule_report(delay, NodeEvent(self._leader, "leader-elected", at, {"term": self._term, "index": 0}))
+
+
+def correct_response(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
+    """What a correct store answers, at the node that was asked first."""
+    node = request.preferred_node or "n1"
+    match request.f:
+        case "read" | "elements" if request.key not in state:
+            return OperationAttempt(node, 200, body={"value": None})
+        case "read" | "elements":
+            return OperationAttempt(node, 200, body={"value": state[request.key]})
+        case "cas" if state.get(request.key) != request.value[0]:
+            return OperationAttempt(node, 409, "cas-mismatch", definite=True, body={"actual": state.get(request.key)})
+        case "cas":
+            state[request.key] = request.value[1]
+        case "write":
+            state[request.key] = request.value
+        case "append":
+            state[request.key] = [*state.get(request.key, []), request.value]
+    return OperationAttempt(node, 200, body={"index": 1})
