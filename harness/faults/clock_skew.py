@@ -25,7 +25,7 @@ from splitbrain.harness.faults.fault_type import (
     sample_targets,
     shuffled_copy,
 )
-from splitbrain.harness.faults.lifecycle import ALL_TARGETS_DOWN, Evidence, FaultLifecycle, Found
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, Found, TargetsDownError
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process.faketime import (
     CLOCK_MONOTONIC,
@@ -150,7 +150,7 @@ def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
 
     with life.heal_on_exit(mend):
         if not life.poll_for_result(bend):
-            raise ClusterError(ALL_TARGETS_DOWN)
+            raise TargetsDownError
         life.report_phase(
             "installed",
             mechanism="the clock functions in the memory of its processes are replaced",

@@ -23,10 +23,10 @@ from splitbrain.harness.faults.fault_type import (
     SimulatedImplementation,
 )
 from splitbrain.harness.faults.lifecycle import (
-    ALL_TARGETS_DOWN,
     NO_FSYNC_CALLED,
     Evidence,
     FaultLifecycle,
+    TargetsDownError,
     await_serving,
 )
 from splitbrain.harness.faults.power_cut import mark_durable, refusal
@@ -67,7 +67,7 @@ def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
 
     with life.heal_on_exit(replace):
         if not life.poll_for_result(refuse) and not before:
-            raise ClusterError(ALL_TARGETS_DOWN)
+            raise TargetsDownError
         life.report_phase("installed", mechanism="syncs are answered with an error", nodes=sorted(before))
         life.await_effect_and_heal_request(failing, reason=NO_FSYNC_CALLED)
     await_serving(life, [each for each in targets if each.name in before])

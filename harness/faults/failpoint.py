@@ -122,7 +122,7 @@ def _disarm(scene: SimulatedFaultContext, done: SimulatedFault) -> dict[str, Any
         host.failpoint = None
     if not host.up and not scene.down_reasons[node] and node not in scene.starting_since_ns:
         launch_node(scene, node)
-    return {"sprung": trap.sprung}
+    return {"sprung": trap.has_fired}
 
 
 FAILPOINT = FaultType(

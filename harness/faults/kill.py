@@ -22,7 +22,7 @@ from splitbrain.harness.faults.fault_type import (
     format_kind_and_targets,
     without_parameters,
 )
-from splitbrain.harness.faults.lifecycle import ALL_TARGETS_DOWN, Evidence, FaultLifecycle
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.sim.env.config import MILLISECOND
 from splitbrain.harness.sim.env.fault_context import (
@@ -143,7 +143,7 @@ def _strike(life: FaultLifecycle, targets: Sequence[ClusterNode], hit: dict[str,
 
     if not life.poll_for_result(strike) and not hit:
         life.report_phase("not-bitten", were_down=sorted(each.name for each in targets))
-        raise ClusterError(ALL_TARGETS_DOWN)
+        raise TargetsDownError
     life.resolved["nodes"] = [each.name for each in targets if each.name in hit]
     return excused
 

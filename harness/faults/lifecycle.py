@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
-from splitbrain.harness.cluster import NANOSECONDS, Fault
+from splitbrain.harness.cluster import NANOSECONDS, ClusterError, Fault
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 
 POLL_INTERVAL_SECONDS = 0.05  # between two looks at whether a fault bites, or has healed
@@ -34,6 +34,13 @@ FaultProgressCallback = Callable[[str, str, dict[str, Any], Evidence], None]
 
 class FaultAbandonedError(Exception):
     """The cluster is being closed: what a fault acts on is removed, and nobody listens any more."""
+
+
+class TargetsDownError(ClusterError):
+    """A fault could not be injected, because all of its target nodes stayed down."""
+
+    def __init__(self) -> None:
+        super().__init__(ALL_TARGETS_DOWN)
 
 
 class FaultLifecycle:
@@ -155,7 +162,8 @@ class FaultLifecycle:
             return
         except trouble as error:
             reason = "; ".join([words_of(error), *getattr(error, "__notes__", ())])
-            self.report_phase(self._trouble_is, reason=reason)
+            details = {"targets_down": True} if isinstance(error, TargetsDownError) else {}
+            self.report_phase(self._trouble_is, reason=reason, **details)
         except BaseException as error:  # noqa: BLE001 - handed on to the run loop, which raises it
             broken(error)
 

@@ -18,7 +18,7 @@ from splitbrain.harness.faults.fault_type import (
     SimulatedImplementation,
 )
 from splitbrain.harness.faults.kill import kill, restart
-from splitbrain.harness.faults.lifecycle import ALL_TARGETS_DOWN, Evidence, FaultLifecycle, await_serving
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError, await_serving
 from splitbrain.harness.nodes.cluster_node import EXIT_TIMEOUT_SECONDS, ClusterNode
 from splitbrain.harness.process.memory_limits import (
     MemoryLimits,
@@ -88,7 +88,7 @@ def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
 
     with life.heal_on_exit(feed):
         if not life.poll_for_result(starve) and not before:
-            raise ClusterError(ALL_TARGETS_DOWN)
+            raise TargetsDownError
         life.report_phase(
             "installed", mechanism="no more memory than it has (prlimit), then SIGKILL to the largest process"
         )

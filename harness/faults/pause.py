@@ -16,7 +16,7 @@ from splitbrain.harness.faults.fault_type import (
     format_kind_and_targets,
     sample_targets,
 )
-from splitbrain.harness.faults.lifecycle import ALL_TARGETS_DOWN, Evidence, FaultLifecycle
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.sim.env.host import resume_host
 from splitbrain.harness.util.text import join_with_and
@@ -50,7 +50,7 @@ def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
 
     with life.heal_on_exit(resume):
         if not life.poll_for_result(stop):
-            raise ClusterError(ALL_TARGETS_DOWN)
+            raise TargetsDownError
         life.report_phase("installed", mechanism="SIGSTOP", pids=dict(stopped))
         life.await_effect_and_heal_request(silent)
     life.resolved["nodes"] = [node for node in hit.nodes if node in stopped]  # others were down all the time

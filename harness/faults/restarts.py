@@ -21,7 +21,7 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.lifecycle import ALL_TARGETS_DOWN, FaultLifecycle, await_serving
+from splitbrain.harness.faults.lifecycle import FaultLifecycle, TargetsDownError, await_serving
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.sim.env.admin import is_leader
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, kill_node, launch_node
@@ -79,7 +79,7 @@ def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
                 if life.is_heal_requested:
                     break
     if not deaths:
-        raise ClusterError(ALL_TARGETS_DOWN)
+        raise TargetsDownError
     life.report_phase("bitten", deaths=deaths)
     life.wait_for_heal_request()
     await_serving(life, nodes)

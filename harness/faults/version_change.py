@@ -19,7 +19,7 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.lifecycle import ALL_TARGETS_DOWN, Evidence, FaultLifecycle, await_serving
+from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError, await_serving
 from splitbrain.harness.nodes.cluster_node import OTHER_BUILD, PRIMARY_BUILD, ClusterNode
 from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, kill_node, launch_node
 
@@ -65,7 +65,7 @@ def _live(life: FaultLifecycle, stage: FaultContext, hit: FaultTargets) -> None:
                 change(each, before[each.name][1])
 
     if not any(each.is_serving for each in nodes):
-        raise ClusterError(ALL_TARGETS_DOWN)
+        raise TargetsDownError
     with life.heal_on_exit(back):
         life.report_phase("installed", mechanism="SIGKILL, and a start of the other build on the same data")
         in_turn({"upgrade": OTHER_BUILD, "downgrade": PRIMARY_BUILD}.get(life.fault.kind, ""))
