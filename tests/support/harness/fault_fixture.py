@@ -1,4 +1,4 @@
-"""A cluster that is played: real faults on nodes and a network that exist nowhere, and fail in any way that a test wants."""
+"""Runs the real implementations of faults against fake nodes and a fake network, which fail in any way a test asks."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 from splitbrain.harness.adapters.cluster_operator import ClusterOperator
 from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.clusters.nemesis import INFRASTRUCTURE_ERRORS
-from splitbrain.harness.faults import lifecycle as fault_life
+from splitbrain.harness.faults import lifecycle as lifecycle_module
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.lifecycle import FaultLifecycle
@@ -24,22 +24,24 @@ from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram
 
 NODES = ("n1", "n2")
 KILLED = -signal.SIGKILL
-LOOK_SECONDS = 0.001
-PATIENCE = 60.0  # more than any machine needs, however busy it is
+POLL_INTERVAL_SECONDS = 0.001
+GENEROUS_TIMEOUT_SECONDS = 60.0
+MISSING_FOLDER = Path("/no/folder")
 
 
 class FakeFaultNetwork:
-    """See `Network`."""
+    """Implements `Network` in memory: it records partitions and delays, and responds to probes accordingly."""
 
     mechanism = "played"
 
     def __init__(self) -> None:
         self.blocked_pairs: set[AddressPair] = set()
-        self.absent_addresses: set[str] = set()  # addresses at which nobody is
-        self.machines: dict[str, FakeMachine] = {}  # by their addresses
+        self.absent_addresses: set[str] = set()
+        self.machines_by_address: dict[str, FakeMachine] = {}
         self.ignores_heal = False
         self.delays: list[tuple[AddressPair, float]] = []
-        self.probe_error: Exception | None = None  # of probes
+        # If a test sets this error, every probe raises it.
+        self.probe_error: Exception | None = None
 
     def install_partition(self, pairs: Collection[AddressPair]) -> None:
         self.blocked_pairs |= set(pairs)
@@ -51,12 +53,12 @@ class FakeFaultNetwork:
     def dropped_packet_counts(self) -> dict[AddressPair, int]:
         return dict.fromkeys(self.blocked_pairs, 1)
 
-    def add_impairment(self, pairs: Collection[AddressPair], damage: Impairment) -> None:
-        self.delays += [(pair, damage["delay"] * 1000) for pair in pairs]
+    def add_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
+        self.delays += [(pair, impairment["delay"] * 1000) for pair in pairs]
 
-    def remove_impairment(self, pairs: Collection[AddressPair], damage: Impairment) -> None:
+    def remove_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
         for pair in pairs:
-            self.delays.remove((pair, damage["delay"] * 1000))
+            self.delays.remove((pair, impairment["delay"] * 1000))
 
     def probe_reachability(self, pairs: Collection[AddressPair]) -> dict[AddressPair, bool]:
         if self.probe_error:
@@ -64,40 +66,47 @@ class FakeFaultNetwork:
         return {pair: pair not in self.blocked_pairs for pair in pairs if not self.absent_addresses & set(pair)}
 
     def probe_latencies_ms(self, pairs: Collection[AddressPair], _seconds: float) -> dict[AddressPair, float]:
-        passing = [pair for pair, passes in self.probe_reachability(pairs).items() if passes]
-        return {pair: 1.0 + sum(ms for slow, ms in self.delays if slow == pair) for pair in passing}
+        reachable = [pair for pair, is_reachable in self.probe_reachability(pairs).items() if is_reachable]
+        return {pair: 1.0 + sum(ms for delayed, ms in self.delays if delayed == pair) for pair in reachable}
 
     def can_connect(self, _source: str, target: str, _port: int) -> bool | None:
-        return target not in self.absent_addresses and (
-            self.machines[target].exit_status() is None or self.machines[target].has_escaped
-        )
+        if target in self.absent_addresses:
+            return False
+        machine = self.machines_by_address[target]
+        return machine.exit_status() is None or machine.has_escaped
 
     def close(self) -> None:
-        """Nothing to do."""
+        """Does nothing, because the fake holds no resources."""
 
 
 class FakeMachine:
-    """See `Machine`."""
-
-    def __init__(self) -> None:
-        self.pid = 0
-        self.paused = self.has_escaped = False  # some of the store outlives its kills
-        self.inspection_error: Exception | None = None  # of waiting for its exit, and of being looked at
-        self._code: int | None = None
+    """Implements `NodeRuntime` without a process: signals only change its state."""
 
     is_pid_visible = True
 
+    def __init__(self) -> None:
+        self.pid = 0
+        self.paused = False
+        # A test sets this flag to pretend that a process of the store survives kills and keeps listening.
+        self.has_escaped = False
+        # If a test sets this error, `is_stopped` and `await_exit` raise it.
+        self.inspection_error: Exception | None = None
+        self._exit_status: int | None = None
+
     def set_program(self, program: NodeProgram) -> None:
-        """It is nobody in particular."""
+        """Ignores the program, because the fake runs none."""
 
     def start(self) -> None:
         self.pid += 1
-        self.paused, self._code = False, None
+        self.paused = False
+        self._exit_status = None
 
     def send_signal(self, number: signal.Signals) -> None:
-        if self._code is None:
-            self.paused = number is signal.SIGSTOP
-            self._code = -number if number in {signal.SIGKILL, signal.SIGTERM} else None
+        if self._exit_status is not None:
+            return
+        self.paused = number is signal.SIGSTOP
+        if number in {signal.SIGKILL, signal.SIGTERM}:
+            self._exit_status = -number
 
     def is_stopped(self) -> bool:
         if self.inspection_error:
@@ -108,95 +117,97 @@ class FakeMachine:
         return set()
 
     def exit_status(self) -> int | None:
-        return self._code
+        return self._exit_status
 
     def await_exit(self, _seconds: float) -> int | None:
         if self.inspection_error:
             raise self.inspection_error
-        return self._code
+        return self._exit_status
 
 
 class FaultFixture:
-    """Two nodes that are up, one fault on them, and what was told of it."""
+    """Provides two running fake nodes, runs faults on them, and records the phases that the faults report."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(fault_life, "AGAIN_SECONDS", LOOK_SECONDS)
-        monkeypatch.setattr(fault_life, "HOLD_SECONDS", PATIENCE)
-        self._patch = monkeypatch
-        self.network = FakeFaultNetwork()
-        self.machines = {node: FakeMachine() for node in NODES}
+        monkeypatch.setattr(lifecycle_module, "POLL_INTERVAL_SECONDS", POLL_INTERVAL_SECONDS)
+        monkeypatch.setattr(lifecycle_module, "EFFECT_GRACE_SECONDS", GENEROUS_TIMEOUT_SECONDS)
+        self._monkeypatch = monkeypatch
+        self.machines = {name: FakeMachine() for name in NODES}
         self.nodes = {
-            node: ClusterNode(node, f"address of {node}", Path("/no/folder"), machine)
-            for node, machine in self.machines.items()
+            name: ClusterNode(name, f"address of {name}", MISSING_FOLDER, machine)
+            for name, machine in self.machines.items()
         }
-        self.network.machines = {f"address of {node}": machine for node, machine in self.machines.items()}
+        self.network = FakeFaultNetwork()
+        self.network.machines_by_address = {node.address: self.machines[name] for name, node in self.nodes.items()}
         self.progress: list[tuple[str, dict[str, Any]]] = []
         self.died: list[ClusterNode] = []
-        self.resolved: dict[str, str] = {}  # beside the leader, n1, or in its place
+        # These entries are added to each fault's resolved targets. Unless they say otherwise, n1 is the leader.
+        self.resolved: dict[str, str] = {}
         for node in self.nodes.values():
             node.start()
         self.context = self.context_with(ClusterOperator(NODES, (), lambda *_: None))
         self.cuts = self.context.partitions
         self.context.update_serving_nodes()
         self._closed = threading.Event()
-        self._looking = threading.Thread(target=self._look)
-        self._looking.start()
+        self._poll_thread = threading.Thread(target=self._poll_serving_nodes)
+        self._poll_thread.start()
 
     def context_with(self, operator: ClusterOperator) -> FaultContext:
-        """The cluster as faults see it."""
-        addresses = {name: node.address for name, node in self.nodes.items()}
-        cuts = PartitionTracker(addresses, {node: f"clients of {node}" for node in NODES}, 1, self.network)
-        return FaultContext(self.nodes, 1, cuts, "", None, "", operator, self.died.append, self.program)
+        """Returns a new fault context for the fake nodes, in which `operator` handles administrative calls."""
+        node_addresses = {name: node.address for name, node in self.nodes.items()}
+        client_addresses = {name: f"clients of {name}" for name in NODES}
+        partitions = PartitionTracker(node_addresses, client_addresses, 1, self.network)
+        return FaultContext(self.nodes, 1, partitions, None, None, None, operator, self.died.append, _fake_program)
 
-    def _look(self) -> None:
-        while not self._closed.wait(LOOK_SECONDS):
+    def _poll_serving_nodes(self) -> None:
+        while not self._closed.wait(POLL_INTERVAL_SECONDS):
             self.context.update_serving_nodes()
 
-    def restart_on_call(self, look: int, node: str, method: str) -> None:
-        """A node that is down starts again when this method of it is called for so many times."""
+    def restart_on_call(self, call_number: int, node: str, method: str) -> None:
+        """Kills the node, and restarts it when the given method of the node is called for the `call_number`-th time."""
         self.nodes[node].kill()
-        real, looks = getattr(self.nodes[node], method), itertools.count(1)
+        original_method = getattr(self.nodes[node], method)
+        call_numbers = itertools.count(1)
 
-        def looked_at() -> Any:
-            if next(looks) == look:
+        def count_call_and_restart() -> Any:
+            if next(call_numbers) == call_number:
                 self.nodes[node].start()
                 self.context.update_serving_nodes()
-            return real()
+            return original_method()
 
-        self._patch.setattr(self.nodes[node], method, looked_at)
-
-    @staticmethod
-    def program(node: str, which: str) -> NodeProgram:
-        """Nobody starts anything here."""
-        return NodeProgram(node, "", (which,), {}, Path("/no/folder"), "")
+        self._monkeypatch.setattr(self.nodes[node], method, count_call_and_restart)
 
     def shorten_timeouts(self) -> None:
-        """From now on there is next to no time for a fault to bite after its end, and for its heal to show."""
-        self._patch.setattr(fault_life, "HEAL_SECONDS", 0.05)
-        self._patch.setattr(fault_life, "HOLD_SECONDS", 0.02)
+        """Leaves a fault almost no time to take effect after its planned end, or to confirm its heal."""
+        self._monkeypatch.setattr(lifecycle_module, "RECOVERY_TIMEOUT_SECONDS", 0.05)
+        self._monkeypatch.setattr(lifecycle_module, "EFFECT_GRACE_SECONDS", 0.02)
 
     def close(self) -> None:
         self._closed.set()
-        self._looking.join()
+        self._poll_thread.join()
 
     @property
     def phases(self) -> list[str]:
         return [phase for phase, _ in self.progress]
 
-    def run_fault(self, family: str, nodes: Sequence[str] = (), edges: Sequence[Edge] = (), **parameters: Any) -> None:
-        """The whole life of a fault, which is asked to end at once; of `family:kind` where that matters."""
-        family, _, kind = family.partition(":")
-        fault = Fault(id="f", family=family, kind=kind or family, targets=(), parameters=parameters, at=0, until=0)
-        life = FaultLifecycle(
-            fault, lambda _id, phase, _resolved, told: self.progress.append((phase, told)), leader="n1"
+    def run_fault(self, name: str, nodes: Sequence[str] = (), edges: Sequence[Edge] = (), **parameters: Any) -> None:
+        """Runs the whole lifecycle of a fault whose heal is requested at once. `name` is TYPE or TYPE:KIND."""
+        fault_type, _, kind = name.partition(":")
+        fault = Fault("f", fault_type, kind or fault_type, (), parameters, 0, 0)
+        lifecycle = FaultLifecycle(
+            fault, lambda _id, phase, _resolved, evidence: self.progress.append((phase, evidence)), leader="n1"
         )
-        life.resolved |= self.resolved
-        life.request_heal()
-        on_nodes = FAULT_TYPES[family].real
-        assert on_nodes
-        life.run_and_report_errors(
-            lambda: on_nodes.run(life, self.context, FaultTargets(tuple(nodes), tuple(edges))),
+        lifecycle.resolved |= self.resolved
+        lifecycle.request_heal()
+        implementation = FAULT_TYPES[fault_type].real
+        assert implementation
+        lifecycle.run_and_report_errors(
+            lambda: implementation.run(lifecycle, self.context, FaultTargets(tuple(nodes), tuple(edges))),
             INFRASTRUCTURE_ERRORS,
             str,
             pytest.fail,
         )
+
+
+def _fake_program(node: str, variant: str) -> NodeProgram:
+    return NodeProgram(node, "", (variant,), {}, MISSING_FOLDER, "")
