@@ -187,7 +187,7 @@ def _options(
 ) -> None:
     """What the program does without a command."""
     if version:
-        tree = importlib.import_module("splitbrain.harness.adapters.builtin.builds").this_tree()
+        tree = importlib.import_module("splitbrain.harness.adapters.builtin.builds").working_tree_state()
         changes = " with changes" if tree["dirty"] else ""
         code = f", revision {tree['revision'][:12]}{changes}" if tree["revision"] else ""
         typer.echo(f"{PROGRAM_NAME} {VERSION}{code}")

@@ -407,7 +407,7 @@ def _drawn(file: Path, options: Options, out: Path) -> tuple[Verdict, bool, str]
             original = read_history(file, options.format, options.budget, allow_torn_tail=options.allow_torn_tail)
         if isinstance(original, Verdict):
             return original, False, ""
-        folder, copy = checked.begin(file, out, options.format, allow_torn_tail=options.allow_torn_tail)
+        folder, copy = checked.import_history(file, out, options.format, allow_torn_tail=options.allow_torn_tail)
     promises, promise = _promises(file, options), LINEARIZABLE
     try:
         if promises is not None and options.workload is not None:
@@ -427,7 +427,7 @@ def _drawn(file: Path, options: Options, out: Path) -> tuple[Verdict, bool, str]
     try:
         command = shlex.join([PROGRAM, *sys.argv[1:]])
         rename_run_fields(folder.path / HISTORY)
-        return verdict, interrupted, str(checked.finish(folder, file, verdict, promise, command))
+        return verdict, interrupted, str(checked.write_imported_report(folder, file, verdict, promise, command))
     except Exception as error:  # what was proved stands
         log.exception("the page of %s could not be drawn", file)
         say(f"the page could not be drawn: {error}")
@@ -560,7 +560,7 @@ def _as_in_the_run(file: Path, options: Options, shown: Shown) -> Verdict | None
     if isinstance(read, Verdict):
         return read
     content = file.read_bytes()
-    events = recording.events_in(content if read.warnings else content + b"\n")
+    events = recording.decode_json_lines(content if read.warnings else content + b"\n")
     if options.workload not in read.workloads():
         return None  # it has no operations, which is told there
     for line, event in enumerate(events, 1):
