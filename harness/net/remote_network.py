@@ -1,47 +1,69 @@
-"""The client side of a network that another process controls."""
+"""The RPC client for a network that a daemon or a sidecar container controls."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any
+from typing import Any, cast
 
-from splitbrain.harness.net.interface import AddressPair, ProbeArrival
-from splitbrain.harness.process.rpc_client import RpcClient, forwarded
-
-
-def _forwarded_with_pairs(method: str) -> Any:
-    """Pairs travel as the keys of a map: only there does msgspec read tuples as such."""
-    return lambda its, pairs, *arguments: its.calls.ask(method, dict.fromkeys(pairs), *arguments)
+from splitbrain.harness.net.interface import AddressPair, Impairment, ProbeArrival
+from splitbrain.harness.process.rpc_client import RpcClient
 
 
 class RemoteNetwork:
-    """Forwards the methods of `LossyNetwork` and `HostNetwork` to the process that controls the network."""
+    """Forwards the methods of `LossyNetwork` and `BridgeNetwork` to the process that controls the network."""
 
-    def __init__(self, calls: RpcClient) -> None:
-        self.rpc = calls
+    def __init__(self, rpc: RpcClient) -> None:
+        self.rpc = rpc
         self.mechanism = ""
 
-    dropped_packet_counts, stop_dropping_responses, can_connect, register_address, unregister_address = map(
-        forwarded, ("dropped", "unmute", "connects", "place", "remove")
-    )
-    (
-        install_partition,
-        heal_partition,
-        add_impairment,
-        remove_impairment,
-        drop_responses,
-        reset_connections,
-        probe_reachability,
-    ) = map(_forwarded_with_pairs, ("cut", "heal", "spoil", "mend", "mute", "break_off", "passing"))
+    def _call_with_pairs(
+        self, method: str, pairs: Collection[AddressPair], *arguments: Any, extra_seconds: float = 0.0
+    ) -> Any:
+        # The pairs are sent as the keys of a map, because msgspec decodes arrays as tuples only in that position.
+        return self.rpc.call_method(method, dict.fromkeys(pairs), *arguments, seconds=extra_seconds)
 
-    def probe_latencies_ms(self, pairs: Collection[AddressPair], seconds: float) -> dict[AddressPair, float]:
-        took: dict[AddressPair, float] = self.rpc.call_method("times", dict.fromkeys(pairs), seconds, seconds=seconds)
-        return took
+    def install_partition(self, pairs: Collection[AddressPair]) -> None:
+        self._call_with_pairs("install_partition", pairs)
+
+    def heal_partition(self, pairs: Collection[AddressPair]) -> None:
+        self._call_with_pairs("heal_partition", pairs)
+
+    def dropped_packet_counts(self) -> dict[AddressPair, int]:
+        return cast("dict[AddressPair, int]", self.rpc.call_method("dropped_packet_counts"))
+
+    def add_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
+        self._call_with_pairs("add_impairment", pairs, impairment)
+
+    def remove_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
+        self._call_with_pairs("remove_impairment", pairs, impairment)
+
+    def drop_responses(self, pairs: Collection[AddressPair], allowed_packets: int) -> None:
+        self._call_with_pairs("drop_responses", pairs, allowed_packets)
+
+    def stop_dropping_responses(self) -> dict[AddressPair, int]:
+        return cast("dict[AddressPair, int]", self.rpc.call_method("stop_dropping_responses"))
+
+    def reset_connections(self, pairs: Collection[AddressPair]) -> int:
+        return cast("int", self._call_with_pairs("reset_connections", pairs))
+
+    def probe_reachability(self, pairs: Collection[AddressPair]) -> dict[AddressPair, bool]:
+        return cast("dict[AddressPair, bool]", self._call_with_pairs("probe_reachability", pairs))
+
+    def probe_latencies_ms(self, pairs: Collection[AddressPair], timeout_seconds: float) -> dict[AddressPair, float]:
+        latencies = self._call_with_pairs("probe_latencies_ms", pairs, timeout_seconds, extra_seconds=timeout_seconds)
+        return cast("dict[AddressPair, float]", latencies)
 
     def send_probe_burst(
-        self, pairs: Collection[AddressPair], count: int, seconds: float
+        self, pairs: Collection[AddressPair], count: int, timeout_seconds: float
     ) -> dict[AddressPair, list[ProbeArrival]]:
-        came: dict[AddressPair, list[ProbeArrival]] = self.rpc.call_method(
-            "volley", dict.fromkeys(pairs), count, seconds, seconds=seconds
-        )
-        return came
+        burst = self._call_with_pairs("send_probe_burst", pairs, count, timeout_seconds, extra_seconds=timeout_seconds)
+        return cast("dict[AddressPair, list[ProbeArrival]]", burst)
+
+    def can_connect(self, source: str, target: str, port: int) -> bool | None:
+        return cast("bool | None", self.rpc.call_method("can_connect", source, target, port))
+
+    def register_address(self, address: str, pid: int) -> None:
+        self.rpc.call_method("register_address", address, pid)
+
+    def unregister_address(self, address: str) -> None:
+        self.rpc.call_method("unregister_address", address)

@@ -83,9 +83,9 @@ class Redirector(Launcher):
 
                 run = partial(become, command, environment, folder, streams, self._files)
                 self.running[self._start(address, run, started)] = number
-            case "passing" | "times":
+            case "probe_reachability" | "probe_latencies_ms":
                 self._probe(*call.arguments, answer=later)
-            case "connects":
+            case "can_connect":
                 source, target, port = call.arguments
                 if not self._places.issuperset((source, target)):
                     return None

@@ -178,10 +178,10 @@ class Relays:
             self._lanes[pair] = Lane(" > ".join(pair))
         return self._lanes[pair]
 
-    def cut(self, pairs: Iterable[AddressPair]) -> None:
+    def install_partition(self, pairs: Iterable[AddressPair]) -> None:
         self._change(pairs, cut=True)
 
-    def heal(self, pairs: Iterable[AddressPair]) -> None:
+    def heal_partition(self, pairs: Iterable[AddressPair]) -> None:
         self._change(pairs, cut=False)
 
     def _change(self, pairs: Iterable[AddressPair], *, cut: bool) -> None:
@@ -193,7 +193,7 @@ class Relays:
                 for caller in callers.get(relay.place, ()):
                     relay.meet(caller)
 
-    def spoil(self, pairs: Iterable[AddressPair], damage: Impairment) -> None:
+    def add_impairment(self, pairs: Iterable[AddressPair], damage: Impairment) -> None:
         """See `Network.spoil`. Raises `OSError` for all but delays and held connections."""
         if damage.keys() != {"held_connection"} and not damage.keys() <= {"delay", "jitter"}:
             raise OSError(errno.EOPNOTSUPP, WHOLE_STREAMS)
@@ -203,7 +203,7 @@ class Relays:
             else:
                 self.lane(pair).slow(damage.get("delay", 0.0), damage.get("jitter", 0.0))
 
-    def mend(self, pairs: Iterable[AddressPair], damage: Impairment) -> None:
+    def remove_impairment(self, pairs: Iterable[AddressPair], damage: Impairment) -> None:
         """See `Network.mend`."""
         for pair in pairs:
             if "held_connection" in damage:
@@ -211,7 +211,7 @@ class Relays:
             else:
                 self.lane(pair).quicken(damage.get("delay", 0.0), damage.get("jitter", 0.0))
 
-    def mute(self, pairs: Iterable[AddressPair], but_first: int) -> None:
+    def drop_responses(self, pairs: Iterable[AddressPair], but_first: int) -> None:
         """See `LossyNetwork.mute`; a piece of a stream counts as a packet."""
         if self._muted:
             raise OSError(errno.EBUSY, "answers get lost already")
@@ -220,14 +220,14 @@ class Relays:
         for pair in self._muted:
             self.lane(pair).lose(loss)
 
-    def unmute(self) -> dict[AddressPair, int]:
+    def stop_dropping_responses(self) -> dict[AddressPair, int]:
         """See `LossyNetwork.unmute`."""
         muted, self._muted = self._muted, []
         for pair in muted:
             self.lane(pair).lose(None)
         return {pair: self.lane(pair).said for pair in muted}
 
-    def break_off(self, pairs: Iterable[AddressPair]) -> int:
+    def reset_connections(self, pairs: Iterable[AddressPair]) -> int:
         """See `LossyNetwork.break_off`."""
         broken = 0
         for pair in pairs:
@@ -236,7 +236,7 @@ class Relays:
                 broken += 1
         return broken
 
-    def dropped(self) -> dict[AddressPair, int]:
+    def dropped_packet_counts(self) -> dict[AddressPair, int]:
         """How many pieces of streams and attempts to connect were held, by pair that is cut now."""
         return {pair: lane.held for pair, lane in self._lanes.items() if lane.cut}
 
