@@ -1,11 +1,15 @@
-"""The interface of a cluster, and the values that cross it: requests, completions, faults and their progress.
+"""Defines the interface between the run loop and a cluster, and the requests, faults and reports that cross it.
 
-One run loop (`harness/driver/loop.py`) drives every cluster through `Cluster`. It neither sleeps nor awaits, so it drives real processes,
-containers and simulated time alike. No cluster decides what an error means (that table is in `harness/driver/worker.py`) nor which fault comes
-next (`harness/faults/`). The loop also ends each fault (`heal`), because it knows about Ctrl-C and the end of the run.
+One run loop (`harness/driver/loop.py`) drives every cluster through the `Cluster` protocol. The loop neither sleeps nor
+awaits, so it can drive real processes, containers and simulated time alike. The loop never tests which kind of cluster
+it has: the differences are data, in `ClusterTiming` and `ClusterCapabilities`.
 
-Every client stands beside a node, its home, and on that node's side of every cut. So a partition cuts clients off as well, and both
-sides are asked. Clients follow a redirect by the leader's *name*, over their own link, never by the address in the answer.
+A cluster does not decide what an error means (`harness/driver/worker.py` does), nor which fault comes next
+(`harness/faults/` does). The loop also ends each fault, because only the loop knows about Ctrl-C and the end of the run.
+
+Every client belongs to a home node, and is on that node's side of every partition. A partition therefore cuts off
+clients too, and both of its sides receive requests. A client follows a redirect by the leader's *name* and over its own
+link. It never uses the address in the response.
 """
 
 from __future__ import annotations
@@ -14,135 +18,193 @@ from typing import Any, Protocol
 
 import msgspec
 
-NANOSECONDS = 1_000_000_000
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.util.units import SECOND
+
+NANOSECONDS = SECOND
+
+# Attempts use these HTTP status codes for every store, whichever protocol the store speaks. They are part of the trace
+# hash of a simulated run. The run loop uses the properties of `OperationAttempt` instead.
+STATUS_NO_RESPONSE = 0
+STATUS_OK = 200
+STATUS_REDIRECT = 307
+STATUS_REJECTED = 409
+STATUS_UNAVAILABLE = 503
+REDIRECT_AND_CLIENT_ERROR_STATUSES = range(300, 500)
+
+ANY_NODE = ""  # as the preferred node of a request: the client chooses the node
 
 
 class OperationRequest(msgspec.Struct, frozen=True):
-    """One operation on its way to the cluster.
+    """One operation that a worker submits to the cluster.
 
-    The cluster makes attempts until one is answered or `deadline` is over; all of them carry the same idempotency key.
+    The cluster's client makes attempts until one gets a response or the deadline passes. All attempts carry the same
+    idempotency key.
     """
 
-    worker: int  # which worker asks; its home node is node_ids[worker % n], and it stands on that node's side of a cut
-    op: str  # the operation's id in the history
-    f: str  # read | write | delete | cas | append | read-pair | write-pair | cas-pair
+    worker: int  # The worker's home node is node_ids[worker % len(node_ids)].
+    op: str  # the id of the operation in the history
+    f: str  # the kind of operation, such as read, write, cas or append
     key: str
-    value: Any  # the argument: write: value; cas: [expect, value]; append: element; read: None
-    preferred_node: str = msgspec.field(
-        name="prefer"
-    )  # the node to ask first ("" = the home node for reads, the last known leader for writes)
-    deadline_ns: int = msgspec.field(name="deadline")  # nanoseconds from the submit until the operation is given up
-    attempt_timeout_ns: int = msgspec.field(name="attempt_timeout")  # nanoseconds for one attempt
-    keys_hold_lists: bool = msgspec.field(default=False, name="lists")  # of a transaction: whether its keys hold lists
-    stop_at_refusal: bool = False  # for the adapter check: after a NotDone, no other node is tried
+    value: Any  # the argument: a value to write, [expected, new] for cas, or None for a read
+    # The client tries this node first. With ANY_NODE, reads go to the home node and updates to the last known leader.
+    preferred_node: str = msgspec.field(name="prefer")
+    deadline_ns: int = msgspec.field(name="deadline")  # The deadline is relative to the time of submission.
+    attempt_timeout_ns: int = msgspec.field(name="attempt_timeout")
+    keys_hold_lists: bool = msgspec.field(default=False, name="lists")  # This matters only for transactions.
+    stop_at_refusal: bool = False  # The adapter check sets this so that no other node is tried after a NotDone.
 
 
 class OperationAttempt(msgspec.Struct, frozen=True):
-    """What became of one HTTP request: an answer (`status` and `body`), or an `error` of the transport."""
+    """The result of sending an operation to one node: a response (`status` and `body`), or a transport `error`."""
 
     node: str
-    status: int = 0  # HTTP status; 0 where there was no answer
-    error: str = ""  # "" for a 2xx answer; the code of a JSON error body; or connect-failed, timeout, broken, ...
-    sent: bool = True  # False only if the request certainly never left (for example the connection was refused)
-    definite: bool = False  # the node itself said that the operation certainly did not happen
-    body: Any = None  # the decoded JSON body, where there was one
-    served_by: str = msgspec.field(
-        default="", name="by"
-    )  # the node that answered, where that is another one than was asked: clients may look for the leader by themselves
+    status: int = STATUS_NO_RESPONSE
+    error: str = ""  # the store's error code, or a transport error such as connect-failed or timeout; "" on success
+    sent: bool = True  # This is False only if the request certainly never left, as when the connection was refused.
+    definite: bool = False  # True means that the node has declared that the operation did not happen.
+    body: Any = None  # the decoded JSON body of the response
+    # Some client libraries find the leader by themselves. This field names the responding node if it is not `node`.
+    served_by: str = msgspec.field(default="", name="by")
+
+    @property
+    def succeeded(self) -> bool:
+        return self.status == STATUS_OK
+
+    @property
+    def has_response(self) -> bool:
+        return self.status != STATUS_NO_RESPONSE
+
+    @property
+    def was_rejected(self) -> bool:
+        """Returns whether the store's state did not allow the operation, as when a lock is held already."""
+        return self.status == STATUS_REJECTED and self.definite
+
+    @property
+    def was_redirected(self) -> bool:
+        """Returns whether the node sent the client to another node, even if the adapter misread that response."""
+        if self.definite:
+            return self.status in {STATUS_NO_RESPONSE, STATUS_REDIRECT}
+        return self._status_before_adapter_error in REDIRECT_AND_CLIENT_ERROR_STATUSES
+
+    @property
+    def was_unavailable(self) -> bool:
+        """Returns whether the adapter raised an exception after the node had responded that it is unavailable."""
+        return not self.definite and self._status_before_adapter_error == STATUS_UNAVAILABLE
+
+    @property
+    def _status_before_adapter_error(self) -> int:
+        if not isinstance(self.body, dict):
+            return STATUS_NO_RESPONSE
+        status: int = self.body.get("answered", STATUS_NO_RESPONSE)
+        return status
 
     @property
     def adapter_error(self) -> str | None:
-        """The programming error that the adapter raised, with its file and line.
+        """Returns the programming error that the adapter raised, with its file and line.
 
-        It is part of the body, because a new field would change the trace hash of every simulated run.
+        The error is stored in the body, because a new field would change the trace hash of every simulated run.
         """
-        return self.body.get("adapter_error") if not self.status and isinstance(self.body, dict) else None
+        if self.has_response or not isinstance(self.body, dict):
+            return None
+        return self.body.get("adapter_error")
 
 
 class Completion(msgspec.Struct, frozen=True):
-    """The end of one operation: every attempt in order; the last one decides unless an earlier one was indefinite."""
+    """The end of one operation, with all of its attempts in order."""
 
     worker: int
     op: str
     attempts: tuple[OperationAttempt, ...]
-    waited_ns: int = msgspec.field(
-        default=0, name="waited"
-    )  # ns that the client let pass between attempts: they are no part of the store's latency
+    # The time that the client backed off between attempts does not count towards the store's latency.
+    waited_ns: int = msgspec.field(default=0, name="waited")
 
 
 class Trigger(msgspec.Struct, frozen=True):
-    """A moment of the run that is named by what happens in it: so long after the nth event of a kind.
+    """A point in time that is defined by an event, such as "3 ms after the second leader is elected".
 
-    Events are counted from the start of the run. A fault ends at the first event from the nth on that comes while it is
-    under way. `harness/faults/triggers.py` says which faults are due when.
+    Events are counted from the start of the run. A trigger that ends a fault fires at the first event, from the nth
+    on, that happens while the fault is active. `harness/faults/triggers.py` evaluates triggers.
+
+    `on` is the kind of a protocol event, `op-invoked`, `op-ok`, `<fault id>:installed` or `<fault id>:healed`. In a
+    trigger that ends a fault, plain `installed` refers to the installation of that same fault.
     """
 
-    on: str  # a kind of protocol event; op-invoked, op-ok; <fault id>:installed or :healed; for an end: installed, its own
-    nth: int = 1  # the number of the event: 2 is the second such event
-    after: int = 0  # nanoseconds after it
-    within: int = 0  # ns from the start of the run by which it must come, else it is not reached; 0: the time of faults
-    node: str = ""  # whose events are counted; "": everybody's
+    on: str
+    nth: int = 1  # The trigger fires at this occurrence of the event, counted from 1.
+    after: int = 0  # the delay after the event, in nanoseconds
+    within: int = 0  # The event must happen within this many nanoseconds of the run; 0 allows the whole fault period.
+    node: str = ""  # Only this node's events are counted; "" counts the events of all nodes.
 
+
+FaultTime = int | Trigger
+"""The start or end of a fault. An int is nanoseconds from the start of the run, by the cluster's clock."""
 
 Edge = tuple[str, str]
-"""A directed link between two nodes: from, to."""
+"""A directed link between two nodes, as (source, destination)."""
 
 
 class LeaderHistory(msgspec.Struct, frozen=True):
-    """Who leads, and who led before that, as far as the nodes have said so ("": nobody yet)."""
+    """The current and the previous leader, as far as the nodes have reported them. "" means that there was none."""
 
     term: int = 0
     current: str = ""
     previous: str = ""
 
     def after_election(self, term: int, node: str) -> LeaderHistory:
-        """The same after one more election; of an earlier term than the last one, nothing new."""
+        """Returns the history after `node` has won `term`. A late report of an earlier term changes nothing."""
         if term <= self.term:
             return self
-        return LeaderHistory(term, node, self.previous if node == self.current else self.current)
-
-
-FINAL_PHASES = frozenset({"heal-shown", "heal-not-shown", "heal-failed", "refused", "failed", "not-reached"})
-"""The phases of `FaultProgress` after which a fault is over."""
-
-FaultTime = int | Trigger  # an int: nanoseconds by the cluster's clock, counted from the start of the run
+        if node == self.current:
+            return LeaderHistory(term, node, self.previous)
+        return LeaderHistory(term, node, self.current)
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """A fault as data. What `kind` and `parameters` mean stands in the file of its family in `harness/faults/`."""
+    """One scheduled fault, as data. The module of its fault type in `harness/faults/` defines `kind` and `parameters`."""
 
     id: str
-    family: str  # a name of `harness/faults/catalog.py`
-    kind: str  # of a cut its shape, for example; of families with one kind the family
-    # Node ids, or what `harness/faults/targets.py` resolves: leader, one, actor, $<fault id>, ...
+    family: str  # the name of the fault type in `harness/faults/catalog.py`
+    kind: str  # the variant, such as the shape of a partition; equal to `family` if the fault type has only one
+    # Targets are node ids, or symbolic names that `harness/faults/targets.py` resolves: leader, one, $<fault id>, ...
     targets: tuple[str, ...]
-    parameters: dict[str, Any]  # always has "order": a permutation of the node ids, drawn from the seed
+    parameters: dict[str, Any]  # The key "order" is always present: a permutation of the node ids, drawn from the seed.
     at: FaultTime
     until: FaultTime
 
 
+FINAL_PHASES = frozenset(
+    {
+        FaultPhase.HEAL_CONFIRMED,
+        FaultPhase.HEAL_UNCONFIRMED,
+        FaultPhase.HEAL_FAILED,
+        FaultPhase.UNSUPPORTED,
+        FaultPhase.FAILED,
+        FaultPhase.NOT_REACHED,
+    }
+)
+"""A fault is over once it has reached one of these phases."""
+
+
 class FaultProgress(msgspec.Struct, frozen=True):
-    """One step of a fault's life.
+    """Reports that a fault has reached the next phase of its lifecycle."""
 
-    Phases in order: requested, installed | refused | failed | not-reached, bitten | not-bitten, healed | heal-failed,
-    heal-shown | heal-not-shown. Of faults with triggers the run loop tells before that: triggered | not-reached, and
-    later, where what should have ended one did not come in time: end-not-reached.
-    `resolved` says what symbolic targets became; `evidence` is data that a person can read.
-    """
-
-    fault: str
-    phase: str
-    at: int
-    resolved: dict[str, Any] = {}
-    evidence: dict[str, Any] = {}
+    fault: str  # the id of the fault
+    phase: FaultPhase
+    at: int  # nanoseconds by the cluster's clock; in the run log, from the start of the run
+    resolved: dict[str, Any] = {}  # the nodes and edges that the symbolic targets were resolved to
+    evidence: dict[str, Any] = {}  # measurements and reasons, which the report shows
 
 
-SERVES_AGAIN = "serves-again"  # a node that had ended by itself, and was started again
-LEADER_POLL_FAILED = "silent"  # a node that is asked who leads does not say; `trouble` has the adapter's words
+SERVES_AGAIN = "serves-again"
+"""The kind of event that reports that a node serves clients again after it had exited by itself."""
+
+LEADER_POLL_FAILED = "silent"
+"""The kind of event that reports a failed poll of whether a node is the leader. Its field `trouble` has the error."""
 
 
 class NodeEvent(msgspec.Struct, frozen=True):
-    """One protocol event that a node wrote (`raftnode/events.py`), or `process-exited`, or SILENT."""
+    """A protocol event that a node wrote (see `raftnode/events.py`), or an observation such as `process-exited`."""
 
     node: str
     kind: str
@@ -150,62 +212,151 @@ class NodeEvent(msgspec.Struct, frozen=True):
     fields: dict[str, Any]
 
 
-class UnsupportedFault(msgspec.Struct, frozen=True):
-    """Why a cluster cannot do a fault, in the words of whoever refused it."""
+ClusterReport = Completion | FaultProgress | NodeEvent
 
-    fault: str
+
+class UnsupportedFault(msgspec.Struct, frozen=True):
+    """Explains why a cluster cannot inject faults of a type."""
+
+    fault: str  # the name of the fault type
     reason: str
 
 
 class ClusterError(Exception):
-    """The infrastructure failed (no daemon, no port, a node that does not start); the sentence says what to do."""
+    """The infrastructure failed: a daemon is missing, or a node does not start. The message says what to do."""
 
 
-ClusterReport = Completion | FaultProgress | NodeEvent
+class ClusterTiming(msgspec.Struct, frozen=True):
+    """Tells the run loop how to adapt the load and the fault schedule to the speed of a cluster."""
+
+    # Faults are delayed until the cluster has recovered, and prolonged until an isolated leader has been replaced.
+    paces_faults: bool
+    # A fault that kills the leader is delayed while there is no leader.
+    waits_for_leader_to_kill: bool
+    # An exclusive fault, such as a series of crashes, takes an unknown time. Other faults must not overlap it.
+    serializes_exclusive_faults: bool
+    # Timeouts grow with the longest failover of the run, unless the adapter declares a time scale.
+    measures_time_scale: bool
+    # Some clients wait much longer than the others, so that they receive responses that the store has delayed.
+    has_long_timeout_clients: bool
+    # One client for each node only reads, so that reads continue while updates are blocked.
+    has_read_only_clients: bool
+    # After the last planned fault, the cluster may be silent this long (times the time scale) to elect a leader.
+    election_grace_ns: int
+
+
+REAL_TIME = ClusterTiming(
+    paces_faults=True,
+    waits_for_leader_to_kill=True,
+    serializes_exclusive_faults=True,
+    measures_time_scale=True,
+    has_long_timeout_clients=True,
+    has_read_only_clients=True,
+    election_grace_ns=2 * SECOND,
+)
+"""The timing of real nodes, whose speed is not known in advance."""
+
+VIRTUAL_TIME = ClusterTiming(
+    paces_faults=False,
+    waits_for_leader_to_kill=False,
+    serializes_exclusive_faults=False,
+    measures_time_scale=False,
+    has_long_timeout_clients=False,
+    has_read_only_clients=False,
+    election_grace_ns=0,
+)
+"""The timing of simulated nodes. The schedule is followed exactly, so that recorded seeds keep their meaning."""
+
+
+class ClusterCapabilities(msgspec.Struct, frozen=True):
+    """Describes what a kind of cluster can guarantee and observe.
+
+    A scenario is generated before its cluster is opened, and a run is analyzed after the cluster has been closed. The
+    capabilities are therefore looked up by the name of the cluster, with `cluster_capabilities`.
+    """
+
+    # The same scenario always gives the same run, on every machine.
+    is_deterministic: bool = False
+    # Chaos can choose the number of nodes, the load, and the behavior of links, disks and clocks.
+    controls_environment: bool = False
+    # The host can kill a node, for example when it runs out of memory. An exit then proves nothing about the store.
+    host_can_kill_nodes: bool = True
+    # Clients run the adapter's code, so a bug in the adapter can look like a store that does not respond.
+    runs_adapter_code: bool = True
+    # The cluster knows whether a flipped bit has damaged durable data, and reports each node that then refuses to start.
+    reports_corrupted_nodes: bool = False
+    # Crash faults stop a node at one of its file system calls.
+    has_crash_points: bool = True
+    # The cluster samples the memory and disk usage of its nodes.
+    measures_resources: bool = True
+    # The nodes' data directories are in the run's folder, where they can be read after the run.
+    keeps_node_data: bool = False
+
+
+CAPABILITIES_BY_CLUSTER = {
+    "local": ClusterCapabilities(keeps_node_data=True),
+    "docker": ClusterCapabilities(keeps_node_data=True),
+    "sim": ClusterCapabilities(
+        is_deterministic=True,
+        controls_environment=True,
+        host_can_kill_nodes=False,
+        runs_adapter_code=False,
+        reports_corrupted_nodes=True,
+        has_crash_points=False,
+        measures_resources=False,
+    ),
+}
+EXTERNAL_CLUSTER_CAPABILITIES = ClusterCapabilities()
+
+
+def cluster_capabilities(cluster_name: str) -> ClusterCapabilities:
+    """Returns the capabilities of the kind of cluster that `--cluster` names."""
+    return CAPABILITIES_BY_CLUSTER.get(cluster_name, EXTERNAL_CLUSTER_CAPABILITIES)
 
 
 class Cluster(Protocol):
-    """A cluster under test: local processes, containers, or a simulation.
+    """A cluster under test: local processes, containers, external nodes or a simulation.
 
-    Times are nanoseconds by the cluster's own monotonic clock, 0 at its start.
+    All times are nanoseconds by the cluster's own monotonic clock, which is 0 when the cluster starts.
     """
 
     node_ids: tuple[str, ...]
-    event_latency_ns: int  # nanoseconds after which an event of a node is mostly told: triggers act no sooner
+    timing: ClusterTiming
+    event_latency_ns: int  # A node's event is usually reported after this delay, so no trigger can fire sooner.
 
     def now(self) -> int:
-        """The cluster's clock."""
+        """Returns the time on the cluster's clock."""
 
     def check_fault_support(self, family: str) -> UnsupportedFault | None:
-        """Whether faults of a family can be done here, found by trying. None = yes."""
+        """Tries out whether faults of a type can be injected here. Returns the reason if not, and otherwise None."""
 
     def subscribe(self, kinds: frozenset[str]) -> None:
-        """Which kinds of protocol events are asked for; others need not be told. All, unless this was called."""
+        """Names the kinds of node events that `poll` must report. Until this is called, it reports all kinds."""
 
     def submit(self, request: OperationRequest) -> None:
-        """Starts an operation; never blocks. At most one per worker is under way."""
+        """Starts an operation without blocking. Each worker has at most one operation in flight."""
 
     def inject(self, fault: Fault) -> None:
-        """Starts a fault; progress comes from `poll`. Symbolic targets are resolved now. Never blocks."""
+        """Resolves the targets of a fault and starts it without blocking. `poll` reports its progress."""
 
     def heal(self, fault: str) -> None:
-        """Ends a fault that was injected; progress (healed, heal-shown) comes from `poll`. Never blocks."""
+        """Ends the injected fault with this id without blocking. `poll` reports its progress."""
 
     def poll(self, until: int) -> list[ClusterReport]:
-        """Waits until something happened or the clock shows `until`; returns what happened, in order."""
+        """Waits until something has happened or the clock reaches `until`, and returns the reports in order."""
 
     def close(self) -> None:
-        """Heals, stops and removes everything this cluster started. May be called twice, and after a failed start."""
+        """Heals, stops and removes all that the cluster has started. Safe to call twice, and after a failed start."""
 
 
 class Introspection(Protocol):
-    """What can be seen of nodes from inside, at no cost and at any time: in a simulation only."""
+    """Optional access to the internal state of the nodes, at any time and without disturbing them."""
 
-    def current_leader(self) -> str:
-        """Who leads in the highest term, of the nodes that are up; "": nobody does."""
+    def current_leader(self) -> str | None:
+        """Returns the running node that is the leader in the highest term, or a false value if there is none."""
 
     def last_log_indexes(self) -> dict[str, int]:
-        """Where the logs of the nodes that are up end."""
+        """Returns the index of the last log entry of each running node."""
 
     def unconverged_nodes(self) -> list[str]:
-        """The nodes that are up and have not applied, or not to the same state, what their leader has committed."""
+        """Describes each running node that lags behind its leader's commit index, or has reached another state."""

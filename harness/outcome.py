@@ -6,30 +6,31 @@ from enum import StrEnum
 class Outcome(StrEnum):
     """The result of a run or a campaign. The members are ordered from worst to best, and the worst one counts."""
 
-    VIOLATION = "violation"
-    INFRASTRUCTURE = "infrastructure"
-    INCONCLUSIVE = "inconclusive"
+    VIOLATION = "violation"  # The run has proved that the store is wrong.
+    INFRASTRUCTURE = "infrastructure"  # The host, the adapter or the harness failed.
+    INCONCLUSIVE = "inconclusive"  # No violation was found, but the run tested too little to pass.
     PASS = "pass"  # noqa: S105 - not a password
 
 
 class Check(StrEnum):
     """The check that produced a finding. Stored runs and lists of known failures contain these values."""
 
-    HISTORY = "history"
-    INVARIANT = "invariant"
-    ASSERTION = "assertion"
-    EXIT = "exit"
-    LOG = "log"
-    REPLICAS = "replicas"
-    LIVENESS = "liveness"
-    UNRESPONSIVE_NODE = "silent"
-    PASS_CRITERION = "requirement"  # noqa: S105 - not a password
-    UNDECIDED = "undecided"
-    EVENTS = "events"
-    INFRASTRUCTURE_ERROR = "trouble"
-    HEAL = "heal"
-    INTERRUPTED = "interrupted"
-    STOPPED = "stopped"
-    ENDED = "ended"
-    CONTROL = "control"
-    GUARANTEE_HELD = "kept"
+    HISTORY = "history"  # A workload's history breaks the consistency model of the store.
+    INVARIANT = "invariant"  # A node broke an invariant of Raft.
+    ASSERTION = "assertion"  # A node exited because one of its own assertions failed.
+    EXIT = "exit"  # A node exited although no fault had killed it.
+    LOG = "log"  # A node logged a panic, a sanitizer report or a similar error.
+    REPLICAS = "replicas"  # The nodes' copies of the data stayed different after all faults had healed.
+    LIVENESS = "liveness"  # The healed cluster did not elect a leader, commit, converge or serve reads in time.
+    UNRESPONSIVE_NODE = "silent"  # A node does not serve, but the run cannot prove that the store is at fault.
+    PASS_CRITERION = "requirement"  # noqa: S105 - this names an unmet pass criterion, and is not a password
+    UNDECIDED = "undecided"  # The checker ran out of budget or was interrupted.
+    EVENTS = "events"  # Some protocol events of a node may be missing, so its invariants were not fully checked.
+    INFRASTRUCTURE_ERROR = "trouble"  # The host, the adapter or the harness failed.
+    HEAL = "heal"  # A fault could not be healed.
+    INTERRUPTED = "interrupted"  # The user interrupted the run.
+    STOPPED = "stopped"  # The run stopped at its first violation, as `--stop-at-violation` requests.
+    ENDED = "ended"  # The run ended early for another reason.
+    CONTROL = "control"  # The violation follows a fault that a correct store need not survive, such as a lying fsync.
+    GUARANTEE_HELD = "kept"  # The run passed. This is the only finding of such a run.
+    MESSAGE_ONLY = "said"  # The result has only a message, as when a run could not start or a history was imported.

@@ -144,7 +144,7 @@ def _sparse(value: Any) -> Any:
     if isinstance(value, msgspec.Struct):
         fields = msgspec.structs.fields(value)
         given = {field.name: getattr(value, field.name) for field in fields}
-        return {field.name: _sparse(given[field.name]) for field in fields if given[field.name] != field.default}
+        return {field.encode_name: _sparse(given[field.name]) for field in fields if given[field.name] != field.default}
     if isinstance(value, tuple | list):
         return [_sparse(each) for each in value]
     return {name: _sparse(each) for name, each in value.items()} if isinstance(value, dict) else value

@@ -16,6 +16,7 @@ from splitbrain.harness.adapters.builtin.log_dump import write_log_dump
 from splitbrain.harness.analysis.analyze import RunAnalysis, moments_of, promises_of
 from splitbrain.harness.analysis.client_errors import ClientError, most_frequent_errors
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Failure, Finding, extract_failures, worst_outcome
+from splitbrain.harness.analysis.legacy import parse_legacy_reasons
 from splitbrain.harness.analysis.raft.consensus_properties import PROPERTIES_FILE, ConsensusProperty
 from splitbrain.harness.analysis.run_log import RunLog, schedule_as_run
 from splitbrain.harness.cluster import NANOSECONDS
@@ -71,6 +72,18 @@ class RunResult(msgspec.Struct):
     crash_points: list[PointSummary] = []  # all that are known of this store, and how often each was tried
     coverage: SearchCoverage | None = None  # of a search on real nodes
 
+    @property
+    def is_interrupted(self) -> bool:
+        """Returns whether the run was interrupted, as by Ctrl-C, before it had finished."""
+        return any(finding.check == "interrupted" for finding in self.findings)
+
+
+def interrupted_result(plan: Plan) -> RunResult:
+    """Returns the result of a run that was interrupted before it produced any result."""
+    result = make_run_result(plan, "inconclusive", [INTERRUPTED_MESSAGE])
+    result.findings = [Finding("inconclusive", "interrupted")]
+    return result
+
 
 def make_run_result(plan: Plan, outcome: str, reasons: list[str], command: str = "") -> RunResult:
     """What a run of this plan came to, with nothing else said of it."""
@@ -87,6 +100,7 @@ def make_run_result(plan: Plan, outcome: str, reasons: list[str], command: str =
         wall_seconds=0.0,
         explanation=None,
         command=command,
+        findings=parse_legacy_reasons(reasons, outcome),
         adapter_check_skipped=plan.skip_adapter_check,
     )
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from splitbrain.harness.analysis.failover import isolates_leader
 from splitbrain.harness.cluster import (
+    REAL_TIME,
     ClusterReport,
     Completion,
     Fault,
@@ -28,6 +29,7 @@ class FakeCluster:
     def __init__(self, node_ids: tuple[str, ...] = ("n1", "n2", "n3", "n4", "n5")) -> None:
         self.node_ids = node_ids
         self.event_latency_ns = 0
+        self.timing = REAL_TIME
         self.subscribed_kinds: frozenset[str] = frozenset()
         self.injected: list[tuple[int, Fault]] = []
         self.close_count = 0

@@ -1,0 +1,38 @@
+"""Defines the hooks of the built-in Raft store: how the exits of its nodes are classified, and its extra checks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from splitbrain.harness.adapters.hooks import (
+    ASSERTION_MARKER,
+    ExtraCheck,
+    FailedAssertion,
+    StoreHooks,
+    extract_assertion_message,
+)
+
+ASSERTION_EXIT_CODE = 70  # EX_SOFTWARE in sysexits.h
+# A node prints this text if it finds that data which it had synced is missing from its disk.
+DURABLE_DATA_LOST = "what this node has promised is lost"
+# A node prints this text if a leader tells it to truncate entries that are committed.
+COMMITTED_ENTRY_TRUNCATED = "that is committed: nodes that elected"
+
+
+def classify_builtin_node_exit(exit_code: int | None, last_lines: Sequence[str]) -> FailedAssertion | None:
+    """Returns the failed assertion that made a node exit, or None if the node exited for another reason."""
+    has_marker = any(ASSERTION_MARKER in line or DURABLE_DATA_LOST in line for line in last_lines)
+    if exit_code != ASSERTION_EXIT_CODE and not has_marker:
+        return None
+    message = extract_assertion_message(last_lines)
+    if any(COMMITTED_ENTRY_TRUNCATED in line for line in last_lines):
+        return FailedAssertion(message, cause="state-machine-safety")
+    return FailedAssertion(message)
+
+
+BUILTIN_HOOKS = StoreHooks(
+    classify_exit=classify_builtin_node_exit,
+    extra_checks=frozenset({ExtraCheck.RAFT_DISKS, ExtraCheck.MAJORITY_WRITES}),
+    needs_plan_fitting=False,  # The defaults of a plan are chosen for this store, which supports every fault type.
+    no_leader_advice=None,
+)

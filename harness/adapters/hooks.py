@@ -1,0 +1,59 @@
+"""Defines the hooks through which a store adjusts how its runs are planned and analyzed.
+
+An adapter's own code runs in separate processes. Hooks run in the process of the harness, so only shipped stores have
+them. `harness/adapters/catalog.py` looks up the hooks of a store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+
+ASSERTION_MARKER = "assertion failed"  # Rust's `assert!` prints this, as do many other programs.
+
+
+@dataclass(frozen=True)
+class FailedAssertion:
+    """Describes a node that stopped itself because it had detected a bug in the store."""
+
+    message: str  # the text of the assertion; empty if the node printed none
+    cause: str = ""  # the `part` of the finding, if the hook knows which safety property was broken
+
+
+class ExtraCheck(StrEnum):
+    """Names a check in `harness/analysis/raft/` that is sound only for stores that opt in."""
+
+    RAFT_DISKS = "raft-disks"  # The nodes' data directories have the built-in store's format, and are compared.
+    MAJORITY_WRITES = "majority-writes"  # A node that is cut off from the majority must not acknowledge updates.
+
+
+def extract_assertion_message(last_lines: Sequence[str]) -> str:
+    """Returns the text after the last "assertion failed: " in a node's output, or "" if there is none."""
+    for line in reversed(last_lines):
+        _, marker, message = line.rpartition(f"{ASSERTION_MARKER}: ")
+        if marker:
+            return message
+    return ""
+
+
+def find_assertion_in_output(_exit_code: int | None, last_lines: Sequence[str]) -> FailedAssertion | None:
+    """Classifies the exit of a node as a failed assertion if the last lines of its output mention one."""
+    if any(ASSERTION_MARKER in line for line in last_lines):
+        return FailedAssertion(extract_assertion_message(last_lines))
+    return None
+
+
+@dataclass(frozen=True)
+class StoreHooks:
+    """The hooks of one store. The defaults suit any store that is tested through an ordinary adapter."""
+
+    # This hook receives the exit code and the last output lines of a node that no fault has killed.
+    classify_exit: Callable[[int | None, Sequence[str]], FailedAssertion | None] = find_assertion_in_output
+    extra_checks: frozenset[ExtraCheck] = frozenset()
+    # The default workloads, faults and timeouts of a plan are adapted to the capabilities of the adapter.
+    needs_plan_fitting: bool = True
+    # This advice is shown if a new cluster elects no leader.
+    no_leader_advice: str | None = (
+        "check `is_leader` in the adapter; if the store needs longer, raise `time_scale` in its adapter"
+    )
