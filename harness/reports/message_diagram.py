@@ -154,7 +154,7 @@ def _delays(operations: Iterable[RecordedOperation]) -> Iterator[int]:
         for each in done
         if each.invocation.f == "add" and _is_plain(each.invocation.value)
     }
-    for read in sorted((each for each in done if each.invocation.f == "read"), key=attrgetter("start"), reverse=True):
+    for read in sorted((each for each in done if each.invocation.f == "read"), key=attrgetter("start_ns"), reverse=True):
         value = read.completion.value if read.completion else None
         found = set(value if isinstance(value, list) else ())
         for element in known.keys() - found:

@@ -103,7 +103,7 @@ def render_report(folder: Path) -> str:
         ends_of_logs=[
             (node, last_words(folder / "nodes" / node)) for node in run.nodes if run.log_clock_start_ns is None
         ],
-        faults=sorted(run.faults, key=lambda fault: fault.proven),
+        faults=sorted(run.faults, key=lambda fault: fault.is_confirmed),
         moment=_moment,
         later=_later,
         evidence=evidence_lines,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from conftest import browser_path
+from tests.conftest import browser_path
 from playwright.sync_api import Browser, sync_playwright
 
 

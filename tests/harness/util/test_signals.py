@@ -87,7 +87,7 @@ def test_a_wish_that_comes_while_the_command_starts_is_heard_without_a_traceback
 def test_what_is_said_to_a_terminal_that_is_gone_does_not_fail() -> None:
     """A closed terminal sends SIGHUP, and from then on every write to it fails with EIO."""
     program = (
-        "import sys, time; from splitbrain.harness.util.signals import listen; listen()\n"
+        "import sys, time; from splitbrain.harness.util.signals import install_signal_handlers; install_signal_handlers()\n"
         "try:\n"
         "    print('begun', flush=True)\n"
         "    for _ in range(1000): time.sleep(0.01)\n"  # one long wait could begin just after the signal, and miss it
