@@ -78,8 +78,9 @@ ADAPTER_CHECK_SKIPPED_WARNING = (
     "the adapter check was skipped on request: a mistake in the adapter can make this verdict wrong"
 )
 ALWAYS_NAMED = frozenset(
-    {"build", "system", "options", "promises", "tempo", "led", "asked", "asked_faults", "own_workloads", "planned"}
-    | {"operation_timeout_ms", "attempt_timeout_ms", "given", "varied_options"}
+    {"build", "system", "options", "promises", "time_scale", "has_leader"}
+    | {"requested_workloads", "requested_faults", "workload_files", "scheduled_faults"}
+    | {"operation_timeout_ms", "attempt_timeout_ms", "explicit_fields", "varied_options"}
     | {"cluster", "workloads", "faults", "seed", "out", "name", "side", "turn_ms"}
 )
 NAMED = (
@@ -169,7 +170,15 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             self.requested_faults or self.faults,
             Plan(),
         )
-        fitted = ("promises", "tempo", "led", "asked", "asked_faults", "operation_timeout_ms", "attempt_timeout_ms")
+        fitted = (
+            "promises",
+            "time_scale",
+            "has_leader",
+            "requested_workloads",
+            "requested_faults",
+            "operation_timeout_ms",
+            "attempt_timeout_ms",
+        )
         changed = {name: getattr(plain, name) for name in fitted if name not in self.explicit_fields}
         changed["varied_options"] = ()
         return msgspec.structs.replace(self, out="", name="", workloads=workloads, faults=faults, **changed)
@@ -443,7 +452,9 @@ def _needed(family: str, cluster: str) -> frozenset[str]:
     on_nodes = FAULT_TYPES[family].real
     if on_nodes is None:
         return frozenset()
-    return on_nodes.external_methods if cluster == "elsewhere" else on_nodes.adapter_methods
+    if cluster != "elsewhere":
+        return on_nodes.adapter_methods
+    return frozenset({"no adapter can"}) if on_nodes.external_methods is None else on_nodes.external_methods
 
 
 def _missing(workload: Workload, offer: AdapterCapabilities) -> str:

@@ -1,1 +1,1 @@
-"""The deterministic simulation of a cluster of built-in nodes."""
+"""Simulates a cluster of built-in Raft nodes deterministically, in virtual time."""

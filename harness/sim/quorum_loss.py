@@ -1,79 +1,93 @@
-"""When a run is over: most nodes lose their disks, and all are started anew with the same command, as an operator would.
+"""Tests a disaster after the run: most nodes lose their disks, and an operator restarts all nodes unchanged.
 
-What was committed is lost then, and no store can help that. But a node that still has a copy must keep it: those that have lost their
-disks know nothing of a cluster, elect a leader of an empty one, and must not be followed. Nothing else is judged from there on.
+No store can keep its committed data available after that. But a node that still has a copy must not lose it. The nodes
+with empty disks elect a leader of an empty cluster, and the surviving nodes must refuse to follow that leader. No other
+invariant is checked during this test.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from splitbrain.harness.cluster import NANOSECONDS
 from splitbrain.harness.sim.env.fault_context import SimulatedFaultContext, kill_node, launch_node
 from splitbrain.harness.sim.env.host import SimulatedHost, StepObserver
 from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation
+from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.configuration import ORIGIN
 from splitbrain.raftnode.replica import LEADER
 
 RULE = "copy-kept"
-LASTS = 3 * NANOSECONDS  # some elections
-AT_ONCE = 20_000  # events
-Copies = dict[str, tuple[int, str]]
-"""Nodes that keep their disks, up to which index each has what is committed, and the digest of its log up to there."""
+TEST_DURATION_NS = 3 * SECOND  # This duration leaves time for several elections.
+MAX_EVENTS_PER_BATCH = 20_000
+
+SurvivingCopies = dict[str, tuple[int, str]]
+"""Maps each node that keeps its disk to its last durable committed index, and the digest of its log at that index."""
 
 
-def strike(
-    scene: SimulatedFaultContext, count: int, let: Callable[[Callable[[], object]], None]
+def simulate_quorum_loss(
+    ctx: SimulatedFaultContext, lost_disk_count: int, run_guarded: Callable[[Callable[[], object]], None]
 ) -> InvariantViolation | None:
-    """The first `count` nodes lose their disks. `let` lets something happen to the cluster. Returns the first lost copy."""
-    world, copies = scene.scheduler, _restarted(scene, count)
-    until = world.now_ns + LASTS
-    while copies and world.now_ns < until:
-        let(lambda: world.run_until(until, [], AT_ONCE))
-    return _taken(scene, copies)
+    """Wipes the disks of the first nodes, restarts the cluster, and returns a violation if a surviving copy is lost.
+
+    `run_guarded` must call its argument and handle the exceptions that nodes raise.
+    """
+    scheduler = ctx.scheduler
+    copies = _wipe_disks_and_restart(ctx, lost_disk_count)
+    until_ns = scheduler.now_ns + TEST_DURATION_NS
+    while copies and scheduler.now_ns < until_ns:
+        run_guarded(lambda: scheduler.run_until(until_ns, [], MAX_EVENTS_PER_BATCH))
+    return _find_lost_copy(ctx, copies)
 
 
-def _restarted(scene: SimulatedFaultContext, count: int) -> Copies:
-    """Starts all nodes anew. Returns the copies that must stay: those of nodes that know the lost directories."""
-    ids = scene.network.node_ids
-    lost = ids[: min(count, len(ids) - 1)]
-    copies: Copies = {}
-    for node, host in scene.hosts.items():
-        host.observer, host.probe = StepObserver(), None
+def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) -> SurvivingCopies:
+    """Restarts all nodes, some with empty disks, and returns the copies that must survive.
+
+    A node can defend its copy only if it knows the incarnations of the lost data directories, so only such nodes count.
+    """
+    node_ids = ctx.network.node_ids
+    wiped_nodes = node_ids[: min(lost_disk_count, len(node_ids) - 1)]
+    copies: SurvivingCopies = {}
+    for node, host in ctx.hosts.items():
+        host.observer = StepObserver()
+        host.probe = None
         if not host.up:
             continue
         core = host.core
         index = min(core.commit, core.durable)
-        if node not in lost and core.configured_at <= index and core.known.keys() >= {*lost, ORIGIN}:
+        if node not in wiped_nodes and core.configured_at <= index and core.known.keys() >= {*wiped_nodes, ORIGIN}:
             copies[node] = index, core.log.digest_at(index)
-        kill_node(scene, node, power_cut=True)
-    for node in lost:
-        scene.hosts[node].disk.replace()
-        scene.hosts[node].has_bit_rot, scene.down_reasons[node] = False, []
-    for node in ids:
-        if not scene.down_reasons.setdefault(node, []):
-            launch_node(scene, node)
+        kill_node(ctx, node, power_cut=True)
+    for node in wiped_nodes:
+        ctx.hosts[node].disk.replace_with_empty_disk()
+        ctx.hosts[node].has_bit_rot = False
+        ctx.down_reasons[node] = []
+    for node in node_ids:
+        if not ctx.down_reasons.setdefault(node, []):
+            launch_node(ctx, node)
     return copies
 
 
-def _taken(scene: SimulatedFaultContext, copies: Copies) -> InvariantViolation | None:
-    """The first copy that is gone, or is about to go; None if all are there."""
+def _find_lost_copy(ctx: SimulatedFaultContext, copies: SurvivingCopies) -> InvariantViolation | None:
+    """Returns a violation for the first copy that is lost or about to be overwritten, or None if all are safe."""
     for node, (index, digest) in copies.items():
-        host = scene.hosts[node]
+        host = ctx.hosts[node]
         if not host.up:
             return InvariantViolation(RULE, f"{node}, which has kept its disk, does not run any more", node, "gone")
         log, leader = host.core.log, host.core.leader
-        if leader and _obeys(host, scene.hosts[leader]):
-            sentence = f"{node}, which has kept its disk, follows {leader}, which it knows to have lost its own"
-            return InvariantViolation(RULE, sentence, node, "follows")
+        if leader and _follows_wiped_leader(host, ctx.hosts[leader]):
+            message = f"{node}, which has kept its disk, follows {leader}, which it knows to have lost its own"
+            return InvariantViolation(RULE, message, node, "follows")
         if log.last_index < index or log.digest_at(index) != digest:
-            sentence = f"{node} has kept its disk, and lost what was committed up to index {index}"
-            return InvariantViolation(RULE, sentence, node, "lost")
+            message = f"{node} has kept its disk, and lost what was committed up to index {index}"
+            return InvariantViolation(RULE, message, node, "lost")
     return None
 
 
-def _obeys(host: SimulatedHost, leader: SimulatedHost) -> bool:
-    """Whether it follows one that it knows to have lost its disk, and not what was still on its way from before that."""
-    own = leader.disk.incarnation
-    leads = leader.core.role == LEADER and leader.core.term == host.core.term
-    return leads and host.core.known.get(leader.id, own) != own
+def _follows_wiped_leader(follower: SimulatedHost, leader: SimulatedHost) -> bool:
+    """Returns whether the follower follows a current leader whose data directory it knows to have been replaced.
+
+    The leader must be current, because a follower may also obey a delayed message from before the disaster.
+    """
+    incarnation = leader.disk.incarnation
+    is_current_leader = leader.core.role == LEADER and leader.core.term == follower.core.term
+    return is_current_leader and follower.core.known.get(leader.id, incarnation) != incarnation

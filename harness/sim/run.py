@@ -1,7 +1,7 @@
-"""One simulated run in memory: a scenario in, its result out. No file is written, no clock read.
+"""Runs one simulated scenario in memory, without writing a file or reading a real clock.
 
-`harness/runner/run.py` makes the same run with a folder, tables and a report around it; hunts, shrinking and replays make
-thousands of these.
+Seed searches, shrinking and replays make thousands of such runs. `harness/runner/run.py` makes the same run, but adds a
+result folder, tables and a report.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from splitbrain.harness.analysis.run_log import RunLog, create_run_log
 from splitbrain.harness.driver.loop import LoopState, create_loop, run_loop
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.env.host import StepObserver
@@ -25,24 +26,24 @@ from splitbrain.harness.util.progress import SilentProgress
 
 
 class SimulatedRun(msgspec.Struct, frozen=True):
-    """What a simulated run came to."""
+    """Holds the result of a simulated run. `event_count` is the number of events that the scheduler has run."""
 
     log: RunLog
     judgement: RunAnalysis
-    event_count: int  # of the simulation
+    event_count: int
 
     @property
-    def outcome(self) -> str:
+    def outcome(self) -> Outcome:
         return self.judgement.outcome
 
     @property
     def failure(self) -> Failure | None:
-        """What a replay must come to again."""
+        """Returns the run's first failure, which a replay must reproduce, or None if there was no violation."""
         return next(iter(extract_failures(self.judgement.findings)), None)
 
     @property
     def history(self) -> list[dict[str, Any]]:
-        """Its events, in order."""
+        """Returns the invocations and completions of all operations, in order."""
         return self.log.history
 
 
@@ -52,38 +53,51 @@ def simulate(
     coverage: Coverage | None = None,
     save_events: Callable[[str, bytes], None] | None = None,
 ) -> SimulatedRun:
-    """Runs a scenario and judges it. `watch` None: with all invariants; `keep` is told each node's event lines at the end.
+    """Runs a scenario and analyzes the result.
+
+    Without an `observer`, the scenario decides whether invariants are checked after each step. At the end of the run,
+    `save_events` is called with each node's id and event log.
 
     Raises:
-        ClusterError: the build cannot be simulated.
+        ClusterError: The build cannot be simulated.
     """
-    lines: dict[str, bytes] = {}
+    event_logs: dict[str, bytes] = {}
 
-    def told(node: str, text: bytes) -> None:
-        lines[node] = text
+    def collect_event_log(node: str, event_log: bytes) -> None:
+        event_logs[node] = event_log
         if save_events is not None:
-            save_events(node, text)
+            save_events(node, event_log)
 
-    cluster = create_simulated_cluster(scenario, told if scenario.black_box else save_events, observer, coverage)
-    log, memory = create_run_log(scenario.plan, scenario.faults, scenario.periods), MemoryRecording()
-    drive_simulated(
-        create_loop(scenario.plan, cluster, memory, log, SilentProgress(), scenario.operations), cluster, scenario
-    )
+    # The analysis of a black-box run needs the nodes' event logs, because nothing else checks its invariants.
+    event_log_handler = collect_event_log if scenario.black_box else save_events
+    cluster = create_simulated_cluster(scenario, event_log_handler, observer, coverage)
+    log = create_run_log(scenario.plan, scenario.faults, scenario.periods)
+    recording = MemoryRecording()
+    loop = create_loop(scenario.plan, cluster, recording, log, SilentProgress(), scenario.operations)
+    drive_simulated(loop, cluster, scenario)
     cluster.close()
-    log.history, log.node_events = memory.events, lines
+    log.history = recording.events
+    log.node_events = event_logs
     return SimulatedRun(log, analyze_run(log), cluster.scheduler.event_count)
 
 
 def drive_simulated(loop: LoopState, cluster: SimulatedCluster, scenario: Scenario) -> None:
-    """The whole run on a simulated cluster, and a last look at everything. What is judged by lines cannot be looked into."""
+    """Runs the main loop and the final checks on a simulated cluster. A black-box run cannot inspect its nodes."""
     loop.introspection = None if scenario.black_box else cluster
     log = loop.log
     try:
         run_loop(loop)
     finally:
-        log.trace_hash, log.simulated_ns = cluster.trace_hash, cluster.simulated_ns
-    if broken := cluster.run_final_checks():
-        evidence = broken.message
-        log.findings.append(
-            Finding("violation", "invariant", broken.rule, broken.cause, node=broken.node, evidence=evidence)
+        log.trace_hash = cluster.trace_hash
+        log.simulated_ns = cluster.simulated_ns
+    violation = cluster.run_final_checks()
+    if violation is not None:
+        finding = Finding(
+            Outcome.VIOLATION,
+            Check.INVARIANT,
+            violation.rule,
+            violation.cause,
+            node=violation.node,
+            evidence=violation.message,
         )
+        log.findings.append(finding)

@@ -1,4 +1,4 @@
-"""Opens the simulated cluster of a run; what it is made of lives in `harness/sim/`."""
+"""Creates the simulated cluster for a scenario, and saves its nodes' event logs in the folder of a run."""
 
 from __future__ import annotations
 
@@ -17,35 +17,35 @@ from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.build import CURRENT, Build
 from splitbrain.raftnode.log import Log
 
-CLOSED_LOOP = (
-    "--rate 0: each client asks again as soon as it is answered, which is thousands of times per simulated second and may"
-    " take long; use a higher --rate to limit the load, or a shorter --time"
+UNLIMITED_RATE_WARNING = (
+    "--rate 0: each client sends its next request as soon as it has a response, which is thousands of times per"
+    " simulated second and may take long; use a higher --rate to limit the load, or a shorter --time"
 )
 
 
-def resolve_build(text: str) -> Build:
-    """The node of that name, from the code that this process has loaded. Raises ClusterError for one that it has not."""
-    if text.startswith("bug:"):
-        return BUGS[text.removeprefix("bug:")].build
-    if text not in {CURRENT.name, os.environ.get(LOADED_REVISION_VARIABLE)}:
+def resolve_build(name: str) -> Build:
+    """Returns the build with this name. Raises ClusterError for a git revision that this process has not loaded."""
+    if name.startswith("bug:"):
+        return BUGS[name.removeprefix("bug:")].build
+    if name not in {CURRENT.name, os.environ.get(LOADED_REVISION_VARIABLE)}:
         raise ClusterError(
-            f"this simulator runs the node of this tree, not {text}: `run` and `replay` take revisions, too"
+            f"this simulator runs the node of this tree, not {name}: `run` and `replay` take revisions, too"
         )
     return CURRENT
 
 
 def open_simulated_cluster(scenario: Scenario, folder: Path, log_message: Callable[[str], None]) -> SimulatedCluster:
-    """A cluster that keeps its nodes' events in the run's folder."""
+    """Returns a cluster that writes its nodes' event logs to `folder` when it is closed."""
     log_message("simulated time: everything depends on the seed alone")
     if scenario.operations is None and not scenario.plan.rate:
-        log_message(CLOSED_LOOP)
+        log_message(UNLIMITED_RATE_WARNING)
 
-    def keep(node: str, lines: bytes) -> None:
-        place = folder / "nodes" / node
-        place.mkdir(parents=True, exist_ok=True)
-        (place / "events.jsonl").write_bytes(lines)
+    def write_event_log(node: str, event_log: bytes) -> None:
+        node_folder = folder / "nodes" / node
+        node_folder.mkdir(parents=True, exist_ok=True)
+        (node_folder / "events.jsonl").write_bytes(event_log)
 
-    return create_simulated_cluster(scenario, keep)
+    return create_simulated_cluster(scenario, write_event_log)
 
 
 def create_simulated_cluster(
@@ -54,19 +54,21 @@ def create_simulated_cluster(
     observer: StepObserver | None = None,
     coverage: Coverage | None = None,
 ) -> SimulatedCluster:
-    """The cluster that a scenario runs on. `watch` None: who watches by default, all invariants or, by lines, nobody.
+    """Returns the cluster for a scenario. By default it checks all invariants, unless the scenario is black-box.
 
     Raises:
-        ClusterError: the build cannot be simulated.
+        ClusterError: The build cannot be simulated.
     """
     plan = scenario.plan
+    if observer is None:
+        observer = StepObserver() if scenario.black_box else InvariantChecker()
     return SimulatedCluster(
         node_ids=plan.node_ids,
         workers=plan.concurrency,
         seed=plan.seed,
         conditions=scenario.conditions,
         build=resolve_build(plan.build),
-        observer=observer or (StepObserver() if scenario.black_box else InvariantChecker()),
+        observer=observer,
         salt=scenario.salt,
         save_events=save_events,
         coverage=coverage,
@@ -75,5 +77,5 @@ def create_simulated_cluster(
 
 
 def collect_raft_logs(cluster: SimulatedCluster) -> list[Log]:
-    """Those of all nodes that ever ran."""
+    """Returns the Raft log of each node that has started on its current disk."""
     return [host.core.log for host in cluster.hosts.values() if host.start_count]

@@ -1,18 +1,21 @@
-"""The trace of a simulated run: who sent what, which state changed and why, for the one run in a thousand that failed.
+"""Records a causal trace of a simulated run: which messages were sent, and which state changes they caused.
 
-It is a `Watching` around another one, so that it costs nothing when it is off; a failing seed is run again with it, and goes
-the same way. Each record has a number `i`, a time `t` (ns), a node `n`, a kind `k` and its cause `c`, the number of an
-earlier record:
+The recorder wraps another step observer, so that tracing costs nothing when it is off. A failing seed is run a second
+time with the recorder, and takes the same course.
 
-kind      what happened, besides                                   cause
-step      `e`: the kinds of what the core was told; `d`: what of   the sends that arrived, else the last sync or step
-          its state changed (role, term, vote, last, commit, ...)
-send      `to`, and `m`: the message's kind and numbers            the step that asked for it
-answer    to a client: `a`: the outcome's kind                     the step that asked for it
-durable   `p`: the persist up to which the disk is                 the step that asked for it
-down, up  a process ends; starts, `d`: with what its disk had      -
+Each record has a number `i`, a time `t` in nanoseconds, a node `n`, a kind `k`, and its causes `c`, which are the
+numbers of earlier records:
 
-A message that no later step names as its cause was lost, or still under way at the end.
+kind     further keys                                              causes
+step     `e`: the types of the inputs; `d`: the state fields that  the sends of the arrived messages, or else the
+         changed (role, term, vote, last, commit, ...)             node's previous step
+send     `to`: the receiver; `m`: a summary of the message         the node's latest step
+answer   `a`: the type of a response to a client                   the node's latest step
+durable  `p`: the number of the last durable persist               the step that issued that persist
+down     none                                                      none
+up       `d`: the recovered state                                  none
+
+If no later step names a send as its cause, the message was lost or was still in flight at the end of the run.
 """
 
 from __future__ import annotations
@@ -43,89 +46,96 @@ from splitbrain.raftnode.messages import (
 )
 from splitbrain.raftnode.storage import Recovered
 
-_key = msgspec.msgpack.Encoder().encode
-_STATE = ("role", "term", "vote", "leader", "last", "commit", "applied", "durable")
-_state = attrgetter("role", "term", "vote", "leader", "log.last_index", "commit", "applied", "durable")  # of a core
+STATE_KEYS = ("role", "term", "vote", "leader", "last", "commit", "applied", "durable")
+_read_core_state = attrgetter("role", "term", "vote", "leader", "log.last_index", "commit", "applied", "durable")
+_encode_msgpack = msgspec.msgpack.Encoder().encode
 
 
 class TraceRecorder(StepObserver):
-    """Keeps a record of everything that the watch inside of it is told."""
+    """Appends a trace record for each callback, and then passes the callback on to the wrapped observer."""
 
-    def __init__(self, inside: StepObserver) -> None:
+    def __init__(self, wrapped: StepObserver) -> None:
         self.records: list[dict[str, Any]] = []
-        self._inside = inside
-        self._sent: dict[bytes, int] = {}  # message, its receiver with it -> its last send
-        self._before: dict[str, tuple[Any, ...]] = {}  # node -> state
-        self._step: dict[str, int] = {}  # node -> its last step
-        self._asked: dict[tuple[str, int], int] = {}  # (node, persist) -> the step that asked for it
+        self._wrapped = wrapped
+        self._last_states: dict[str, tuple[Any, ...]] = {}
+        # The values of the following dicts are record numbers.
+        self._last_send_by_message: dict[bytes, int] = {}
+        self._last_step_by_node: dict[str, int] = {}
+        self._step_by_persist: dict[tuple[str, int], int] = {}
 
-    def _add(self, host: SimulatedHost, kind: str, cause: Sequence[int], **more: Any) -> int:
+    def _append_record(self, host: SimulatedHost, kind: str, causes: Sequence[int], **fields: Any) -> int:
         number = len(self.records)
         record: dict[str, Any] = {"i": number, "t": host.scheduler.now_ns, "n": host.id, "k": kind}
-        if cause:
-            record["c"] = list(cause)
-        self.records.append({**record, **more})
+        if causes:
+            record["c"] = list(causes)
+        self.records.append({**record, **fields})
         return number
+
+    def _last_step_as_causes(self, host: SimulatedHost) -> list[int]:
+        last_step = self._last_step_by_node.get(host.id)
+        return [] if last_step is None else [last_step]
 
     def on_step(self, host: SimulatedHost, event: Event, effects: list[Effect]) -> None:
         causes = []
-        kinds = [type(event).__name__]
+        input_types = [type(event).__name__]
         if isinstance(event, Arrived):
-            kinds = [type(message).__name__ for message in event.messages] + ["Request"] * len(event.requests)
-            found = (self._sent.get(_letter(host.id, message)) for message in event.messages)
-            causes = sorted({number for number in found if number is not None})
-        if not causes and host.id in self._step:
-            causes = [self._step[host.id]]
-        state = _state(host.core)
-        was = self._before.get(host.id, ())
-        changed = {name: now for name, now, old in zip(_STATE, state, was or state, strict=True) if now != old}
-        number = self._add(host, "step", causes, e=kinds, **({"d": changed} if changed else {}))
-        self._before[host.id], self._step[host.id] = state, number
+            input_types = [type(message).__name__ for message in event.messages] + ["Request"] * len(event.requests)
+            sends = (self._last_send_by_message.get(_message_key(host.id, message)) for message in event.messages)
+            causes = sorted({number for number in sends if number is not None})
+        state = _read_core_state(host.core)
+        previous_state = self._last_states.get(host.id, state)
+        changes = {key: new for key, new, old in zip(STATE_KEYS, state, previous_state, strict=True) if new != old}
+        fields: dict[str, Any] = {"e": input_types}
+        if changes:
+            fields["d"] = changes
+        number = self._append_record(host, "step", causes or self._last_step_as_causes(host), **fields)
+        self._last_states[host.id] = state
+        self._last_step_by_node[host.id] = number
         for effect in effects:
             if isinstance(effect, Persist):
-                self._asked[host.id, effect.number] = number
-        self._inside.on_step(host, event, effects)
+                self._step_by_persist[host.id, effect.number] = number
+        self._wrapped.on_step(host, event, effects)
 
     def on_durable(self, host: SimulatedHost, batch: Sequence[Persist]) -> None:
-        last = batch[-1].number
-        self._add(host, "durable", [self._asked[host.id, last]] if (host.id, last) in self._asked else [], p=last)
-        self._inside.on_durable(host, batch)
+        last_persist = batch[-1].number
+        issuing_step = self._step_by_persist.get((host.id, last_persist))
+        self._append_record(host, "durable", [] if issuing_step is None else [issuing_step], p=last_persist)
+        self._wrapped.on_durable(host, batch)
 
     def on_send(self, host: SimulatedHost, effects: Sequence[Send | Reply]) -> None:
-        cause = [self._step[host.id]] if host.id in self._step else []
+        causes = self._last_step_as_causes(host)
         for effect in effects:
             if isinstance(effect, Send):
-                number = self._add(host, "send", cause, to=effect.to, m=summarize_message(effect.message))
-                self._sent[_letter(effect.to, effect.message)] = number
+                number = self._append_record(host, "send", causes, to=effect.to, m=summarize_message(effect.message))
+                self._last_send_by_message[_message_key(effect.to, effect.message)] = number
             else:
-                self._add(host, "answer", cause, a=type(effect.outcome).__name__)
-        self._inside.on_send(host, effects)
+                self._append_record(host, "answer", causes, a=type(effect.outcome).__name__)
+        self._wrapped.on_send(host, effects)
 
     def on_crash(self, host: SimulatedHost) -> None:
-        self._add(host, "down", [])
-        self._inside.on_crash(host)
+        self._append_record(host, "down", [])
+        self._wrapped.on_crash(host)
 
     def on_restart(self, host: SimulatedHost, recovered: Recovered) -> None:
-        state = _state(host.core)
-        self._before[host.id] = state
-        self._step[host.id] = self._add(host, "up", [], d=dict(zip(_STATE, state, strict=True)))
-        self._inside.on_restart(host, recovered)
+        state = self._last_states[host.id] = _read_core_state(host.core)
+        number = self._append_record(host, "up", [], d=dict(zip(STATE_KEYS, state, strict=True)))
+        self._last_step_by_node[host.id] = number
+        self._wrapped.on_restart(host, recovered)
 
     def on_disk_replaced(self, host: SimulatedHost) -> None:
-        """What it does next it does as another node."""
-        self._inside.on_disk_replaced(host)
+        self._wrapped.on_disk_replaced(host)
 
     def run_full_check(self) -> None:
-        """The last look is the inside's."""
-        self._inside.run_full_check()
+        self._wrapped.run_full_check()
 
 
-def _letter(to: str, message: Message) -> bytes:
-    return _key([to, message])
+def _message_key(receiver: str, message: Message) -> bytes:
+    """Returns a hashable key that matches the arrival of a message to its send."""
+    return _encode_msgpack([receiver, message])
 
 
 def summarize_message(message: Message) -> list[Any]:
-    """A message as its kind and its numbers: terms, indexes, rounds; entries by their count."""
+    """Returns a label for the message's type, followed by its terms and indexes. Entries are only counted."""
     match message:
         case RequestVote():
             return ["pre-vote?" if message.pre else "vote?", message.term, message.last_index, message.last_term]
@@ -144,4 +154,5 @@ def summarize_message(message: Message) -> list[Any]:
         case InstallReply():
             return ["installed" if message.done else "snapshot-part?", message.term, message.offset]
         case _:
-            return [("pre-" if message.pre else "") + ("vote" if message.granted else "no-vote"), message.term]
+            label = "vote" if message.granted else "no-vote"
+            return [f"pre-{label}" if message.pre else label, message.term]

@@ -48,10 +48,10 @@ class FailingSyncFiles(SimulatedFiles):
     failing_sync = -1
     syncs = 0
 
-    def _sync(self, target: Any) -> None:
+    def _start_sync(self, target: Any) -> None:
         self.syncs += 1
         self.next_sync_fails = self.syncs == self.failing_sync
-        super()._sync(target)
+        super()._start_sync(target)
 
 
 def open_test_log(files: SimulatedFiles) -> tuple[WriteAheadLog, Recovered]:
@@ -203,7 +203,7 @@ def test_flipped_bit_outside_the_last_record_stops_the_node() -> None:
             with pytest.raises(StorageError):
                 open_test_log(files)
             files.on_process_killed()
-            medium = files._named(name)  # flip the bit back
+            medium = files._find_or_create_file(name)  # flip the bit back
             medium.durable[byte] ^= 1 << bit
             medium.cached[byte] ^= 1 << bit
     assert replay_recovered(open_test_log(files)[1]) == (ENTRY_COUNT, get_expected_state(ENTRY_COUNT))

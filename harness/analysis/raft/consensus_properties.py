@@ -167,7 +167,7 @@ def _termination(log: RunLog, done: Sequence[AnsweredOperation]) -> ConsensusPro
     for each in done:
         if each.type != "info" and each.end > healed:
             first.setdefault(each.node, each.end)
-    if log.simulated and log.findings_of_checks("invariant"):
+    if log.plan.cluster == "sim" and log.findings_of_checks("invariant"):
         return ConsensusProperty("termination", says, None, "the run ended when a node broke a rule")
     if not healed or not log.completed:
         return ConsensusProperty("termination", says, None, "no fault ended in this run")
@@ -224,7 +224,7 @@ def _minorities(log: RunLog) -> Iterator[tuple[int, int, frozenset[str]]]:
     ]
     for fault in cuts:
         steps = {step.phase: step for step in log.fault_steps if step.fault == fault.id}
-        shown = steps.get("installed" if log.simulated else "bitten")
+        shown = steps.get("installed" if log.plan.cluster == "sim" else "bitten")
         if shown is None or "healed" not in steps:
             continue
         edges = steps["installed"].resolved.get("edges", ())

@@ -1,1 +1,1 @@
-"""Records which situations and states simulated runs have reached."""
+"""Records which coverage probes and abstract states simulated runs have reached."""

@@ -1,8 +1,7 @@
-"""What simulated runs reached: named situations, how often each came, and the abstract states that they went through.
+"""Counts how often simulated runs hit each coverage probe, and which abstract states they reached.
 
-A search that never reaches a situation says nothing about it, so what was never seen is part of the result. Counting
-decides nothing and draws nothing: a run goes the same way with it and without. Situations are recognized in
-`probes.py`, abstract states are defined in `state_hash.py`.
+A search says nothing about a situation that it never reached, so the probes without any hit are part of its result.
+Counting has no effect on a run. `probes.py` detects the hits, and `state_hash.py` defines the abstract states.
 """
 
 from __future__ import annotations
@@ -11,18 +10,20 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.sim.coverage.state_hash import PRIME
+from splitbrain.harness.sim.coverage.state_hash import HASH_MODULUS
 
-STEP = 998_244_353  # makes one number of a transition's two; not the base of a state, whose digits it would add up
+# This multiplier combines two state hashes into the hash of a transition. It differs from the base of the state hash,
+# because with the same base the node codes of the two states would be added together.
+TRANSITION_HASH_MULTIPLIER = 998_244_353
 
-# Each situation by its name, with a sentence. The order is that of the table.
+# Maps the name of each coverage probe to its description, in the order of the printed coverage table.
 COVERAGE_PROBES: dict[str, str] = {
-    # The cluster.
+    # These probes cover the shape of the cluster.
     "one-node": "the cluster has only one node, which is its own majority",
     "even-sized": "the cluster has an even number of nodes, so half of them are no majority",
     "large-cluster": "the cluster has seven nodes or more",
     "datagrams": "messages between nodes overtake one another",
-    # Elections.
+    # These probes cover elections.
     "election": "a leader is elected",
     "contested-election": "two nodes are candidates in the same term",
     "split-vote": "a candidate's election timeout passes without a leader, and it tries again",
@@ -35,7 +36,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "vote-withheld": "a vote or pre-vote of a higher term is refused because the voter hears from a leader",
     "late-vote": "a vote or pre-vote arrives for an election that is over",
     "commit-while-nodes-down": "entries are committed by the last majority that is up",
-    # Leaders and how they end.
+    # These probes cover leaders and the ways in which they lose their leadership.
     "two-leaders": "a leader is elected while an earlier one still leads elsewhere",
     "leader-deposed-by-term": "a leader sees a higher term and becomes a follower",
     "leader-lost-quorum": "a leader resigns because no majority answers it",
@@ -49,15 +50,17 @@ COVERAGE_PROBES: dict[str, str] = {
     "transfer-begun": "a leader begins to transfer its leadership",
     "transfer-to-lagging": "a leader transfers its leadership to a follower that lacks some of its log",
     "transfer-done": "a node that was told to start an election is elected",
-    "transfer-lost-to-another": "a leader transfers its leadership, and another node than the chosen one is elected",
+    "transfer-lost-to-another": "a leader transfers its leadership, but a different node is elected",
     "transfer-given-up": "a leader gives a transfer up, and serves again",
     "transfer-late": "a node is told to start an election in a term that is over, or by a leader that it does not follow",
     "command-parked": "a command arrives during a transfer of the leadership",
-    "earlier-term-on-majority": "a majority has an uncommitted entry of an earlier term, which its leader must not commit (figure 8)",
+    "earlier-term-on-majority": (
+        "a majority has an uncommitted entry of an earlier term, which its leader must not commit (figure 8)"
+    ),
     "earlier-term-overwritten": "an uncommitted entry that a majority had is removed (figure 8)",
     "write-at-old-leader": "a command reaches a deposed leader",
     "read-at-old-leader": "a read reaches a deposed leader",
-    # Members.
+    # These probes cover membership changes.
     "in-joint": "a node uses a joint configuration",
     "leader-leaves": "a leader uses a joint configuration that removes it",
     "leader-removed": "a leader that is no longer a voter resigns",
@@ -67,7 +70,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "change-term-not-committed": "a change is refused because the leader has committed nothing in its term yet",
     "change-not-caught-up": "a change is given up because a future voter did not catch up",
     "change-leader-changed": "a leader loses its leadership during a change of the members",
-    # The log.
+    # These probes cover log replication.
     "log-cut": "a follower removes the end of its log",
     "log-cut-deep": "a follower removes five entries or more at once",
     "cut-while-syncing": "the end of a log is removed while an earlier write is not durable yet",
@@ -78,7 +81,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "window-full": "a leader has as many messages in flight to a follower as its limit allows",
     "full-message": "AppendEntries carry as many entries as the limit allows",
     "in-flight-lost": "a connection breaks while a leader has messages in flight on it",
-    # Snapshots.
+    # These probes cover snapshots.
     "snapshot-taken": "a node has its own snapshot on its disk",
     "snapshot-installed": "a follower installs its leader's snapshot, and its log starts after that",
     "snapshot-keeps-suffix": "a follower installs a snapshot, and keeps the log after it",
@@ -86,7 +89,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "snapshot-half-sent": "a connection breaks, or a process dies, while a follower has part of a snapshot",
     "snapshot-resumed": "a leader finds that a follower already has parts of its snapshot",
     "snapshot-of-the-past": "a part of a snapshot arrives that is older than what the node has",
-    "snapshot-changed": "a part of another snapshot arrives than the one that is being received",
+    "snapshot-changed": "a part of a different snapshot arrives while one is being received",
     "snapshot-overtaken": "a snapshot from the leader is on the disk, but the node has committed more meanwhile",
     "entries-before-snapshot": "AppendEntries arrive with entries that a snapshot already covers",
     "crash-while-saving": "a node dies while it writes its own snapshot",
@@ -96,7 +99,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "segments-left": "a restart finds several segments of the log",
     "dies-in-recovery": "a process dies while it recovers from its disk",
     "applied-in-parts": "a node has committed more than it applies in one step",
-    # Messages of the past.
+    # These probes cover delayed and duplicated messages.
     "append-of-old-term": "AppendEntries of a leader of an earlier term arrive",
     "candidacy-of-old-term": "a request for a vote in an earlier term arrives",
     "append-repeated": "entries arrive that the log already has",
@@ -104,7 +107,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "reply-to-old-leadership": "a reply to AppendEntries arrives at a node that no longer leads in that term",
     "reply-to-former-life": "a reply arrives to a request from before the node restarted",
     "message-of-former-life": "a message arrives whose sender has restarted since",
-    # Crashes, disks, restarts.
+    # These probes cover crashes, disk failures and restarts.
     "restart": "a node restarts",
     "crash-while-candidate": "a node dies while it is a candidate, or asks for pre-votes",
     "crash-while-syncing": "a node dies during a write to its disk",
@@ -114,13 +117,13 @@ COVERAGE_PROBES: dict[str, str] = {
     "torn-tail": "a restart finds the last record incomplete",
     "entries-lost": "a restart finds less of the log than the process had in memory",
     "term-lost": "a restart finds an earlier term than the process was in",
-    "vote-recovered": "a restart finds the vote that the node gave to another one",
+    "vote-recovered": "a restart finds the node's vote for another node",
     "disk-stops-node": "a node stops because its disk fails",
     "start-fails": "a node does not start because its disk fails",
     "start-refused": "a node does not start because its log is damaged",
     "majority-down": "less than a majority of the processes is running",
     "all-down": "no process is running",
-    # Clients.
+    # These probes cover client requests.
     "redirected": "a client is redirected to the leader",
     "no-leader": "a client is told that no leader is known",
     "busy": "a client is refused because too much is uncommitted",
@@ -145,7 +148,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "voter-restarts-in-lease": "a node restarts while a leader has a lease",
     "leader-hung-up": "a follower's connection to its leader breaks, and it starts an election sooner",
     "read-before-noop": "a read reaches a leader that has committed nothing in its term yet",
-    # Faults, each shown to bite.
+    # These probes cover faults. A fault counts only if there is evidence that it took effect.
     "fault-partition": "a partition stops messages",
     "fault-clog": "messages are held and delivered at once",
     "fault-delay": "messages are slowed",
@@ -160,7 +163,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "fault-replace": "a node restarts with an empty disk",
     "fault-version": "a node changes to another build",
     "fault-crash": "a node dies in the middle of a step, in place of a crash point",
-    "fault-compound": "a move of several faults is played",
+    "fault-compound": "a compound fault is injected",
     "fault-members": "the members of the cluster are changed",
     "fault-snapshot": "nodes are asked to take a snapshot",
     "fault-maintenance": "nodes are asked to take a snapshot, in place of an adapter's maintenance",
@@ -178,7 +181,7 @@ COVERAGE_PROBES: dict[str, str] = {
 
 
 class ProbeCoverageRow(msgspec.Struct, frozen=True):
-    """A situation in the table. `runs`: in how many runs it was seen, `times`: how often; 0: never."""
+    """Holds one row of the coverage table: how many runs hit a probe, and how many hits there were in total."""
 
     name: str
     description: str = msgspec.field(name="says")
@@ -187,25 +190,25 @@ class ProbeCoverageRow(msgspec.Struct, frozen=True):
 
 
 class Coverage(msgspec.Struct):
-    """What runs have seen. One may be handed to several clusters in turn; those of several processes are merged."""
+    """Accumulates the coverage of any number of runs. The results of several processes can be merged."""
 
     runs: int = 0
-    runs_by_probe: dict[str, int] = msgspec.field(default={}, name="seen")  # situation -> in how many runs
-    hits_by_probe: dict[str, int] = msgspec.field(default={}, name="times")  # situation -> how often
+    runs_by_probe: dict[str, int] = msgspec.field(default_factory=dict, name="seen")
+    hits_by_probe: dict[str, int] = msgspec.field(default_factory=dict, name="times")
     states: set[int] = set()
     transitions: set[int] = set()
 
     def merge(self, other: Coverage) -> None:
-        """Adds what other runs have seen."""
+        """Adds the counts and states of `other` to this coverage."""
         self.runs += other.runs
-        for mine, theirs in ((self.runs_by_probe, other.runs_by_probe), (self.hits_by_probe, other.hits_by_probe)):
-            for name, count in theirs.items():
-                mine[name] = mine.get(name, 0) + count
+        for totals, additions in ((self.runs_by_probe, other.runs_by_probe), (self.hits_by_probe, other.hits_by_probe)):
+            for probe, count in additions.items():
+                totals[probe] = totals.get(probe, 0) + count
         self.states |= other.states
         self.transitions |= other.transitions
 
     def as_dict(self) -> dict[str, Any]:
-        """For JSON: the table, and how many abstract states and transitions there were."""
+        """Returns the coverage table and the numbers of abstract states and transitions, for JSON output."""
         rows = coverage_rows(self)
         return {
             "runs": self.runs,
@@ -217,38 +220,39 @@ class Coverage(msgspec.Struct):
 
 
 def coverage_rows(coverage: Coverage) -> list[ProbeCoverageRow]:
-    """Every situation, in the order of `SITUATIONS`; those that were never seen come last."""
+    """Returns one row for each probe, in the order of `COVERAGE_PROBES`, but with the probes that had no hit last."""
     rows = [
-        ProbeCoverageRow(name, says, coverage.runs_by_probe.get(name, 0), coverage.hits_by_probe.get(name, 0))
-        for name, says in COVERAGE_PROBES.items()
+        ProbeCoverageRow(name, description, coverage.runs_by_probe.get(name, 0), coverage.hits_by_probe.get(name, 0))
+        for name, description in COVERAGE_PROBES.items()
     ]
     return [row for row in rows if row.hits] + [row for row in rows if not row.hits]
 
 
 class CoverageCounter:
-    """Counts what one run sees into a Coverage, as it is seen."""
+    """Adds the probe hits and abstract states of one run to a `Coverage` while the run is in progress."""
 
-    __slots__ = ("_counted", "_coverage", "_state")
+    __slots__ = ("_coverage", "_current_state", "_probes_hit")
 
     def __init__(self, coverage: Coverage) -> None:
         coverage.runs += 1
         self._coverage = coverage
-        self._counted: set[str] = set()
-        self._state = -1  # the abstract state; -1: none yet
+        self._probes_hit: set[str] = set()
+        self._current_state: int | None = None
 
-    def record_hit(self, name: str) -> None:
+    def record_hit(self, probe: str) -> None:
         coverage = self._coverage
-        if name not in self._counted:
-            assert name in COVERAGE_PROBES, f"no situation is called {name}"
-            self._counted.add(name)
-            coverage.runs_by_probe[name] = coverage.runs_by_probe.get(name, 0) + 1
-        coverage.hits_by_probe[name] = coverage.hits_by_probe.get(name, 0) + 1
+        if probe not in self._probes_hit:
+            assert probe in COVERAGE_PROBES, f"no coverage probe is called {probe}"
+            self._probes_hit.add(probe)
+            coverage.runs_by_probe[probe] = coverage.runs_by_probe.get(probe, 0) + 1
+        coverage.hits_by_probe[probe] = coverage.hits_by_probe.get(probe, 0) + 1
 
     def record_state(self, state: int) -> None:
-        """The cluster is in this abstract state now."""
-        before = self._state
-        if state != before:
-            self._state = state
-            self._coverage.states.add(state)
-            if before >= 0:
-                self._coverage.transitions.add((before * STEP + state) % PRIME)
+        """Records the cluster's current abstract state, and the transition to it if the state has changed."""
+        previous_state = self._current_state
+        if state == previous_state:
+            return
+        self._current_state = state
+        self._coverage.states.add(state)
+        if previous_state is not None:
+            self._coverage.transitions.add((previous_state * TRANSITION_HASH_MULTIPLIER + state) % HASH_MODULUS)

@@ -1,8 +1,8 @@
-"""The abstract state of a cluster as one number: what is left of the state without names and counts.
+"""Hashes the abstract state of a cluster, which ignores the names of nodes and the absolute terms and indexes.
 
-Two moments have the same abstract state if some nodes have the same roles, terms and logs in relation to one another, whichever they are
-(Gulcan et al., "Model-guided fuzzing of distributed systems", 2025; Meng et al., "Greybox fuzzing of distributed systems", 2023). The
-states are counted for the table of coverage; they do not guide the search.
+Two moments have the same abstract state if the nodes' roles, terms and logs relate to each other in the same way
+(Gulcan et al., "Model-guided fuzzing of distributed systems", 2025; Meng et al., "Greybox fuzzing of distributed
+systems", 2023). The coverage table counts these states, but they do not guide the search.
 """
 
 from __future__ import annotations
@@ -12,53 +12,58 @@ from collections.abc import Iterable
 from splitbrain.harness.sim.env.host import SimulatedHost
 from splitbrain.raftnode.replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 
-# Of a code's 13 bits: the role, then three distances of two bits each, then four facts.
-DOWN = 0
-ROLES = {FOLLOWER: 1 << 10, PRE_CANDIDATE: 2 << 10, CANDIDATE: 3 << 10, LEADER: 4 << 10}
+# Each node is encoded in 13 bits. From the highest bit down, these are its role (0 if it is down), three lags of two
+# bits each, and four flags. A lag is 0, 1 or 2, where 2 stands for any larger distance from the most advanced node.
+ROLE_BITS = {FOLLOWER: 1 << 10, PRE_CANDIDATE: 2 << 10, CANDIDATE: 3 << 10, LEADER: 4 << 10}
+TERM_LAG_SHIFT = 8
+LAST_TERM_LAG_SHIFT = 6
+LAST_INDEX_LAG_SHIFT = 4
+COMMIT_LAGS_FLAG = 8
+HAS_COMMITTED_ENTRIES_FLAG = 4
+IS_PAUSED_FLAG = 2
+HAS_UNSYNCED_ENTRIES_FLAG = 1
 
-# Codes become one number as the coefficients of a polynomial do, modulo a prime: two states that share a number are not to
-# be expected among a million.
-BASE = 1_000_000_007
-PRIME = (1 << 61) - 1
+# The sorted node codes are combined by a polynomial hash. A collision is unlikely even among a million states.
+HASH_BASE = 1_000_000_007
+HASH_MODULUS = (1 << 61) - 1
 
 
-def hash_abstract_state(hosts: Iterable[SimulatedHost], commit: int, digest: bytes) -> int:
-    """The abstract state of hosts that have all been started once.
+def hash_abstract_state(hosts: Iterable[SimulatedHost], commit: int, commit_digest: bytes) -> int:
+    """Returns the hash of the cluster's abstract state. Every host must have been started at least once.
 
-    Of each node, in no order of theirs: its role, or that it is down; how far its term, the term of its last entry and its
-    last index are behind the greatest of all nodes (0, 1, more); whether it knows all that is committed to be so, has it,
-    is paused, and has what is not durable yet. `commit` is the highest index that was committed anywhere so far, and
-    `digest` that of the log up to there. Of a node that is down only what it had made durable counts.
+    `commit` is the highest index that any node has committed, and `commit_digest` is the log digest at that index. For
+    a node that is down, only the durable part of its log counts.
     """
-    found = []
+    positions = []
     for host in hosts:
         core = host.core
-        last = core.log.last_index if host.up else core.durable
-        found.append((host, core, core.term, core.log.term_at(last) or 0, last))
-    _, _, terms, log_terms, lasts = zip(*found, strict=True)
-    top_term, top_log_term, longest = max(terms), max(log_terms), max(lasts)
-    codes = []
-    for host, core, term, log_term, last in found:
-        code = DOWN
+        last_index = core.log.last_index if host.up else core.durable
+        positions.append((host, core.term, core.log.term_at(last_index) or 0, last_index))
+    _, terms, last_terms, last_indexes = zip(*positions, strict=True)
+    max_term, max_last_term, max_last_index = max(terms), max(last_terms), max(last_indexes)
+    node_codes = []
+    for host, term, last_term, last_index in positions:
+        core, log = host.core, host.core.log
+        code = 0
         if host.up:
-            code = ROLES[core.role]
+            code = ROLE_BITS[core.role]
             if core.commit < commit:
-                code |= 8
-            if core.durable < last:
-                code |= 1
-        if last >= commit and (commit < core.log.base or core.log.chain[commit - core.log.base] == digest):
-            code |= 4
+                code |= COMMIT_LAGS_FLAG
+            if core.durable < last_index:
+                code |= HAS_UNSYNCED_ENTRIES_FLAG
+        if last_index >= commit and (commit < log.base or log.chain[commit - log.base] == commit_digest):
+            code |= HAS_COMMITTED_ENTRIES_FLAG
         if host.pause_count:
-            code |= 2
-        if term != top_term:
-            code |= 256 if term + 1 == top_term else 512
-        if log_term != top_log_term:
-            code |= 64 if log_term + 1 == top_log_term else 128
-        if last != longest:
-            code |= 16 if last + 1 == longest else 32
-        codes.append(code)
-    codes.sort()
-    state = 0
-    for code in codes:
-        state = (state * BASE + code + 1) % PRIME
-    return state
+            code |= IS_PAUSED_FLAG
+        if term != max_term:
+            code |= min(max_term - term, 2) << TERM_LAG_SHIFT
+        if last_term != max_last_term:
+            code |= min(max_last_term - last_term, 2) << LAST_TERM_LAG_SHIFT
+        if last_index != max_last_index:
+            code |= min(max_last_index - last_index, 2) << LAST_INDEX_LAG_SHIFT
+        node_codes.append(code)
+    node_codes.sort()
+    state_hash = 0
+    for code in node_codes:
+        state_hash = (state_hash * HASH_BASE + code + 1) % HASH_MODULUS
+    return state_hash

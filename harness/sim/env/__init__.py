@@ -1,1 +1,1 @@
-"""The simulated environment: virtual time, hosts, network, disks and clocks."""
+"""Simulates the environment of a cluster: virtual time, hosts, network, disks and clocks."""

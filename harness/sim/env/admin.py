@@ -1,7 +1,7 @@
-"""Operators of a simulated cluster: they ask for members, snapshots and another leader; in the end all nodes are members again.
+"""Sends an operator's requests to simulated nodes: membership changes, snapshots and leadership transfers.
 
-An operator is a client of the node's own API. It may ask a node that is no longer leader, or twice at once; the nodes must handle
-that.
+The operator is an ordinary client of the node's API. It may send a request to a node that is no longer the leader, or
+send two requests at once, and the nodes must handle both cases.
 """
 
 from __future__ import annotations
@@ -11,104 +11,124 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.sim.env.config import MILLISECOND
 from splitbrain.harness.sim.env.fault_context import SimulatedFaultContext
-from splitbrain.harness.sim.env.host import SimulatedHost, stir
-from splitbrain.harness.sim.env.pending_requests import Asking
+from splitbrain.harness.sim.env.host import SimulatedHost, wake_event_loop
+from splitbrain.harness.sim.env.pending_requests import PendingClientRequest
+from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.answers import HttpAnswer
 from splitbrain.raftnode.configuration import everyone
 from splitbrain.raftnode.http_api import Call
 from splitbrain.raftnode.messages import SnapshotWanted
 from splitbrain.raftnode.replica import LEADER
 
-ADMIN_RETRY_INTERVAL_NS = 100 * MILLISECOND  # until all are asked for again, where they are not in yet
-REST = 400 * MILLISECOND  # after the last change, until everybody is called home
+ADMIN_RETRY_INTERVAL_NS = 100 * MILLISECOND
+MEMBERSHIP_RESTORE_DELAY_NS = 400 * MILLISECOND
 
-Heard = Callable[[dict[str, Any]], None]
-"""Told what a node has answered, if it did what it was asked."""
+SuccessCallback = Callable[[dict[str, Any]], None]
+"""A success callback receives the decoded body of a response with HTTP status 200."""
 
 
 def is_leader(host: SimulatedHost) -> bool:
-    """Whether it leads, in its own eyes; there may be several."""
+    """Returns whether the node considers itself the leader. Several nodes can do so at the same time."""
     return host.up and host.core.role == LEADER
 
 
-def _post(
-    scene: SimulatedFaultContext, host: SimulatedHost, path: bytes, body: dict[str, Any], heard: Heard = lambda _: None
+def find_newest_leader(hosts: Iterable[SimulatedHost]) -> SimulatedHost | None:
+    """Returns the running leader with the highest term, or None if there is no leader."""
+    return max(filter(is_leader, hosts), key=lambda host: host.core.term, default=None)
+
+
+def _post_admin_request(
+    ctx: SimulatedFaultContext,
+    host: SimulatedHost,
+    path: bytes,
+    body: dict[str, Any],
+    on_success: SuccessCallback | None = None,
 ) -> None:
-    """Asks a node, from beside it."""
+    """Sends a POST request from the node's own machine, so that no partition can block it."""
 
-    def answered(what: tuple[Any, HttpAnswer | None], _link: Any) -> None:
-        answer = what[1]
-        if answer is not None and answer.status == 200:
-            heard(msgspec.json.decode(answer.body))
+    def handle_admin_response(payload: tuple[int, HttpAnswer | None], _link: Any) -> None:
+        _token, response = payload
+        if on_success is not None and response is not None and response.status == 200:
+            on_success(msgspec.json.decode(response.body))
 
-    scene.admin_request_count += 1
-    asking = Asking(-scene.admin_request_count, scene.network.responses[host.id][host.id], answered)
-    host.ask(Call("POST", path, msgspec.json.encode(body)), asking)
+    ctx.admin_request_count += 1
+    # Admin requests have negative tokens, so that they cannot collide with the tokens of client requests.
+    token = -ctx.admin_request_count
+    pending = PendingClientRequest(token, ctx.network.responses[host.id][host.id], handle_admin_response)
+    host.receive_request(Call("POST", path, msgspec.json.encode(body)), pending)
 
 
-def request_leadership_transfer(scene: SimulatedFaultContext, host: SimulatedHost, heir: str, heard: Heard) -> None:
-    """Asks a node to hand its office over; `heir` "": it chooses. Only a leader will try."""
-    _post(scene, host, b"/leader/transfer", {"target": heir}, heard)
+def request_leadership_transfer(
+    ctx: SimulatedFaultContext, host: SimulatedHost, transferee: str, on_success: SuccessCallback
+) -> None:
+    """Asks a leader to transfer its leadership. If `transferee` is empty, the leader chooses a follower."""
+    _post_admin_request(ctx, host, b"/leader/transfer", {"target": transferee}, on_success)
 
 
 def request_membership_change(
-    scene: SimulatedFaultContext, host: SimulatedHost, voters: Iterable[str], learners: Iterable[str] = ()
+    ctx: SimulatedFaultContext, host: SimulatedHost, voters: Iterable[str], learners: Iterable[str] = ()
 ) -> None:
-    """Asks a node for a cluster of these nodes; nobody waits for the answer."""
-    wanted = {*voters, *learners}
+    """Asks a node to make exactly these nodes the members of the cluster. The response is ignored."""
+    members = {*voters, *learners}
     body = {
         "voters": [{"id": node} for node in voters],
         "learners": [{"id": node} for node in learners],
-        "remove": [node for node in everyone(host.core.configuration) if node not in wanted],
+        "remove": [node for node in everyone(host.core.configuration) if node not in members],
     }
-    _post(scene, host, b"/members", body)
+    _post_admin_request(ctx, host, b"/members", body)
 
 
-def latest_configuration_index(scene: SimulatedFaultContext) -> int:
-    """The index of the newest configuration that any process goes by."""
-    return max((host.core.configured_at for host in scene.hosts.values() if host.up), default=0)
+def latest_configuration_index(ctx: SimulatedFaultContext) -> int:
+    """Returns the log index of the newest configuration that any running node uses."""
+    return max((host.core.configured_at for host in ctx.hosts.values() if host.up), default=0)
 
 
-def has_left_cluster(scene: SimulatedFaultContext, node: str) -> bool:
-    """Whether a configuration without the node is committed and in force, by the word of whoever leads."""
-    leaders = [host.core for host in scene.hosts.values() if is_leader(host)]
-    core = max(leaders, key=lambda each: each.term, default=None)
-    if core is None or core.configured_at > core.commit or core.changing is not None:
+def has_left_cluster(ctx: SimulatedFaultContext, node: str) -> bool:
+    """Returns whether the leader has committed a configuration without this node, and has no change in progress."""
+    leader = find_newest_leader(ctx.hosts.values())
+    if leader is None:
+        return False
+    core = leader.core
+    if core.configured_at > core.commit or core.changing is not None:
         return False
     return not core.configuration.old and node not in everyone(core.configuration)
 
 
-def schedule_membership_restore(scene: SimulatedFaultContext) -> None:
-    """All nodes are to vote, unless somebody wants another change first: at the end of a run each is asked for what it knows."""
-    scene.scheduler.call_at(scene.scheduler.now_ns + REST, _go_home, scene, scene.membership_change_count)
+def schedule_membership_restore(ctx: SimulatedFaultContext) -> None:
+    """Makes all nodes voters again after a short delay, unless another membership change is requested first.
+
+    The final reads of a run go to every node, so every node must be a member by then.
+    """
+    restore_ns = ctx.scheduler.now_ns + MEMBERSHIP_RESTORE_DELAY_NS
+    ctx.scheduler.call_at(restore_ns, _restore_full_membership, ctx, ctx.membership_change_count)
 
 
-def _go_home(scene: SimulatedFaultContext, moves: int) -> None:
-    if moves != scene.membership_change_count:
-        return  # there was another change since
-    leaders = [host for host in scene.hosts.values() if is_leader(host)]
-    if leaders:
-        host = max(leaders, key=lambda each: each.core.term)
-        core, ids = host.core, scene.network.node_ids
-        home = set(core.configuration.voters) == set(ids) and not core.configuration.old
-        # A leader that was stopped, or waits for somebody to catch up, may yet do what it was asked before.
-        done = core.changing is None and not (host.pause_count or host.pending_requests.asked)
-        if home and done and core.configured_at <= core.commit:
+def _restore_full_membership(ctx: SimulatedFaultContext, membership_change_count: int) -> None:
+    """Asks the leader to make all nodes voters, and repeats that until the configuration is committed."""
+    if membership_change_count != ctx.membership_change_count:
+        return  # A newer membership change has superseded this restore.
+    leader = find_newest_leader(ctx.hosts.values())
+    if leader is not None:
+        core, node_ids = leader.core, ctx.network.node_ids
+        all_nodes_vote = set(core.configuration.voters) == set(node_ids) and not core.configuration.old
+        # A leader that is paused, or that waits for a node to catch up, may still carry out an earlier request.
+        is_idle = core.changing is None and not leader.pause_count and not leader.pending_requests.new_requests
+        if all_nodes_vote and is_idle and core.configured_at <= core.commit:
             return
-        if not home:
-            request_membership_change(scene, host, ids)
-    scene.scheduler.call_at(scene.scheduler.now_ns + ADMIN_RETRY_INTERVAL_NS, _go_home, scene, moves)
+        if not all_nodes_vote:
+            request_membership_change(ctx, leader, node_ids)
+    retry_ns = ctx.scheduler.now_ns + ADMIN_RETRY_INTERVAL_NS
+    ctx.scheduler.call_at(retry_ns, _restore_full_membership, ctx, membership_change_count)
 
 
 def request_snapshot(host: SimulatedHost) -> None:
-    """As `POST /snapshot` does."""
-    host.disk.news.append(SnapshotWanted())
-    stir(host)
+    """Makes a node take a snapshot, as `POST /snapshot` does."""
+    host.disk.events_for_core.append(SnapshotWanted())
+    wake_event_loop(host)
 
 
 def latest_snapshot_index(host: SimulatedHost) -> int:
-    """The last index that it covers; 0: there is none."""
+    """Returns the last log index that the node's newest snapshot covers, or 0 if it has no snapshot."""
     snapshot = host.core.snapshot
     return snapshot.last.index if snapshot is not None else 0

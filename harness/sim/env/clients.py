@@ -1,7 +1,7 @@
-"""Simulated clients: workers' operations as requests over the network, attempt after attempt, like the real ones.
+"""Simulates clients, which send each operation over the network and retry it just as real clients do.
 
-A client stands beside its home node, on that node's side of a cut. What it asks, of whom and how often, is decided in
-`harness/adapters/builtin/requests.py`, for real clients too.
+A client runs next to its home node, and is on that node's side of any partition. Which requests it sends, to which
+nodes and how often is decided in `harness/adapters/builtin/requests.py`, which real clients use too.
 """
 
 from __future__ import annotations
@@ -13,125 +13,147 @@ from splitbrain.harness.adapters.builtin.requests import StoreSession, parse_res
 from splitbrain.harness.cluster import Completion, OperationAttempt, OperationRequest
 from splitbrain.harness.sim.env.host import SimulatedHost
 from splitbrain.harness.sim.env.network import SimulatedNetwork
-from splitbrain.harness.sim.env.pending_requests import Asking
+from splitbrain.harness.sim.env.pending_requests import PendingClientRequest
 from splitbrain.harness.sim.env.scheduler import SimulationScheduler
 from splitbrain.raftnode.answers import HttpAnswer
 from splitbrain.raftnode.attempts import Got, KnownNodes, Pause, Plan, Try
 from splitbrain.raftnode.http_api import Call
 
+CONNECTION_LOST_ERROR = "broken: connection lost"
+
 
 class ClientContext:
-    """What all clients share: the world, the hosts, who leads as far as the clients of each place know, and who is told of ends."""
+    """Holds the state that all simulated clients share."""
 
-    __slots__ = ("done", "hosts", "last_token", "network", "places", "world")
+    __slots__ = ("hosts", "known_nodes", "last_token", "network", "on_completion", "scheduler")
 
     def __init__(
         self,
-        world: SimulationScheduler,
+        scheduler: SimulationScheduler,
         network: SimulatedNetwork,
         hosts: dict[str, SimulatedHost],
-        done: Callable[[Completion], None],
+        on_completion: Callable[[Completion], None],
     ) -> None:
-        self.world, self.network, self.hosts, self.done = world, network, hosts, done
-        self.places = {home: KnownNodes(network.node_ids) for home in network.node_ids}
+        self.scheduler = scheduler
+        self.network = network
+        self.hosts = hosts
+        self.on_completion = on_completion
+        # All clients with the same home node share their knowledge of the current leader.
+        self.known_nodes = {home_node: KnownNodes(network.node_ids) for home_node in network.node_ids}
         self.last_token = 0
 
 
 class SimulatedClient:
-    """One worker: at most one operation at a time, and of that at most one attempt."""
+    """Runs the operations of one worker. At most one attempt of one operation is in flight at any time."""
 
     __slots__ = (
-        "_company",
-        "_home",
-        "_limit",
-        "_node",
-        "_plan",
+        "_attempt_deadline_ns",
+        "_attempt_node",
+        "_attempt_token",
+        "_backoff_ns",
+        "_context",
+        "_home_node",
         "_request",
+        "_retry_plan",
         "_session",
-        "_timer_at",
-        "_token",
-        "_waited",
+        "_timer_ns",
     )
 
-    def __init__(self, company: ClientContext, home: str) -> None:
-        self._company, self._home = company, home
-        self._session = StoreSession(company.places[home], home, lambda: company.world.now_ns)
+    def __init__(self, context: ClientContext, home_node: str) -> None:
+        self._context = context
+        self._home_node = home_node
+        self._session = StoreSession(context.known_nodes[home_node], home_node, lambda: context.scheduler.now_ns)
         self._request: OperationRequest
-        self._plan: Plan[tuple[OperationAttempt, ...]]
-        self._node = ""  # where the last attempt went
-        self._token = 0  # of the open attempt; 0: none
-        self._limit = 0  # ns: when the open attempt is given up
-        self._timer_at = 0  # ns: a timer rings then; 0: none is set
-        self._waited = 0  # ns between attempts
+        self._retry_plan: Plan[tuple[OperationAttempt, ...]]
+        self._attempt_node = ""
+        self._attempt_token = 0  # The token is 0 while no attempt is in flight.
+        self._attempt_deadline_ns = 0
+        self._timer_ns = 0  # The timer's due time is 0 while no timer is scheduled.
+        self._backoff_ns = 0  # Sums the pauses between the attempts of the current operation.
 
     def start_operation(self, request: OperationRequest) -> None:
-        """Takes an operation on."""
-        self._request, self._plan, self._waited = request, self._session.plan_operation(request), 0
-        self._go_on(None)
+        self._request = request
+        self._retry_plan = self._session.plan_operation(request)
+        self._backoff_ns = 0
+        self._advance_operation(None)
 
-    def _go_on(self, got: Got | None, _other: Any = None) -> None:
-        """The next attempt, or a pause before it, or the end of the operation."""
-        company, self._token = self._company, 0
-        world = company.world
-        try:
-            wanted = self._plan.send(got)
-        except StopIteration as end:
-            company.done(Completion(self._request.worker, self._request.op, end.value, self._waited))
-            return
-        if isinstance(wanted, Pause):
-            self._waited += wanted.time
-            world.call_at(world.now_ns + wanted.time, self._go_on)
-            return
-        company.last_token += 1
-        self._node, self._token, self._limit = wanted.node, company.last_token, world.now_ns + wanted.time
-        self._set_timer()
-        company.network.requests[self._home][self._node].send(self._arrive, (wanted, self._token))
-
-    def _arrive(self, what: tuple[Try, int], _other: Any) -> None:
-        """The request reaches the node's machine. Where no process listens, it is refused; nothing has left the client."""
-        (node, request), token = (what[0].node, what[0].request), what[1]
-        if node in self._company.network.powered_off_nodes:
-            return  # nobody is there, not even to refuse
-        host, answers = self._company.hosts[node], self._company.network.responses[node][self._home]
-        if host.up:
-            call = Call(request.method, request.path.encode(), request.content or b"", request.key.encode() or None)
-            host.ask(call, Asking(token, answers, self._heard))
-        else:
-            answers.send(self._refused, token)
-
-    def _refused(self, token: int, _other: Any) -> None:
-        if token == self._token:
-            self._go_on(Got(self._node, error="connect-failed", sent=False))
-
-    def _heard(self, what: tuple[int, HttpAnswer | None], _other: Any) -> None:
-        """An answer, or the end of the connection; of an attempt that was given up it counts no more."""
-        token, answer = what
-        if token == self._token:
-            lost = Got(self._node, error="broken: connection lost")
-            self._go_on(parse_response(self._node, answer.status, answer.body) if answer else lost)
-
-    def _set_timer(self) -> None:
-        """One timer, which looks when it rings whether the open attempt is over by then."""
-        if not self._timer_at or self._limit < self._timer_at:
-            self._timer_at = self._limit
-            self._company.world.call_at(self._limit, self._ring, self._limit)
-
-    def _ring(self, which: int, _other: Any) -> None:
-        if which != self._timer_at:
-            return
-        self._timer_at = 0
-        if self._token and self._company.world.now_ns < self._limit:
-            self._set_timer()
-        elif self._token:
-            # The client closes the connection; a node that can hear of it forgets who waited.
-            host = self._company.hosts[self._node]
-            self._company.network.requests[self._home][self._node].send(host.forget, self._token)
-            self._go_on(Got(self._node, error="timeout"))
-
-    def break_connection(self, home: str, node: str, host: SimulatedHost) -> bool:
-        """Connections from that place to that node break; whether this client waited on one."""
-        if not self._token or (home, node) != (self._home, self._node):
+    def break_connection(self, home_node: str, node: str, host: SimulatedHost) -> bool:
+        """Fails the attempt in flight if it goes from `home_node` to `node`. Returns whether it did."""
+        if not self._attempt_token or (home_node, node) != (self._home_node, self._attempt_node):
             return False
-        host.forget(self._token)
-        self._go_on(Got(node, error="broken: connection lost"))
+        host.abandon_request(self._attempt_token)
+        self._advance_operation(Got(node, error=CONNECTION_LOST_ERROR))
         return True
+
+    def _advance_operation(self, attempt_result: Got | None, _unused: Any = None) -> None:
+        """Passes the last result to the retry plan, then sends the next attempt, pauses, or completes the operation."""
+        context = self._context
+        scheduler = context.scheduler
+        self._attempt_token = 0
+        try:
+            next_action = self._retry_plan.send(attempt_result)
+        except StopIteration as stop:
+            context.on_completion(Completion(self._request.worker, self._request.op, stop.value, self._backoff_ns))
+            return
+        if isinstance(next_action, Pause):
+            self._backoff_ns += next_action.time
+            scheduler.call_at(scheduler.now_ns + next_action.time, self._advance_operation)
+            return
+        context.last_token += 1
+        self._attempt_node = next_action.node
+        self._attempt_token = context.last_token
+        self._attempt_deadline_ns = scheduler.now_ns + next_action.time
+        self._schedule_attempt_timer()
+        link = context.network.requests[self._home_node][self._attempt_node]
+        link.send(self._deliver_request, (next_action, self._attempt_token))
+
+    def _deliver_request(self, payload: tuple[Try, int], _link: Any) -> None:
+        """Hands a request to the target host, or refuses the connection if no process is listening there."""
+        attempt, token = payload
+        network = self._context.network
+        if attempt.node in network.powered_off_nodes:
+            return  # A machine without power cannot even refuse the connection, so the attempt times out.
+        host = self._context.hosts[attempt.node]
+        response_link = network.responses[attempt.node][self._home_node]
+        if host.up:
+            request = attempt.request
+            call = Call(request.method, request.path.encode(), request.content or b"", request.key.encode() or None)
+            host.receive_request(call, PendingClientRequest(token, response_link, self._handle_response))
+        else:
+            response_link.send(self._handle_connection_refused, token)
+
+    def _handle_connection_refused(self, token: int, _link: Any) -> None:
+        if token == self._attempt_token:
+            self._advance_operation(Got(self._attempt_node, error="connect-failed", sent=False))
+
+    def _handle_response(self, payload: tuple[int, HttpAnswer | None], _link: Any) -> None:
+        """Handles a response or a closed connection. Both are ignored if their attempt has already timed out."""
+        token, response = payload
+        if token != self._attempt_token:
+            return
+        if response:
+            self._advance_operation(parse_response(self._attempt_node, response.status, response.body))
+        else:
+            self._advance_operation(Got(self._attempt_node, error=CONNECTION_LOST_ERROR))
+
+    def _schedule_attempt_timer(self) -> None:
+        """Schedules a timer for the attempt's deadline, unless an earlier timer is pending and will reschedule it."""
+        deadline_ns = self._attempt_deadline_ns
+        if not self._timer_ns or deadline_ns < self._timer_ns:
+            self._timer_ns = deadline_ns
+            self._context.scheduler.call_at(deadline_ns, self._handle_attempt_timer, deadline_ns)
+
+    def _handle_attempt_timer(self, timer_ns: int, _unused: Any) -> None:
+        if timer_ns != self._timer_ns:
+            return
+        self._timer_ns = 0
+        if not self._attempt_token:
+            return
+        if self._context.scheduler.now_ns < self._attempt_deadline_ns:
+            self._schedule_attempt_timer()
+            return
+        # The client closes its connection. If the node is reachable, it notices that and drops the pending request.
+        host = self._context.hosts[self._attempt_node]
+        link = self._context.network.requests[self._home_node][self._attempt_node]
+        link.send(host.abandon_request, self._attempt_token)
+        self._advance_operation(Got(self._attempt_node, error="timeout"))

@@ -1,4 +1,7 @@
-"""A simulated host's own monotonic clock, which a fault can bend. Only timers read it: Raft's safety rests on no clock."""
+"""Simulates the monotonic clock of a host, which faults can skew.
+
+Only timers read this clock, because Raft's safety does not depend on clocks.
+"""
 
 from __future__ import annotations
 
@@ -8,52 +11,60 @@ from splitbrain.raftnode.replica import NEVER
 
 
 class SimulatedClock:
-    """It runs at a rate of its own, jumps ahead and freezes, but never goes back: timers are kept by monotonic clocks.
+    """Runs at its own rate, and can jump ahead or freeze. It never goes back, just like a real monotonic clock.
 
-    (Measured: after a jump back a leader does not notice in time that its disk hangs, which no real one would come to.)
+    Backward jumps were tried. After one, a leader notices too late that its disk hangs, and that cannot happen to a
+    real node.
     """
 
-    __slots__ = ("_bends", "_home", "_local", "_rate", "_since", "scheduler")
+    __slots__ = ("_anchor_global_ns", "_anchor_local_ns", "_base_rate", "_rate", "_skewed_rates", "scheduler")
 
-    def __init__(self, world: SimulationScheduler, rate_ppm: int) -> None:
-        self.scheduler = world
-        self._rate = self._home = PPM + rate_ppm  # local nanoseconds in a million of the world's; 0: frozen
-        self._bends: list[int] = []  # rates of the faults that bend it now; the last one is in force
-        self._since = self._local = 0
+    def __init__(self, scheduler: SimulationScheduler, rate_ppm: int) -> None:
+        self.scheduler = scheduler
+        # A rate is the number of local nanoseconds per million global nanoseconds. A rate of 0 freezes the clock.
+        self._base_rate = PPM + rate_ppm
+        self._rate = self._base_rate
+        # Each active clock fault adds one rate to this list, and the newest rate applies.
+        self._skewed_rates: list[int] = []
+        # The anchor is the last instant at which the clock changed its rate or jumped.
+        self._anchor_global_ns = 0
+        self._anchor_local_ns = 0
 
     def now(self) -> int:
-        """What the clock shows (ns)."""
-        return self._local + (self.scheduler.now_ns - self._since) * self._rate // PPM
+        """Returns the local time in nanoseconds."""
+        return self._anchor_local_ns + (self.scheduler.now_ns - self._anchor_global_ns) * self._rate // PPM
 
     @property
     def rate_ppm(self) -> int:
-        """How far its rate is now from that of the world, in millionths."""
+        """Returns how much faster this clock runs than global time, in parts per million."""
         return self._rate - PPM
 
     def skew_ns(self) -> int:
-        """How much more it shows than if no fault had ever bent it (ns)."""
-        return self.now() - self.scheduler.now_ns * self._home // PPM
+        """Returns how far this clock is ahead of the time that it would show without any clock faults."""
+        return self.now() - self.scheduler.now_ns * self._base_rate // PPM
 
-    def to_global_time(self, local: int) -> int:
-        """When in the world's time the clock will show `local`; for a frozen clock: not soon."""
-        left = local - self.now()
-        if left <= 0:
+    def to_global_time(self, local_ns: int) -> int:
+        """Returns the global time at which this clock will show `local_ns`, or a very late time if it is frozen."""
+        remaining_ns = local_ns - self.now()
+        if remaining_ns <= 0:
             return self.scheduler.now_ns
-        return self.scheduler.now_ns + (left * PPM // self._rate + 1 if self._rate else NEVER)
+        if not self._rate:
+            return self.scheduler.now_ns + NEVER
+        return self.scheduler.now_ns + remaining_ns * PPM // self._rate + 1
 
     def add_skew(self, rate_ppm: int | None, jump_ns: int = 0) -> None:
-        """Goes on at another rate (None: at the same), perhaps from another time (ns from what it shows)."""
+        """Moves the clock ahead by `jump_ns`, and changes its rate unless `rate_ppm` is None."""
         if rate_ppm is not None:
-            self._bends.append(PPM + rate_ppm)
-        self._go_on(jump_ns)
+            self._skewed_rates.append(PPM + rate_ppm)
+        self._move_anchor(jump_ns)
 
     def remove_skew(self, rate_ppm: int | None) -> None:
-        """A fault is over: the clock goes on from what it shows as those that are left have it, or as it did at first."""
+        """Ends a rate change. The clock continues from its current reading, at the rate of the remaining faults."""
         if rate_ppm is not None:
-            self._bends.remove(PPM + rate_ppm)
-        self._go_on(0)
+            self._skewed_rates.remove(PPM + rate_ppm)
+        self._move_anchor(0)
 
-    def _go_on(self, jump: int) -> None:
-        self._local = self.now() + jump
-        self._since = self.scheduler.now_ns
-        self._rate = self._bends[-1] if self._bends else self._home
+    def _move_anchor(self, jump_ns: int) -> None:
+        self._anchor_local_ns = self.now() + jump_ns
+        self._anchor_global_ns = self.scheduler.now_ns
+        self._rate = self._skewed_rates[-1] if self._skewed_rates else self._base_rate

@@ -1,65 +1,97 @@
-"""The conditions of a simulated run as data: how nodes, network, disks and clocks are when no fault is under way.
+"""Defines the conditions of a simulated run: how nodes, network, disks and clocks behave when no fault is active.
 
-Every number is an input, so that a seed can draw it and a shrinker can put it back to its default. Times are nanoseconds.
+Every number is an input, so that a seed can draw it and the shrinker can reset it to its default. All times are in
+nanoseconds. The field names are keys of stored scenarios, which is why they carry no unit.
 """
 
 from __future__ import annotations
 
 import msgspec
 
+from splitbrain.harness.util.units import MICROSECOND, MILLISECOND
 from splitbrain.raftnode.messages import Limits
 
-MICROSECOND = 1_000
-MILLISECOND = 1_000_000
 PPM = 1_000_000
 
 
 class NetworkConditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Each directed pair of nodes alike. A delay is `floor` and an exponential tail, drawn for each message."""
+    """Describes every directed link between two nodes.
+
+    Attributes:
+        floor: The minimum delay of a message.
+        mean: The mean of an exponentially distributed delay, which is drawn for each message and added to `floor`.
+        late: The share of messages that take `late_times` times as long. Such outliers expose bugs in elections.
+        loss: The share of messages that are lost.
+        double: The share of messages that arrive twice. The copy has its own delay.
+        stream: Whether messages arrive in order, as over TCP. Otherwise they are independent datagrams.
+    """
 
     floor: int = 150 * MICROSECOND
-    mean: int = 150 * MICROSECOND  # of the exponential tail above the floor
-    late: float = 0.0  # the share of messages whose delay is `late_times` as long: elections break on such tails
+    mean: int = 150 * MICROSECOND
+    late: float = 0.0
     late_times: int = 50
     loss: float = 0.0
-    double: float = 0.0  # the share of messages that arrive twice, the copy with a delay of its own
-    stream: bool = True  # in order, as over TCP; False: every message on its own, as datagrams
+    double: float = 0.0
+    stream: bool = True
 
 
 class DiskConditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Each node's disk alike. A write and its sync take `floor` and an exponential tail."""
+    """Describes the disk of every node.
+
+    Attributes:
+        floor: The minimum duration of a write and its sync.
+        mean: The mean of an exponentially distributed duration, which is drawn for each sync and added to `floor`.
+        late: The share of syncs that take `late_times` times as long.
+        sector: The number of bytes that a power cut either keeps completely or loses completely.
+    """
 
     floor: int = 200 * MICROSECOND
     mean: int = 300 * MICROSECOND
     late: float = 0.0
     late_times: int = 50
-    sector: int = 512  # bytes that a power cut leaves whole or not at all
+    sector: int = 512
 
 
 class HostConditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Each host alike."""
+    """Describes the machine of every node.
 
-    turn: int = 20 * MICROSECOND  # of processor time for one turn; what arrives meanwhile is taken together by the next
-    start: int = 20 * MILLISECOND  # from the start of the process until it listens
-    drift_ppm: int = 200  # each host's clock runs at a rate of its own, at most so many millionths off
-    incarnations: bool = False  # data directories say which ones they are, as those of real nodes do
+    Attributes:
+        turn: The CPU time of one event loop iteration. The next iteration handles all inputs that arrive meanwhile.
+        start: The time from the start of a process until it accepts connections.
+        drift_ppm: The largest deviation of a host's clock rate from global time, in parts per million.
+        incarnations: Whether each data directory has a unique id, as the directories of real nodes do.
+    """
+
+    turn: int = 20 * MICROSECOND
+    start: int = 20 * MILLISECOND
+    drift_ppm: int = 200
+    incarnations: bool = False
 
 
 class Conditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Everything about the world of a run but its operations and its faults."""
+    """Describes everything about a simulated run except its operations and its faults.
+
+    Attributes:
+        founders: The number of nodes in the initial configuration; the others wait to be added. 0 means all nodes.
+        own_limits: Separate limits for each node, in node order. If this is empty, all nodes use `limits`.
+        by_turns: Whether a node takes the next item of `own_limits` at each restart, as if an operator had changed
+            its options.
+        lost_disks: The number of nodes that lose their disks after the run (see `harness/sim/quorum_loss.py`).
+    """
 
     limits: Limits = Limits()
     network: NetworkConditions = NetworkConditions()
     disk: DiskConditions = DiskConditions()
     host: HostConditions = HostConditions()
-    founders: int = 0  # so many nodes begin the cluster, and the others wait to be added; 0: all
-    own_limits: tuple[Limits, ...] = ()  # those of each node, in their order; (): all have the same ones
-    by_turns: bool = False  # whenever a node is started anew it has those of the next one: an operator changes options
-    lost_disks: int = 0  # when all is over so many nodes lose their disks (`harness/sim/quorum_loss.py`)
+    founders: int = 0
+    own_limits: tuple[Limits, ...] = ()
+    by_turns: bool = False
+    lost_disks: int = 0
 
-    def limits_for_node(self, place: int) -> tuple[Limits, ...]:
-        """The limits that the node of that place, from 0, has in its lives, one after the other and over again."""
-        own = self.own_limits
-        if not own:
+    def limits_for_node(self, node_index: int) -> tuple[Limits, ...]:
+        """Returns the limits that a node cycles through, one for each start of its process."""
+        if not self.own_limits:
             return (self.limits,)
-        return own[place:] + own[:place] if self.by_turns else own[place : place + 1]
+        if self.by_turns:
+            return self.own_limits[node_index:] + self.own_limits[:node_index]
+        return self.own_limits[node_index : node_index + 1]

@@ -1,6 +1,6 @@
-"""What faults act on in a simulated cluster, and how its processes die, start and find each other again.
+"""Gives faults access to a simulated cluster, and lets them kill and start processes and break connections.
 
-Not here: what each fault does (`harness/faults/`).
+The individual faults are in `harness/faults/`.
 """
 
 from __future__ import annotations
@@ -12,56 +12,76 @@ from typing import Any
 
 from splitbrain.harness.cluster import Edge, Fault, LeaderHistory
 from splitbrain.harness.sim.env.clients import SimulatedClient
-from splitbrain.harness.sim.env.config import MILLISECOND
 from splitbrain.harness.sim.env.file_system import SimulatedFiles
-from splitbrain.harness.sim.env.host import SimulatedHost, die_starting
-from splitbrain.harness.sim.env.network import SimulatedLink, SimulatedNetwork, connect
+from splitbrain.harness.sim.env.host import SimulatedHost
+from splitbrain.harness.sim.env.network import SimulatedLink, SimulatedNetwork
 from splitbrain.harness.sim.env.scheduler import SimulationScheduler
 from splitbrain.harness.sim.env.storage import DATA_DIRECTORY
+from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.build import Build
 from splitbrain.raftnode.messages import Configuration
 from splitbrain.raftnode.storage import is_segment, is_snapshot
 
-FIRST_PAUSE, LONGEST_PAUSE = 20 * MILLISECOND, 200 * MILLISECOND  # before dialling again, as `raftnode/peers.py` does
-RECOVERY = 20  # operations on a disk: few recoveries take more
+# A simulated node reconnects with the same exponential backoff as a real one (`raftnode/peers.py`).
+MIN_RECONNECT_DELAY_NS = 20 * MILLISECOND
+MAX_RECONNECT_DELAY_NS = 200 * MILLISECOND
+# Few recoveries make more disk operations than this, so a crash point below it can hit any part of a recovery.
+MAX_RECOVERY_DISK_OPERATIONS = 20
 
 
 @dataclass(slots=True)
 class SimulatedFaultContext:
-    """The parts of a simulated cluster that faults act on."""
+    """Holds the parts of a simulated cluster that faults act on, and the state that faults share.
+
+    Attributes:
+        startup_ns: The time from the start of a process until it accepts connections.
+        down_reasons: For each node, the ids of the faults that keep its process down.
+        on_death_during_recovery: A callback for coverage, which runs when a process dies while it recovers.
+        pending_crashes: For each node, the fault that most recently planned a crash in the middle of a step.
+        disk_fault_kinds: For each node, the kinds of the disk faults that are active on it.
+        failover_seconds: The failover times that compound faults have measured.
+        starting_since_ns: For each node that is starting, the time at which its process was launched.
+        membership_change_count: How many membership changes faults have requested.
+        power_cut_rngs: For each node, the random stream that decides which unsynced data survives a power cut.
+        builds: For each node, the builds that it cycles through under the tested build and under the other build.
+    """
 
     scheduler: SimulationScheduler
     network: SimulatedNetwork
     hosts: dict[str, SimulatedHost]
-    startup_ns: int  # ns from the start of a process until it listens
+    startup_ns: int
     leaders: LeaderHistory = field(default_factory=LeaderHistory)
-    down_reasons: dict[str, list[str]] = field(default_factory=dict)  # node -> the faults that hold its process down
-    on_death_during_recovery: Callable[[], None] = lambda: None  # is told of a process that dies while it recovers
+    down_reasons: dict[str, list[str]] = field(default_factory=dict)
+    on_death_during_recovery: Callable[[], None] = lambda: None
     clients: list[SimulatedClient] = field(default_factory=list)
-    pending_crashes: dict[str, SimulatedFault] = field(
-        default_factory=dict
-    )  # node -> the fault whose fuse was lit there last
-    disk_fault_kinds: dict[str, list[str]] = field(
-        default_factory=dict
-    )  # node -> kinds of the faults that its disk has now
-    failover_seconds: list[float] = field(default_factory=list)  # as compound faults have measured them
-    admin_request_count: int = 0  # requests of operators so far
-    starting_since_ns: dict[str, int] = field(default_factory=dict)  # node -> since when its process recovers (ns)
-    membership_change_count: int = 0  # changes of the membership that were asked for
-    power_cut_rngs: dict[str, Random] = field(default_factory=dict)  # node -> what its disk keeps at a power cut
-    # node -> the builds of its lives, one after the other, and those if it runs the other build
+    pending_crashes: dict[str, SimulatedFault] = field(default_factory=dict)
+    disk_fault_kinds: dict[str, list[str]] = field(default_factory=dict)
+    failover_seconds: list[float] = field(default_factory=list)
+    admin_request_count: int = 0
+    starting_since_ns: dict[str, int] = field(default_factory=dict)
+    membership_change_count: int = 0
+    power_cut_rngs: dict[str, Random] = field(default_factory=dict)
     builds: Mapping[str, tuple[Sequence[Build], Sequence[Build]]] = field(default_factory=dict)
 
     def links_for_edges(self, edges: Sequence[Edge], *, clients_only: bool = False) -> list[SimulatedLink]:
-        """`clients_alone`: without those between nodes, which are the first ones."""
-        return [link for a, b in edges for link in self.network.links_between(a, b)[clients_only:]]
+        """Returns the links along these edges. With `clients_only`, the links for Raft messages are left out."""
+        links: list[SimulatedLink] = []
+        for source, to in edges:
+            peer_link, *client_links = self.network.links_between(source, to)
+            if not clients_only:
+                links.append(peer_link)
+            links += client_links
+        return links
 
 
 @dataclass(slots=True)
 class SimulatedFault:
-    """A fault under way: whom it acts on, and what is needed to undo and to prove it.
+    """Holds an injected fault with its resolved targets.
 
-    `before` has only what the fault acts on: a node that was down already is not there.
+    Attributes:
+        saved_state: What the fault needs to heal and to show that it took effect. It has entries only for targets
+            that the fault really acted on, so a node that was already down is missing.
+        is_suspended: Whether a flapping fault is currently in its inactive period.
     """
 
     fault: Fault
@@ -69,112 +89,118 @@ class SimulatedFault:
     links: list[SimulatedLink] = field(default_factory=list)
     saved_state: dict[str, Any] = field(default_factory=dict)
     edges: list[Edge] = field(default_factory=list)
-    is_suspended: bool = False  # it comes and goes, and does nothing now
+    is_suspended: bool = False
     is_healed: bool = False
 
 
-# --- connections ----------------------------------------------------------------------------------------------------------
+# --- Connections ---
 
 
-def break_peer_connection(scene: SimulatedFaultContext, a: str, b: str) -> None:
-    """Node a's connection to b is broken: it hears of that, and dials again. Datagrams have none; there it only hears."""
-    link = scene.network.peers[a][b]
+def break_peer_connection(ctx: SimulatedFaultContext, source: str, to: str) -> None:
+    """Notifies `source` that its connection to `to` is broken. A stream also loses its messages and reconnects."""
+    link = ctx.network.peers[source][to]
     if link.is_disconnected:
         return
     if link.is_stream:
         link.reset_connection()
-        connect(link, broken=True)
-        scene.scheduler.call_at(scene.scheduler.now_ns + FIRST_PAUSE, _dial, scene, (a, b, FIRST_PAUSE))
-    scene.hosts[a].lose(b)
+        link.set_connected(connected=False)
+        _schedule_reconnect(ctx, source, to, MIN_RECONNECT_DELAY_NS)
+    ctx.hosts[source].lose_peer_connection(to)
 
 
-def _dial(scene: SimulatedFaultContext, what: tuple[str, str, int]) -> None:
-    """It is heard where b listens and both directions are open; else the next time is after twice the pause."""
-    a, b, pause = what
-    link, back, host = scene.network.peers[a][b], scene.network.peers[b][a], scene.hosts[b]
-    if host.up and not (
-        host.pause_count or link.partition_count or link.clog_count or back.partition_count or back.clog_count
-    ):
-        connect(link, broken=False)
+def _schedule_reconnect(ctx: SimulatedFaultContext, source: str, to: str, delay_ns: int) -> None:
+    ctx.scheduler.call_at(ctx.scheduler.now_ns + delay_ns, _try_reconnect, ctx, (source, to, delay_ns))
+
+
+def _try_reconnect(ctx: SimulatedFaultContext, attempt: tuple[str, str, int]) -> None:
+    """Reconnects if the peer is running and both directions are open. Otherwise retries after twice the delay."""
+    source, to, delay_ns = attempt
+    link, reverse_link = ctx.network.peers[source][to], ctx.network.peers[to][source]
+    peer = ctx.hosts[to]
+    is_blocked = link.partition_count or link.clog_count or reverse_link.partition_count or reverse_link.clog_count
+    if peer.up and not peer.pause_count and not is_blocked:
+        link.set_connected(connected=True)
     else:
-        pause = min(2 * pause, LONGEST_PAUSE)
-        scene.scheduler.call_at(scene.scheduler.now_ns + pause, _dial, scene, (a, b, pause))
+        _schedule_reconnect(ctx, source, to, min(2 * delay_ns, MAX_RECONNECT_DELAY_NS))
 
 
-def _hangs_up(what: tuple[SimulatedFaultContext, str, str], _link: SimulatedLink) -> None:
-    """The end of a connection has come to its other side."""
-    scene, peer, node = what
-    break_peer_connection(scene, peer, node)
+def _deliver_connection_close(payload: tuple[SimulatedFaultContext, str, str], _link: SimulatedLink) -> None:
+    """Lets a peer notice that a killed node's end of their connection was closed."""
+    ctx, peer, killed_node = payload
+    break_peer_connection(ctx, peer, killed_node)
 
 
-# --- processes ------------------------------------------------------------------------------------------------------------
+# --- Processes ---
 
 
-def kill_starting_node(scene: SimulatedFaultContext, node: str, *, power_cut: bool) -> None:
-    """The process is killed, or its machine loses its power, while it recovers from its disk: anywhere in that."""
-    host, draw = scene.hosts[node], scene.power_cut_rngs[node]
-    scene.on_death_during_recovery()
-    die_starting(host, int(draw.random() * RECOVERY))
+def kill_starting_node(ctx: SimulatedFaultContext, node: str, *, power_cut: bool) -> None:
+    """Kills a process, or cuts its power, at a random point of its recovery."""
+    host, rng = ctx.hosts[node], ctx.power_cut_rngs[node]
+    ctx.on_death_during_recovery()
+    host.run_partial_recovery(int(rng.random() * MAX_RECOVERY_DISK_OPERATIONS))
     if power_cut:
-        host.disk.files.cut_power(draw)
+        host.disk.files.cut_power(rng)
     else:
         host.disk.files.on_process_killed()
 
 
-def kill_node(scene: SimulatedFaultContext, node: str, *, power_cut: bool) -> None:
-    """Ends a process. Its peers notice that connections break; after a power cut nobody is there to close them."""
-    host, network = scene.hosts[node], scene.network
-    host.end(power=power_cut)
+def kill_node(ctx: SimulatedFaultContext, node: str, *, power_cut: bool) -> None:
+    """Kills a running process. Its peers see their connections close, except after a power cut."""
+    host, network = ctx.hosts[node], ctx.network
+    host.end_process(power_cut=power_cut)
     if power_cut:
         network.powered_off_nodes.append(node)
-        host.disk.files.cut_power(scene.power_cut_rngs[node])
+        host.disk.files.cut_power(ctx.power_cut_rngs[node])
         for link in (*network.peers[node].values(), *network.responses[node].values()):
-            link.drop_held()
+            link.drop_held_messages()
     else:
         host.disk.files.on_process_killed()
     for peer, link in network.peers[node].items():
         network.peers[peer][node].reset_connection()
         if not power_cut:
-            link.send(_hangs_up, (scene, peer, node))
+            link.send(_deliver_connection_close, (ctx, peer, node))
 
 
-def launch_node(scene: SimulatedFaultContext, node: str) -> None:
-    """Starts a process, which recovers and listens after a while."""
-    scene.starting_since_ns[node] = scene.scheduler.now_ns
-    scene.scheduler.call_at(scene.scheduler.now_ns + scene.startup_ns, _start, scene, (node, scene.scheduler.now_ns))
+def launch_node(ctx: SimulatedFaultContext, node: str) -> None:
+    """Launches a node's process, which accepts connections after the startup time."""
+    now_ns = ctx.scheduler.now_ns
+    ctx.starting_since_ns[node] = now_ns
+    ctx.scheduler.call_at(now_ns + ctx.startup_ns, _finish_node_startup, ctx, (node, now_ns))
 
 
-def _start(scene: SimulatedFaultContext, what: tuple[str, int]) -> None:
-    """A process listens, unless it has died meanwhile; peers find their old connections gone."""
-    node, since = what
-    host = scene.hosts[node]
-    if host.up or scene.down_reasons[node] or scene.starting_since_ns.get(node) != since:
+def _finish_node_startup(ctx: SimulatedFaultContext, launch: tuple[str, int]) -> None:
+    """Starts the launched process unless it was killed meanwhile. Its peers find their old connections broken."""
+    node, launched_ns = launch
+    host = ctx.hosts[node]
+    if host.up or ctx.down_reasons[node] or ctx.starting_since_ns.get(node) != launched_ns:
         return
-    del scene.starting_since_ns[node]
-    scene.network.powered_off_nodes = [each for each in scene.network.powered_off_nodes if each != node]
-    for peer, link in scene.network.peers[node].items():
-        break_peer_connection(scene, peer, node)
+    del ctx.starting_since_ns[node]
+    ctx.network.powered_off_nodes = [other for other in ctx.network.powered_off_nodes if other != node]
+    for peer, link in ctx.network.peers[node].items():
+        break_peer_connection(ctx, peer, node)
         link.reset_connection()
-    host.start()
+    host.start_process()
 
 
-# --- disks ----------------------------------------------------------------------------------------------------------------
+# --- Disks ---
 
 
-def replace_disk(scene: SimulatedFaultContext, node: str) -> None:
-    """A node that is down, and belongs to nobody, has another disk from now on, with nothing on it: it waits to be taken in."""
-    host = scene.hosts[node]
-    host.disk.replace()
-    host.has_bit_rot, host.start_count, host.initial_configuration = False, 0, Configuration()
+def replace_disk(ctx: SimulatedFaultContext, node: str) -> None:
+    """Gives an empty disk to a node that is down and has left the cluster. After a restart it waits to be added."""
+    host = ctx.hosts[node]
+    host.disk.replace_with_empty_disk()
+    host.has_bit_rot = False
+    host.start_count = 0
+    host.initial_configuration = Configuration()
     host.observer.on_disk_replaced(host)
-    host.surroundings.noted(host, "disk-replaced", {})
+    host.listener.on_protocol_event(host, "disk-replaced", {})
 
 
 def list_corruptible_files(files: SimulatedFiles) -> list[tuple[str, int]]:
-    """The files of a node in which rot must be noticed, each with the bytes in which it must: the log and its snapshot."""
+    """Returns the log and snapshot files as (path, size). A node must detect any flipped bit below that size."""
     names = files.names(DATA_DIRECTORY)
     segments = [f"{DATA_DIRECTORY}/{name}" for name in names if is_segment(name)]
     snapshots = [f"{DATA_DIRECTORY}/{name}" for name in names if is_snapshot(name)]
-    whole = [(path, len(files.read(path))) for path in (*segments[:-1], *snapshots[-1:])]
-    newest = [(path, files.settled_size(path)) for path in segments[-1:]]
-    return [(path, size) for path, size in (*whole, *newest) if size]
+    finished_files = [(path, len(files.read(path))) for path in (*segments[:-1], *snapshots[-1:])]
+    open_segment = [(path, files.settled_size(path)) for path in segments[-1:]]
+    return [(path, size) for path, size in (*finished_files, *open_segment) if size]

@@ -1,28 +1,36 @@
-"""A simulated disk: `raftnode.files.Files` in memory, which forgets at a power cut what was not synced.
+"""Simulates a file system in memory that loses unsynced data at a power cut. It implements `raftnode.files.Files`.
 
-**The model.** A file is its durable bytes and the writes since its last completed sync (appends, truncates); a directory
-is its durable names and the creations, renames and removals since its last. Reads see all of it, as through a page cache, and a
-process that is killed loses none of it. At a power cut each write survives, vanishes, leaves a length grown with zeros, or
-is torn, by itself: any subset, so in any order. A torn write has, in each sector, its new bytes, the old ones or zeros. A
-sector is written whole or not at all, so bytes beside an append are safe ("powersafe overwrite" in SQLite's words). Each
-name survives or vanishes by itself; the sync of a file does not sync its name (POSIX; most file systems are kinder).
+**The model.** A file consists of its durable bytes and the appends and truncations since its last completed sync. A
+directory consists of its durable names and the creations, renames and removals since its last sync. Reads see all
+changes, as they do through a page cache, and killing the process loses none of them.
 
-**A sync takes time.** Called, it only marks what it covers; `complete_sync`, called by the host at a time that it drew,
-makes that durable, and a power cut between the two finds it pending. The caller is one thread that waits in the sync, so
-an operation that follows finds the sync completed: sequences such as "write, sync, rename, sync the directory" keep their
-order, and only the last sync of a burst may be under way. While `instant` is set a sync completes at once.
+At a power cut, each unsynced write independently survives, vanishes, leaves only zeros, or is torn. Any subset can
+survive, so writes can reach the disk in any order. Each sector of a torn write holds the new bytes, the old bytes or
+zeros. A sector is written atomically, so the bytes next to an append are safe (SQLite calls this "powersafe
+overwrite"). Each unsynced name independently survives or vanishes. As in POSIX, syncing a file does not sync its name,
+although most real file systems are more forgiving.
 
-**What Raft must survive, and why.** Figure 2 asks that term, vote and log are on stable storage *before* a node answers,
-so what a power cut takes had been promised to nobody: all of the above. A failed sync and a full disk end the node's
-promises, not its safety: the node stops, and a majority goes on without it. The pages of a failed sync count as clean
-and are lost ("fsyncgate"): the next sync succeeds without them, so one that is retried proves nothing. Rot and reads
-that fail cost one copy, and a node that finds its log damaged must not start: cutting a log in the middle would take
-back votes and entries that others have counted. So a node that refuses to start after crashes alone is a violation (`recovery`), and so
-is one that starts although rot hit durable data (`rot-noticed`); one that rightly refuses is gone for the rest of the run. That holds where rot can be told from a torn tail, which is before the
-last record (`settled`). **What no Raft survives**: a disk that says that a sync is done and forgets (`lying`), on even
-one node, since its copy may be the one that makes a majority. It is a control whose violation is expected.
+**A sync takes time.** Calling `sync` only marks the file. The host calls `complete_sync` after a random delay, and a
+power cut before that call finds the data still unsynced. The caller is a single thread that blocks in the sync, so any
+further operation first completes the pending sync. A sequence such as "write, sync, rename, sync the directory"
+therefore keeps its order, and only its last sync can be interrupted.
 
-The models are those of FoundationDB's AsyncFileNonDurable, TigerBeetle's testing/storage.zig and turmoil-fs.
+**What Raft must survive.** Figure 2 of the paper requires term, vote and log to be on stable storage *before* a node
+responds. No other node can depend on data that a power cut loses, so Raft must survive everything above. A node that
+refuses to start after nothing but crashes violates the invariant `recovery`.
+
+After a failed sync or on a full disk, the node must stop, and the majority continues without it. The pages of a failed
+sync are marked clean and never written ("fsyncgate"), so a retried sync succeeds and proves nothing.
+
+Bit rot and read errors cost one replica. A node that finds its log corrupted must not start, because truncating a log
+in the middle would take back votes and entries that other nodes have counted. Such a node stays down for the rest of
+the run, and a node that starts anyway violates the invariant `rot-noticed`. This applies only to corruption before the
+last record (see `settled_size`), because corruption in the last record looks like a torn write.
+
+**What Raft cannot survive** is a disk that acknowledges a sync and then loses the data (`ignores_syncs`). One such disk
+is enough, because its copy may complete a majority. That fault is a control, whose violation is expected.
+
+The model follows FoundationDB's AsyncFileNonDurable, TigerBeetle's testing/storage.zig and turmoil-fs.
 """
 
 from __future__ import annotations
@@ -31,66 +39,73 @@ import errno
 from dataclasses import dataclass, field
 from random import Random
 
-SECTOR = 512  # bytes that are written whole or not at all, unless a disk says otherwise
+DEFAULT_SECTOR_BYTES = 512
 
 
 class PowerCut(Exception):
-    """The power went out before an operation (`SimulatedFiles.cut_after`); the host goes on to `crash`."""
+    """Interrupts a file operation once `operations_until_power_cut` reaches 0. The caller then cuts the power."""
 
 
 @dataclass(slots=True)
 class PowerCutDamage:
-    """What a power cut did to what was not synced, in writes and names: evidence that it bit."""
+    """Counts what a power cut did to the unsynced writes and names, as evidence that the fault took effect."""
 
     survived: int = 0
-    vanished: int = 0  # and left the length as it was
-    grown: int = 0  # only the length survived: zeros
-    torn: int = 0  # some sectors survived
-    names: int = 0  # creations and renames that vanished
+    vanished: int = 0
+    zero_filled: int = 0  # For these writes, the file's new length survived but the data did not.
+    torn: int = 0  # For these writes, only some sectors survived.
+    lost_names: int = 0  # Counts the creations, renames and removals that vanished.
 
 
-def _pick(draw: Random, ways: int) -> int:
-    """One of 0 .. ways - 1. `Random.randrange` has changed between versions of Python, `random` has not."""
-    return int(draw.random() * ways)
+def _random_below(rng: Random, limit: int) -> int:
+    """Returns a random integer in [0, limit). Unlike `Random.randrange`, this is stable across Python versions."""
+    return int(rng.random() * limit)
 
 
-def _write(image: bytearray, offset: int, data: bytes | None) -> None:
-    """Writes `data` at `offset`, and zeros into a gap before it; None: the file ends there."""
-    size = len(image)
+def _apply_write(content: bytearray, offset: int, data: bytes | None) -> None:
+    """Writes `data` at `offset` and fills any gap with zeros. If `data` is None, sets the length to `offset`."""
+    size = len(content)
     if size == offset and data is not None:
-        image += data
+        content += data
         return
     if size < offset:
-        image.extend(bytes(offset - size))
+        content.extend(bytes(offset - size))
     if data is None:
-        del image[offset:]
+        del content[offset:]
     else:
-        image[offset : offset + len(data)] = data
+        content[offset : offset + len(data)] = data
 
 
-def _tear(image: bytearray, start: int, data: bytes, draw: Random, sector: int) -> None:
-    """Each sector of a write: the new bytes, the old ones, or zeros. Behind the end of the file there are no old ones."""
-    offset, end = start, start + len(data)
+def _apply_torn_write(content: bytearray, offset: int, data: bytes, rng: Random, sector_bytes: int) -> None:
+    """Gives each sector of a write the new bytes (50 %), zeros (25 %), or leaves it unchanged (25 %)."""
+    start, end = offset, offset + len(data)
     while start < end:
-        stop = min(end, (start // sector + 1) * sector)
-        way = _pick(draw, 4)
-        if way < 2:
-            _write(image, start, data[start - offset : stop - offset])
-        elif way == 2:
-            _write(image, start, bytes(stop - start))
+        stop = min(end, (start // sector_bytes + 1) * sector_bytes)
+        roll = _random_below(rng, 4)
+        if roll < 2:
+            _apply_write(content, start, data[start - offset : stop - offset])
+        elif roll == 2:
+            _apply_write(content, start, bytes(stop - start))
         start = stop
 
 
 @dataclass(slots=True, eq=False)
-class _DiskFile:
-    """The content of a file, under whatever names."""
+class _SimulatedInode:
+    """Holds the content of one file, independent of its names.
 
-    cached: bytearray = field(default_factory=bytearray)  # what reads see
-    durable: bytearray = field(default_factory=bytearray)  # what the medium holds
-    # The way from durable to cached, in order: (offset, what is written there; None: the file ends there).
+    Attributes:
+        cached: The bytes that reads see.
+        durable: The bytes that are on the disk.
+        pending: The unsynced writes in order, as (offset, data). A truncation has None as its data.
+        settled_size: The durable size before the last sync that made the file longer.
+        has_lost_writes: Whether a sync has failed, so that the cache shows data that will never reach the disk.
+    """
+
+    cached: bytearray = field(default_factory=bytearray)
+    durable: bytearray = field(default_factory=bytearray)
     pending: list[tuple[int, bytes | None]] = field(default_factory=list)
-    settled: int = 0  # durable bytes before this offset were durable before the last sync that added any
-    lost: bool = False  # a sync failed: the cache shows what the medium will never hold
+    settled_size: int = 0
+    has_lost_writes: bool = False
 
     def append(self, data: bytes) -> None:
         self.pending.append((len(self.cached), data))
@@ -98,195 +113,216 @@ class _DiskFile:
 
     def truncate(self, size: int) -> None:
         self.pending.append((size, None))
-        _write(self.cached, size, None)
+        _apply_write(self.cached, size, None)
 
     def sync(self) -> None:
-        before = len(self.durable)
-        for write in self.pending:
-            _write(self.durable, *write)
+        old_size = len(self.durable)
+        for offset, data in self.pending:
+            _apply_write(self.durable, offset, data)
         self.pending.clear()
-        size = len(self.durable)
-        self.settled = before if size > before else min(self.settled, size)
+        new_size = len(self.durable)
+        self.settled_size = old_size if new_size > old_size else min(self.settled_size, new_size)
 
-    def lose(self) -> None:
-        """A sync has failed: what it covered counts as clean from now on, and will never be written."""
-        self.lost = self.lost or bool(self.pending)
+    def fail_sync(self) -> None:
+        """Marks the unsynced writes as clean without writing them, as Linux does when fsync fails."""
+        self.has_lost_writes = self.has_lost_writes or bool(self.pending)
         self.pending.clear()
 
     def drop_cache(self) -> None:
-        """What is read from now on is what the medium holds."""
+        """Discards the page cache, so that reads see only the durable bytes."""
         self.cached = bytearray(self.durable)
         self.pending.clear()
-        self.lost = False
+        self.has_lost_writes = False
 
-    def crash(self, draw: Random, damage: PowerCutDamage, sector: int) -> None:
+    def cut_power(self, rng: Random, damage: PowerCutDamage, sector_bytes: int) -> None:
         for offset, data in self.pending:
-            way = _pick(draw, 2 if data is None else 4)
-            if way == 0:
+            # A truncation can only vanish or survive, whereas an append can also be zero-filled or torn.
+            roll = _random_below(rng, 2 if data is None else 4)
+            if roll == 0:
                 damage.vanished += 1
-            elif way == 1 or data is None:
+            elif roll == 1 or data is None:
                 damage.survived += 1
-                _write(self.durable, offset, data)
-            elif way == 2:
-                damage.grown += 1
-                _write(self.durable, offset, bytes(len(data)))
+                _apply_write(self.durable, offset, data)
+            elif roll == 2:
+                damage.zero_filled += 1
+                _apply_write(self.durable, offset, bytes(len(data)))
             else:
                 damage.torn += 1
-                _tear(self.durable, offset, data, draw, sector)
-        self.settled = min(self.settled, len(self.durable))
+                _apply_torn_write(self.durable, offset, data, rng, sector_bytes)
+        self.settled_size = min(self.settled_size, len(self.durable))
         self.drop_cache()
 
 
+def _apply_name_change(names: dict[str, _SimulatedInode], old_name: str, new_name: str, file: _SimulatedInode) -> None:
+    if names.get(old_name) is file:
+        del names[old_name]
+    if new_name:
+        names[new_name] = file
+
+
 @dataclass(slots=True, eq=False)
-class _Directory:
-    """The names in a directory."""
+class _SimulatedDirectory:
+    """Holds the names in one directory.
 
-    cached: dict[str, _DiskFile] = field(default_factory=dict)
-    durable: dict[str, _DiskFile] = field(default_factory=dict)
-    # (name that goes or "", name that comes or "", file)
-    pending: list[tuple[str, str, _DiskFile]] = field(default_factory=list)
-    lost: bool = False  # as that of a file
+    Attributes:
+        cached: The names that lookups see.
+        durable: The names that are on the disk.
+        pending: The unsynced changes as (old name, new name, file). A creation has an empty old name, and a removal
+            has an empty new name.
+        has_lost_writes: Whether a sync has failed, so that the cache shows names that will never reach the disk.
+    """
 
-    def change(self, old: str, new: str, file: _DiskFile) -> None:
-        self.pending.append((old, new, file))
-        self._do(self.cached, old, new, file)
+    cached: dict[str, _SimulatedInode] = field(default_factory=dict)
+    durable: dict[str, _SimulatedInode] = field(default_factory=dict)
+    pending: list[tuple[str, str, _SimulatedInode]] = field(default_factory=list)
+    has_lost_writes: bool = False
 
-    @staticmethod
-    def _do(names: dict[str, _DiskFile], old: str, new: str, file: _DiskFile) -> None:
-        if names.get(old) is file:
-            del names[old]
-        if new:
-            names[new] = file
+    def change_name(self, old_name: str, new_name: str, file: _SimulatedInode) -> None:
+        self.pending.append((old_name, new_name, file))
+        _apply_name_change(self.cached, old_name, new_name, file)
 
     def sync(self) -> None:
-        for change in self.pending:
-            self._do(self.durable, *change)
+        for old_name, new_name, file in self.pending:
+            _apply_name_change(self.durable, old_name, new_name, file)
         self.pending.clear()
 
-    def lose(self) -> None:
-        self.lost = self.lost or bool(self.pending)
+    def fail_sync(self) -> None:
+        self.has_lost_writes = self.has_lost_writes or bool(self.pending)
         self.pending.clear()
 
     def drop_cache(self) -> None:
         self.cached = dict(self.durable)
         self.pending.clear()
-        self.lost = False
+        self.has_lost_writes = False
 
-    def kill(self) -> None:
-        if self.lost:
+    def drop_caches_of_failed_syncs(self) -> None:
+        if self.has_lost_writes:
             self.drop_cache()
         for file in self.cached.values():
-            if file.lost:
+            if file.has_lost_writes:
                 file.drop_cache()
 
-    def crash(self, draw: Random, damage: PowerCutDamage, sector: int) -> None:
-        for old, new, file in self.pending:
-            # A file is not made over one whose move to another name vanished: its entry is still there.
-            if _pick(draw, 2) and (old or new not in self.durable):
-                self._do(self.durable, old, new, file)
+    def cut_power(self, rng: Random, damage: PowerCutDamage, sector_bytes: int) -> None:
+        for old_name, new_name, file in self.pending:
+            # If a file was renamed and that rename vanished, its old name is still taken. A later creation of the same
+            # name must then vanish as well, because it would overwrite that file.
+            if _random_below(rng, 2) and (old_name or new_name not in self.durable):
+                _apply_name_change(self.durable, old_name, new_name, file)
             else:
-                damage.names += 1
+                damage.lost_names += 1
         self.drop_cache()
         for file in self.cached.values():
-            file.crash(draw, damage, sector)
+            file.cut_power(rng, damage, sector_bytes)
 
 
-def _missing(path: str) -> FileNotFoundError:
+def _file_not_found_error(path: str) -> FileNotFoundError:
     return FileNotFoundError(errno.ENOENT, "No such file or directory", path)
 
 
 class SimulatedFiles:
-    """The file system of one host: `raftnode.files.Files`, the ends of its process, and the faults of its disk.
+    """Simulates the file system of one host. Faults are injected by setting attributes, which are all off at first.
 
-    Faults are attributes, all of them off at first. What is random is drawn from the `Random` that a method is given.
+    Attributes:
+        syncs_instantly: Whether a sync completes without `complete_sync`. It becomes True when the process dies.
+        operations_until_power_cut: How many more operations succeed before one raises PowerCut. None means no limit.
+        next_sync_fails: Whether the next sync of a file or directory raises EIO and loses the data that it covers.
+        ignores_syncs: Whether syncs report success without making anything durable. Raft cannot survive this.
+        free_bytes: The remaining space. A longer append writes as much as fits, then raises ENOSPC.
+        failed_syncs: How many syncs have raised EIO.
+        failed_writes: How many appends have raised ENOSPC.
+        unsynced_appends: For each file name, how many appends were unsynced at the last power cut.
     """
 
-    def __init__(self, sector: int = SECTOR) -> None:
-        self.sector = sector
-        self.syncs_instantly = True  # whether a sync completes at once; set again when the process or the power is gone
-        self.operations_until_power_cut: int | None = (
-            None  # so many more operations; the one after them raises PowerCut instead
-        )
-        self.next_sync_fails = False  # the next sync, of a file or a directory, raises EIO, and what it covered is lost
-        self.ignores_syncs = False  # a sync says that it is done, and is not: out of Raft's contract
-        self.free_bytes: int | None = None  # so many more bytes fit: a longer write does so much of itself, then ENOSPC
-        self.failed_syncs = self.failed_writes = 0  # so often a fault has made an operation fail
-        self.unsynced_appends: dict[str, int] = {}  # appends to each file that waited for a sync when the power went
-        # By path. Directories themselves are durable as soon as they are made.
-        self._directories: dict[str, _Directory] = {"": _Directory(), "/": _Directory()}
-        self._syncing: _DiskFile | _Directory | None = None
-        self._handles: dict[int, _DiskFile] = {}
-        self._opened = 0
-        self._locks: dict[str, bool] = {}
+    def __init__(self, sector: int = DEFAULT_SECTOR_BYTES) -> None:
+        self.sector_bytes = sector
+        self.syncs_instantly = True
+        self.operations_until_power_cut: int | None = None
+        self.next_sync_fails = False
+        self.ignores_syncs = False
+        self.free_bytes: int | None = None
+        self.failed_syncs = 0
+        self.failed_writes = 0
+        self.unsynced_appends: dict[str, int] = {}
+        # The model treats directories as durable from the moment they are created.
+        self._directories = {"": _SimulatedDirectory(), "/": _SimulatedDirectory()}
+        self._sync_in_progress: _SimulatedInode | _SimulatedDirectory | None = None
+        self._open_files: dict[int, _SimulatedInode] = {}
+        self._last_handle = 0
+        self._locked_paths: set[str] = set()
 
-    # --- what the host does ----------------------------------------------------------------------------------------
+    # --- Methods for the host and for faults ---
 
     def on_process_killed(self) -> None:
-        """The process is gone (kill -9): its handles, its locks. The page cache stays, and nothing is lost.
+        """Closes all handles and releases all locks, as SIGKILL does. The page cache stays, so no data is lost.
 
-        One thing is kinder than Linux: a file whose sync failed is read anew from the medium. There the lost pages could
-        still be read, and the next life would take them for durable, which no program can find out (Rebello et al., "Can
-        applications recover from fsync failures?", ATC 2020): a machine with such a disk has to be restarted.
+        The model is more forgiving than Linux in one way: a file whose sync has failed is reread from the disk. On
+        Linux the lost pages would stay readable, and the restarted process would take them for durable. No program can
+        detect that (Rebello et al., "Can applications recover from fsync failures?", ATC 2020), so such a machine must
+        be rebooted.
         """
-        self._end()
+        self._clear_process_state()
         for directory in self._directories.values():
-            directory.kill()
+            directory.drop_caches_of_failed_syncs()
 
-    def cut_power(self, draw: Random) -> PowerCutDamage:
-        """The power is gone, for the process too: what was not synced survives in part, as `draw` has it."""
-        self._end()
-        damage, directories = PowerCutDamage(), self._directories.values()
-        files = [item for directory in directories for item in directory.cached.items()]
+    def cut_power(self, rng: Random) -> PowerCutDamage:
+        """Ends the process, and keeps a random part of the unsynced data."""
+        self._clear_process_state()
         self.unsynced_appends = {
-            name: sum(data is not None for _, data in file.pending) for name, file in files if file.pending
+            name: sum(data is not None for _, data in file.pending)
+            for directory in self._directories.values()
+            for name, file in directory.cached.items()
+            if file.pending
         }
-        for directory in directories:
-            directory.crash(draw, damage, self.sector)
+        damage = PowerCutDamage()
+        for directory in self._directories.values():
+            directory.cut_power(rng, damage, self.sector_bytes)
         return damage
 
-    def _end(self) -> None:
-        self._syncing = None
-        self._handles.clear()
-        self._locks.clear()
+    def _clear_process_state(self) -> None:
+        self._sync_in_progress = None
+        self._open_files.clear()
+        self._locked_paths.clear()
         self.syncs_instantly = True
         self.operations_until_power_cut = None
 
     def complete_sync(self) -> None:
-        """Makes durable what the sync under way covers, if there is one."""
-        if self._syncing is not None and not self.ignores_syncs:
-            self._syncing.sync()
-        self._syncing = None
+        """Makes the data of the sync in progress durable, if there is such a sync."""
+        if self._sync_in_progress is not None and not self.ignores_syncs:
+            self._sync_in_progress.sync()
+        self._sync_in_progress = None
 
     def settled_size(self, path: str) -> int:
-        """The size (bytes) of the file before the last sync that made it longer: rot before it cannot pass for a torn tail.
+        """Returns the size that a file had before the last sync that made it longer.
 
-        The storage writes one record between two syncs, so a whole record stands behind every byte before it.
+        The write-ahead log writes one record between two syncs, so a complete record follows every byte below this
+        size. Corruption of those bytes therefore cannot be mistaken for a torn write.
         """
-        return self._file(path).settled
+        return self._find_file(path).settled_size
 
-    def flip_bit(self, draw: Random, path: str, start: int, end: int) -> tuple[int, int]:
-        """Flips one durable bit in bytes `start` to `end`, exclusive; returns the byte and the number of the bit."""
-        file = self._file(path)
-        assert 0 <= start < end <= len(file.durable), "only what is on the medium can rot"
-        byte, bit = start + _pick(draw, end - start), _pick(draw, 8)
-        file.durable[byte] ^= 1 << bit
-        if byte < len(file.cached):
-            file.cached[byte] ^= 1 << bit
-        return byte, bit
+    def flip_bit(self, rng: Random, path: str, start: int, end: int) -> tuple[int, int]:
+        """Flips one random durable bit in the byte range [start, end). Returns the byte offset and the bit number."""
+        file = self._find_file(path)
+        assert 0 <= start < end <= len(file.durable), "only durable bytes can be corrupted"
+        offset = start + _random_below(rng, end - start)
+        bit = _random_below(rng, 8)
+        file.durable[offset] ^= 1 << bit
+        if offset < len(file.cached):
+            file.cached[offset] ^= 1 << bit
+        return offset, bit
 
-    # --- what the node does: raftnode.files.Files ------------------------------------------------------------------
+    # --- Methods of `raftnode.files.Files`, which the node calls ---
 
     def make_directory(self, path: str) -> None:
-        self._operation()
+        self._begin_disk_operation()
         parts = path.split("/")
         for depth in range(1, len(parts) + 1):
-            self._directories.setdefault("/".join(parts[:depth]) or "/", _Directory())
+            self._directories.setdefault("/".join(parts[:depth]) or "/", _SimulatedDirectory())
 
     def lock(self, path: str) -> None:
-        if path in self._locks:
+        if path in self._locked_paths:
             raise BlockingIOError(errno.EWOULDBLOCK, "Resource temporarily unavailable", path)
-        self._named(path)
-        self._locks[path] = True
+        self._find_or_create_file(path)
+        self._locked_paths.add(path)
 
     def exists(self, path: str) -> bool:
         parent, slash, name = path.rpartition("/")
@@ -294,109 +330,108 @@ class SimulatedFiles:
         return directory is not None and name in directory.cached
 
     def read(self, path: str) -> bytes:
-        return bytes(self._file(path).cached)
+        return bytes(self._find_file(path).cached)
 
     def read_part(self, path: str, offset: int, size: int) -> bytes:
         return self.read(path)[offset : offset + size]
 
     def names(self, path: str) -> list[str]:
-        return sorted(self._directory(path).cached)
+        return sorted(self._find_directory(path).cached)
 
     def open(self, path: str) -> int:
-        self._opened += 1
-        self._handles[self._opened] = self._named(path)
-        return self._opened
+        self._last_handle += 1
+        self._open_files[self._last_handle] = self._find_or_create_file(path)
+        return self._last_handle
 
     def append(self, handle: int, data: bytes) -> None:
-        self._operation()
-        file = self._open_file(handle)
-        if self.free_bytes is not None and self.free_bytes < len(data):
-            if self.free_bytes:
-                file.append(data[: self.free_bytes])
-            self.free_bytes = 0
-            self.failed_writes += 1
-            raise OSError(errno.ENOSPC, "No space left on device")
+        self._begin_disk_operation()
+        file = self._find_open_file(handle)
         if self.free_bytes is not None:
+            if self.free_bytes < len(data):
+                if self.free_bytes:
+                    file.append(data[: self.free_bytes])
+                self.free_bytes = 0
+                self.failed_writes += 1
+                raise OSError(errno.ENOSPC, "No space left on device")
             self.free_bytes -= len(data)
         file.append(data)
 
     def sync(self, handle: int) -> None:
-        self._operation()
-        self._sync(self._open_file(handle))
+        self._begin_disk_operation()
+        self._start_sync(self._find_open_file(handle))
 
     def truncate(self, handle: int, size: int) -> None:
-        self._operation()
-        self._open_file(handle).truncate(size)
+        self._begin_disk_operation()
+        self._find_open_file(handle).truncate(size)
 
     def close(self, handle: int) -> None:
-        self._open_file(handle)
-        del self._handles[handle]
+        self._find_open_file(handle)
+        del self._open_files[handle]
 
     def rename(self, old: str, new: str) -> None:
-        self._operation()
-        file = self._file(old)
-        directory, name = self._place(old)
-        other, new_name = self._place(new)
-        if directory is not other:
+        self._begin_disk_operation()
+        file = self._find_file(old)
+        old_directory, old_name = self._split_path(old)
+        new_directory, new_name = self._split_path(new)
+        if old_directory is not new_directory:
             raise OSError(errno.EXDEV, "renames between directories are not simulated", old)
-        directory.change(name, new_name, file)
+        old_directory.change_name(old_name, new_name, file)
 
     def remove(self, path: str) -> None:
-        self._operation()
-        file = self._file(path)
-        directory, name = self._place(path)
-        directory.change(name, "", file)
+        self._begin_disk_operation()
+        file = self._find_file(path)
+        directory, name = self._split_path(path)
+        directory.change_name(name, "", file)
 
     def sync_directory(self, path: str) -> None:
-        self._operation()
-        self._sync(self._directory(path))
+        self._begin_disk_operation()
+        self._start_sync(self._find_directory(path))
 
-    # --- how it is done --------------------------------------------------------------------------------------------
+    # --- Helpers ---
 
-    def _operation(self) -> None:
-        """Something that changes the disk begins: who waited in a sync has seen it end."""
-        if self._syncing is not None:
+    def _begin_disk_operation(self) -> None:
+        """Completes any pending sync, since the caller would have blocked in it, and counts down to a power cut."""
+        if self._sync_in_progress is not None:
             self.complete_sync()
         if self.operations_until_power_cut is not None:
             if self.operations_until_power_cut == 0:
                 raise PowerCut
             self.operations_until_power_cut -= 1
 
-    def _sync(self, what: _DiskFile | _Directory) -> None:
+    def _start_sync(self, target: _SimulatedInode | _SimulatedDirectory) -> None:
         if self.next_sync_fails:
             self.next_sync_fails = False
             self.failed_syncs += 1
-            what.lose()
+            target.fail_sync()
             raise OSError(errno.EIO, "Input/output error")
-        self._syncing = what
+        self._sync_in_progress = target
         if self.syncs_instantly:
             self.complete_sync()
 
-    def _directory(self, path: str) -> _Directory:
+    def _find_directory(self, path: str) -> _SimulatedDirectory:
         if path not in self._directories:
-            raise _missing(path)
+            raise _file_not_found_error(path)
         return self._directories[path]
 
-    def _place(self, path: str) -> tuple[_Directory, str]:
-        """The directory that a path is in, and its name there."""
+    def _split_path(self, path: str) -> tuple[_SimulatedDirectory, str]:
+        """Returns the parent directory of a path, and the file's name in that directory."""
         parent, slash, name = path.rpartition("/")
-        return self._directory(parent or slash), name
+        return self._find_directory(parent or slash), name
 
-    def _file(self, path: str) -> _DiskFile:
-        directory, name = self._place(path)
+    def _find_file(self, path: str) -> _SimulatedInode:
+        directory, name = self._split_path(path)
         if name not in directory.cached:
-            raise _missing(path)
+            raise _file_not_found_error(path)
         return directory.cached[name]
 
-    def _named(self, path: str) -> _DiskFile:
-        """The file of that name, which is made if it is not there."""
-        directory, name = self._place(path)
+    def _find_or_create_file(self, path: str) -> _SimulatedInode:
+        directory, name = self._split_path(path)
         if name not in directory.cached:
-            self._operation()
-            directory.change("", name, _DiskFile())
+            self._begin_disk_operation()
+            directory.change_name("", name, _SimulatedInode())
         return directory.cached[name]
 
-    def _open_file(self, handle: int) -> _DiskFile:
-        if handle not in self._handles:
+    def _find_open_file(self, handle: int) -> _SimulatedInode:
+        if handle not in self._open_files:
             raise OSError(errno.EBADF, "Bad file descriptor")
-        return self._handles[handle]
+        return self._open_files[handle]

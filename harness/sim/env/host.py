@@ -1,8 +1,13 @@
-"""A simulated host: the driver of one core, with its disk, its clock and its processor. No decision about Raft lives here.
+"""Simulates the host of one Raft node: its process, event loop, storage and clock. It makes no decisions about Raft.
 
-It keeps the rules of the real shell (`raftnode/server.py`): all that arrived while the processor was busy goes into one
-turn, a Send or a Reply leaves once everything up to its `after` is durable, the disk takes all that is queued in one write
-and one sync, and a failed sync is final. The storage, the recovery and the handling of requests are the node's own.
+The host follows the same rules as the real server (`raftnode/server.py`):
+
+- One iteration of the event loop handles all inputs that arrived while the CPU was busy.
+- A Send or Reply leaves only when the persist named by its `after` field is durable.
+- The disk handles all queued persists with one write and one sync.
+- A failed sync stops the node.
+
+Storage, recovery and request parsing are the node's own code.
 """
 
 from __future__ import annotations
@@ -16,9 +21,10 @@ from splitbrain.harness.sim.env.clock import SimulatedClock
 from splitbrain.harness.sim.env.config import Conditions
 from splitbrain.harness.sim.env.file_system import PowerCut
 from splitbrain.harness.sim.env.network import SimulatedLink
-from splitbrain.harness.sim.env.pending_requests import Asking, Desk
+from splitbrain.harness.sim.env.pending_requests import PendingClientRequest, PendingRequestTable
 from splitbrain.harness.sim.env.scheduler import SimulationScheduler
 from splitbrain.harness.sim.env.storage import SimulatedStorage
+from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.build import Build
 from splitbrain.raftnode.core import recover, step
 from splitbrain.raftnode.http_api import Call
@@ -46,270 +52,303 @@ from splitbrain.raftnode.storage import Recovered, StorageError
 P = ParamSpec("P")
 T = TypeVar("T")
 TICKED = Ticked()
-STALL = 500_000_000  # ns, at a point where the node is to stall
-MISTAKES = (Exception, SystemExit)  # a node's own code may raise neither to whoever drives it
+FAILPOINT_STALL_NS = 500 * MILLISECOND
+# Node code must neither raise an exception nor exit, so both count as a bug in the node.
+NODE_CODE_ERRORS = (Exception, SystemExit)
 
 
 class StepObserver:
-    """Who is told of every step of every host; it may raise, which ends the run (`harness/sim/invariants/step_checks.py`).
+    """Receives a callback for every step of every host. A subclass may raise InvariantViolation to end the run.
 
-    By itself it checks nothing: as on a real cluster, the nodes' own events must show a violation then.
+    This base class checks nothing. As on a real cluster, only the nodes' event logs can then reveal a violation.
+    `harness/sim/invariants/step_checks.py` has the subclass that checks Raft's invariants.
     """
 
-    def on_step(self, host: SimulatedHost, event: Event, effects: list[Effect]) -> None: ...
-    def on_durable(self, host: SimulatedHost, batch: Sequence[Persist]) -> None: ...
-    def on_send(self, host: SimulatedHost, effects: Sequence[Send | Reply]) -> None: ...
-    def on_crash(self, host: SimulatedHost) -> None: ...
-    def on_restart(self, host: SimulatedHost, recovered: Recovered) -> None: ...
-    def on_disk_replaced(self, host: SimulatedHost) -> None: ...
-    def run_full_check(self) -> None: ...
+    def on_step(self, host: SimulatedHost, event: Event, effects: list[Effect]) -> None:
+        """Runs after a step of the Raft core, before any of its effects is carried out."""
+
+    def on_durable(self, host: SimulatedHost, batch: Sequence[Persist]) -> None:
+        """Runs when these persists have become durable, before the messages that wait for them are sent."""
+
+    def on_send(self, host: SimulatedHost, effects: Sequence[Send | Reply]) -> None:
+        """Runs just before these messages and client responses leave the node."""
+
+    def on_crash(self, host: SimulatedHost) -> None:
+        """Runs when the node's process has died."""
+
+    def on_restart(self, host: SimulatedHost, recovered: Recovered) -> None:
+        """Runs after every start of the node's process, including the first, and before its first step."""
+
+    def on_disk_replaced(self, host: SimulatedHost) -> None:
+        """Runs when a node that has left the cluster gets an empty disk."""
+
+    def run_full_check(self) -> None:
+        """Checks the whole cluster from scratch. The cluster calls this at the end of a run."""
 
 
 class NodeCodeError(Exception):
-    """The node's own code raised what it never must; whatever its host was doing ends with it."""
+    """Wraps an exception that the node's own code raised. It aborts whatever the host was doing."""
 
     def __init__(self, host: SimulatedHost, error: BaseException) -> None:
         super().__init__(f"{host.id}: {error!r}")
-        self.host, self.error = host, error
+        self.host = host
+        self.error = error
 
 
-class CoverageProbe(Protocol):
-    """Who looks on at one host for what is of interest, and changes nothing (`harness/sim/coverage/probes.py`).
+class HostCoverageProbe(Protocol):
+    """Records the coverage of one host without affecting it. `harness/sim/coverage/` has the implementation.
 
-    It is told what a step is about to bring from outside, and of the end of those steps that leave the node in another term
-    or role than these, or that it asked for.
+    For speed, the host calls `on_step` only if the node's term or role differs from the probe's, or if the probe has
+    set `wants_next_step`.
     """
 
     term: int
     role: str
-    asked: bool
+    wants_next_step: bool
 
-    def arrives(self, event: Arrived) -> None: ...
-    def lost(self, peer: str) -> None: ...
-    def after(self, event: Event, effects: list[Effect]) -> None: ...
-    def crashed(self) -> None: ...
-    def restarted(self, recovered: Recovered) -> None: ...
+    def on_arrival(self, event: Arrived) -> None: ...
+    def on_connection_lost(self, peer: str) -> None: ...
+    def on_step(self, event: Event, effects: list[Effect]) -> None: ...
+    def on_crash(self) -> None: ...
+    def on_restart(self, recovered: Recovered) -> None: ...
 
 
-class Surroundings(Protocol):
-    """What a host tells the cluster that it stands in."""
+class HostListener(Protocol):
+    """Receives the events that a host reports to its cluster."""
 
-    def noted(self, host: SimulatedHost, kind: str, fields: dict[str, Any]) -> None:
-        """A protocol event."""
+    def on_protocol_event(self, host: SimulatedHost, kind: str, fields: dict[str, Any]) -> None:
+        """Handles a protocol event that the node has emitted."""
 
-    def stopped(self, host: SimulatedHost, why: str) -> None:
-        """The node ends itself, or does not come to start, since its disk failed."""
+    def on_disk_failure(self, host: SimulatedHost, message: str) -> None:
+        """Handles a node that stops, or fails to start, because of an I/O error."""
 
-    def refused(self, host: SimulatedHost, why: str) -> None:
-        """The node does not start on what it finds on its disk."""
+    def on_start_refused(self, host: SimulatedHost, message: str) -> None:
+        """Handles a node that refuses to start because it considers its data corrupted."""
 
-    def overlooked(self, host: SimulatedHost) -> None:
-        """The node starts on a disk that has rotted under what was durable."""
+    def on_undetected_bit_rot(self, host: SimulatedHost) -> None:
+        """Handles a node that starts although its durable data is corrupted."""
 
-    def burnt(self, host: SimulatedHost) -> None:
-        """The fuse has burnt down: the process is to die now, in the midst of what it is doing."""
+    def on_planned_crash(self, host: SimulatedHost) -> None:
+        """Kills the node's process now, because it has reached the point at which a fault wants it to die."""
 
 
 @dataclass(slots=True)
 class SimulatedFailpoint:
-    """A point of a node's work at which something is to happen to it, by the names of `raftnode/bodies.py`."""
+    """Describes an armed failpoint. Points and actions have the names that `raftnode/bodies.py` defines."""
 
     point: str
-    hits_left: int  # how often the node comes there until then
+    hits_left: int
     action: str
     has_fired: bool = False
 
 
 class SimulatedHost:
-    """One node's process and machine. `up` is whether the process is there; a paused one is."""
+    """Holds the process and the machine of one node.
+
+    Attributes:
+        up: Whether the process exists. A paused process is up.
+        builds: The builds that the node cycles through, one for each start.
+        epoch: A counter that rises when the process starts or dies. Scheduled events carry it, so that events for an
+            earlier process are ignored.
+        start_count: How often the node has started on its current disk.
+        pause_count: How many faults currently keep the process paused.
+        cpu_time_ns: How long one iteration of the event loop takes. A slow-CPU fault raises it.
+        effects_until_crash: How many more effects the host carries out before it crashes; -1 if no crash is planned.
+        has_bit_rot: Whether a fault has flipped a bit in the node's durable data.
+        persisted: The number of the last persist that the Raft core knows to be durable.
+        deferred_effects: The messages and responses that wait for the disk, by the number of their persist.
+    """
 
     __slots__ = (
-        *(
-            "build",
-            "builds",
-            "clock",
-            "core",
-            "pending_requests",
-            "disk",
-            "epoch",
-            "free_at",
-            "effects_until_crash",
-            "deferred_effects",
-            "id",
-        ),
-        *(
-            "start_count",
-            "links",
-            "lost",
-            "mark",
-            "messages",
-            "more",
-            "probe",
-            "initial_configuration",
-            "pause_count",
-            "persisted",
-            "has_bit_rot",
-        ),
-        *(
-            "surroundings",
-            "timer_at",
-            "failpoint",
-            "cpu_time_ns",
-            "turn_due",
-            "iteration_count",
-            "up",
-            "observer",
-            "scheduler",
-        ),
+        "build",
+        "builds",
+        "busy_until_ns",
+        "clock",
+        "core",
+        "cpu_time_ns",
+        "deferred_effects",
+        "disk",
+        "effects_until_crash",
+        "epoch",
+        "failpoint",
+        "has_bit_rot",
+        "has_other_inputs",
+        "id",
+        "id_for_hash",
+        "inbox",
+        "initial_configuration",
+        "is_iteration_scheduled",
+        "iteration_count",
+        "links",
+        "listener",
+        "lost_peers",
+        "observer",
+        "pause_count",
+        "pending_requests",
+        "persisted",
+        "probe",
+        "scheduler",
+        "start_count",
+        "timer_local_ns",
+        "up",
     )
 
     def __init__(
         self,
-        id: str,  # noqa: A002 - the paper's word for it
-        world: SimulationScheduler,
+        node_id: str,
+        scheduler: SimulationScheduler,
         links: dict[str, SimulatedLink],
         conditions: Conditions,
         builds: Sequence[Build],
-        surroundings: Surroundings,
-        watch: StepObserver,
+        listener: HostListener,
+        observer: StepObserver,
     ) -> None:
-        self.id, self.scheduler, self.links, self.builds = id, world, links, builds
-        self.build = builds[0]  # of the present life: each has the next one
-        self.surroundings, self.observer = surroundings, watch
-        self.initial_configuration = Configuration(tuple(sorted((id, *links))))  # what it is begun with
-        self.mark = int.from_bytes(id.encode()[-8:], "big")  # stands for its name in the digest of the run
-        self.probe: CoverageProbe | None = None
-        self.cpu_time_ns = conditions.host.turn  # ns of processor time; a fault makes it longer
-        self.iteration_count = 0  # that were taken
-        self.clock = SimulatedClock(world, round((2 * world.draw_once(f"clock/{id}") - 1) * conditions.host.drift_ppm))
-        self.disk = SimulatedStorage(conditions, world.create_rng(f"disk/{id}"))
+        self.id = node_id
+        self.id_for_hash = int.from_bytes(node_id.encode()[-8:], "big")
+        self.scheduler = scheduler
+        self.links = links
+        self.builds = builds
+        self.build = builds[0]
+        self.listener = listener
+        self.observer = observer
+        self.probe: HostCoverageProbe | None = None
+        self.initial_configuration = Configuration(tuple(sorted((node_id, *links))))
+        self.cpu_time_ns = conditions.host.turn
+        self.iteration_count = 0
+        drift_ppm = round((2 * scheduler.draw_once(f"clock/{node_id}") - 1) * conditions.host.drift_ppm)
+        self.clock = SimulatedClock(scheduler, drift_ppm)
+        self.disk = SimulatedStorage(conditions, scheduler.create_rng(f"disk/{node_id}"))
         if conditions.host.incarnations:
-            self.disk.incarnation = 1 + int(world.draw_once(f"incarnation/{id}") * (1 << 62))
-        self.core: Core  # of the present life
+            self.disk.incarnation = 1 + int(scheduler.draw_once(f"incarnation/{node_id}") * (1 << 62))
+        self.core: Core
         self.up = False
-        self.pause_count = 0  # faults that stop the process now
-        self.has_bit_rot = False  # a bit has flipped in what its disk held durably: a fault
-        self.epoch = 0  # counts starts and ends of the process: what was meant for another life finds nobody
-        self.start_count = 0  # the number of the start on this disk, from 1
-        self.effects_until_crash = -1  # effects until the process dies in the midst of performing them; -1: it does not
-        self.failpoint: SimulatedFailpoint | None = (
-            None  # a point of its work at which something is to happen to it: a fault
-        )
-        self.forget_all()
+        self.pause_count = 0
+        self.has_bit_rot = False
+        self.epoch = 0
+        self.start_count = 0
+        self.effects_until_crash = -1
+        self.failpoint: SimulatedFailpoint | None = None
+        self._clear_volatile_state()
 
-    def forget_all(self) -> None:
-        """What a process has in memory beside its core."""
+    def _clear_volatile_state(self) -> None:
+        """Resets everything that the process keeps in memory outside its Raft core."""
         self.persisted = 0
-        self.pending_requests = Desk(self.build.answers, self.build.limits.request_timeout)
-        self.disk.forget()
-        self.deferred_effects: dict[int, list[Send | Reply]] = {}  # by `after`
-        self.messages: list[Message] = []
-        self.lost: list[str] = []
-        self.timer_at = NEVER  # local ns
-        self.free_at = 0
-        self.turn_due, self.more = False, True  # more: anything but messages has come since the last turn
+        self.pending_requests = PendingRequestTable(self.build.answers, self.build.limits.request_timeout)
+        self.disk.clear_volatile_state()
+        self.deferred_effects: dict[int, list[Send | Reply]] = {}
+        self.inbox: list[Message] = []
+        self.lost_peers: list[str] = []
+        self.timer_local_ns = NEVER
+        self.busy_until_ns = 0
+        self.is_iteration_scheduled = False
+        # Most iterations handle only Raft messages. They take a fast path, which any other input turns off.
+        self.has_other_inputs = True
 
-    # --- the life of the process ----------------------------------------------------------------------------------
+    # --- Starting and stopping the process ---
 
-    def start(self, _one: Any = None, _other: Any = None) -> None:
-        """Starts the process on what the disk holds; says so if the node refuses."""
+    def start_process(self) -> None:
+        """Recovers the node from its disk and runs its first iteration, or reports why it cannot start."""
         self.epoch += 1
-        self.up, self.effects_until_crash = True, -1
+        self.up = True
+        self.effects_until_crash = -1
         self.build = self.builds[self.start_count % len(self.builds)]
-        self.forget_all()
+        self._clear_volatile_state()
         try:
-            recovered = self.disk.open(self.id, self.build)
+            recovered = self.disk.recover_from_disk(self.id, self.build)
         except (StorageError, OSError) as error:
             self.up = False
             self.disk.files.on_process_killed()
-            tell = self.surroundings.stopped if isinstance(error, OSError) else self.surroundings.refused
-            tell(self, str(error))
+            if isinstance(error, OSError):
+                self.listener.on_disk_failure(self, str(error))
+            else:
+                self.listener.on_start_refused(self, str(error))
             return
-        except MISTAKES as error:
-            fail(self, error)
+        except NODE_CODE_ERRORS as error:
+            _raise_node_code_error(self, error)
         if self.has_bit_rot:
-            self.surroundings.overlooked(self)
+            self.listener.on_undetected_bit_rot(self)
             return
-        self.start_count, self.disk.files.unsynced_appends = recovered.starts, {}
-        self.core = begun(self, recovered)
+        self.start_count = recovered.starts
+        self.disk.files.unsynced_appends = {}
+        self.core = _create_raft_core(self, recovered)
         self.observer.on_restart(self, recovered)
         if self.probe is not None:
-            self.probe.restarted(recovered)
-        take_turn(self, self.epoch)
+            self.probe.on_restart(recovered)
+        _run_loop_iteration(self, self.epoch)
 
-    def end(self, *, power: bool) -> None:
-        """The process is gone; what its disk keeps is another matter (`disk.py`). Without power nobody closes connections."""
-        self.up, self.pause_count = False, 0
+    def end_process(self, *, power_cut: bool) -> None:
+        """Ends the process without touching its files. After a power cut, no kernel is left to close connections."""
+        self.up = False
+        self.pause_count = 0
         self.epoch += 1
         self.observer.on_crash(self)
         if self.probe is not None:
-            self.probe.crashed()
-        if not power:
-            self.pending_requests.break_off()
-        self.forget_all()
+            self.probe.on_crash()
+        if not power_cut:
+            self.pending_requests.close_all_connections()
+        self._clear_volatile_state()
 
-    # --- what comes in --------------------------------------------------------------------------------------------
+    def run_partial_recovery(self, max_disk_operations: int) -> None:
+        """Runs the node's recovery until it has made this many disk operations, to simulate a crash during startup."""
+        self.disk.files.operations_until_power_cut = max_disk_operations
+        try:
+            self.disk.recover_from_disk(self.id, self.build)
+        except (PowerCut, StorageError, OSError):
+            return
+        except NODE_CODE_ERRORS as error:
+            _raise_node_code_error(self, error)
 
-    def receive(self, message: Message, _other: Any = None) -> None:
-        """A peer's message has arrived."""
+    # --- Inputs ---
+
+    def receive_message(self, message: Message, _link: Any = None) -> None:
         if self.up:
-            self.messages.append(message)
-            if self.scheduler.now_ns < self.free_at or self.turn_due:
-                wake(self)
+            self.inbox.append(message)
+            if self.scheduler.now_ns < self.busy_until_ns or self.is_iteration_scheduled:
+                _schedule_loop_iteration(self)
             else:
-                take_turn(self, self.epoch)
+                _run_loop_iteration(self, self.epoch)
 
-    def lose(self, peer: str, _other: Any = None) -> None:
-        """The connection to a peer is broken."""
+    def lose_peer_connection(self, peer: str) -> None:
         if self.up:
-            self.lost.append(peer)
-            stir(self)
+            self.lost_peers.append(peer)
+            wake_event_loop(self)
 
-    def ask(self, call: Call, asking: Asking) -> None:
-        """A client's request has arrived at a process that is up."""
-        call_node(self, self.pending_requests.take, call, asking, self.clock.now())
-        if self.pending_requests.first_timeout() < self.timer_at != NEVER:
-            arm(self)
-        stir(self)
+    def receive_request(self, call: Call, pending: PendingClientRequest) -> None:
+        """Accepts a client request. The process must be up."""
+        _call_node_code(self, self.pending_requests.add_request, call, pending, self.clock.now())
+        if self.pending_requests.earliest_deadline_ns() < self.timer_local_ns != NEVER:
+            _schedule_timer(self)
+        wake_event_loop(self)
 
-    def forget(self, token: int, _other: Any = None) -> None:
-        """The client behind a token is gone."""
-        if self.up and self.pending_requests.forget(token):
-            stir(self)
+    def abandon_request(self, token: int, _link: Any = None) -> None:
+        """Drops the pending request of a client that has disconnected."""
+        if self.up and self.pending_requests.abandon_request(token):
+            wake_event_loop(self)
 
 
-def die_starting(host: SimulatedHost, operations: int) -> None:
-    """The process dies while it recovers, after so many operations on its disk; or it has come to the end of that by then."""
-    host.disk.files.operations_until_power_cut = operations
+# --- Calls into the node's own code ---
+
+
+def _call_node_code(host: SimulatedHost, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    """Calls a function of the node, and wraps any exception from it in NodeCodeError."""
     try:
-        host.disk.open(host.id, host.build)
-    except (PowerCut, StorageError, OSError):
-        return
-    except MISTAKES as error:
-        fail(host, error)
+        return function(*args, **kwargs)
+    except NODE_CODE_ERRORS as error:
+        _raise_node_code_error(host, error)
 
 
-def call_node(host: SimulatedHost, act: Callable[P, T], *given: P.args, **named: P.kwargs) -> T:
-    """Calls the node's own code. Raises NodeFailed for whatever that raises."""
-    try:
-        return act(*given, **named)
-    except MISTAKES as error:
-        fail(host, error)
-
-
-def fail(host: SimulatedHost, error: BaseException) -> NoReturn:
-    """Raises NodeFailed for what the node's own code raised; what came from ours below it (a disk, a draw) as it is."""
-    trace = error.__traceback__
-    while trace is not None and trace.tb_next is not None:
-        trace = trace.tb_next
-    if trace is not None and trace.tb_frame.f_globals.get("__name__", "").startswith("splitbrain.harness."):
+def _raise_node_code_error(host: SimulatedHost, error: BaseException) -> NoReturn:
+    """Raises NodeCodeError, unless the error came from harness code that the node called, such as the file system."""
+    innermost = error.__traceback__
+    while innermost is not None and innermost.tb_next is not None:
+        innermost = innermost.tb_next
+    if innermost is not None and innermost.tb_frame.f_globals.get("__name__", "").startswith("splitbrain.harness."):
         raise error
     raise NodeCodeError(host, error) from error
 
 
-def begun(host: SimulatedHost, recovered: Recovered) -> Core:
-    """The core of a new life, as the disk has it."""
-    return call_node(
+def _create_raft_core(host: SimulatedHost, recovered: Recovered) -> Core:
+    return _call_node_code(
         host,
         recover,
         id=host.id,
@@ -317,7 +356,7 @@ def begun(host: SimulatedHost, recovered: Recovered) -> Core:
         limits=host.build.limits,
         rules=host.build.rules,
         machine=host.build.machine,
-        draw_timeout=partial(draw_timeout, host),
+        draw_timeout=partial(_draw_election_timeout_ns, host),
         hard_state=recovered.hard_state,
         entries=recovered.entries,
         life=recovered.starts,
@@ -328,137 +367,146 @@ def begun(host: SimulatedHost, recovered: Recovered) -> Core:
     )
 
 
-def draw_timeout(host: SimulatedHost, term: int, attempt: int) -> int:
-    """An election timeout (ns)."""
+def _draw_election_timeout_ns(host: SimulatedHost, term: int, attempt: int) -> int:
     limits = host.build.limits
-    drawn = host.scheduler.draw_once(f"timeout/{host.id}/{host.start_count}/{term}/{attempt}")
-    return limits.election_min + int(drawn * (limits.election_max - limits.election_min + 1))
+    fraction = host.scheduler.draw_once(f"timeout/{host.id}/{host.start_count}/{term}/{attempt}")
+    return limits.election_min + int(fraction * (limits.election_max - limits.election_min + 1))
 
 
-# --- one turn ---------------------------------------------------------------------------------------------------------
+# --- The event loop ---
 
 
-def wake(host: SimulatedHost) -> None:
-    """There will be a turn as soon as the processor is free, with all that has come until then."""
-    if host.turn_due or host.pause_count:
+def _schedule_loop_iteration(host: SimulatedHost) -> None:
+    """Runs an iteration of the event loop now, or schedules one for the time at which the CPU becomes free."""
+    if host.is_iteration_scheduled or host.pause_count:
         return
-    if host.scheduler.now_ns >= host.free_at:
-        take_turn(host, host.epoch)
+    if host.scheduler.now_ns >= host.busy_until_ns:
+        _run_loop_iteration(host, host.epoch)
     else:
-        host.turn_due = True
-        host.scheduler.call_at(host.free_at, take_turn, host, host.epoch)
+        host.is_iteration_scheduled = True
+        host.scheduler.call_at(host.busy_until_ns, _run_loop_iteration, host, host.epoch)
 
 
-def stir(host: SimulatedHost) -> None:
-    """Something else than a message has come."""
-    host.more = True
-    wake(host)
+def wake_event_loop(host: SimulatedHost) -> None:
+    """Makes the host handle an input other than a Raft message, such as a timer, a request or a finished write."""
+    host.has_other_inputs = True
+    _schedule_loop_iteration(host)
 
 
 def resume_host(host: SimulatedHost) -> None:
-    """A pause is over; after the last one everything that has come meanwhile, timers included, comes at once."""
+    """Ends one pause. After the last pause, the process handles all accumulated inputs and timers at once."""
     host.pause_count -= 1
-    if not host.pause_count:
-        if host.disk.waits:
-            sync(host)
-        if host.up:  # the disk may have failed by now
-            stir(host)
-
-
-def take_turn(host: SimulatedHost, epoch: int) -> None:
-    """Tells the core everything that has come, and performs what it asks for."""
-    if epoch != host.epoch:
-        return  # what was to come to another life
-    host.turn_due = False
     if host.pause_count:
         return
-    now = host.clock.now()
+    if host.disk.can_start_write:
+        _start_disk_write(host)
+    if host.up:  # The write may have failed and stopped the node.
+        wake_event_loop(host)
+
+
+def _run_loop_iteration(host: SimulatedHost, epoch: int) -> None:
+    """Passes all pending inputs to the Raft core, and carries out the resulting effects."""
+    if epoch != host.epoch:
+        return  # This iteration was scheduled for a process that has died since.
+    host.is_iteration_scheduled = False
+    if host.pause_count:
+        return
+    local_now_ns = host.clock.now()
     host.iteration_count += 1
-    host.free_at = host.scheduler.now_ns + host.cpu_time_ns
-    if host.more:
-        take_more(host, now)
+    host.busy_until_ns = host.scheduler.now_ns + host.cpu_time_ns
+    if host.has_other_inputs:
+        _process_all_inputs(host, local_now_ns)
     else:
-        event = Arrived(tuple(host.messages))
-        host.messages = []
+        event = Arrived(tuple(host.inbox))
+        host.inbox = []
         if host.probe is not None:
-            host.probe.arrives(event)
-        perform(host, event, now)
-    if host.core.deadline < host.timer_at and host.epoch == epoch:
-        if now >= host.core.deadline:
-            perform(host, TICKED, now)
+            host.probe.on_arrival(event)
+        _run_raft_step(host, event, local_now_ns)
+    if host.core.deadline < host.timer_local_ns and host.epoch == epoch:
+        if local_now_ns >= host.core.deadline:
+            _run_raft_step(host, TICKED, local_now_ns)
         if host.epoch == epoch:
-            arm(host)
+            _schedule_timer(host)
 
 
-def take_more(host: SimulatedHost, now: int) -> None:
-    """The part of a turn to which not only messages have come, in the order of the real shell; `now` is local.
+def _process_all_inputs(host: SimulatedHost, local_now_ns: int) -> None:
+    """Passes each kind of pending input to the Raft core, in the same order as the real server.
 
-    Whoever dies in the midst of it has forgotten all that is left to be told (`forget_all`).
+    The process may die in any of these steps. Its input queues are then empty, so the remaining steps do nothing.
     """
-    host.more = False
-    if host.timer_at == NEVER:  # it has rung; until it does nothing is overdue
-        call_node(host, host.pending_requests.expire, now)
-    if host.disk.done > host.persisted:
-        host.persisted = host.disk.done
-        release(host)
-        perform(host, Persisted(host.persisted), now)
-    while host.lost:
-        peer = host.lost.pop(0)
+    host.has_other_inputs = False
+    # A request can only be overdue after the host's timer has fired, which resets `timer_local_ns` to NEVER.
+    if host.timer_local_ns == NEVER:
+        _call_node_code(host, host.pending_requests.expire_requests, local_now_ns)
+    if host.disk.last_durable_persist > host.persisted:
+        host.persisted = host.disk.last_durable_persist
+        _send_deferred_effects(host)
+        _run_raft_step(host, Persisted(host.persisted), local_now_ns)
+    while host.lost_peers:
+        peer = host.lost_peers.pop(0)
         if host.probe is not None:
-            host.probe.lost(peer)
-        perform(host, ConnectionLost(peer), now)
-    while host.disk.news:
-        perform(host, host.disk.news.pop(0), now)
-    if host.messages or host.pending_requests.asked:
-        event = Arrived(tuple(host.messages), tuple(host.pending_requests.asked))
-        host.messages, host.pending_requests.asked = [], []
+            host.probe.on_connection_lost(peer)
+        _run_raft_step(host, ConnectionLost(peer), local_now_ns)
+    while host.disk.events_for_core:
+        _run_raft_step(host, host.disk.events_for_core.pop(0), local_now_ns)
+    if host.inbox or host.pending_requests.new_requests:
+        event = Arrived(tuple(host.inbox), tuple(host.pending_requests.new_requests))
+        host.inbox = []
+        host.pending_requests.new_requests = []
         if host.probe is not None:
-            host.probe.arrives(event)
-        perform(host, event, now)
-    if host.pending_requests.forgotten:
-        gone, host.pending_requests.forgotten = tuple(host.pending_requests.forgotten), []
-        perform(host, Forgotten(gone), now)
+            host.probe.on_arrival(event)
+        _run_raft_step(host, event, local_now_ns)
+    if host.pending_requests.abandoned_tokens:
+        tokens = tuple(host.pending_requests.abandoned_tokens)
+        host.pending_requests.abandoned_tokens = []
+        _run_raft_step(host, Forgotten(tokens), local_now_ns)
 
 
-def perform(host: SimulatedHost, event: Event, now: int) -> None:
-    """One step of the core at `now` (local), and what it asks for, in order; the process may die in the midst of it."""
-    core, onlooker = host.core, host.probe
-    effects = call_node(host, step, core, event, now)
+def _run_raft_step(host: SimulatedHost, event: Event, local_now_ns: int) -> None:
+    """Runs one step of the Raft core and carries out its effects in order. A planned crash can interrupt them."""
+    core, probe = host.core, host.probe
+    effects = _call_node_code(host, step, core, event, local_now_ns)
     host.observer.on_step(host, event, effects)
     if not effects:
         return
-    if onlooker is not None and (core.term != onlooker.term or core.role != onlooker.role or onlooker.asked):
-        onlooker.after(event, effects)
-    persisted, burning, writes = host.persisted, host.effects_until_crash >= 0, False
-    leaving: list[Send | Reply] = []
+    if probe is not None and (core.term != probe.term or core.role != probe.role or probe.wants_next_step):
+        probe.on_step(event, effects)
+    persisted = host.persisted
+    is_crash_planned = host.effects_until_crash >= 0
+    has_writes = False
+    outgoing: list[Send | Reply] = []
     for effect in effects:
-        if burning:
+        if is_crash_planned:
             if host.effects_until_crash == 0:
-                leave(host, leaving)
-                host.surroundings.burnt(host)
+                _send_effects(host, outgoing)
+                host.listener.on_planned_crash(host)
                 return
             host.effects_until_crash -= 1
         if type(effect) is Note:
-            host.surroundings.noted(host, effect.kind, effect.fields)
+            host.listener.on_protocol_event(host, effect.kind, effect.fields)
         elif type(effect) is Persist:
-            writes = True
-            host.disk.queue.append(effect)
-            host.scheduler.mix_into_hash(host.mark, int.from_bytes(core.log.chain[-1], "big"), effect.hard_state.term)
+            has_writes = True
+            host.disk.queued_persists.append(effect)
+            log_digest = int.from_bytes(core.log.chain[-1], "big")
+            host.scheduler.mix_into_hash(host.id_for_hash, log_digest, effect.hard_state.term)
         elif type(effect) is SaveSnapshot or type(effect) is KeepSnapshot:
-            writes = True
-            host.disk.orders.append(effect)
+            has_writes = True
+            host.disk.snapshot_writes.append(effect)
         elif effect.after <= persisted:
-            leaving.append(effect)
+            outgoing.append(effect)
         else:
             host.deferred_effects.setdefault(effect.after, []).append(effect)
-    if leaving:
-        leave(host, leaving)
-    if writes and not host.disk.busy:
-        sync(host)
+    if outgoing:
+        _send_effects(host, outgoing)
+    if has_writes and not host.disk.is_busy:
+        _start_disk_write(host)
 
 
-def leave(host: SimulatedHost, effects: Sequence[Send | Reply]) -> None:
-    """Messages and answers go out."""
+# --- Sending ---
+
+
+def _send_effects(host: SimulatedHost, effects: Sequence[Send | Reply]) -> None:
+    """Sends Raft messages to peers and responses to clients."""
     host.observer.on_send(host, effects)
     for effect in effects:
         if type(effect) is Send:
@@ -468,101 +516,111 @@ def leave(host: SimulatedHost, effects: Sequence[Send | Reply]) -> None:
                 raise NodeCodeError(host, AssertionError(f"sends to {effect.to}, which is no other node")) from None
             message: Message | None = effect.message
             if type(message) is InstallSnapshot:
-                message = filled(host, message)
+                message = _attach_snapshot_chunk(host, message)
             if message is not None:
-                link.send(link.arrive, message)
+                link.send(link.deliver_to_peer, message)
         else:
-            call_node(host, host.pending_requests.reply, effect.token, effect.outcome)
+            _call_node_code(host, host.pending_requests.respond_to_request, effect.token, effect.outcome)
 
 
-def filled(host: SimulatedHost, message: InstallSnapshot) -> InstallSnapshot | None:
-    """The message with a part of the snapshot that it is of; None where that has gone from the disk."""
-    assert host.disk.journal is not None, "a node that is up has opened its log"
-    return call_node(host, host.disk.journal.snapshots.filled, message)
+def _attach_snapshot_chunk(host: SimulatedHost, message: InstallSnapshot) -> InstallSnapshot | None:
+    """Returns the message with its snapshot data read from the disk, or None if that snapshot has been deleted."""
+    assert host.disk.wal is not None, "a running node has opened its log"
+    return _call_node_code(host, host.disk.wal.snapshots.filled, message)
 
 
-def release(host: SimulatedHost) -> None:
-    """Lets go what waited for the disk."""
-    held = host.deferred_effects
-    for number in sorted([number for number in held if number <= host.persisted]):
-        leave(host, held.pop(number))
+def _send_deferred_effects(host: SimulatedHost) -> None:
+    """Sends the messages and responses whose persists have become durable."""
+    deferred = host.deferred_effects
+    for persist_number in sorted([number for number in deferred if number <= host.persisted]):
+        _send_effects(host, deferred.pop(persist_number))
 
 
-def sync(host: SimulatedHost) -> None:
-    """The disk takes what waits for it; a write that fails ends the node, since a second try could lie."""
-    if host.failpoint is not None and springs(host, host.disk.ahead()):
+# --- Disk writes and failpoints ---
+
+
+def _start_disk_write(host: SimulatedHost) -> None:
+    """Starts the next queued write. A failed write stops the node, because a retry could falsely report success."""
+    if host.failpoint is not None and _try_fire_failpoint(host, host.disk.failpoints_before_next_write()):
         return
     try:
-        time = host.disk.begin()
+        duration_ns = host.disk.start_write()
     except OSError as error:
-        host.surroundings.stopped(host, f"the disk failed: {error}")
+        host.listener.on_disk_failure(host, f"the disk failed: {error}")
         return
-    except MISTAKES as error:
-        fail(host, error)
-    host.scheduler.call_at(host.scheduler.now_ns + time, synced, host, host.epoch)
+    except NODE_CODE_ERRORS as error:
+        _raise_node_code_error(host, error)
+    host.scheduler.call_at(host.scheduler.now_ns + duration_ns, _finish_disk_write, host, host.epoch)
 
 
-def synced(host: SimulatedHost, epoch: int) -> None:
-    """A sync has ended. A process that is paused hears of it, and begins the next, when it goes on; one that is gone, never."""
+def _finish_disk_write(host: SimulatedHost, epoch: int) -> None:
+    """Completes a write. A paused process learns of it, and starts the next write, only when it resumes."""
     if epoch != host.epoch:
         return
-    batch = host.disk.complete()
+    batch = host.disk.finish_write()
     if batch:
         host.observer.on_durable(host, batch)
     if host.failpoint is not None:
-        springs(host, ("after-sync",) if batch else ("after-snapshot",) if host.disk.news else ())
-    if host.disk.waits and not host.pause_count:
-        sync(host)
+        if batch:
+            _try_fire_failpoint(host, ("after-sync",))
+        elif host.disk.events_for_core:
+            _try_fire_failpoint(host, ("after-snapshot",))
+    if host.disk.can_start_write and not host.pause_count:
+        _start_disk_write(host)
     if epoch == host.epoch:
-        stir(host)
+        wake_event_loop(host)
 
 
-def springs(host: SimulatedHost, points: Sequence[str]) -> bool:
-    """The process has come to these points of its work; whether something happens to it there that keeps it from going on."""
-    trap = host.failpoint
-    if trap is None or trap.point not in points:
+def _try_fire_failpoint(host: SimulatedHost, reached_points: Sequence[str]) -> bool:
+    """Counts a hit if the armed failpoint is among these points. Returns whether it fired and stopped the process."""
+    failpoint = host.failpoint
+    if failpoint is None or failpoint.point not in reached_points:
         return False
-    trap.hits_left -= 1
-    if trap.hits_left:
+    failpoint.hits_left -= 1
+    if failpoint.hits_left:
         return False
-    host.failpoint, trap.has_fired = None, True
-    if trap.action == "stall":
+    host.failpoint = None
+    failpoint.has_fired = True
+    if failpoint.action == "stall":
         host.pause_count += 1
-        host.scheduler.call_at(host.scheduler.now_ns + STALL, _stalled, host, host.epoch)
-    elif trap.action == "fail":
-        host.surroundings.stopped(host, f"the disk failed at the point {trap.point}")
+        host.scheduler.call_at(host.scheduler.now_ns + FAILPOINT_STALL_NS, _end_failpoint_stall, host, host.epoch)
+    elif failpoint.action == "fail":
+        host.listener.on_disk_failure(host, f"the disk failed at the point {failpoint.point}")
     else:
-        host.surroundings.burnt(host)
+        host.listener.on_planned_crash(host)
     return True
 
 
-def _stalled(host: SimulatedHost, epoch: int) -> None:
+def _end_failpoint_stall(host: SimulatedHost, epoch: int) -> None:
     if epoch == host.epoch:
         resume_host(host)
 
 
-def arm(host: SimulatedHost) -> None:
-    """One timer for the core's deadline and for the first client that will have waited too long.
+# --- The timer ---
 
-    A later deadline needs no new timer: the one that there is will find, when it rings, that it came too early.
+
+def _schedule_timer(host: SimulatedHost) -> None:
+    """Sets the host's only timer to the Raft core's deadline or the earliest request deadline, whichever comes first.
+
+    If a deadline moves to a later time, the existing timer stays. It fires too early, and is then scheduled again.
     """
-    due = host.core.deadline
-    if host.pending_requests.waiting:
-        due = min(due, host.pending_requests.first_timeout())
-    if due < host.timer_at:
-        host.timer_at = due
-        host.scheduler.call_at(host.clock.to_global_time(due), ring, host, (host.epoch, due))
+    due_local_ns = host.core.deadline
+    if host.pending_requests.by_token:
+        due_local_ns = min(due_local_ns, host.pending_requests.earliest_deadline_ns())
+    if due_local_ns < host.timer_local_ns:
+        host.timer_local_ns = due_local_ns
+        host.scheduler.call_at(host.clock.to_global_time(due_local_ns), _fire_timer, host, (host.epoch, due_local_ns))
 
 
 def reschedule_timer(host: SimulatedHost) -> None:
-    """The clock runs otherwise from now on: what waits for it is looked at anew."""
+    """Schedules the host's timer again after its clock has jumped or changed its rate."""
     if host.up:
-        host.timer_at = NEVER
-        arm(host)
+        host.timer_local_ns = NEVER
+        _schedule_timer(host)
 
 
-def ring(host: SimulatedHost, which: tuple[int, int]) -> None:
-    """A timer rings; one that belongs to another life, or that an earlier one has taken the place of, for nobody."""
-    if which == (host.epoch, host.timer_at):
-        host.timer_at = NEVER
-        stir(host)
+def _fire_timer(host: SimulatedHost, timer_id: tuple[int, int]) -> None:
+    """Wakes the host, unless this timer belongs to an earlier process or was replaced by an earlier deadline."""
+    if timer_id == (host.epoch, host.timer_local_ns):
+        host.timer_local_ns = NEVER
+        wake_event_loop(host)

@@ -1,16 +1,20 @@
-"""The network between hosts and clients: delays, loss, doubles, cuts, clogs and broken connections, each link on its own.
+"""Simulates the network between hosts and clients: delay, loss, duplication, partitions and broken connections.
 
-A link is directed, from one place to another; a place is a node, with the clients that stand beside it. As a stream (the
-default, as the real transport is TCP) a link keeps the order of what it carries, and what it loses it loses from some
-point on: the connection breaks, and its sender hears of that. As datagrams every message is on its own: lost, doubled,
-overtaken, or delivered long after to a node that has been started anew. Raft must survive all of this (paper section 5.1:
-messages may be lost, delayed, duplicated and reordered), so a run may draw any of it.
+A link is directed, and connects two locations. A location is a node together with the clients that run next to it.
 
-A cut link loses the datagrams that are sent over it. A stream holds them, as TCP sends again until somebody says that they
-came; between nodes a connection of which something has waited for so long as a real node waits (`raftnode/peers.py`)
-breaks, and what waited is lost with it. A clogged link, and a cut one that is told to hold, holds everything and delivers it
-at once after the heal, as something in between that has taken it: messages of the past, which find stale promises best.
-Whose connection has broken dials again after the pauses of a real node; what it sends until it is heard is lost.
+A link has one of two modes. By default it is a stream, because the real transport is TCP. A stream keeps messages in
+order, and loses them only when the connection breaks, which the sender notices. In datagram mode each message is
+independent: it can be lost, duplicated, overtaken, or delivered much later to a node that has restarted. Raft must
+survive all of this (paper section 5.1), so a run may draw either mode.
+
+A partitioned link drops datagrams. A partitioned stream buffers its messages, as TCP retransmits them until they are
+acknowledged. Between two nodes, the connection breaks when a message has waited as long as a real node would wait
+(`raftnode/peers.py`), and the buffered messages are lost. The sender then reconnects with the backoff of a real node,
+and all messages that it sends before it succeeds are lost.
+
+A clogged link buffers all messages and delivers them at once after the heal, like a middlebox that has already
+acknowledged them. A partition with the parameter `hold` does the same. Such old messages are the best way to expose a
+node that acts on outdated information.
 """
 
 from __future__ import annotations
@@ -22,41 +26,60 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.sim.env.config import MILLISECOND, NetworkConditions
+from splitbrain.harness.sim.env.config import NetworkConditions
 from splitbrain.harness.sim.env.scheduler import SimulationScheduler
+from splitbrain.harness.util.units import MILLISECOND
 
-Arrive = Callable[[Any, Any], None]
-UNACKNOWLEDGED = 1_000 * MILLISECOND  # until a connection on which nothing passes is given up
-RESENT = 200_000_000  # ns until what a stream has lost is sent again
+DeliveryCallback = Callable[[Any, Any], None]
+"""A delivery callback receives the payload and the link that carried it."""
+
+CONNECTION_TIMEOUT_NS = 1_000 * MILLISECOND
+RETRANSMISSION_DELAY_NS = 200 * MILLISECOND
 
 
-def _unseeded() -> float:
-    """Stands for a link's randomness until that is needed: many a link never carries anything."""
-    raise AssertionError("a link is seeded before it draws")
+def _raise_unseeded_error() -> float:
+    """Stands in for a link's random stream until its first message, because many links are never used."""
+    raise AssertionError("a link must be seeded before it draws a random number")
 
 
 class SimulatedLink:
-    """What goes from one place to another: `send(arrive, what)` calls `arrive(what, link)` when it gets there, if it does."""
+    """Carries messages in one direction between two locations.
 
-    def __init__(self, world: SimulationScheduler, name: str, conditions: NetworkConditions) -> None:
-        self._world, self._name = world, name
-        self._floor, self._mean, self._late_times = conditions.floor, conditions.mean, conditions.late_times
+    `send(deliver, payload)` schedules the call `deliver(payload, link)`, unless the link loses the message. For speed,
+    `send` is an attribute that is rebound to the simplest method that fits the link's current impairments.
+    """
+
+    def __init__(self, scheduler: SimulationScheduler, name: str, conditions: NetworkConditions) -> None:
+        self._scheduler = scheduler
+        self._name = name
+        self._min_delay_ns = conditions.floor
+        self._mean_extra_delay_ns = conditions.mean
+        self._late_factor = conditions.late_times
         self.is_stream = conditions.stream
-        self._draw = _unseeded
-        self._last = 0  # ns: when the last message of the stream arrives
-        self.partition_count = 0  # faults that cut it now
-        self.clog_count = 0  # faults that hold what is sent now
-        self.held_messages: list[tuple[Arrive, Any]] = []
-        self.is_disconnected = False  # the stream's connection is, and its sender dials
-        self.broke: Callable[[], None] | None = None  # the sender gives up; None: it has the patience of clients
-        self._waits = 0  # when what is held has waited for too long (ns); 0: nobody looks
-        self.delay = self.jitter = 0  # ns, of faults
-        self.loss, self.double, self.late = conditions.loss, conditions.double, conditions.late
-        self.lost_count = 0  # messages
-        self.impaired_path_count = 0  # messages while faults or conditions act on what is carried
-        self.disturbed_count = 0  # messages that chance has lost, doubled or made late
-        self.arrive: Arrive  # where messages of a node go; whoever makes the world sets it
-        self.send: Callable[[Arrive, Any], None] = self._send_first
+        self._random = _raise_unseeded_error
+        self._last_arrival_ns = 0
+
+        self.partition_count = 0
+        self.clog_count = 0
+        self.held_messages: list[tuple[DeliveryCallback, Any]] = []
+        self.is_disconnected = False
+        # Links of clients have no timeout callback, because clients wait until their request times out.
+        self.on_connection_timeout: Callable[[], None] | None = None
+        self._connection_deadline_ns = 0  # This deadline is 0 while no connection timeout is scheduled.
+
+        self.delay_ns = 0
+        self.jitter_ns = 0
+        self.loss = conditions.loss
+        self.duplication = conditions.double
+        self.late = conditions.late
+
+        # Faults read the following message counters to show that they took effect.
+        self.lost_count = 0
+        self.impaired_path_count = 0  # Counts the messages that were sent while the link was impaired.
+        self.disturbed_count = 0  # Counts the messages that were lost, duplicated or made late at random.
+
+        self.deliver_to_peer: DeliveryCallback  # The cluster sets this callback on the links between nodes.
+        self.send: Callable[[DeliveryCallback, Any], None] = self._choose_mode_and_send
 
     def adjust_impairments(
         self,
@@ -69,139 +92,152 @@ class SimulatedLink:
         duplication: float = 0.0,
         late: float = 0.0,
     ) -> None:
-        """A fault begins to act on the link, or ends, with the same numbers below zero."""
+        """Adds these amounts to the link's impairments. A fault heals by passing the same amounts negated."""
         self.partition_count += partitions
         self.clog_count += clogs
-        self.delay += delay_ns
-        self.jitter += jitter_ns
-        # Rounded: what a subtraction leaves of a rate would be a rate of its own.
+        self.delay_ns += delay_ns
+        self.jitter_ns += jitter_ns
+        # Without rounding, floating-point error would leave a tiny nonzero rate after a fault has been healed.
         self.loss = max(0.0, round(self.loss + loss, 9))
-        self.double = max(0.0, round(self.double + duplication, 9))
+        self.duplication = max(0.0, round(self.duplication + duplication, 9))
         self.late = max(0.0, round(self.late + late, 9))
-        self.send = self._send_first
+        self.send = self._choose_mode_and_send
 
-    # --- ways to send: one of them is in force until the next change ------------------------------------------------
+    def set_connected(self, *, connected: bool) -> None:
+        """Marks a stream's connection as established or broken. A broken connection drops all messages."""
+        self.is_disconnected = not connected
+        self.adjust_impairments()
 
-    def _send_first(self, arrive: Arrive, what: Any) -> None:
-        """Finds out what the link does with messages from now on. Many a link never carries any: it is seeded here."""
-        if self._draw is _unseeded:
-            self._draw = self._world.create_rng(f"link/{self._name}").random
-        if self.is_disconnected:
-            self.send = self._drop
-        elif self.clog_count or self.partition_count:
-            self.send = self._stop
-        elif self.loss or self.double:
-            self.send = self._carry_badly
-        elif self.late or self.jitter or self.delay or not self.is_stream:
-            self.send = self._carry_slowly
-        else:
-            self.send = self._carry
-        self.send(arrive, what)
-
-    def _stop(self, arrive: Arrive, what: Any) -> None:
-        if self.clog_count or self.is_stream:
-            self.held_messages.append((arrive, what))
-        if self.is_stream and not self.clog_count and self.broke is not None and not self._waits:
-            self._waits = self._world.now_ns + UNACKNOWLEDGED
-            self._world.call_at(self._waits, self._give_up, self._waits)
-        self.lost_count += 1
-
-    def _give_up(self, waits: int, _other: Any) -> None:
-        if waits == self._waits and self.broke is not None:
-            self._waits = 0
-            self.broke()
-
-    def _drop(self, _arrive: Arrive, _what: Any) -> None:
-        """There is no connection."""
-        self.lost_count += 1
-
-    def _carry(self, arrive: Arrive, what: Any) -> None:
-        """A stream with nothing wrong."""
-        world = self._world
-        time = world.now_ns + int(self._floor - log(1.0 - self._draw()) * self._mean)
-        if time <= self._last:
-            time = self._last + 1
-        self._last = time
-        heappush(world.heap, (time, next(world.numbers), arrive, what, self))  # world.at, without a call
-
-    def _carry_slowly(self, arrive: Arrive, what: Any, more: int = 0) -> None:
-        """It arrives after a delay of its own, and `more` (ns)."""
-        draw, world = self._draw, self._world
-        self.impaired_path_count += 1
-        delay = self._floor - log(1.0 - draw()) * self._mean
-        if self.late and draw() < self.late:
-            delay *= self._late_times
-            self.disturbed_count += 1
-        if self.jitter:
-            delay += draw() * self.jitter
-        time = world.now_ns + int(delay) + self.delay + more
+    def reset_connection(self) -> None:
+        """Breaks the connection. A stream loses all messages that are in flight or buffered."""
+        self._last_arrival_ns = 0
         if self.is_stream:
-            # All that follows waits for it: no real connection stands still for longer and goes on.
-            if time > world.now_ns + UNACKNOWLEDGED:
-                time = world.now_ns + UNACKNOWLEDGED
-            if time <= self._last:
-                time = self._last + 1
-            self._last = time
-        heappush(world.heap, (time, next(world.numbers), arrive, what, self))  # as above
+            self.lost_count += self._scheduler.cancel_events_of(self)
+            self.drop_held_messages()
 
-    def _carry_badly(self, arrive: Arrive, what: Any) -> None:
-        """Whether it arrives, and how often, is a matter of chance."""
-        draw = self._draw
-        if self.loss and draw() < self.loss:
+    def drop_held_messages(self) -> None:
+        """Discards the send buffer of a stream, as happens when the sender's machine loses power."""
+        if self.is_stream:
+            self.held_messages.clear()
+            self._connection_deadline_ns = 0
+
+    def release_held_messages(self) -> None:
+        """Sends the buffered messages, each with its own delay, unless another fault still blocks the link."""
+        if self.clog_count or self.partition_count:
+            return
+        self._connection_deadline_ns = 0
+        held_messages, self.held_messages = self.held_messages, []
+        for deliver, payload in held_messages:
+            self.send(deliver, payload)
+
+    def _choose_mode_and_send(self, deliver: DeliveryCallback, payload: Any) -> None:
+        """Binds `send` to the method that fits the current impairments, and sends the message with it."""
+        if self._random is _raise_unseeded_error:
+            self._random = self._scheduler.create_rng(f"link/{self._name}").random
+        if self.is_disconnected:
+            self.send = self._drop_message
+        elif self.clog_count or self.partition_count:
+            self.send = self._block_message
+        elif self.loss or self.duplication:
+            self.send = self._send_unreliably
+        elif self.late or self.jitter_ns or self.delay_ns or not self.is_stream:
+            self.send = self._send_with_extra_delay
+        else:
+            self.send = self._send_on_healthy_stream
+        self.send(deliver, payload)
+
+    def _drop_message(self, _deliver: DeliveryCallback, _payload: Any) -> None:
+        self.lost_count += 1
+
+    def _block_message(self, deliver: DeliveryCallback, payload: Any) -> None:
+        """Buffers or drops a message on a partitioned or clogged link, and starts a stream's connection timeout."""
+        if self.clog_count or self.is_stream:
+            self.held_messages.append((deliver, payload))
+        can_time_out = self.is_stream and not self.clog_count and self.on_connection_timeout is not None
+        if can_time_out and not self._connection_deadline_ns:
+            deadline_ns = self._connection_deadline_ns = self._scheduler.now_ns + CONNECTION_TIMEOUT_NS
+            self._scheduler.call_at(deadline_ns, self._time_out_connection, deadline_ns)
+        self.lost_count += 1
+
+    def _time_out_connection(self, deadline_ns: int, _unused: Any) -> None:
+        if deadline_ns == self._connection_deadline_ns and self.on_connection_timeout is not None:
+            self._connection_deadline_ns = 0
+            self.on_connection_timeout()
+
+    def _send_on_healthy_stream(self, deliver: DeliveryCallback, payload: Any) -> None:
+        scheduler = self._scheduler
+        arrival_ns = scheduler.now_ns + int(self._min_delay_ns - log(1.0 - self._random()) * self._mean_extra_delay_ns)
+        if arrival_ns <= self._last_arrival_ns:
+            arrival_ns = self._last_arrival_ns + 1
+        self._last_arrival_ns = arrival_ns
+        # Pushing onto the heap directly saves a call of `scheduler.call_at` for every message.
+        heappush(scheduler.heap, (arrival_ns, next(scheduler.sequence_numbers), deliver, payload, self))
+
+    def _send_with_extra_delay(self, deliver: DeliveryCallback, payload: Any, retransmission_ns: int = 0) -> None:
+        """Sends a message that is subject to added delay, jitter, late outliers or reordering."""
+        random, scheduler = self._random, self._scheduler
+        self.impaired_path_count += 1
+        delay_ns = self._min_delay_ns - log(1.0 - random()) * self._mean_extra_delay_ns
+        if self.late and random() < self.late:
+            delay_ns *= self._late_factor
+            self.disturbed_count += 1
+        if self.jitter_ns:
+            delay_ns += random() * self.jitter_ns
+        arrival_ns = scheduler.now_ns + int(delay_ns) + self.delay_ns + retransmission_ns
+        if self.is_stream:
+            # A late message delays all later messages of the stream. Its delay is capped, because a real connection
+            # that stalled for longer would time out instead of continuing.
+            if arrival_ns > scheduler.now_ns + CONNECTION_TIMEOUT_NS:
+                arrival_ns = scheduler.now_ns + CONNECTION_TIMEOUT_NS
+            if arrival_ns <= self._last_arrival_ns:
+                arrival_ns = self._last_arrival_ns + 1
+            self._last_arrival_ns = arrival_ns
+        heappush(scheduler.heap, (arrival_ns, next(scheduler.sequence_numbers), deliver, payload, self))
+
+    def _send_unreliably(self, deliver: DeliveryCallback, payload: Any) -> None:
+        """Sends a message that may be lost or duplicated at random."""
+        random = self._random
+        if self.loss and random() < self.loss:
             self.lost_count += 1
             self.impaired_path_count += 1
             self.disturbed_count += 1
             if self.is_stream:
-                # Over a stream nothing is lost for itself: it is sent again, and everything behind it waits.
-                self._carry_slowly(arrive, what, RESENT)
+                # TCP retransmits a lost packet, so on a stream the message and all later ones are only delayed.
+                self._send_with_extra_delay(deliver, payload, RETRANSMISSION_DELAY_NS)
             return
-        self._carry_slowly(arrive, what)
-        if self.double and not self.is_stream and draw() < self.double:
+        self._send_with_extra_delay(deliver, payload)
+        if self.duplication and not self.is_stream and random() < self.duplication:
             self.disturbed_count += 1
-            self._carry_slowly(arrive, what)
-
-    def reset_connection(self) -> None:
-        """Breaks the connection: what is under way on a stream is lost, and what is held."""
-        self._last = 0
-        if self.is_stream:
-            self.lost_count += self._world.cancel_events_of(self)
-            self.drop_held()
-
-    def drop_held(self) -> None:
-        """What a stream holds is gone, as with the machine whose memory it is in."""
-        if self.is_stream:
-            self.held_messages.clear()
-            self._waits = 0
-
-    def release_held_messages(self) -> None:
-        """Delivers what was held, each message with a delay of its own, unless another fault stops it still."""
-        if self.clog_count or self.partition_count:
-            return
-        self._waits = 0
-        held, self.held_messages = self.held_messages, []
-        for arrive, what in held:
-            self.send(arrive, what)
-
-
-def connect(link: SimulatedLink, *, broken: bool) -> None:
-    """A stream's connection stands, or does not."""
-    link.is_disconnected = broken
-    link.adjust_impairments()
+            self._send_with_extra_delay(deliver, payload)
 
 
 class SimulatedNetwork:
-    """All links. `peers[a][b]` carries messages of node a to node b; `clients[a][b]` what passes between a's clients and b."""
+    """Holds all links of a cluster.
 
-    def __init__(self, world: SimulationScheduler, ids: tuple[str, ...], conditions: NetworkConditions) -> None:
-        self.node_ids = ids
-        self.powered_off_nodes: list[str] = []  # nodes whose machines have no power
-        self.peers = {a: {b: SimulatedLink(world, f"{a}/{b}", conditions) for b in ids if b != a} for a in ids}
-        # Requests go from a client's place to a node, answers back: two directions, each a link of its own. HTTP has no
-        # request twice, whatever becomes of its connection.
-        http = msgspec.structs.replace(conditions, stream=True)
-        self.requests = {a: {b: SimulatedLink(world, f"client/{a}/{b}", http) for b in ids} for a in ids}
-        self.responses = {a: {b: SimulatedLink(world, f"answer/{a}/{b}", http) for b in ids} for a in ids}
+    `peers[a][b]` carries Raft messages from node a to node b. `requests[a][b]` carries the requests of a's clients to
+    node b, and `responses[a][b]` carries the responses of node a to b's clients.
+    """
+
+    def __init__(
+        self, scheduler: SimulationScheduler, node_ids: tuple[str, ...], conditions: NetworkConditions
+    ) -> None:
+        self.node_ids = node_ids
+        self.powered_off_nodes: list[str] = []
+        self.peers = {
+            source: {to: SimulatedLink(scheduler, f"{source}/{to}", conditions) for to in node_ids if to != source}
+            for source in node_ids
+        }
+        # Client links are always streams, because HTTP never delivers a request twice.
+        http_conditions = msgspec.structs.replace(conditions, stream=True)
+        self.requests = {
+            source: {to: SimulatedLink(scheduler, f"client/{source}/{to}", http_conditions) for to in node_ids}
+            for source in node_ids
+        }
+        self.responses = {
+            source: {to: SimulatedLink(scheduler, f"answer/{source}/{to}", http_conditions) for to in node_ids}
+            for source in node_ids
+        }
 
     def links_between(self, source: str, to: str) -> tuple[SimulatedLink, ...]:
-        """Everything that is said from one place to another: by the node, by its clients, and in answer to clients there."""
+        """Returns the links for Raft messages, client requests and responses from one location to another."""
         return (self.peers[source][to], self.requests[source][to], self.responses[source][to])

@@ -1,83 +1,85 @@
-"""The clients that wait at a simulated host: requests in by the node's own parser, answers out by its own table."""
+"""Tracks the client requests that wait for a response at a simulated host.
+
+Requests are parsed by the node's own HTTP API code, and responses come from the node's own table of answers.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
-from splitbrain.harness.sim.env.network import SimulatedLink
+from splitbrain.harness.sim.env.network import DeliveryCallback, SimulatedLink
 from splitbrain.raftnode.answers import Answers, Asked, HttpAnswer, answer_for
 from splitbrain.raftnode.http_api import Call, read_call
 from splitbrain.raftnode.messages import Outcome, Request
 from splitbrain.raftnode.replica import NEVER
 
 
-class Asking:
-    """A client's request at a host: who asked, what, and how the answer goes back."""
+class PendingClientRequest:
+    """Holds one client request at a host, together with the route for its response."""
 
-    __slots__ = ("answer", "asked", "limit", "link", "token")
+    __slots__ = ("deadline_ns", "on_response", "parsed_request", "response_link", "token")
 
-    def __init__(self, token: int, link: SimulatedLink, answer: Callable[[Any, Any], None]) -> None:
-        self.token = token  # of the attempt; no other attempt in the world has the same
-        self.link = link  # that answers go over
-        self.answer = answer  # told (token, HttpAnswer), or (token, None) where the connection broke
-        self.asked: Asked
-        self.limit: int  # local ns: when the node answers that it does not know
+    def __init__(self, token: int, response_link: SimulatedLink, on_response: DeliveryCallback) -> None:
+        self.token = token  # The token identifies the client's attempt, and is unique in the whole simulation.
+        self.response_link = response_link
+        self.on_response = on_response
+        self.parsed_request: Asked
+        self.deadline_ns: int  # At this local time, the node responds that the outcome is unknown.
 
-    def say(self, answer: HttpAnswer | None) -> None:
-        self.link.send(self.answer, (self.token, answer))
+    def send_response(self, response: HttpAnswer | None) -> None:
+        """Sends `(token, response)` to the client. A response of None means that the connection broke."""
+        self.response_link.send(self.on_response, (self.token, response))
 
 
-class Desk:
-    """The clients that wait at a host, and what they have asked since its last turn."""
+class PendingRequestTable:
+    """Holds the unanswered requests of one host, and the changes that its Raft core has not seen yet."""
 
-    __slots__ = ("_answers", "_patience", "asked", "forgotten", "waiting")
+    __slots__ = ("_answers", "_timeout_ns", "abandoned_tokens", "by_token", "new_requests")
 
-    def __init__(self, answers: Answers, patience: int) -> None:
+    def __init__(self, answers: Answers, timeout_ns: int) -> None:
         self._answers = answers
-        self._patience = patience  # ns: after so long the node answers that it does not know
-        self.waiting: dict[int, Asking] = {}  # by token, who came first is first
-        self.asked: list[Request] = []
-        self.forgotten: list[int] = []
+        self._timeout_ns = timeout_ns
+        self.by_token: dict[int, PendingClientRequest] = {}  # The oldest request comes first.
+        self.new_requests: list[Request] = []
+        self.abandoned_tokens: list[int] = []
 
-    def take(self, call: Call, asking: Asking, now: int) -> None:
-        """A client asks; what is no question is answered at once. `now` is local."""
-        asked = read_call(call)
-        if type(asked) is HttpAnswer:
-            asking.say(asked)
+    def add_request(self, call: Call, pending: PendingClientRequest, local_now_ns: int) -> None:
+        """Queues a request for the Raft core. An invalid request gets its error response at once."""
+        parsed = read_call(call)
+        if type(parsed) is HttpAnswer:
+            pending.send_response(parsed)
             return
-        assert type(asked) is Asked, "clients under test ask for no pages"
-        asking.asked, asking.limit = asked, now + self._patience
-        self.waiting[asking.token] = asking
-        self.asked.append(Request(asking.token, asked.ask, asked.identity))
+        assert type(parsed) is Asked, "simulated clients never request status pages"
+        pending.parsed_request = parsed
+        pending.deadline_ns = local_now_ns + self._timeout_ns
+        self.by_token[pending.token] = pending
+        self.new_requests.append(Request(pending.token, parsed.ask, parsed.identity))
 
-    def forget(self, token: int) -> bool:
-        """The client behind a token is gone; whether it was still waiting."""
-        if self.waiting.pop(token, None) is None:
+    def abandon_request(self, token: int) -> bool:
+        """Removes the request of a client that has disconnected. Returns whether the request was still pending."""
+        if self.by_token.pop(token, None) is None:
             return False
-        self.forgotten.append(token)
+        self.abandoned_tokens.append(token)
         return True
 
-    def reply(self, token: int, outcome: Outcome) -> None:
-        asking = self.waiting.pop(token, None)
-        if asking is not None:
-            asking.say(answer_for(self._answers, asking.asked, outcome, {}))
+    def respond_to_request(self, token: int, outcome: Outcome) -> None:
+        pending = self.by_token.pop(token, None)
+        if pending is not None:
+            pending.send_response(answer_for(self._answers, pending.parsed_request, outcome, {}))
 
-    def expire(self, now: int) -> None:
-        """Answers those who have waited too long; `now` is local."""
-        while self.first_timeout() <= now:
-            asking = self.waiting.pop(next(iter(self.waiting)))
-            self.forgotten.append(asking.token)
-            asking.say(self._answers.timed_out(asking.asked))
+    def expire_requests(self, local_now_ns: int) -> None:
+        """Sends a timeout response for each request whose deadline has passed."""
+        while self.earliest_deadline_ns() <= local_now_ns:
+            pending = self.by_token.pop(next(iter(self.by_token)))
+            self.abandoned_tokens.append(pending.token)
+            pending.send_response(self._answers.timed_out(pending.parsed_request))
 
-    def first_timeout(self) -> int:
-        """When whoever came first will have waited too long (local ns)."""
-        for asking in self.waiting.values():
-            return asking.limit
+    def earliest_deadline_ns(self) -> int:
+        """Returns the local time at which the oldest request expires, or NEVER if no request is pending."""
+        for pending in self.by_token.values():
+            return pending.deadline_ns
         return NEVER
 
-    def break_off(self) -> None:
-        """The process has died: every connection breaks."""
-        for asking in self.waiting.values():
-            asking.say(None)
-        self.waiting.clear()
+    def close_all_connections(self) -> None:
+        """Notifies all waiting clients that their connections broke because the process died."""
+        for pending in self.by_token.values():
+            pending.send_response(None)
+        self.by_token.clear()

@@ -1,10 +1,12 @@
-"""Virtual time: one heap of events, a clock that jumps from one to the next, and named streams of randomness.
+"""Schedules the events of a simulation in virtual time, and provides its seeded random number generators.
 
-Events are ordered by time, and at the same time by the order in which they were scheduled. Each link, disk, clock, timeout and client
-draws from a stream of its own, named by text ("link/n1/n2", "disk/n3"), so removing one leaves the draws of the others as they were.
+Events run in the order of their times. Events with the same time run in the order in which they were scheduled.
 
-The digest of a run (`trace_hash`) covers time, order and the nodes' states. It is the same within one minor version of Python and one
-build, both of which `run.json` names.
+Each link, disk, clock, timeout and client has its own random stream, which is named by a text such as "link/n1/n2" or
+"disk/n3". Removing one of them therefore does not change the random numbers of the others.
+
+The trace hash of a run covers the time and order of all events, and the states of the nodes. It is stable for one minor
+version of Python and one build; `run.json` records both.
 """
 
 from __future__ import annotations
@@ -17,79 +19,82 @@ from itertools import count
 from random import Random
 from typing import Any
 
-Action = Callable[[Any, Any], None]
+EventCallback = Callable[[Any, Any], None]
+"""Every scheduled callback takes exactly two arguments, so that scheduling an event allocates no closure."""
 
-TRACE = 20_000  # numbers that are remembered before they go into the digest
+MAX_BUFFERED_HASH_INPUTS = 20_000
 
 
 class SimulationScheduler:
-    """The clock (`now`, nanoseconds) and what is to happen.
+    """Holds the virtual clock and the heap of future events.
 
-    Another `salt` is another world (delays, disks, clocks, timeouts) for the same load and faults, which have been drawn
-    elsewhere.
+    A different `salt` gives different delays, disks, clocks and timeouts for the same seed. The operations and the
+    faults of a run are drawn elsewhere, so the salt does not change them.
     """
 
-    __slots__ = ("_past", "_seed", "_trace", "event_count", "heap", "now_ns", "numbers")
+    __slots__ = ("_hash", "_hash_inputs", "_seed", "event_count", "heap", "now_ns", "sequence_numbers")
 
     def __init__(self, seed: int, salt: int = 0) -> None:
         self._seed = f"{seed}~{salt}" if salt else f"{seed}"
         self.now_ns = 0
-        self.event_count = 0  # that have happened
-        # What is to happen, and the numbers that keep what happens at the same time in order. Links push by themselves.
-        self.heap: list[tuple[int, int, Action, Any, Any]] = []
-        self.numbers = count()
-        self._past = blake2b(digest_size=8)
-        self._trace = array("Q")  # what is not in `_past` yet
+        self.event_count = 0
+        # Each heap item is (time, sequence number, callback, first argument, second argument). The heap is public
+        # because network links push their deliveries directly, which saves one call for each message.
+        self.heap: list[tuple[int, int, EventCallback, Any, Any]] = []
+        self.sequence_numbers = count()
+        self._hash = blake2b(digest_size=8)
+        self._hash_inputs = array("Q")
 
-    def call_at(self, time: int, action: Action, one: Any = None, other: Any = None) -> None:
-        """Calls `action(one, other)` when the clock shows `time` (ns)."""
-        heappush(self.heap, (time, next(self.numbers), action, one, other))
+    def call_at(self, time_ns: int, callback: EventCallback, first: Any = None, second: Any = None) -> None:
+        """Schedules `callback(first, second)` for the given virtual time."""
+        heappush(self.heap, (time_ns, next(self.sequence_numbers), callback, first, second))
 
-    def cancel_events_of(self, other: Any) -> int:
-        """Takes back all that was to be called with this very object as `other`; returns how much that was."""
-        left = [event for event in self.heap if event[4] is not other]
-        gone = len(self.heap) - len(left)
-        if gone:
-            self.heap[:] = left
+    def cancel_events_of(self, owner: object) -> int:
+        """Cancels all events whose second argument is `owner`, and returns how many there were."""
+        remaining = [event for event in self.heap if event[4] is not owner]
+        cancelled_count = len(self.heap) - len(remaining)
+        if cancelled_count:
+            self.heap[:] = remaining
             heapify(self.heap)
-        return gone
+        return cancelled_count
 
-    def create_rng(self, entity: str) -> Random:
-        """The randomness of one entity. Seeding by text does not depend on the hash seed of the process."""
-        return Random(f"{self._seed}/{entity}")  # noqa: S311 - a simulation, not a secret
+    def create_rng(self, stream_name: str) -> Random:
+        """Returns the random stream with this name. Seeding by text is independent of Python's hash randomization."""
+        return Random(f"{self._seed}/{stream_name}")  # noqa: S311 - a simulation needs no cryptographic randomness
 
-    def draw_once(self, entity: str) -> float:
-        """The one number, from 0 up to 1, of an entity that draws no second one: a stream takes seven times as long to seed."""
-        digest = blake2b(f"{self._seed}/{entity}".encode(), digest_size=8).digest()
+    def draw_once(self, stream_name: str) -> float:
+        """Returns a single random number in [0, 1) for this name, seven times faster than seeding a whole stream."""
+        digest = blake2b(f"{self._seed}/{stream_name}".encode(), digest_size=8).digest()
         return (int.from_bytes(digest, "big") >> 11) / (1 << 53)
 
     def mix_into_hash(self, *numbers: int) -> None:
-        """Lets the digest depend on each of `numbers` (0 to 2**64 - 1) and on their order, too."""
-        self._trace.extend(numbers)
+        """Makes the trace hash depend on these unsigned 64-bit numbers and on their order."""
+        self._hash_inputs.extend(numbers)
 
     @property
     def trace_hash(self) -> str:
-        """Sums up the order and the time of all that has happened, and what was mixed in: two runs of one digest went the same way."""
-        self._sum_up()
-        return self._past.hexdigest()
+        """Returns a hash of all events so far. Two runs with the same hash have taken the same course."""
+        self._flush_hash_inputs()
+        return self._hash.hexdigest()
 
-    def _sum_up(self) -> None:
-        self._past.update(self._trace.tobytes())
-        del self._trace[:]
+    def _flush_hash_inputs(self) -> None:
+        self._hash.update(self._hash_inputs.tobytes())
+        del self._hash_inputs[:]
 
-    def run_until(self, until: int, reports: list[Any], most: int) -> None:
-        """Lets time pass to `until` (ns), or until `reports` is no longer empty or `most` events have happened."""
-        if len(self._trace) > TRACE:
-            self._sum_up()
-        heap, happened = self.heap, self._trace.append
-        for _ in range(most):
-            if not heap or heap[0][0] > until:
-                self.now_ns = max(self.now_ns, until)
+    def run_until(self, until_ns: int, reports: list[Any], max_events: int) -> None:
+        """Runs events up to `until_ns`. Returns early once `reports` is not empty, or after `max_events` events."""
+        if len(self._hash_inputs) > MAX_BUFFERED_HASH_INPUTS:
+            self._flush_hash_inputs()
+        heap = self.heap
+        add_hash_input = self._hash_inputs.append
+        for _ in range(max_events):
+            if not heap or heap[0][0] > until_ns:
+                self.now_ns = max(self.now_ns, until_ns)
                 return
-            self.now_ns, number, action, one, other = heappop(heap)
+            self.now_ns, sequence_number, callback, first, second = heappop(heap)
             self.event_count += 1
-            happened(self.now_ns)
-            happened(number)
-            action(one, other)
+            add_hash_input(self.now_ns)
+            add_hash_input(sequence_number)
+            callback(first, second)
             if reports:
                 return

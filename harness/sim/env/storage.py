@@ -1,6 +1,6 @@
-"""A simulated host's storage: the log and the snapshots of the node under test on a simulated disk, and the time that they take.
+"""Runs a node's write-ahead log and snapshot code on a simulated file system, and decides how long each write takes.
 
-What a disk keeps in a crash stands in `disk.py`.
+`file_system.py` decides which data survives a crash.
 """
 
 from __future__ import annotations
@@ -24,48 +24,54 @@ from splitbrain.raftnode.messages import (
 from splitbrain.raftnode.storage import Recovered, WriteAheadLog, open_log
 
 DATA_DIRECTORY = "data"
-CLUSTER = "simulated"
+CLUSTER_NAME = "simulated"
 
 
 class SimulatedStorage:
-    """A host's disk as the storage threads of a node see it: one thing at a time, and the time that it takes.
+    """Replaces the storage threads of a real node. It runs one disk operation at a time.
 
-    Batches of the log and the steps of a snapshot take turns, so that a crash may find either of them under way.
+    Log batches and the steps of writing a snapshot are interleaved, so that a crash can interrupt either of them.
     """
 
-    def __init__(self, conditions: Conditions, draw: Random) -> None:
+    def __init__(self, conditions: Conditions, rng: Random) -> None:
         self.files = SimulatedFiles(conditions.disk.sector)
-        self.extra_latency_ns = 0  # ns more for each sync: a fault
-        self.sync_count = 0  # that have begun
-        self.incarnation = 0  # what its directory is given when it is made
-        self.journal: WriteAheadLog | None = None
-        self._conditions, self._limits = conditions.disk, Limits()
-        self._draw = draw
-        self.forget()
+        self.extra_latency_ns = 0  # A slow-disk fault adds this time to every sync.
+        self.sync_count = 0
+        self.incarnation = 0  # A newly created data directory gets this number as its unique id.
+        self.wal: WriteAheadLog | None = None
+        self._conditions = conditions.disk
+        self._limits = Limits()
+        self._rng = rng
+        self.clear_volatile_state()
 
-    def forget(self) -> None:
-        """The process is gone, and what it had not written yet with it."""
-        self.queue: list[Persist] = []  # to be written next
-        self.batch: list[Persist] = []  # being synced
-        self.busy = False  # a sync, or a step of a snapshot, is under way
-        # Snapshots that are to be written, the first one perhaps begun.
-        self.orders: list[SaveSnapshot | KeepSnapshot] = []
-        self.event: SnapshotReady | SnapshotSpoilt | None = None  # of the step under way
-        self.news: list[SnapshotReady | SnapshotSpoilt | SnapshotWanted] = []  # that the core has not been told of
-        self._steps: Iterator[SnapshotReady | SnapshotSpoilt | None] | None = None
-        self.done = 0  # the last persist that the thread has reported as durable
+    def clear_volatile_state(self) -> None:
+        """Discards all queued and unfinished writes, as happens when the process dies."""
+        self.queued_persists: list[Persist] = []
+        self.syncing_batch: list[Persist] = []
+        self.is_busy = False
+        self.snapshot_writes: list[SaveSnapshot | KeepSnapshot] = []  # Only the first write can be in progress.
+        self._snapshot_steps: Iterator[SnapshotReady | SnapshotSpoilt | None] | None = None
+        self._snapshot_result: SnapshotReady | SnapshotSpoilt | None = None  # The last step of a write sets this.
+        self.events_for_core: list[SnapshotReady | SnapshotSpoilt | SnapshotWanted] = []
+        self.last_durable_persist = 0
 
-    def replace(self) -> None:
-        """Another disk, with nothing on it, takes the place of this one. The process is gone."""
+    def replace_with_empty_disk(self) -> None:
+        """Swaps in an empty file system with a different incarnation. The node's process must be down."""
         self.files = SimulatedFiles(self._conditions.sector)
-        self.incarnation = self.incarnation and self.incarnation ^ 1
+        if self.incarnation:
+            self.incarnation ^= 1
 
-    def open(self, node: str, build: Build) -> Recovered:
-        """What a start finds. Raises StorageError or OSError where the node must not start."""
+    def recover_from_disk(self, node: str, build: Build) -> Recovered:
+        """Opens the log and returns its contents. Raises StorageError or OSError if the node must not start."""
         self.files.syncs_instantly = True
         self._limits = limits = build.limits
-        self.journal, recovered = open_log(
-            *(self.files, DATA_DIRECTORY, node, CLUSTER, build.storage, limits.segment_bytes),
+        self.wal, recovered = open_log(
+            self.files,
+            DATA_DIRECTORY,
+            node,
+            CLUSTER_NAME,
+            build.storage,
+            limits.segment_bytes,
             incarnation=self.incarnation,
             patience=build.rules.patience(limits.election_min, limits.sticky, limits.lease_drift),
         )
@@ -73,53 +79,60 @@ class SimulatedStorage:
         return recovered
 
     @property
-    def waits(self) -> bool:
-        """Whether there is something to do, and nothing under way."""
-        return bool(self.queue or self.orders) and not self.busy
+    def can_start_write(self) -> bool:
+        """Returns whether a write is queued and the disk is idle."""
+        return bool(self.queued_persists or self.snapshot_writes) and not self.is_busy
 
-    def ahead(self) -> tuple[str, ...]:
-        """The points at which the process is before what is due next."""
-        if not self._writes_next():
+    def failpoints_before_next_write(self) -> tuple[str, ...]:
+        """Returns the names of the failpoints that the process passes just before its next write."""
+        if not self._is_log_write_next():
             return ("in-snapshot",)
-        assert self.journal is not None, "a node that is up has opened its log"
-        had = self.journal.hard_state
-        votes = any(one.hard_state.vote and one.hard_state != had for one in self.queue)
-        return ("before-vote", "before-write") if votes else ("before-write",)
+        assert self.wal is not None, "a running node has opened its log"
+        written_state = self.wal.hard_state
+        if any(persist.hard_state.vote and persist.hard_state != written_state for persist in self.queued_persists):
+            return ("before-vote", "before-write")
+        return ("before-write",)
 
-    def _writes_next(self) -> bool:
-        """Whether the log has its turn, and not a snapshot."""
-        return bool(self.queue) and (self._steps is None or self.event is None)
+    def _is_log_write_next(self) -> bool:
+        """Returns whether the next disk operation is a log batch rather than a step of a snapshot."""
+        return bool(self.queued_persists) and (self._snapshot_steps is None or self._snapshot_result is None)
 
-    def begin(self) -> int:
-        """Begins what is due next; returns how long that takes (ns). Raises OSError, which is final.
+    def start_write(self) -> int:
+        """Starts to write all queued persists or the next snapshot step, and returns the duration in nanoseconds.
 
-        That is to write and sync what is queued, or the next step of a snapshot.
+        Raises:
+            OSError: The disk has failed, and the node must stop.
         """
-        assert self.journal is not None, "a node that is up has opened its log"
-        self.busy, conditions = True, self._conditions
-        if self._writes_next():
-            self.batch, self.queue = self.queue, []
+        assert self.wal is not None, "a running node has opened its log"
+        self.is_busy = True
+        if self._is_log_write_next():
+            self.syncing_batch, self.queued_persists = self.queued_persists, []
             self.sync_count += 1
-            self.journal.write(self.batch)
+            self.wal.write(self.syncing_batch)
         else:
-            if self._steps is None:
-                order, files, part = self.orders[0], self.journal.snapshots, self._limits.snapshot_part
-                self._steps = files.save(order, part) if type(order) is SaveSnapshot else files.keep(order)
-            self.event = next(self._steps)
-        time = conditions.floor - log(1.0 - self._draw.random()) * conditions.mean
-        if conditions.late and self._draw.random() < conditions.late:
-            time *= conditions.late_times
-        return int(time) + self.extra_latency_ns
+            if self._snapshot_steps is None:
+                write = self.snapshot_writes[0]
+                if type(write) is SaveSnapshot:
+                    self._snapshot_steps = self.wal.snapshots.save(write, self._limits.snapshot_part)
+                else:
+                    self._snapshot_steps = self.wal.snapshots.keep(write)
+            self._snapshot_result = next(self._snapshot_steps)
+        conditions = self._conditions
+        duration_ns = conditions.floor - log(1.0 - self._rng.random()) * conditions.mean
+        if conditions.late and self._rng.random() < conditions.late:
+            duration_ns *= conditions.late_times
+        return int(duration_ns) + self.extra_latency_ns
 
-    def complete(self) -> list[Persist]:
-        """What was under way has ended: what it covered is durable. Returns the batch, if it was one."""
+    def finish_write(self) -> list[Persist]:
+        """Makes the write in progress durable. Returns its persists, or an empty list for a snapshot step."""
         self.files.complete_sync()
-        self.busy = False
-        batch, self.batch = self.batch, []
+        self.is_busy = False
+        batch, self.syncing_batch = self.syncing_batch, []
         if batch:
-            self.done = batch[-1].number
-        elif self.event is not None:
-            self.news.append(self.event)
-            self.event = self._steps = None
-            del self.orders[0]
+            self.last_durable_persist = batch[-1].number
+        elif self._snapshot_result is not None:
+            self.events_for_core.append(self._snapshot_result)
+            self._snapshot_result = None
+            self._snapshot_steps = None
+            del self.snapshot_writes[0]
         return batch

@@ -1,22 +1,30 @@
-"""The rules of terms and votes, judged from the messages that a step handled: paper 5.1 and figure 2, thesis 9.6.
+"""Checks the rules for terms, votes and leases against the messages of each step (paper 5.1 and figure 2, thesis 9.6).
 
-A term rises because a message carries it or because of a candidacy; a vote is given because it was asked for; a pre-vote
-leaves no trace; and who stands, or leads, has the grants of a majority, counted here from the messages and disks.
+- A node's term rises only because a message carries that term, or because the node starts an election.
+- A node votes only for a candidate that has requested the vote.
+- A pre-vote changes neither term nor vote.
+- A candidate needs a majority of pre-votes, and a leader a majority of votes. The checker counts both itself.
 """
 
 from __future__ import annotations
 
-from splitbrain.harness.sim.invariants import root_causes
+from splitbrain.harness.sim.invariants.root_causes import (
+    IGNORED_HIGHER_TERM,
+    explain_incomplete_leader,
+    explain_missing_votes,
+    explain_obeyed_stale_message,
+)
 from splitbrain.harness.sim.invariants.shadow_state import (
-    UNEXPLAINED,
+    UNKNOWN_CAUSE,
     Cause,
     ClusterShadow,
     NodeShadow,
-    agreed,
-    broken,
-    groups_of,
     is_quorum,
+    quorum_value,
+    raise_violation,
+    voter_groups,
 )
+from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.messages import (
     Arrived,
     Effect,
@@ -30,244 +38,278 @@ from splitbrain.raftnode.messages import (
 )
 from splitbrain.raftnode.replica import CANDIDATE, FOLLOWER, LEADER
 
-SENDERS = ("leader", "follower", "candidate", "voter")  # how messages call who sent them
+# Each message type names its sender in one of these fields.
+SENDER_FIELDS = ("leader", "follower", "candidate", "voter")
 
 
-def of_a_term_to_come(message: Message) -> bool:
-    """Whether its term is one that its sender is not in: then it raises nobody's."""
+def _carries_future_term(message: Message) -> bool:
+    """Returns whether this is a pre-vote request or grant, whose term must not raise the receiver's term."""
     if type(message) is VoteReply:
         return message.pre and message.granted
     return type(message) is RequestVote and message.pre
 
 
-def sender(message: Message) -> str:
-    """Who sent it; "" where the message does not say."""
-    return next((getattr(message, name) for name in SENDERS if hasattr(message, name)), "")
+def _is_from_valid_peer(receiver: NodeShadow, message: Message) -> bool:
+    """Returns False for a message from the node itself, or from a member that now has a different data directory."""
+    sender = next((getattr(message, name) for name in SENDER_FIELDS if hasattr(message, name)), "")
+    incarnation = getattr(message, "incarnation", None)
+    known_incarnation = next(
+        (member.incarnation for member in receiver.configuration.members if member.id == sender), 0
+    )
+    return sender != receiver.id and (incarnation is None or known_incarnation in {0, incarnation})
 
 
-def counts(seen: NodeShadow, message: Message) -> bool:
-    """Whether it comes from the node that it names: one with another disk under its name is ignored."""
-    name = sender(message)
-    told = getattr(message, "incarnation", None)
-    known = next((member.incarnation for member in seen.configuration.members if member.id == name), 0)
-    return name != seen.id and (told is None or known in {0, told})
+# --- Incoming messages ---
 
 
-# --- messages of another term than the receiver's --------------------------------------------------------------------------
+def check_message_terms(node: NodeShadow, event: Arrived, effects: list[Effect]) -> None:
+    """Checks how a node handled messages with higher or lower terms, and records the votes that it received.
 
-
-def judge_messages(seen: NodeShadow, event: Arrived, effects: list[Effect]) -> None:
-    """Called where a message carries another term than the node had, and while the node counts votes."""
-    core, before = seen.core, seen.term
-    older = True
+    The checker calls this only if a message's term differs from the node's, or if the node is a candidate.
+    """
+    previous_term = node.term
+    all_are_stale = True
     for message in event.messages:
         term = message.term
-        older = older and term < before
+        all_are_stale = all_are_stale and term < previous_term
         if type(message) is VoteReply and message.granted:
-            count_grant(seen, message)
-        if term > before:
-            must_adopt(seen, message)
-    if older and not event.requests:
-        changed = core.term != before or core.vote != seen.vote or seen.live[-1] != seen.tip
-        moved = any(progress.match != seen.matches.get(peer) for peer, progress in core.progress.items())
-        if changed or moved or core.commit != seen.commit:
-            sentence = f"is in term {before}, and obeys messages of an earlier one"
-            broken("terms-rule", seen, sentence, root_causes.of_older(event, before))
+            _record_vote_grant(node, message)
+        if term > previous_term:
+            _check_higher_term_adopted(node, message)
+    if all_are_stale and not event.requests and _has_changed_state(node):
+        text = f"is in term {previous_term}, and obeys messages of an earlier one"
+        raise_violation("terms-rule", node, text, explain_obeyed_stale_message(event, previous_term))
     for effect in effects:
         if type(effect) is not Send:
             continue
         if type(effect.message) is VoteReply and effect.message.granted:
-            withhold(seen, event, effect.to, effect.message)
-        if effect.message.term < before:
-            speaks = f"speaks as of term {effect.message.term} to {effect.to}, being in term {before}"
-            broken("terms-rule", seen, speaks, root_causes.of_older(event, before))
+            _check_leader_stickiness(node, event, effect.to, effect.message)
+        if effect.message.term < previous_term:
+            text = f"sends a message of term {effect.message.term} to {effect.to} while in term {previous_term}"
+            raise_violation("terms-rule", node, text, explain_obeyed_stale_message(event, previous_term))
 
 
-def count_grant(seen: NodeShadow, message: VoteReply) -> None:
-    if counts(seen, message):
-        if message.pre:
-            # A grant of an earlier round may come after one of a later round.
-            before, grant = seen.grants.get(message.voter, (0, 0)), (message.term, message.round)
-            seen.grants[message.voter] = max(grant, before)
-            seen.repeated = seen.repeated or grant == before
-        else:
-            seen.repeated = seen.repeated or seen.ballots.get(message.voter) == message.term
-            seen.ballots[message.voter] = max(message.term, seen.ballots.get(message.voter, 0))
+def _has_changed_state(node: NodeShadow) -> bool:
+    """Returns whether this step has changed the node's term, vote, log, commit index or match indexes."""
+    core = node.core
+    return (
+        core.term != node.term
+        or core.vote != node.vote
+        or node.core_digests[-1] != node.last_digest
+        or core.commit != node.commit
+        or any(progress.match != node.match_indexes.get(peer) for peer, progress in core.progress.items())
+    )
 
 
-def must_adopt(seen: NodeShadow, message: Message) -> None:
-    """A higher term is adopted, and ends a leadership; only a voter that hears a leader passes over a candidate's."""
-    core = seen.core
-    if core.term >= message.term or of_a_term_to_come(message) or not counts(seen, message):
+def _record_vote_grant(node: NodeShadow, reply: VoteReply) -> None:
+    if not _is_from_valid_peer(node, reply):
         return
-    withheld = type(message) is RequestVote and not message.transfer
-    if withheld and seen.host.clock.now() < core.bound_until:
-        return  # an earlier life has promised so
-    if withheld and core.limits.sticky and (seen.leader or core.leader or core.limits.lease_drift):
-        return  # thesis 4.2.3; with leases whether or not it is still known who leads (6.4.1)
-    what = type(message).__name__
-    sentence = f"gets an {what} of term {message.term} and stays in term {core.term} as {core.role}"
-    broken("terms-rule", seen, sentence, root_causes.HIGHER_TERM)
+    if reply.pre:
+        previous_grant = node.pre_vote_grants.get(reply.voter, (0, 0))
+        grant = (reply.term, reply.round)
+        # The network can deliver a grant of an earlier round after a grant of a later round.
+        node.pre_vote_grants[reply.voter] = max(grant, previous_grant)
+        is_duplicate = grant == previous_grant
+    else:
+        is_duplicate = node.vote_grants.get(reply.voter) == reply.term
+        node.vote_grants[reply.voter] = max(reply.term, node.vote_grants.get(reply.voter, 0))
+    if is_duplicate:
+        node.has_duplicate_grant = True
 
 
-def withhold(seen: NodeShadow, event: Arrived, to: str, grant: VoteReply) -> None:
-    """Who has heard its leader within the shortest election timeout gives neither vote nor pre-vote (thesis 4.2.3, 9.6).
+def _check_higher_term_adopted(node: NodeShadow, message: Message) -> None:
+    """Checks that the node has adopted the message's higher term, unless it may ignore that vote request."""
+    core = node.core
+    if core.term >= message.term or _carries_future_term(message) or not _is_from_valid_peer(node, message):
+        return
+    if type(message) is RequestVote and not message.transfer:
+        if node.host.clock.now() < core.bound_until:
+            return  # Before its restart, the node may have granted a lease that lasts until `bound_until`.
+        # A node that hears from a leader ignores candidates (thesis 4.2.3). With leases, it must do so even when it no
+        # longer knows which node leads (thesis 6.4.1).
+        if core.limits.sticky and (node.leader or core.leader or core.limits.lease_drift):
+            return
+    text = f"receives {type(message).__name__} of term {message.term} and stays in term {core.term} as {core.role}"
+    raise_violation("terms-rule", node, text, IGNORED_HIGHER_TERM)
 
-    Judged of followers, in steps that nothing but such requests has reached: nothing in them takes the leader away first.
+
+def _check_leader_stickiness(node: NodeShadow, event: Arrived, candidate: str, grant: VoteReply) -> None:
+    """Checks that a follower grants no vote within the minimum election timeout after hearing from its leader.
+
+    The rule covers pre-votes too (thesis 4.2.3 and 9.6). It is checked only for steps that handle nothing but ordinary
+    vote requests, because any other message could have ended the leader's term first.
     """
-    core = seen.core
-    if not (core.limits.sticky and seen.leader and seen.role == FOLLOWER):
+    core = node.core
+    if not (core.limits.sticky and node.leader and node.role == FOLLOWER):
         return
     if any(type(message) is not RequestVote or message.transfer for message in event.messages):
         return
-    heard = seen.host.clock.now() - core.heard_at
-    if heard < core.limits.election_min:
-        what = "pre-vote" if grant.pre else "vote"
-        milliseconds = heard // 1_000_000
-        broken("vote-withheld", seen, f"gives {to} its {what}, and has heard {seen.leader} {milliseconds} ms ago")
+    silence_ns = node.host.clock.now() - core.heard_at
+    if silence_ns < core.limits.election_min:
+        vote_kind = "pre-vote" if grant.pre else "vote"
+        text = f"gives {candidate} its {vote_kind}, and heard from {node.leader} {silence_ns // MILLISECOND} ms ago"
+        raise_violation("vote-withheld", node, text)
 
 
-# --- the node's own term, vote and role --------------------------------------------------------------------------------------
+# --- Changes of the node's term and vote ---
 
 
-def judge_term(record: ClusterShadow, seen: NodeShadow, event: Event) -> None:
-    """Called where the term or the vote is another one than before the step."""
-    core, before = seen.core, seen.term
-    if core.term < before:
-        broken("monotonic", seen, f"falls from term {before} to {core.term}")
-    if core.term == before and seen.vote:
-        broken(
-            "one-vote-a-term", seen, f"has voted for {seen.vote} in term {before}, and now for {core.vote or 'none'}"
-        )
+def check_term_or_vote_change(cluster: ClusterShadow, node: NodeShadow, event: Event) -> None:
+    """Checks that a new term or vote is justified by a message of this step or by the node's own candidacy."""
+    core, previous_term = node.core, node.term
+    if core.term < previous_term:
+        raise_violation("monotonic", node, f"falls from term {previous_term} to {core.term}")
+    if core.term == previous_term and node.vote:
+        text = f"has voted for {node.vote} in term {previous_term}, and now for {core.vote or 'none'}"
+        raise_violation("one-vote-a-term", node, text)
     messages = event.messages if type(event) is Arrived else ()
     for message in messages:
-        if type(message) is TimeoutNow and record.leaders.get(message.term) == message.leader:
-            seen.told.add(message.term)
-    told = [message for message in messages if not of_a_term_to_come(message)]
-    stands = core.vote == core.id and core.term > before
-    if stands:
-        start = core.term - 1
-        if start != before and all(message.term != start for message in told):
-            broken("terms-rule", seen, f"stands in term {core.term}, coming from term {before}")
-        judge_candidacy(seen)
-        keeps_leases(record, seen)
+        if type(message) is TimeoutNow and cluster.leaders.get(message.term) == message.leader:
+            node.timeout_now_terms.add(message.term)
+    binding_messages = [message for message in messages if not _carries_future_term(message)]
+    binding_terms = {message.term for message in binding_messages}
+    if core.vote == core.id and core.term > previous_term:
+        if core.term - 1 != previous_term and core.term - 1 not in binding_terms:
+            text = f"starts an election in term {core.term}, coming from term {previous_term}"
+            raise_violation("terms-rule", node, text)
+        _check_pre_vote_quorum(node)
+        _check_vote_respects_leases(cluster, node)
         return
-    if core.term > before and all(message.term != core.term for message in told):
-        name = "prevote-leaves-no-trace" if len(told) < len(messages) else "terms-rule"
-        broken(name, seen, f"goes to term {core.term} from {before}, and no message that may do that has that term")
-    if core.vote and not any(
+    rule = "prevote-leaves-no-trace" if len(binding_messages) < len(messages) else "terms-rule"
+    if core.term > previous_term and core.term not in binding_terms:
+        text = f"goes from term {previous_term} to {core.term}, although no message requires that term"
+        raise_violation(rule, node, text)
+    if not core.vote:
+        return
+    if not any(
         type(message) is RequestVote and message.term == core.term and message.candidate == core.vote
-        for message in told
+        for message in binding_messages
     ):
-        name = "prevote-leaves-no-trace" if len(told) < len(messages) else "terms-rule"
-        broken(name, seen, f"votes for {core.vote} in term {core.term}, which did not ask for it in this step")
-    if core.vote:
-        keeps_leases(record, seen)
+        raise_violation(rule, node, f"votes for {core.vote} in term {core.term}, which did not ask for it in this step")
+    _check_vote_respects_leases(cluster, node)
 
 
-def keeps_leases(record: ClusterShadow, seen: NodeShadow) -> None:
-    """Called with each vote: no leader reads by a lease that its voter has helped it to (thesis 6.4.1).
+def _check_vote_respects_leases(cluster: ClusterShadow, voter: NodeShadow) -> None:
+    """Checks that no earlier leader still has a valid lease that depends on this voter (thesis 6.4.1).
 
-    Whether it would read is asked of the leader itself. Its lease rests on no later round than a majority has answered, of any
-    configuration that it has gone by: it may have got the lease before the last change. Who promises less than a majority of others
-    do has not helped it.
+    The leader's own rule decides whether it would serve a read from its lease.
     """
-    promised = {node: _promise(each.core.limits) for node, each in record.nodes.items()}
-    for other in record.nodes.values():
-        core = other.core
-        if not (other.up and core.limits.lease_drift and core.role == LEADER and core.term < seen.core.term):
+    for leader in cluster.nodes.values():
+        core = leader.core
+        if not (leader.up and core.limits.lease_drift and core.role == LEADER and core.term < voter.core.term):
             continue
-        rounds = {peer: progress.round_acked for peer, progress in core.progress.items()}
-        answered = {**rounds, other.id: core.round}
-        groups = [groups_of(each) for _, each in other.configurations]
-        last = max(agreed(each, answered) for each in groups)
-        others = {
-            node: promised.get(node, 0) for node, round_ in answered.items() if round_ >= last and node != seen.id
+        is_transferring = core.told_to_stand or core.handover is not None
+        now_ns = leader.host.clock.now()
+        depends_on_voter = _lease_depends_on_voter(cluster, leader, voter.id)
+        if depends_on_voter and core.rules.may_read_by_lease(now_ns, core.lease_end, is_transferring):
+            cause = UNKNOWN_CAUSE
+            if is_transferring:
+                cause = Cause("keeps-lease", f"{leader.id} must give that up before it transfers its leadership")
+            remaining_ms = (core.lease_end - now_ns) / MILLISECOND
+            text = f"votes for {voter.core.vote}, and {leader.id} has a lease from it for {remaining_ms:.3g} ms more"
+            raise_violation("lease-kept", voter, text, cause)
+
+
+def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id: str) -> bool:
+    """Returns whether the leader's lease relies on this voter's promise not to vote.
+
+    A lease rests on the last heartbeat round that a quorum has acknowledged. Any configuration in the leader's log can
+    supply that quorum, because the lease may predate a membership change. The lease does not rely on a voter whose
+    promise is shorter than the promise of a quorum of other nodes.
+    """
+    core = leader.core
+    promises_ns = {node_id: _vote_blackout_ns(node.core.limits) for node_id, node in cluster.nodes.items()}
+    follower_rounds = {peer: progress.round_acked for peer, progress in core.progress.items()}
+    acked_rounds = {**follower_rounds, leader.id: core.round}
+    all_groups = [voter_groups(configuration) for _, configuration in leader.configurations]
+
+    def quorum_promise_without_voter_ns(min_round: int) -> int:
+        other_promises_ns = {
+            node_id: promises_ns.get(node_id, 0)
+            for node_id, acked_round in acked_rounds.items()
+            if acked_round >= min_round and node_id != voter_id
         }
-        enough = max(agreed(each, others) for each in groups)
-        helped = rounds.get(seen.id, -1) >= last and promised[seen.id] >= enough
-        # A right leader has that lease by an earlier round, from others that promise something.
-        if helped and not promised[seen.id]:
-            earlier = {
-                node: promised.get(node, 0) for node, round_ in answered.items() if round_ >= 0 and node != seen.id
-            }
-            helped = not any(agreed(each, earlier) for each in groups)
-        gives_way, now = core.told_to_stand or core.handover is not None, other.host.clock.now()
-        if helped and core.rules.may_read_by_lease(now, core.lease_end, gives_way):
-            left = f"{(core.lease_end - now) / 1_000_000:.3g} ms"
-            why = (
-                Cause("keeps-lease", f"{other.id} must give that up before it tells a node to stand")
-                if gives_way
-                else UNEXPLAINED
-            )
-            broken(
-                "lease-kept",
-                seen,
-                f"votes for {seen.core.vote}, and {other.id} has a lease from it for {left} more",
-                why,
-            )
+        return max(quorum_value(groups, other_promises_ns) for groups in all_groups)
+
+    lease_round = max(quorum_value(groups, acked_rounds) for groups in all_groups)
+    if follower_rounds.get(voter_id, -1) < lease_round:
+        return False
+    if promises_ns[voter_id] < quorum_promise_without_voter_ns(lease_round):
+        return False
+    if promises_ns[voter_id]:
+        return True
+    # This voter promises nothing. A correct leader can still have a lease, from an earlier round that other nodes
+    # acknowledged with a promise.
+    return not quorum_promise_without_voter_ns(0)
 
 
-def _promise(limits: Limits) -> int:
-    """For how long a voter with these limits gives no vote after it has heard a leader."""
+def _vote_blackout_ns(limits: Limits) -> int:
+    """Returns how long a node with these limits promises not to vote after it has heard from a leader."""
     return limits.election_min if limits.sticky and limits.lease_drift else 0
 
 
-def judge_candidacy(seen: NodeShadow) -> None:
-    """With pre-votes, who stands was granted them by a majority in this very round (thesis 9.6), or told to by its leader."""
-    core = seen.core
-    if not core.limits.pre_vote or core.term - 1 in seen.told:
+def _check_pre_vote_quorum(candidate: NodeShadow) -> None:
+    """Checks that a new candidate has a majority of pre-votes from its latest round, or got TimeoutNow (thesis 9.6)."""
+    core = candidate.core
+    if not core.limits.pre_vote or core.term - 1 in candidate.timeout_now_terms:
         return
-    wanted = (core.term, seen.round)
-    granted = [seen.id, *(voter for voter, grant in seen.grants.items() if grant == wanted)]
-    groups = groups_of(seen.was_configured[1])
-    if not is_quorum(groups, granted):
-        why = root_causes.of_votes(seen, groups, granted, seen.grants)
-        broken(
-            "prevote-quorum", seen, f"stands in term {core.term} after {len(granted)} pre-votes of its last round", why
-        )
+    current_grant = (core.term, candidate.pre_vote_round)
+    voters = [candidate.id, *(voter for voter, grant in candidate.pre_vote_grants.items() if grant == current_grant)]
+    groups = voter_groups(candidate.configuration_before_step[1])
+    if not is_quorum(groups, voters):
+        cause = explain_missing_votes(candidate, groups, voters, candidate.pre_vote_grants)
+        text = f"starts an election in term {core.term} after {len(voters)} pre-votes of its last round"
+        raise_violation("prevote-quorum", candidate, text, cause)
 
 
-def judge_leader(record: ClusterShadow, seen: NodeShadow) -> None:
-    """Called where a node has become leader: the only one of its term, elected by a majority, with all that is committed."""
-    core = seen.core
-    term = core.term
-    other = record.leaders.setdefault(term, seen.id)
-    if other != seen.id:
-        broken("election-safety", seen, f"leads term {term}, which {other} leads")
-    record.newest = max(record.newest, term)
-    told = [seen.id, *(voter for voter, ballot in seen.ballots.items() if ballot == term)]
-    durable = [node.id for node in record.nodes.values() if node.votes.get(term) == seen.id]
-    groups = groups_of(seen.was_configured[1])
-    if not is_quorum(groups, told) or not is_quorum(groups, durable):
-        votes = f"{len(told)} votes reached it ({', '.join(told)}), {len(durable)} are durable"
-        sizes = " and ".join(str(len(group)) for group in groups)
-        why = root_causes.of_votes(seen, groups, told, seen.ballots)
-        broken("vote-quorum", seen, f"leads term {term} of {sizes} nodes, but {votes}", why)
-    index = record.commit
-    while record.committed_in[index] >= term:
-        index -= 1
-    if index >= len(seen.chain) or seen.chain[index] != record.committed[index]:
-        why = root_causes.of_election(seen, index)
-        broken("leader-completeness", seen, f"leads term {term} without what is committed up to index {index}", why)
+# --- Changes of the node's role and leader ---
 
 
-def judge_leader_followed(record: ClusterShadow, seen: NodeShadow) -> None:
-    """Called where a node follows another leader than before the step, or none: it is the leader of its term."""
-    core = seen.core
-    seen.leader = core.leader
-    if core.leader and record.leaders.get(core.term) != core.leader:
-        leads = record.leaders.get(core.term, "nobody")
-        broken("terms-rule", seen, f"follows {core.leader} in term {core.term}, which {leads} leads")
-
-
-def judge_role(record: ClusterShadow, seen: NodeShadow) -> None:
-    """Called where the role or the term is another one than before the step."""
-    core = seen.core
+def check_role_or_term_change(cluster: ClusterShadow, node: NodeShadow) -> None:
+    """Checks a node that has just become a leader or a candidate."""
+    core = node.core
     if core.role == LEADER:
-        judge_leader(record, seen)
-        seen.matches = dict.fromkeys(core.progress, 0)
-        seen.durable = 0
+        _check_new_leader(cluster, node)
+        node.match_indexes = dict.fromkeys(core.progress, 0)
+        node.durable_index = 0
     elif core.role == CANDIDATE and core.vote != core.id:
-        broken("one-vote-a-term", seen, f"stands in term {core.term} and has voted for {core.vote or 'nobody'}")
-    seen.repeated = False
+        text = f"is a candidate in term {core.term} and has voted for {core.vote or 'nobody'}"
+        raise_violation("one-vote-a-term", node, text)
+    node.has_duplicate_grant = False
+
+
+def _check_new_leader(cluster: ClusterShadow, leader: NodeShadow) -> None:
+    """Checks that a new leader is the only one in its term, has a quorum of votes, and has all committed entries."""
+    term = leader.core.term
+    first_leader = cluster.leaders.setdefault(term, leader.id)
+    if first_leader != leader.id:
+        raise_violation("election-safety", leader, f"leads term {term}, which {first_leader} leads")
+    cluster.newest_leader_term = max(cluster.newest_leader_term, term)
+
+    received_votes = [leader.id, *(voter for voter, vote_term in leader.vote_grants.items() if vote_term == term)]
+    durable_votes = [node.id for node in cluster.nodes.values() if node.durable_votes.get(term) == leader.id]
+    groups = voter_groups(leader.configuration_before_step[1])
+    if not is_quorum(groups, received_votes) or not is_quorum(groups, durable_votes):
+        group_sizes = " and ".join(str(len(group)) for group in groups)
+        text = (
+            f"leads term {term} of {group_sizes} nodes, but {len(received_votes)} votes reached it"
+            f" ({', '.join(received_votes)}), {len(durable_votes)} are durable"
+        )
+        cause = explain_missing_votes(leader, groups, received_votes, leader.vote_grants)
+        raise_violation("vote-quorum", leader, text, cause)
+
+    index = cluster.commit
+    while cluster.commit_terms[index] >= term:
+        index -= 1
+    if index >= len(leader.digests) or leader.digests[index] != cluster.committed_digests[index]:
+        text = f"leads term {term} without what is committed up to index {index}"
+        raise_violation("leader-completeness", leader, text, explain_incomplete_leader(leader, index))
+
+
+def check_followed_leader(cluster: ClusterShadow, node: NodeShadow) -> None:
+    """Checks that the leader that a node has started to follow was elected in the node's term."""
+    core = node.core
+    node.leader = core.leader
+    if core.leader and cluster.leaders.get(core.term) != core.leader:
+        elected = cluster.leaders.get(core.term, "nobody")
+        raise_violation("terms-rule", node, f"follows {core.leader} in term {core.term}, which {elected} leads")

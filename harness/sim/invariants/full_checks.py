@@ -1,163 +1,178 @@
-"""The properties of figure 3, and durability, judged anew from all that nodes and disks hold: slow, plain, and blind to tricks.
+"""Checks the safety properties of the Raft paper's figure 3, and durability, from scratch on all logs and disks.
 
-These check the checks of `step.py`: they share with them only the list of what was committed, and compare entries
-themselves, not digests of logs.
+These checks are slow and simple, and serve as a cross-check of the incremental checks in `step_checks.py`. They share
+only the list of committed entries with those checks, and they compare the entries themselves instead of digests.
 """
 
 from __future__ import annotations
 
-from splitbrain.harness.sim.invariants.shadow_state import ClusterShadow, NodeShadow, agreed, broken, content
+from splitbrain.harness.sim.invariants.shadow_state import (
+    ClusterShadow,
+    NodeShadow,
+    encode_state,
+    quorum_value,
+    raise_violation,
+)
 from splitbrain.raftnode.machine import KEY_VALUE, State, apply
 from splitbrain.raftnode.messages import Configuration, Entry
 from splitbrain.raftnode.replica import LEADER
 
-
-def look_at_everything(record: ClusterShadow) -> int:
-    """Raises BrokenInvariant. Returns how much there was to look at, in entries."""
-    nodes = [record.nodes[name] for name in sorted(record.nodes)]
-    for seen in nodes:
-        if seen.up and (seen.host.core is not seen.core or seen.host.up != seen.up):
-            broken("form", seen, "has begun or ended a life that nobody was told of")
-        if len(seen.disk) != len(seen.entries) + 1:
-            broken("form", seen, f"has {len(seen.entries)} entries on disk and {len(seen.disk) - 1} digests")
-    logs = {seen.id: entries_of(record, seen) for seen in nodes if seen.up}
-    election_safety(record, nodes)
-    log_matching(nodes, logs)
-    state_machine_safety(record, nodes, logs)
-    leader_completeness(record, nodes, logs)
-    durability(record, nodes)
-    leaders_know(nodes, logs)
-    memberships(nodes, logs)
-    same_state(record, nodes)
-    return sum(map(len, logs.values())) + sum(len(seen.entries) for seen in nodes)
+LogsByNode = dict[str, list[Entry]]
 
 
-def entries_of(record: ClusterShadow, seen: NodeShadow) -> list[Entry]:
-    """The whole log of a node that is up: what its snapshot stands for is what was committed."""
-    log = seen.core.log
-    return [*record.entries[1 : log.base + 1], *log.entries_from(log.base + 1)]
+def check_whole_cluster(cluster: ClusterShadow) -> int:
+    """Runs all checks, and returns the number of entries that they examined. Raises InvariantViolation."""
+    nodes = [cluster.nodes[node_id] for node_id in sorted(cluster.nodes)]
+    for node in nodes:
+        if node.up and (node.host.core is not node.core or node.host.up != node.up):
+            raise_violation("form", node, "has started or died without being reported to the checker")
+        entry_count, digest_count = len(node.disk_entries), len(node.disk_digests) - 1
+        if entry_count != digest_count:
+            raise_violation("form", node, f"has {entry_count} entries on disk and {digest_count} digests")
+    running_nodes = [node for node in nodes if node.up]
+    leaders = [node for node in running_nodes if node.core.role == LEADER]
+    logs = {node.id: cluster.full_log_entries(node) for node in running_nodes}
+    _check_election_safety(cluster, leaders)
+    _check_log_matching(nodes, logs)
+    _check_state_machine_safety(cluster, running_nodes, logs)
+    _check_leader_completeness(cluster, leaders, logs)
+    _check_commits_are_durable(cluster, nodes)
+    _check_follower_progress(cluster, leaders, logs)
+    _check_configuration_sequences(running_nodes, logs)
+    _check_applied_states(cluster, running_nodes)
+    return sum(map(len, logs.values())) + sum(len(node.disk_entries) for node in nodes)
 
 
-def election_safety(record: ClusterShadow, nodes: list[NodeShadow]) -> None:
-    """At most one leader in a term, among those that lead now."""
-    for seen in nodes:
-        if seen.up and seen.core.role == LEADER and record.leaders.get(seen.core.term) != seen.id:
-            known = record.leaders.get(seen.core.term, "nobody")
-            broken("election-safety", seen, f"leads term {seen.core.term}, which {known} is known to lead")
+def _check_election_safety(cluster: ClusterShadow, leaders: list[NodeShadow]) -> None:
+    for leader in leaders:
+        term = leader.core.term
+        if cluster.leaders.get(term) != leader.id:
+            elected = cluster.leaders.get(term, "nobody")
+            raise_violation("election-safety", leader, f"leads term {term}, which {elected} is known to lead")
 
 
-def log_matching(nodes: list[NodeShadow], logs: dict[str, list[Entry]]) -> None:
-    """If two logs, in memory or on disk, have an entry of the same index and term, all before it is the same."""
-    places: dict[tuple[int, int], tuple[Entry, int]] = {}  # (index, term): the entry, and the term of the one before it
-    every = [(seen, log) for seen in nodes for log in (logs.get(seen.id, []), seen.entries)]
-    judged: list[list[Entry]] = []
-    for seen, log in sorted(every, key=lambda each: -len(each[1])):
-        if any(log == other[: len(log)] for other in judged):
-            continue  # the beginning of one that was looked at
-        judged.append(log)
-        before = 0
+def _check_log_matching(nodes: list[NodeShadow], logs: LogsByNode) -> None:
+    """Checks that two logs, in memory or on disk, are equal up to any entry that has the same index and term."""
+    # Maps each (index, term) to the entry there and the term of the preceding entry. By induction on the index, equal
+    # pairs at every position imply equal logs.
+    entries_by_position: dict[tuple[int, int], tuple[Entry, int]] = {}
+    all_logs = [(node, log) for node in nodes for log in (logs.get(node.id, []), node.disk_entries)]
+    checked_logs: list[list[Entry]] = []
+    for node, log in sorted(all_logs, key=lambda node_and_log: -len(node_and_log[1])):
+        if any(log == longer_log[: len(log)] for longer_log in checked_logs):
+            continue  # A prefix of a log that was already checked cannot contain anything new.
+        checked_logs.append(log)
+        previous_term = 0
         for index, entry in enumerate(log, 1):
-            term, found = entry.term, (entry, before)
-            if places.setdefault((index, term), found) != found:
-                broken("log-matching", seen, f"has another entry {index} of term {term}, or before it, than others")
-            if term < before:
-                broken("form", seen, f"has an entry of term {term} at index {index} behind one of term {before}")
-            before = term
+            term = entry.term
+            linked_entry = (entry, previous_term)
+            if entries_by_position.setdefault((index, term), linked_entry) != linked_entry:
+                message = f"differs from another log at or before index {index} of term {term}"
+                raise_violation("log-matching", node, message)
+            if term < previous_term:
+                message = f"has an entry of term {term} at index {index} after one of term {previous_term}"
+                raise_violation("form", node, message)
+            previous_term = term
 
 
-def state_machine_safety(record: ClusterShadow, nodes: list[NodeShadow], logs: dict[str, list[Entry]]) -> None:
-    """Every node has committed what was committed."""
-    for seen in nodes:
-        if seen.up:
-            commit = seen.core.commit
-            if logs[seen.id][:commit] != record.entries[1 : commit + 1]:
-                broken("state-machine-safety", seen, f"has committed something else up to index {commit}")
+def _check_state_machine_safety(cluster: ClusterShadow, running_nodes: list[NodeShadow], logs: LogsByNode) -> None:
+    """Checks that all nodes have committed the same entries."""
+    for node in running_nodes:
+        commit = node.core.commit
+        if logs[node.id][:commit] != cluster.entries[1 : commit + 1]:
+            raise_violation("state-machine-safety", node, f"has committed different entries up to index {commit}")
 
 
-def leader_completeness(record: ClusterShadow, nodes: list[NodeShadow], logs: dict[str, list[Entry]]) -> None:
-    """A leader has all entries up to the last one that was committed in its own term or an earlier one."""
-    for seen in nodes:
-        if seen.up and seen.core.role == LEADER:
-            index = record.commit
-            while record.committed_in[index] > seen.core.term:
-                index -= 1
-            first = first_difference(logs[seen.id], record.entries[1 : index + 1])
-            if first <= index:
-                broken("leader-completeness", seen, f"leads term {seen.core.term} without committed index {first}")
+def _check_leader_completeness(cluster: ClusterShadow, leaders: list[NodeShadow], logs: LogsByNode) -> None:
+    """Checks that each leader has all entries that were committed in its own term or an earlier one."""
+    for leader in leaders:
+        term = leader.core.term
+        required_index = cluster.commit
+        while cluster.commit_terms[required_index] > term:
+            required_index -= 1
+        missing_index = _find_first_mismatch(logs[leader.id], cluster.entries[1 : required_index + 1])
+        if missing_index <= required_index:
+            raise_violation("leader-completeness", leader, f"leads term {term} without committed index {missing_index}")
 
 
-def first_difference(own: list[Entry], right: list[Entry]) -> int:
-    """The first index at which a log is not as it should be; one behind the end if it is all there."""
-    if own[: len(right)] == right:
-        return len(right) + 1
-    pairs = enumerate(zip(own, right, strict=False), 1)
-    return next((index for index, (one, other) in pairs if one != other), len(own) + 1)
+def _find_first_mismatch(log: list[Entry], expected: list[Entry]) -> int:
+    """Returns the first log index at which `log` lacks the expected entry, or `len(expected) + 1` if it has all."""
+    if log[: len(expected)] == expected:
+        return len(expected) + 1
+    for index, (entry, expected_entry) in enumerate(zip(log, expected, strict=False), 1):
+        if entry != expected_entry:
+            return index
+    return len(log) + 1
 
 
-def leaders_know(nodes: list[NodeShadow], logs: dict[str, list[Entry]]) -> None:
-    """What a leader takes for acknowledged is on that disk, unless that is in a later term by now; it goes on behind it."""
-    disks = {seen.id: seen for seen in nodes}
-    for seen in nodes:
-        if not seen.up or seen.core.role != LEADER:
-            continue
-        for peer, progress in seen.core.progress.items():
-            other, match = disks.get(peer), progress.match
-            known = other is not None and other.disk_term <= seen.core.term
-            if other is not None and known and other.entries[:match] != logs[seen.id][:match]:
-                broken(
-                    "match-is-true", seen, f"takes its log up to {match} for acknowledged by {peer}, whose disk differs"
-                )
+def _check_follower_progress(cluster: ClusterShadow, leaders: list[NodeShadow], logs: LogsByNode) -> None:
+    """Checks each leader's matchIndex and nextIndex against its followers' disks.
+
+    A follower whose disk is in a later term is exempt, because a newer leader may have overwritten its log.
+    """
+    for leader in leaders:
+        for peer, progress in leader.core.progress.items():
+            follower, match = cluster.nodes.get(peer), progress.match
+            if (
+                follower is not None
+                and follower.disk_term <= leader.core.term
+                and follower.disk_entries[:match] != logs[leader.id][:match]
+            ):
+                message = f"believes that {peer} has its log up to index {match}, but the disk of {peer} differs"
+                raise_violation("match-is-true", leader, message)
             if progress.next <= match:
-                broken(
-                    "match-is-true", seen, f"would send {peer} index {progress.next} next, which has {match} already"
-                )
+                message = f"would send index {progress.next} next to {peer}, which already has index {match}"
+                raise_violation("match-is-true", leader, message)
 
 
-def durability(record: ClusterShadow, nodes: list[NodeShadow]) -> None:
-    """Each committed entry is on a majority of disks, those of crashed nodes included."""
-    if not record.commit_groups:
+def _check_commits_are_durable(cluster: ClusterShadow, nodes: list[NodeShadow]) -> None:
+    """Checks that each committed entry is on a majority of disks, including the disks of crashed nodes."""
+    if not cluster.commit_groups:
         return
-    # Up to where each disk has what was committed.
-    has = {seen.id: first_difference(seen.entries, record.entries[1:]) - 1 for seen in nodes}
-    held = agreed(record.commit_groups, has)
-    if held < record.commit:
-        broken(
-            "promise-kept", nodes[0], f"and the others have committed {record.commit}; a majority of disks has {held}"
-        )
+    committed_entries = cluster.entries[1:]
+    stored_indexes = {node.id: _find_first_mismatch(node.disk_entries, committed_entries) - 1 for node in nodes}
+    durable_index = quorum_value(cluster.commit_groups, stored_indexes)
+    if durable_index < cluster.commit:
+        message = f"and the others have committed {cluster.commit}; a majority of disks has {durable_index}"
+        raise_violation("promise-kept", nodes[0], message)
 
 
-def memberships(nodes: list[NodeShadow], logs: dict[str, list[Entry]]) -> None:
-    """In force is the last configuration of a log; along a log they follow one another as joint consensus has it."""
-    for seen in nodes:
-        if not seen.up:
-            continue
-        index, last = seen.core.configurations[0]
-        for entry in logs[seen.id][index:]:
+def _check_configuration_sequences(running_nodes: list[NodeShadow], logs: LogsByNode) -> None:
+    """Checks that the configurations in each log follow joint consensus, and that each node uses its last one."""
+    for node in running_nodes:
+        start_index, latest = node.core.configurations[0]
+        for entry in logs[node.id][start_index:]:
             if isinstance(entry.command, Configuration):
-                if why := misplaced(last, entry.command):
-                    broken("joint-consensus", seen, f"has a configuration in its log that {why}")
-                last = entry.command
-        if seen.core.configuration != last:
-            broken("configuration-in-force", seen, f"goes by {seen.core.configuration}; the last one it has is {last}")
+                if error := find_joint_consensus_error(latest, entry.command):
+                    raise_violation("joint-consensus", node, f"has a configuration in its log that {error}")
+                latest = entry.command
+        if node.core.configuration != latest:
+            message = f"uses {node.core.configuration}; the last one in its log is {latest}"
+            raise_violation("configuration-in-force", node, message)
 
 
-def misplaced(before: Configuration, after: Configuration) -> str:
-    """What is wrong with a configuration that follows another one in a log; "" if nothing is (thesis 4.3)."""
-    if before.old:
-        return "" if (after.voters, after.old) == (before.voters, ()) else "does not complete the joint one before it"
-    if after.old:
-        return "" if after.old == before.voters else "joins other voters than those before it"
-    same = set(after.voters) == set(before.voters) or not before.voters
-    return "" if same else "changes the voters without a joint one before it"
+def find_joint_consensus_error(previous: Configuration, following: Configuration) -> str | None:
+    """Returns why one configuration must not follow another in a log (thesis 4.3), or None if it may."""
+    if previous.old:
+        if (following.voters, following.old) != (previous.voters, ()):
+            return "does not complete the joint one before it"
+    elif following.old:
+        if following.old != previous.voters:
+            return "has other old voters than the one before it"
+    elif previous.voters and set(following.voters) != set(previous.voters):
+        return "changes the voters without a joint one before it"
+    return None
 
 
-def same_state(record: ClusterShadow, nodes: list[NodeShadow]) -> None:
-    """The state of each node is what a right machine makes of the entries that it has applied, all of it."""
-    state, at = State(), 0
-    for seen in sorted((seen for seen in nodes if seen.up), key=lambda seen: seen.core.applied):
-        core = seen.core
-        for index in range(at + 1, core.applied + 1):
-            apply(KEY_VALUE, state, record.entries[index], index, core.limits.sessions)
-        at = core.applied
-        if content(core.state) != content(state):
-            broken("same-state", seen, f"has applied up to {at} and differs from a right machine")
+def _check_applied_states(cluster: ClusterShadow, running_nodes: list[NodeShadow]) -> None:
+    """Checks that each node's whole state equals that of a correct state machine after the same entries."""
+    reference_state = State()
+    reference_index = 0
+    for node in sorted(running_nodes, key=lambda node: node.core.applied):
+        core = node.core
+        for index in range(reference_index + 1, core.applied + 1):
+            apply(KEY_VALUE, reference_state, cluster.entries[index], index, core.limits.sessions)
+        reference_index = core.applied
+        if encode_state(core.state) != encode_state(reference_state):
+            message = f"has applied up to {reference_index} and differs from a correct state machine"
+            raise_violation("same-state", node, message)

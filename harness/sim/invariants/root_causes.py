@@ -1,7 +1,7 @@
-"""Explains why an invariant broke, as far as the moment shows it: what the node probably counted or forgot.
+"""Guesses the mistake behind an invariant violation, from the cluster's state at the moment of the violation.
 
-Each function returns a cause: a name, by which failures of one cause are told from those of another, and words, with which a reader finds
-the line of code sooner. They decide nothing.
+Each function returns a `Cause`. Its name separates failures with different root causes, and its explanation helps a
+reader to find the faulty code. No cause affects whether a run fails.
 """
 
 from __future__ import annotations
@@ -11,205 +11,228 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec import msgpack
 
 from splitbrain.harness.sim.invariants.shadow_state import (
-    UNEXPLAINED,
+    UNKNOWN_CAUSE,
     Cause,
     ClusterShadow,
-    Groups,
     NodeShadow,
-    Print,
-    content,
-    groups_of,
+    StateFingerprint,
+    VoterGroups,
+    encode_state,
     is_quorum,
+    voter_groups,
 )
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.raftnode.messages import AppendEntries, Arrived, Configuration, Event
 from splitbrain.raftnode.replica import LEADER
 from splitbrain.raftnode.storage import is_segment
 
-REPEATED = Cause("repeated-request", "the request came a second time")
-LEFT_OUT = Cause("entry-left-out", "an entry was left out")
+REPEATED_REQUEST = Cause("repeated-request", "the request came a second time")
+SKIPPED_ENTRY = Cause("entry-left-out", "an entry was left out")
 APPLIED_AGAIN = Cause("applied-again", "it has applied some entries once more")
-ONE_HALF = Cause("one-half", "a majority of one half of the joint configuration")
-HIGHER_TERM = Cause("ignores-higher-term", "it must adopt a higher term")
-OWN_TERM = Cause("earlier-term", "only entries of its own term count so")
-STATE_PART_DESCRIPTIONS = {"key": "keys", "client": "what it must know of its clients' last requests"}
-MOST_TRIED = 6  # entries of one step
+ONE_HALF_OF_JOINT = Cause("one-half", "a majority of one half of the joint configuration")
+IGNORED_HIGHER_TERM = Cause("ignores-higher-term", "it must adopt a higher term")
+COUNTED_EARLIER_TERM = Cause("earlier-term", "only entries of its own term may be committed by counting replicas")
+STATE_PART_DESCRIPTIONS = {"key": "keys", "client": "client sessions"}
+# The search for a wrong order of application replays the whole log for each guess, so it is limited to short steps.
+MAX_REPLAYED_STEP_ENTRIES = 6
+MAX_LISTED_STATE_PARTS = 3
+
+StateParts = dict[tuple[str, str], object]
+"""The parts of a state machine are its values by ("key", key) and its sessions by ("client", session name)."""
 
 
-def of_copies(seen: NodeShadow, holders: Sequence[str], *configurations: Configuration) -> Cause:
-    """Why a leader may take these copies for a quorum; `configurations`: those that it may have gone by."""
-    options = [groups_of(configuration) for configuration in configurations]
-    if any(any(seen.id not in group for group in groups) and _enough(groups, holders, [seen.id]) for groups in options):
-        return Cause("counts-itself", f"{seen.id} must not count itself, having no vote")
-    if any(one_half(groups, holders) for groups in options):
-        return ONE_HALF
-    groups = options[0]
+def explain_missing_quorum(leader: NodeShadow, holders: Sequence[str], *configurations: Configuration) -> Cause:
+    """Guesses why a leader mistook the replicas on `holders` for a quorum of one of these configurations."""
+    candidate_groups = [voter_groups(configuration) for configuration in configurations]
+    for groups in candidate_groups:
+        is_non_voter = any(leader.id not in group for group in groups)
+        if is_non_voter and _is_quorum_with_non_voters(groups, holders, [leader.id]):
+            return Cause("counts-itself", f"{leader.id} must not count itself, having no vote")
+    if any(_is_half_of_joint_quorum(groups, holders) for groups in candidate_groups):
+        return ONE_HALF_OF_JOINT
+    groups = candidate_groups[0]
     voters = sum(groups, ())
     learners = [node for node in holders if node not in voters]
-    if learners and _enough(groups, holders, learners):
+    if learners and _is_quorum_with_non_voters(groups, holders, learners):
         return Cause("counts-learners", f"{' and '.join(learners)} must not be counted, having no vote")
-    if seen.id not in holders and is_quorum(groups, [*holders, seen.id]):
-        return Cause("own-copy", f"{seen.id} counts its own copy, which is not on its disk yet")
-    one_missing = any(is_quorum(groups, [*holders, node]) for node in voters)
-    return Cause("one-too-few", "one copy too few") if one_missing else UNEXPLAINED
+    if leader.id not in holders and is_quorum(groups, [*holders, leader.id]):
+        return Cause("own-copy", f"{leader.id} counts its own copy, which is not on its disk yet")
+    if any(is_quorum(groups, [*holders, node]) for node in voters):
+        return Cause("one-too-few", "one copy too few")
+    return UNKNOWN_CAUSE
 
 
-def _enough(groups: Groups, holders: Sequence[str], uncounted: Sequence[str]) -> bool:
-    """Whether it looks like a majority to somebody who counts these nodes, which have no vote."""
-    return all(2 * len({*group, *uncounted} & {*holders, *uncounted}) > len(group) for group in groups)
+def _is_quorum_with_non_voters(groups: VoterGroups, holders: Sequence[str], non_voters: Sequence[str]) -> bool:
+    """Returns whether `holders` would look like a quorum to a leader that wrongly counts these non-voters."""
+    return all(2 * len({*group, *non_voters} & {*holders, *non_voters}) > len(group) for group in groups)
 
 
-def of_votes(seen: NodeShadow, groups: Groups, granted: Sequence[str], earlier: Iterable[str]) -> Cause:
-    """Why a node may take these votes, or pre-votes, for a majority; `earlier`: who has given one that does not count any more."""
-    if one_half(groups, granted):
-        return ONE_HALF
-    if seen.repeated:
-        return Cause("repeated-vote", "one that comes twice counts once")
-    if is_quorum(groups, [*granted, *earlier]):
-        return Cause("earlier-round", "those of an earlier round do not count")
-    return Cause("too-few", "too few for a majority")
-
-
-def one_half(groups: Groups, nodes: Sequence[str]) -> bool:
-    """Whether only one of the two majorities is there that a joint configuration takes."""
+def _is_half_of_joint_quorum(groups: VoterGroups, nodes: Sequence[str]) -> bool:
+    """Returns whether the configuration is joint and these nodes include a majority of one of its two groups."""
     return len(groups) > 1 and any(is_quorum((group,), nodes) for group in groups)
 
 
-def of_damage(unsynced: Mapping[str, int]) -> Cause:
-    """Why a power cut may leave more than a torn end of a log: `unsynced` writes to each file were lost, or not, one by one."""
-    most = max((count for name, count in unsynced.items() if is_segment(name)), default=0)
-    if most < 2:
-        return UNEXPLAINED
-    words = f"its power went while {most} writes to its log waited for a sync, and each needs its own before the next"
-    return Cause("unsynced-writes", words)
+def explain_missing_votes(
+    candidate: NodeShadow, groups: VoterGroups, voters: Sequence[str], earlier_voters: Iterable[str]
+) -> Cause:
+    """Guesses why a candidate mistook these votes or pre-votes for a majority."""
+    if _is_half_of_joint_quorum(groups, voters):
+        return ONE_HALF_OF_JOINT
+    if candidate.has_duplicate_grant:
+        return Cause("repeated-vote", "a vote that comes twice counts once")
+    if is_quorum(groups, [*voters, *earlier_voters]):
+        return Cause("earlier-round", "votes of an earlier round do not count")
+    return Cause("too-few", "too few for a majority")
 
 
-def of_acknowledgement(seen: NodeShadow, index: int) -> Cause:
-    """Why a node may acknowledge what its disk does not have."""
-    if index > seen.last:
-        words = f"its log ends at {seen.last}, and it must refuse what does not go on from there"
-        return Cause("gap", words)
+def explain_corrupt_log(unsynced_appends: Mapping[str, int]) -> Cause:
+    """Guesses why a power cut damaged more than the last record of a log, from the unsynced appends of each file."""
+    append_count = max((count for name, count in unsynced_appends.items() if is_segment(name)), default=0)
+    if append_count < 2:
+        return UNKNOWN_CAUSE
+    explanation = f"it lost power with {append_count} unsynced writes in its log, but must sync after each write"
+    return Cause("unsynced-writes", explanation)
+
+
+def explain_early_acknowledgement(follower: NodeShadow, index: int) -> Cause:
+    """Guesses why a follower acknowledged an index that is not on its disk."""
+    if index > follower.last_index:
+        return Cause("gap", f"its log ends at {follower.last_index}, and it must reject entries that leave a gap")
     return Cause("in-memory", "it has the rest in memory only")
 
 
-def of_vote(seen: NodeShadow) -> Cause:
-    """Why a vote may leave before it is on the disk."""
-    if seen.core.issued > seen.number:
+def explain_early_vote(voter: NodeShadow) -> Cause:
+    """Guesses why a node sent a vote that is not on its disk."""
+    if voter.core.issued > voter.durable_persist:
         return Cause("being-written", "it is still being written")
     return Cause("not-written", "nothing is being written")
 
 
-def of_read(record: ClusterShadow, seen: NodeShadow) -> Cause:
-    """Why a node may answer a read by too old a state."""
-    core = seen.core
-    leader = record.nodes.get(core.leader, seen).core
-    if record.newest > core.term:
-        asks = core.role == LEADER and not core.limits.lease_drift
-        unheard = f", and no majority has confirmed {seen.id} since the read came" if asks else ""
-        return Cause("deposed", f"{record.leaders[record.newest]} leads already{unheard}")
+def explain_stale_read(cluster: ClusterShadow, node: NodeShadow) -> Cause:
+    """Guesses why a node answered a read from a stale state."""
+    core = node.core
+    if cluster.newest_leader_term > core.term:
+        explanation = f"{cluster.leaders[cluster.newest_leader_term]} leads already"
+        if core.role == LEADER and not core.limits.lease_drift:
+            explanation += f", and no majority has confirmed {node.id} since the read came"
+        return Cause("deposed", explanation)
+    leader = cluster.nodes.get(core.leader, node).core
     if leader.log.term_at(leader.commit) != leader.term:
-        words = f"{leader.id} leads, and must commit an entry of its own term before it answers reads"
-        return Cause("new-leader", words)
+        explanation = f"{leader.id} leads, and must commit an entry of its own term before it answers reads"
+        return Cause("new-leader", explanation)
     if core.role != LEADER:
-        return Cause("not-applied", f"as a {core.role} it must wait until it has applied that")
-    return UNEXPLAINED
+        return Cause("not-applied", f"as a {core.role} it must wait until it has applied that index")
+    return UNKNOWN_CAUSE
 
 
-def of_older(event: Event, term: int) -> Cause:
-    """Which messages of an earlier term a node obeys."""
-    messages = event.messages if type(event) is Arrived else ()
-    kinds = sorted({type(message).__name__ for message in messages if message.term < term})
-    return Cause("obeys-earlier", f"it must ignore {' and '.join(kinds)} of an earlier term") if kinds else UNEXPLAINED
+def explain_obeyed_stale_message(event: Arrived, term: int) -> Cause:
+    """Names the types of the messages from before `term` that a node may have acted on."""
+    message_types = sorted({type(message).__name__ for message in event.messages if message.term < term})
+    if not message_types:
+        return UNKNOWN_CAUSE
+    return Cause("obeys-earlier", f"it must ignore {' and '.join(message_types)} of an earlier term")
 
 
-def of_configuration(seen: NodeShadow) -> Cause:
-    """Why a node may go by another configuration than the last one of its log."""
-    in_force = seen.core.configuration
-    if any(configuration == in_force for _, configuration in seen.configurations):
+def explain_wrong_configuration(node: NodeShadow) -> Cause:
+    """Guesses why a node does not use the last configuration in its log."""
+    used = node.core.configuration
+    if any(configuration == used for _, configuration in node.configurations):
         return Cause("waits-for-commit", "the last one counts, committed or not")
-    if in_force == seen.was_configured[1]:
+    if used == node.configuration_before_step[1]:
         return Cause("removed", "it is no longer in the log")
     return Cause("of-snapshot", "its snapshot has another one")
 
 
-def of_commit(event: Event, index: int) -> Cause:
-    """Why a follower may commit another log than its leader's."""
-    messages = event.messages if type(event) is Arrived else ()
-    covered = max((m.prev_index + len(m.entries) for m in messages if type(m) is AppendEntries), default=0)
-    if not 0 < covered < index:
-        return UNEXPLAINED
-    return Cause("not-compared", f"its leader has compared the logs up to {covered} only, and no more may be committed")
+def explain_wrong_commit(event: Event, index: int) -> Cause:
+    """Guesses why a follower committed entries that differ from its leader's."""
+    if type(event) is not Arrived:
+        return UNKNOWN_CAUSE
+    appends = [message for message in event.messages if type(message) is AppendEntries]
+    matched_index = max((message.prev_index + len(message.entries) for message in appends), default=0)
+    if not 0 < matched_index < index:
+        return UNKNOWN_CAUSE
+    explanation = f"its leader has compared the logs up to {matched_index} only, and no more may be committed"
+    return Cause("not-compared", explanation)
 
 
-def of_election(seen: NodeShadow, index: int) -> Cause:
-    """Why a node may have been elected although it lacks what is committed."""
-    if seen.last >= index:
-        return Cause("older-log", f"its log is longer, and older (term {seen.core.log.term_at(seen.last - 1)})")
+def explain_incomplete_leader(leader: NodeShadow, committed_index: int) -> Cause:
+    """Guesses why a node was elected although it lacks committed entries."""
+    if leader.last_index >= committed_index:
+        last_term = leader.core.log.term_at(leader.last_index - 1)
+        return Cause("older-log", f"its log is longer, and older (term {last_term})")
     return Cause("shorter-log", "its log is shorter")
 
 
-def of_applied(record: ClusterShadow, seen: NodeShadow, before: int, has: Print) -> Cause:
-    """What a node has done with the entries behind `before`: the one mistake that leads to its state, or else what differs in it."""
-    index, state = seen.core.applied, content(seen.core.state)
-    new = range(before + 1, index + 1)
-    if len(new) <= MOST_TRIED:
+def explain_wrong_applied_state(
+    cluster: ClusterShadow, node: NodeShadow, previous_applied: int, fingerprint: StateFingerprint
+) -> Cause:
+    """Finds a single mistake in applying this step's entries that yields the node's state, or names what differs."""
+    applied = node.core.applied
+    new_indexes = range(previous_applied + 1, applied + 1)
+    if len(new_indexes) <= MAX_REPLAYED_STEP_ENTRIES:
+        node_state = encode_state(node.core.state)
 
-        def leads_there(*order: int) -> bool:
-            return record.content_of([*range(1, before + 1), *order], seen.core.limits.sessions) == state
+        def yields_node_state(*indexes: int) -> bool:
+            all_indexes = [*range(1, previous_applied + 1), *indexes]
+            return cluster.replay_entries(all_indexes, node.core.limits.sessions) == node_state
 
-        if len(new) > 1 and leads_there(*reversed(new)):
-            return Cause("another-order", "it has applied entries in another order than the log has them")
-        if any(leads_there(*(each for each in new if each != one)) for one in new):
-            return LEFT_OUT
-        if any(leads_there(*range(before + 1, one + 1), *range(one, index + 1)) for one in new):
-            return Cause("applied-twice", "it has applied an entry twice")
-    return _of_prints(has, record.prints[index])
+        if len(new_indexes) > 1 and yields_node_state(*reversed(new_indexes)):
+            return Cause("another-order", "it has applied entries out of log order")
+        for skipped in new_indexes:
+            if yields_node_state(*(index for index in new_indexes if index != skipped)):
+                return SKIPPED_ENTRY
+        for repeated in new_indexes:
+            if yields_node_state(*range(previous_applied + 1, repeated + 1), *range(repeated, applied + 1)):
+                return Cause("applied-twice", "it has applied an entry twice")
+    return _explain_fingerprint_mismatch(fingerprint, cluster.reference_fingerprints[applied])
 
 
-def _of_prints(has: Print, right: Print) -> Cause:
-    """What went wrong with the last entry, as far as the fingerprints of two states show it."""
-    (_, sessions, value, sequence), (_, right_sessions, right_value, right_sequence) = has, right
-    if sessions != right_sessions:
+def _explain_fingerprint_mismatch(actual: StateFingerprint, expected: StateFingerprint) -> Cause:
+    _, session_count, value, sequence = actual
+    _, expected_session_count, expected_value, expected_sequence = expected
+    if session_count != expected_session_count:
         return Cause("other-sessions", "other clients have sessions")
-    if sequence != right_sequence:
-        return LEFT_OUT
-    if value != right_value:
-        return Cause("another-value", f"the same entries gave {value!r} instead of {right_value!r}")
+    if sequence != expected_sequence:
+        return SKIPPED_ENTRY
+    if value != expected_value:
+        return Cause("another-value", f"the same entries gave {value!r} instead of {expected_value!r}")
     return Cause("other-keys", "the same entries left other keys")
 
 
-def of_restored(record: ClusterShadow, seen: NodeShadow) -> Cause:
-    """In what a state that comes from a snapshot differs from the right one."""
-    index, sessions = seen.core.applied, seen.core.limits.sessions
-    mine, theirs = _parts(content(seen.core.state)), _parts(record.content_at(index, sessions))
-    lacks, added = theirs.keys() - mine.keys(), mine.keys() - theirs.keys()
-    changed = {name for name in mine.keys() & theirs.keys() if mine[name] != theirs[name]}
-    if not (lacks or added or changed):
-        return Cause("order-of-sessions", "in the order of its sessions")
-    if lacks and not added and not changed:
-        kinds = sorted({kind for kind, _ in lacks})
-        return Cause(
-            "lacks-" + "-and-".join(kinds), f"it lacks {' and '.join(STATE_PART_DESCRIPTIONS[kind] for kind in kinds)}"
-        )
-    if not lacks and not changed:
-        names = join_with_and([f"{kind} {name}" for kind, name in sorted(added)[:3]])
-        more = " and more" if len(added) > 3 else ""
-        return Cause("keeps-more", f"it has kept what the snapshot does not have ({names}{more})")
-    if mine == _parts(record.content_at(seen.snapshot, sessions)):
+def explain_wrong_restored_state(cluster: ClusterShadow, node: NodeShadow) -> Cause:
+    """Describes how a state that was restored from a snapshot differs from the correct state."""
+    index, max_sessions = node.core.applied, node.core.limits.sessions
+    actual = _decode_state_parts(encode_state(node.core.state))
+    expected = _decode_state_parts(cluster.encode_state_at(index, max_sessions))
+    missing = expected.keys() - actual.keys()
+    extra = actual.keys() - expected.keys()
+    changed = {part for part in actual.keys() & expected.keys() if actual[part] != expected[part]}
+    if not (missing or extra or changed):
+        return Cause("order-of-sessions", "its sessions are in the wrong order")
+    if missing and not extra and not changed:
+        kinds = sorted({kind for kind, _ in missing})
+        missing_text = " and ".join(STATE_PART_DESCRIPTIONS[kind] for kind in kinds)
+        return Cause("lacks-" + "-and-".join(kinds), f"it lacks {missing_text}")
+    if not missing and not changed:
+        examples = join_with_and([f"{kind} {name}" for kind, name in sorted(extra)[:MAX_LISTED_STATE_PARTS]])
+        if len(extra) > MAX_LISTED_STATE_PARTS:
+            examples += " and more"
+        return Cause("keeps-more", f"it has kept what the snapshot does not have ({examples})")
+    if actual == _decode_state_parts(cluster.encode_state_at(node.snapshot_index, max_sessions)):
         return APPLIED_AGAIN
-    others = {each.snapshot for each in record.nodes.values()} - {index, 0}
-    if any(_has(record.content_at(other, sessions), mine, added | changed) for other in sorted(others)):
-        return Cause("another-snapshot", "parts of it are of another snapshot")
-    return Cause("another-state", "parts of it are of another state") if lacks else APPLIED_AGAIN
+    other_snapshot_indexes = {other.snapshot_index for other in cluster.nodes.values()} - {index, 0}
+    for other_index in sorted(other_snapshot_indexes):
+        other_parts = _decode_state_parts(cluster.encode_state_at(other_index, max_sessions))
+        if all(part in other_parts and other_parts[part] == actual[part] for part in extra | changed):
+            return Cause("another-snapshot", "parts of it come from another snapshot")
+    if missing:
+        return Cause("another-state", "parts of it come from another state")
+    return APPLIED_AGAIN
 
 
-def _parts(state: bytes) -> dict[tuple[str, str], object]:
-    """Keys and sessions of a state, as `content` in `shadow_state.py` has them."""
-    data, sessions = msgpack.decode(state)
-    return {**{("key", key): value for key, value in data}, **{("client", name): rest for name, *rest in sessions}}
-
-
-def _has(state: bytes, parts: Mapping[tuple[str, str], object], names: Iterable[tuple[str, str]]) -> bool:
-    """Whether these parts are as they are in that state."""
-    known = _parts(state)
-    return all(name in known and known[name] == parts[name] for name in names)
+def _decode_state_parts(encoded_state: bytes) -> StateParts:
+    """Splits the result of `encode_state` into its keys and sessions."""
+    data, sessions = msgpack.decode(encoded_state)
+    parts: StateParts = {("key", key): value for key, value in data}
+    parts.update({("client", name): session for name, *session in sessions})
+    return parts

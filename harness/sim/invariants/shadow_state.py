@@ -1,7 +1,8 @@
-"""What the checks remember of each node between steps: its last state, its disk, what left it; and the global record.
+"""Holds the invariant checker's own copy of each node's state, disk and sent messages, and of all committed entries.
 
-Nothing here decides anything. Chain digests (`raftnode/log.py`) stand for whole logs: equal digests at an index mean equal
-logs up to there, so that comparing logs is comparing eight bytes.
+The checks compare each step of a node against this shadow state. A log is represented by its chained digests
+(`raftnode/log.py`): two logs with the same digest at an index are equal up to that index, so comparing them takes only
+eight bytes.
 """
 
 from __future__ import annotations
@@ -19,117 +20,137 @@ from splitbrain.raftnode.machine import KEY_VALUE, State, apply
 from splitbrain.raftnode.messages import DIGEST_BYTES, Answer, Configuration, Entry, Noop, Request
 from splitbrain.raftnode.replica import FOLLOWER, Core
 
-NO_LOG = bytes(DIGEST_BYTES)  # the digest of the empty log
-_encode = msgpack.Encoder(enc_hook=list).encode
-Groups = tuple[tuple[str, ...], ...]
+EMPTY_LOG_DIGEST = bytes(DIGEST_BYTES)
+_encode_msgpack = msgpack.Encoder(enc_hook=list).encode
+
+VoterGroups = tuple[tuple[str, ...], ...]
+"""A quorum needs a majority of each voter group. A joint configuration has two groups, and any other has one."""
+
+IndexedConfiguration = tuple[int, Configuration]
+"""An indexed configuration pairs the log index of a configuration entry with that configuration."""
+
+StateFingerprint = tuple[int, int, object, int]
+"""A fingerprint holds the key count, the session count, and the value and sequence number that an entry touched."""
 
 
 class Cause(NamedTuple):
-    """What a node probably did wrong (`explain.py`): a name that stays, and words for people."""
+    """Names the probable mistake behind a violation. `name` is stable, and `explanation` is for people."""
 
     name: str
-    words: str
+    explanation: str
 
 
-UNEXPLAINED = Cause("", "")
+UNKNOWN_CAUSE = Cause("", "")
 
 
 class InvariantViolation(Exception):
-    """Something that must always hold does not. `name` and `cause` are stable slugs, `sentence` is for people, `node` broke it."""
+    """Reports that `node` has violated an invariant. `rule` and `cause` are stable, and `message` is for people."""
 
-    def __init__(self, name: str, sentence: str, node: str, cause: str = "") -> None:
-        super().__init__(f"{name}: {sentence}")
-        self.rule, self.message, self.node, self.cause = name, sentence, node, cause
+    def __init__(self, rule: str, message: str, node: str, cause: str = "") -> None:
+        super().__init__(f"{rule}: {message}")
+        self.rule = rule
+        self.message = message
+        self.node = node
+        self.cause = cause
 
 
 class ObservedHost(Protocol):
-    """What a host shows of itself. `core` is that of its present life."""
+    """Lists the attributes of a host that the invariant checks read."""
 
     id: str
     core: Core
     up: bool
-    persisted: int  # the number of the persist up to which the host has released
+    persisted: int  # The host has sent all messages that waited for persists up to this number.
 
     @property
     def clock(self) -> SimulatedClock:
-        """The clock that its core goes by."""
+        """Returns the local clock of the node."""
 
 
 @dataclass(slots=True)
 class NodeShadow:
-    """One node, as far as it was seen."""
+    """Holds what the checker has observed of one node."""
 
     host: ObservedHost
     id: str
     core: Core
-    log: Log  # the core's
-    live: Sequence[bytes]  # the digests of that, from its base on; the log changes it in place
-    # The digest at each index from 0, as last written down.
-    chain: list[bytes] = field(default_factory=lambda: [NO_LOG])
+    log: Log
+    # This list is the core's own list of digests from the log's base on. The core changes it in place.
+    core_digests: Sequence[bytes]
+    # This list has the digest at each index from 0, as of the last persist that the core issued.
+    digests: list[bytes] = field(default_factory=lambda: [EMPTY_LOG_DIGEST])
     up: bool = True
 
-    # As it was after its last step.
-    state: tuple[object, ...] = ()  # much of what follows, in one
+    # The following fields copy the core's state after its previous step.
+    state_summary: tuple[object, ...] = ()  # One comparison with this tuple shows whether a step changed anything.
     term: int = 0
     vote: str = ""
     role: str = FOLLOWER
     leader: str = ""
     commit: int = 0
     applied: int = 0
-    last: int = 0
-    tip: bytes = NO_LOG  # the digest of the whole log
-    # The configurations in its log, each with its index, behind the one that it was begun with; and those before this step.
-    configurations: list[tuple[int, Configuration]] = field(default_factory=list)
-    was_configured: tuple[int, Configuration] = (0, Configuration())
-    origin: tuple[int, Configuration] = (0, Configuration())  # that it was begun with
-    base: int = 0  # what its log begins behind
-    snapshot: int = 0  # the last index of its newest durable snapshot
-    issued: int = 0
-    durable: int = 0
-    matches: dict[str, int] = field(default_factory=dict)  # a leader's: what it knows of its followers
+    last_index: int = 0
+    last_digest: bytes = EMPTY_LOG_DIGEST
+    # This list starts with the initial configuration, and continues with all configuration entries in the log.
+    configurations: list[IndexedConfiguration] = field(default_factory=list)
+    configuration_before_step: IndexedConfiguration = (0, Configuration())
+    initial_configuration: IndexedConfiguration = (0, Configuration())
+    log_base: int = 0
+    snapshot_index: int = 0
+    issued_persist: int = 0
+    durable_index: int = 0
+    match_indexes: dict[str, int] = field(default_factory=dict)  # Only a leader has match indexes for its followers.
 
-    # Its disk, as far as it was reported. It outlives the node.
-    disk: list[bytes] = field(default_factory=lambda: [NO_LOG])  # the digest at each index
-    entries: list[Entry] = field(default_factory=list)
+    # The following fields describe the node's disk, as far as it has reported writes as durable. They survive crashes.
+    disk_digests: list[bytes] = field(default_factory=lambda: [EMPTY_LOG_DIGEST])
+    disk_entries: list[Entry] = field(default_factory=list)
     disk_term: int = 0
     disk_vote: str = ""
-    number: int = 0  # of the last persist of this life that is durable
-    # Persists under way: number -> digests from `first` on.
-    writing: dict[int, Sequence[bytes]] = field(default_factory=dict)
-    cuts: dict[int, int] = field(default_factory=dict)  # those of them that cut the log: number -> from where on
-    since: dict[int, int] = field(default_factory=dict)  # when each of them was asked for (ns of its own clock)
 
-    # What it has promised: nothing of that may be missing after a restart.
-    spoken: int = 0  # the highest term in a message that left
-    vote_term: int = 0  # the last term in which a vote left, and for whom
-    vote_for: str = ""
-    acked: int = 0  # the log was acknowledged up to here; lower again when an order to cut came
-    votes: dict[int, str] = field(default_factory=dict)  # all votes that were durable: term -> for whom
+    # The following fields track the persists of the current process. The dicts are keyed by persist number, and hold
+    # the digests that a pending persist writes, the index at which it truncates the log, and its local start time.
+    durable_persist: int = 0
+    pending_writes: dict[int, Sequence[bytes]] = field(default_factory=dict)
+    pending_truncations: dict[int, int] = field(default_factory=dict)
+    persist_issued_ns: dict[int, int] = field(default_factory=dict)
 
-    # What others told it in this life.
-    round: int = 0  # of the pre-votes that it asked for last
-    grants: dict[str, tuple[int, int]] = field(default_factory=dict)  # pre-votes: voter -> (term, round)
-    ballots: dict[str, int] = field(default_factory=dict)  # votes: voter -> term
-    repeated: bool = False  # one of either came a second time since it stood up
+    # The following fields record what the node has told other nodes. None of it may be missing after a restart.
+    highest_sent_term: int = 0
+    sent_vote_term: int = 0
+    sent_vote_for: str = ""
+    acknowledged_index: int = 0  # This index falls again when a leader makes the node truncate its log.
+    durable_votes: dict[int, str] = field(default_factory=dict)  # Maps each term to the candidate that got the vote.
 
-    told: set[int] = field(default_factory=set)  # terms in which its leader told it to stand in the next one
-    put_off: set[int] = field(default_factory=set)  # commands that wait for the end of a transfer: tokens
+    # The following fields track the node's current candidacy.
+    pre_vote_round: int = 0
+    pre_vote_grants: dict[str, tuple[int, int]] = field(default_factory=dict)  # Maps each voter to (term, round).
+    vote_grants: dict[str, int] = field(default_factory=dict)  # Maps each voter to the term of its vote.
+    has_duplicate_grant: bool = False
+    timeout_now_terms: set[int] = field(default_factory=set)  # In these terms, the leader sent this node TimeoutNow.
 
-    # Its clients.
-    reads: dict[int, int] = field(default_factory=dict)  # token -> how much was committed anywhere when it was asked
-    asked: dict[int, tuple[Request, int, int]] = field(default_factory=dict)  # token -> request, its index, its term
+    # The following fields track client requests by their tokens.
+    parked_tokens: set[int] = field(default_factory=set)  # These commands wait for the end of a leadership transfer.
+    # Maps each linearizable read to the cluster's commit index at the time when the read arrived.
+    pending_reads: dict[int, int] = field(default_factory=dict)
+    # Maps each command to (request, log index, term). The index is 0 if the command is not in the log.
+    pending_commands: dict[int, tuple[Request, int, int]] = field(default_factory=dict)
 
     @property
     def configuration(self) -> Configuration:
-        """The one that must be in force: the last one in its log, committed or not (thesis 4.1)."""
+        """Returns the configuration that the node must use: the last one in its log, committed or not (thesis 4.1)."""
         return self.configurations[-1][1]
 
+    def record_configurations(self, first_index: int, entries: Sequence[Entry]) -> None:
+        """Updates `configurations` after the log from `first_index` on was replaced with these entries."""
+        while self.configurations[-1][0] >= first_index and len(self.configurations) > 1:
+            self.configurations.pop()
+        for index, entry in enumerate(entries, first_index):
+            if type(entry.command) is Configuration:
+                self.configurations.append((index, entry.command))
 
-Print = tuple[int, int, object, int]
 
-
-def fingerprint(state: State, entry: Entry) -> Print:
-    """What can be compared of a state at small cost: its size, and what the last entry touched."""
+def fingerprint_state(state: State, entry: Entry) -> StateFingerprint:
+    """Returns a cheap summary of the state machine just after it has applied `entry`."""
     key = getattr(entry.command, "key", None)
     value = state.data.get(key) if key is not None else None
     if isinstance(value, list | Grown):
@@ -138,64 +159,78 @@ def fingerprint(state: State, entry: Entry) -> Print:
     return len(state.data), len(state.sessions), value, session.sequence if session is not None else 0
 
 
-def content(state: State) -> bytes:
-    """All of a state, with the order of its sessions, so that 1, 1.0 and true differ."""
+def encode_state(state: State) -> bytes:
+    """Serializes a whole state machine for comparison. The order of sessions counts, and 1, 1.0 and true differ."""
     sessions = [(name, session.sequence, session.answer) for name, session in state.sessions.items()]
-    return _encode([sorted(state.data.items()), sessions])
+    return _encode_msgpack([sorted(state.data.items()), sessions])
 
 
 @dataclass(slots=True)
 class ClusterShadow:
-    """What is known of all nodes together; lists are by index, with something for index 0."""
+    """Holds what the checker has observed of the whole cluster.
+
+    All lists are indexed by log index, and have a placeholder at index 0.
+
+    Attributes:
+        leaders: The leader of each term.
+        known_digests: Every digest that any log has ever had.
+        digest_by_position: The digest that was first seen for each (index, term).
+        commit_terms: The term of the leader that committed each entry.
+        entries: The committed entries.
+        commit_groups: The voter groups whose quorum stored the last committed entry when it was committed.
+        reference_state: A correct state machine that applies the committed entries once, for all nodes.
+        reference_answers: The correct response to each committed entry.
+        reference_fingerprints: The fingerprint of the correct state after each committed entry.
+        encoded_states: A cache of the correct states at the indexes of snapshots.
+    """
 
     nodes: dict[str, NodeShadow] = field(default_factory=dict)
-    leaders: dict[int, str] = field(default_factory=dict)  # term -> who led it
-    newest: int = 0  # the highest term that had a leader
-    known: set[bytes] = field(default_factory=lambda: {NO_LOG})  # every digest that any log ever had
-    places: dict[tuple[int, int], bytes] = field(default_factory=dict)  # (index, term) -> digest
+    leaders: dict[int, str] = field(default_factory=dict)
+    newest_leader_term: int = 0
+    known_digests: set[bytes] = field(default_factory=lambda: {EMPTY_LOG_DIGEST})
+    digest_by_position: dict[tuple[int, int], bytes] = field(default_factory=dict)
 
-    committed: list[bytes] = field(default_factory=lambda: [NO_LOG])  # the digest at each committed index
-    committed_in: list[int] = field(default_factory=lambda: [0])  # the term of the leader that committed it
+    committed_digests: list[bytes] = field(default_factory=lambda: [EMPTY_LOG_DIGEST])
+    commit_terms: list[int] = field(default_factory=lambda: [0])
     entries: list[Entry] = field(default_factory=lambda: [Entry(0, Noop())])
-    commit_groups: Groups = ()  # whose majorities had the last committed entry when it was committed
+    commit_groups: VoterGroups = ()
 
-    # What a right machine makes of the committed entries, once for all nodes.
-    state: State = field(default_factory=State)
-    answers: list[Answer] = field(default_factory=lambda: [Answer("ok")])
-    contents: dict[int, bytes] = field(default_factory=dict)  # index -> the state there, where a snapshot was installed
-    prints: list[Print] = field(default_factory=lambda: [(0, 0, None, 0)])
+    reference_state: State = field(default_factory=State)
+    reference_answers: list[Answer] = field(default_factory=lambda: [Answer("ok")])
+    reference_fingerprints: list[StateFingerprint] = field(default_factory=lambda: [(0, 0, None, 0)])
+    encoded_states: dict[int, bytes] = field(default_factory=dict)
 
     @property
     def commit(self) -> int:
-        """The highest index that is committed anywhere."""
-        return len(self.committed) - 1
+        """Returns the highest index that any node has committed."""
+        return len(self.committed_digests) - 1
 
-    def grow(self, seen: NodeShadow) -> None:
-        """A leader commits more than anybody before: its log up to there is what everybody must commit and apply."""
-        core, log = seen.core, seen.core.log
-        for index in range(len(self.committed), core.commit + 1):
-            entry = log.entry(index)
-            self.committed.append(seen.chain[index])
-            self.committed_in.append(core.term)
+    def record_new_commits(self, leader: NodeShadow) -> None:
+        """Adds the entries that this leader is the first to commit. All nodes must commit and apply the same ones."""
+        core = leader.core
+        for index in range(len(self.committed_digests), core.commit + 1):
+            entry = core.log.entry(index)
+            self.committed_digests.append(leader.digests[index])
+            self.commit_terms.append(core.term)
             self.entries.append(entry)
-            self.answers.append(apply(KEY_VALUE, self.state, entry, index, core.limits.sessions))
-            self.prints.append(fingerprint(self.state, entry))
+            self.reference_answers.append(apply(KEY_VALUE, self.reference_state, entry, index, core.limits.sessions))
+            self.reference_fingerprints.append(fingerprint_state(self.reference_state, entry))
 
-    def content_at(self, index: int, most_sessions: int) -> bytes:
-        """The state that a right machine has after the entry at `index`."""
-        if index not in self.contents:
-            self.contents[index] = self.content_of(range(1, index + 1), most_sessions)
-        return self.contents[index]
+    def encode_state_at(self, index: int, max_sessions: int) -> bytes:
+        """Returns the encoded state of a correct state machine after the committed entry at `index`."""
+        if index not in self.encoded_states:
+            self.encoded_states[index] = self.replay_entries(range(1, index + 1), max_sessions)
+        return self.encoded_states[index]
 
-    def content_of(self, order: Iterable[int], most_sessions: int) -> bytes:
-        """The state that a right machine comes to by these committed entries, in this order."""
+    def replay_entries(self, indexes: Iterable[int], max_sessions: int) -> bytes:
+        """Applies these committed entries to an empty state machine in the given order, and returns its encoding."""
         state = State()
-        for index in order:
-            apply(KEY_VALUE, state, self.entries[index], index, most_sessions)
-        return content(state)
+        for index in indexes:
+            apply(KEY_VALUE, state, self.entries[index], index, max_sessions)
+        return encode_state(state)
 
-    def is_repeat(self, index: int) -> bool:
-        """Whether the committed entry at `index` is a request that was committed before."""
+    def is_retried_request(self, index: int) -> bool:
+        """Returns whether the committed entry at `index` repeats a request that was committed earlier."""
         identity = self.entries[index].identity
         return (
             identity is not None
@@ -203,38 +238,54 @@ class ClusterShadow:
             and any(entry.identity == identity for entry in self.entries[:index])
         )
 
-    def holders(self, index: int, digest: bytes) -> list[str]:
-        """On whose disks the log with this digest at `index` is. Those of crashed nodes count."""
-        return [name for name, seen in self.nodes.items() if index < len(seen.disk) and seen.disk[index] == digest]
+    def find_nodes_storing(self, index: int, digest: bytes) -> list[str]:
+        """Returns the nodes, including crashed ones, whose disks have a log with this digest at `index`."""
+        return [
+            node.id
+            for node in self.nodes.values()
+            if index < len(node.disk_digests) and node.disk_digests[index] == digest
+        ]
+
+    def full_log_digests(self, node: NodeShadow, log: Log) -> list[bytes]:
+        """Returns the digests of a log from index 0 on. The committed log supplies the part that was compacted."""
+        base = log.base
+        if base >= len(self.committed_digests) or log.chain[0] != self.committed_digests[base]:
+            raise_violation("state-machine-safety", node, f"has a log that starts after uncommitted index {base}")
+        return [*self.committed_digests[:base], *log.chain]
+
+    def full_log_entries(self, node: NodeShadow) -> list[Entry]:
+        """Returns all entries of a running node's log. The committed log supplies the part that was compacted."""
+        log = node.core.log
+        return [*self.entries[1 : log.base + 1], *log.entries_from(log.base + 1)]
 
 
-def broken(name: str, seen: NodeShadow, sentence: str, why: Cause = UNEXPLAINED) -> NoReturn:
-    words = f": {why.words}" if why.words else ""
-    raise InvariantViolation(name, f"{seen.id} {sentence}{words}", seen.id, why.name)
+def raise_violation(rule: str, node: NodeShadow, predicate: str, cause: Cause = UNKNOWN_CAUSE) -> NoReturn:
+    """Raises InvariantViolation with the message "NODE PREDICATE: EXPLANATION"."""
+    message = f"{node.id} {predicate}"
+    if cause.explanation:
+        message += f": {cause.explanation}"
+    raise InvariantViolation(rule, message, node.id, cause.name)
 
 
-def groups_of(configuration: Configuration) -> Groups:
-    """The groups of nodes of each of which a majority is needed; learners are in none."""
-    return (configuration.voters, configuration.old) if configuration.old else (configuration.voters,)
+def voter_groups(configuration: Configuration) -> VoterGroups:
+    """Returns the groups from which a quorum needs a majority each. Learners belong to no group."""
+    if configuration.old:
+        return (configuration.voters, configuration.old)
+    return (configuration.voters,)
 
 
-def agreed(groups: Groups, values: Mapping[str, int]) -> int:
-    """What a majority of each group has reached; counted here, because the node's own rule may be the wrong one."""
-    found = []
+def quorum_value(groups: VoterGroups, values: Mapping[str, int]) -> int:
+    """Returns the highest value that a majority of each group has reached. Missing nodes count as 0.
+
+    The checker does not use the node's quorum function, because a planted bug may have replaced it.
+    """
+    majority_values = []
     for group in groups:
         ranked = sorted((values.get(node, 0) for node in group), reverse=True)
-        found.append(ranked[len(group) // 2] if group else 0)
-    return min(found, default=0)
+        majority_values.append(ranked[len(group) // 2] if group else 0)
+    return min(majority_values, default=0)
 
 
-def is_quorum(groups: Groups, nodes: Iterable[str]) -> bool:
-    """Whether these are more than half of each group."""
-    return agreed(groups, dict.fromkeys(nodes, 1)) == 1
-
-
-def whole_log(record: ClusterShadow, log: Log, seen: NodeShadow) -> list[bytes]:
-    """The digest at each index of a log from 0 on; for what a snapshot stands for, that of what was committed."""
-    base = log.base
-    if base >= len(record.committed) or log.chain[0] != record.committed[base]:
-        broken("state-machine-safety", seen, f"has a log that begins behind index {base} of what was never committed")
-    return [*record.committed[:base], *log.chain]
+def is_quorum(groups: VoterGroups, nodes: Iterable[str]) -> bool:
+    """Returns whether these nodes include a majority of each group."""
+    return quorum_value(groups, dict.fromkeys(nodes, 1)) == 1

@@ -1,0 +1,148 @@
+"""Detects coverage probe hits in the protocol events that nodes emit, such as elections, commits and snapshots.
+
+Each function runs after the step that emitted the event.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from splitbrain.harness.sim.coverage.tracked_state import TrackedCluster, TrackedNode
+from splitbrain.raftnode.replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE, Core
+
+EventFields = dict[str, Any]
+
+MIN_DEEP_TRUNCATION_ENTRIES = 5
+# The keys are the reasons in a node's `resigned` event. Any other reason means that the leader saw a higher term.
+PROBES_BY_STEP_DOWN_REASON = {
+    "no majority was heard": "leader-lost-quorum",
+    "the own disk does not answer": "leader-slow-disk",
+    "it has no vote any more": "leader-removed",
+}
+CHANGE_REJECTIONS_WITH_OWN_PROBE = ("not-caught-up", "leader-changed", "term-not-committed")
+
+
+def probe_new_commit(cluster: TrackedCluster, core: Core, index: int) -> None:
+    """Probes entries that this node is the first to commit. It has applied at least some of them in the same step."""
+    log, sessions = core.log, core.state.sessions
+    index = min(index, log.last_index)
+    if cluster.running_count == cluster.quorum_size < len(cluster.hosts):
+        cluster.record_hit("commit-while-nodes-down")
+    if core.behind:
+        cluster.record_hit("applied-in-parts")
+    for entry_index in range(max(cluster.commit, log.base) + 1, index + 1):
+        identity = log.entry(entry_index).identity
+        if identity is None or identity.session not in sessions:
+            continue
+        last_sequence = cluster.committed_sequences.get(identity.session, 0)
+        if identity.sequence > last_sequence:
+            cluster.committed_sequences[identity.session] = identity.sequence
+        else:
+            cluster.record_hit("repeat-committed" if identity.sequence == last_sequence else "sequence-passed")
+    if index >= log.base:
+        cluster.commit = index
+        cluster.commit_digest = log.chain[index - log.base]
+
+
+def _probe_role_change(cluster: TrackedCluster, node: TrackedNode, fields: EventFields) -> None:
+    role, term = fields["role"], fields["term"]
+    previous_role, node.announced_role = node.announced_role, role
+    if role == FOLLOWER:
+        if previous_role == CANDIDATE:
+            cluster.record_hit("candidate-gives-way")
+        return
+    if previous_role == CANDIDATE and role != LEADER:
+        cluster.record_hit("split-vote")
+    if previous_role == role == PRE_CANDIDATE:
+        cluster.record_hit("pre-vote-fails")
+    if role == CANDIDATE:
+        if term == cluster.newest_candidate_term:
+            cluster.record_hit("contested-election")
+        cluster.newest_candidate_term = max(cluster.newest_candidate_term, term)
+
+
+def _probe_leader_election(cluster: TrackedCluster, node: TrackedNode, fields: EventFields) -> None:
+    cluster.record_hit("election")
+    transferee, transfer_term = cluster.last_transfer
+    if transfer_term and fields["term"] == transfer_term + 1:
+        cluster.record_hit("transfer-done" if transferee == node.host.id else "transfer-lost-to-another")
+    cluster.newest_leader_term = max(cluster.newest_leader_term, fields["term"])
+    if any(host.up and host is not node.host and host.core.role == LEADER for host in cluster.hosts.values()):
+        cluster.record_hit("two-leaders")
+
+
+def _probe_leader_step_down(cluster: TrackedCluster, node: TrackedNode, fields: EventFields) -> None:
+    core = node.host.core
+    cluster.record_hit(PROBES_BY_STEP_DOWN_REASON.get(fields["why"], "leader-deposed-by-term"))
+    if core.commit < core.first_of_term:
+        cluster.record_hit("leader-ends-without-commit")
+
+
+def _probe_transfer_start(cluster: TrackedCluster, node: TrackedNode, fields: EventFields) -> None:
+    core, transferee = node.host.core, fields["target"]
+    cluster.record_hit("transfer-begun")
+    cluster.last_transfer = transferee, core.term
+    if core.progress[transferee].match < core.log.last_index:
+        cluster.record_hit("transfer-to-lagging")
+
+
+def _probe_log_truncation(cluster: TrackedCluster, node: TrackedNode, fields: EventFields) -> None:
+    core, first, last = node.host.core, fields["from"], fields["last"]
+    cluster.record_hit("log-cut")
+    if last - first + 1 >= MIN_DEEP_TRUNCATION_ENTRIES:
+        cluster.record_hit("log-cut-deep")
+    # The truncation's own persist is always unsynced at this point, so only a second one means an earlier write.
+    if len(core.unsynced) > 1:
+        cluster.record_hit("cut-while-syncing")
+    for (index, _term), replicas in cluster.old_term_replicas.items():
+        if first <= index <= last and core.id in replicas:
+            replicas.remove(core.id)
+            if index > cluster.commit:
+                cluster.record_hit("earlier-term-overwritten")
+
+
+def _probe_stored_leader_snapshot(cluster: TrackedCluster, node: TrackedNode, fields: EventFields) -> None:
+    if node.host.core.commit > fields["index"]:
+        cluster.record_hit("snapshot-overtaken")
+
+
+def _probe_installed_snapshot(cluster: TrackedCluster, _node: TrackedNode, fields: EventFields) -> None:
+    cluster.record_hit("snapshot-keeps-suffix" if fields["stays"] else "snapshot-installed")
+    if fields["clashes"]:
+        cluster.record_hit("snapshot-over-clash")
+
+
+def _probe_configuration_change(cluster: TrackedCluster, node: TrackedNode, fields: EventFields) -> None:
+    host = node.host
+    if fields["index"] < node.configuration_index and node.configuration_start_count == host.start_count:
+        cluster.record_hit("config-rolled-back")
+    node.configuration_index = fields["index"]
+    node.configuration_start_count = host.start_count
+    if fields["old"]:
+        cluster.record_hit("in-joint")
+        if host.core.role == LEADER and host.core.id not in fields["voters"]:
+            cluster.record_hit("leader-leaves")
+        if any(voter in cluster.former_learners for voter in fields["voters"]):
+            cluster.record_hit("learner-promoted")
+    cluster.former_learners |= set(fields["learners"])
+
+
+def _probe_rejected_membership_change(cluster: TrackedCluster, _node: TrackedNode, fields: EventFields) -> None:
+    reason = fields["why"]
+    cluster.record_hit(f"change-{reason}" if reason in CHANGE_REJECTIONS_WITH_OWN_PROBE else "change-refused")
+
+
+PROBES_BY_EVENT_KIND: dict[str, Callable[[TrackedCluster, TrackedNode, EventFields], None]] = {
+    "role": _probe_role_change,
+    "leader-elected": _probe_leader_election,
+    "resigned": _probe_leader_step_down,
+    "transfer-begun": _probe_transfer_start,
+    "transfer-given-up": lambda cluster, _node, _fields: cluster.record_hit("transfer-given-up"),
+    "cut": _probe_log_truncation,
+    "snapshot-taken": lambda cluster, _node, _fields: cluster.record_hit("snapshot-taken"),
+    "snapshot-kept": _probe_stored_leader_snapshot,
+    "snapshot-installed": _probe_installed_snapshot,
+    "configured": _probe_configuration_change,
+    "change-refused": _probe_rejected_membership_change,
+}

@@ -1,0 +1,186 @@
+"""Checks how one step advances a node's commit index and applied index, and a leader's view of its followers."""
+
+from __future__ import annotations
+
+from splitbrain.harness.sim.invariants.root_causes import (
+    COUNTED_EARLIER_TERM,
+    REPEATED_REQUEST,
+    explain_missing_quorum,
+    explain_wrong_applied_state,
+    explain_wrong_commit,
+)
+from splitbrain.harness.sim.invariants.shadow_state import (
+    ClusterShadow,
+    NodeShadow,
+    fingerprint_state,
+    is_quorum,
+    quorum_value,
+    raise_violation,
+    voter_groups,
+)
+from splitbrain.harness.util.units import MILLISECOND
+from splitbrain.raftnode.messages import AppendReply, Arrived, Event, InstallReply
+from splitbrain.raftnode.replica import LEADER
+
+# --- The commit index and the applied index ---
+
+
+def check_commit_change(cluster: ClusterShadow, node: NodeShadow, event: Event, *, as_leader: bool) -> None:
+    """Checks a new commit index, and records the entries that a leader is the first to commit."""
+    core, digests, committed = node.core, node.digests, cluster.committed_digests
+    index = core.commit
+    if index < node.commit:
+        raise_violation("monotonic", node, f"falls from commit {node.commit} to {index}")
+    if index >= len(digests):
+        raise_violation("form", node, f"commits up to {index} in a log that ends at {len(digests) - 1}")
+    node.commit = index
+    is_new_commit = index >= len(committed)
+    if not is_new_commit and digests[index] != committed[index]:
+        first = next(position for position, digest in enumerate(committed) if digests[position] != digest)
+        message = f"commits a log up to index {index} that differs from the committed log from index {first} on"
+        raise_violation("state-machine-safety", node, message, explain_wrong_commit(event, index))
+    if not as_leader:
+        if is_new_commit:
+            message = f"commits index {index} as {core.role}; no leader has committed it"
+            raise_violation("commit-on-quorum", node, message)
+        return
+    entry_term = core.log.term_at(index)
+    if entry_term != core.term:
+        message = f"commits index {index} of term {entry_term} by counting, as leader of term {core.term}"
+        raise_violation("commit-on-quorum", node, message, COUNTED_EARLIER_TERM)
+    _check_commit_quorum(cluster, node, index)
+    if is_new_commit:
+        if digests[cluster.commit] != committed[-1]:
+            message = f"commits a log up to index {index} that differs from the committed log"
+            raise_violation("state-machine-safety", node, message)
+        cluster.record_new_commits(node)
+        _check_newest_leader_has_commit(cluster, node, index)
+
+
+def _check_newest_leader_has_commit(cluster: ClusterShadow, committer: NodeShadow, index: int) -> None:
+    """Checks leader completeness for an entry that an old leader commits after a newer leader was elected."""
+    term = cluster.newest_leader_term
+    leader = cluster.nodes.get(cluster.leaders.get(term, ""))
+    if leader is None or not leader.up or leader.term != term or leader.role != LEADER:
+        return
+    if index > leader.last_index or leader.digests[index] != committer.digests[index]:
+        message = f"commits index {index} in term {committer.core.term}; {leader.id} leads term {term} without it"
+        raise_violation("leader-completeness", committer, message)
+
+
+def _check_commit_quorum(cluster: ClusterShadow, leader: NodeShadow, index: int) -> None:
+    """Checks that a quorum stores the committed entry, and that each newly committed configuration has its quorum."""
+    holders = cluster.find_nodes_storing(index, leader.digests[index])
+    # A commit can make the leader append the next configuration in the same step. The quorum may therefore come from
+    # the configuration before the step or from the one after it.
+    previous_configuration = leader.configuration_before_step[1]
+    current_groups, previous_groups = voter_groups(leader.configuration), voter_groups(previous_configuration)
+    if is_quorum(current_groups, holders):
+        cluster.commit_groups = current_groups
+    elif is_quorum(previous_groups, holders):
+        cluster.commit_groups = previous_groups
+    else:
+        cause = explain_missing_quorum(leader, holders, leader.configuration, previous_configuration)
+        message = f"commits index {index}, which is on the disk of {', '.join(holders) or 'nobody'} only"
+        raise_violation("commit-on-quorum", leader, message, cause)
+    for configuration_index, configuration in leader.configurations[1:]:
+        if cluster.commit < configuration_index <= index:
+            holders = cluster.find_nodes_storing(configuration_index, leader.digests[configuration_index])
+            if not is_quorum(voter_groups(configuration), holders):
+                message = (
+                    f"commits the configuration at index {configuration_index},"
+                    f" which is on the disk of {', '.join(holders) or 'nobody'} only"
+                )
+                cause = explain_missing_quorum(leader, holders, configuration)
+                raise_violation("commit-on-quorum", leader, message, cause)
+
+
+def check_applied_change(cluster: ClusterShadow, node: NodeShadow) -> None:
+    """Checks that the node's state machine matches the correct one after the entries that this step has applied."""
+    core = node.core
+    index, previous_index = core.applied, node.applied
+    if index < previous_index:
+        raise_violation("monotonic", node, f"falls from applied {previous_index} to {index}")
+    if index > core.commit:
+        raise_violation("form", node, f"applies index {index} while {core.commit} is committed")
+    node.applied = index
+    fingerprint = fingerprint_state(core.state, cluster.entries[index])
+    if fingerprint != cluster.reference_fingerprints[index]:
+        message = f"has applied entry {index} and differs from a correct state machine"
+        if cluster.is_retried_request(index):
+            raise_violation("exactly-once", node, message, REPEATED_REQUEST)
+        cause = explain_wrong_applied_state(cluster, node, previous_index, fingerprint)
+        raise_violation("same-state", node, message, cause)
+
+
+# --- The leader's view of replication ---
+
+
+def check_leader_progress(cluster: ClusterShadow, leader: NodeShadow, event: Event) -> None:
+    """Checks the leader's match indexes against the disks, and that it commits as soon as a quorum has an entry."""
+    core = leader.core
+    may_commit_more = False
+    if core.durable != leader.durable_index:
+        leader.durable_index = core.durable
+        _check_leader_log_is_durable(leader)
+        may_commit_more = True
+    has_new_configuration = leader.configurations[-1] != leader.configuration_before_step
+    if has_new_configuration or len(leader.match_indexes) != len(core.progress):
+        leader.match_indexes = {peer: leader.match_indexes.get(peer, 0) for peer in core.progress}
+        may_commit_more = True
+    if type(event) is Arrived:
+        for reply in event.messages:
+            if (type(reply) is AppendReply or type(reply) is InstallReply) and reply.follower in core.progress:
+                peer = reply.follower
+                progress = core.progress[peer]
+                if progress.match != leader.match_indexes[peer]:
+                    _check_new_match_index(cluster, leader, peer, progress.match)
+                    may_commit_more = may_commit_more or progress.match > core.commit
+                if progress.next <= progress.match:
+                    message = (
+                        f"would send index {progress.next} next to {peer}, which already has index {progress.match}"
+                    )
+                    raise_violation("match-is-true", leader, message)
+    if may_commit_more:
+        stored_indexes = {**leader.match_indexes, leader.id: core.durable}
+        quorum_index = quorum_value(voter_groups(leader.configuration), stored_indexes)
+        if quorum_index > core.commit and core.log.term_at(quorum_index) == core.term:
+            message = (
+                f"knows that a majority has index {quorum_index}, of its term, and has committed {core.commit} only"
+            )
+            raise_violation("commit-not-late", leader, message)
+
+
+def _check_leader_log_is_durable(leader: NodeShadow) -> None:
+    index, stored, digests = leader.durable_index, leader.disk_digests, leader.digests
+    if index >= len(stored) or index >= len(digests) or stored[index] != digests[index]:
+        message = f"considers its log durable up to index {index}; its disk does not have it"
+        raise_violation("match-is-true", leader, message)
+
+
+def _check_new_match_index(cluster: ClusterShadow, leader: NodeShadow, peer: str, match: int) -> None:
+    """Checks that a follower's match index only rises, and that the follower's disk has the leader's log up to it."""
+    previous_match = leader.match_indexes[peer]
+    if match < previous_match:
+        raise_violation("match-is-true", leader, f"lowers the match index of {peer} from {previous_match} to {match}")
+    leader.match_indexes[peer] = match
+    follower = cluster.nodes.get(peer)
+    if follower is None or follower.disk_term > leader.core.term:
+        return  # A follower in a later term may have truncated the entries that it acknowledged.
+    stored = follower.disk_digests
+    if match >= len(stored) or match >= len(leader.digests) or stored[match] != leader.digests[match]:
+        message = f"believes that {peer} has its log up to index {match}, but the disk of {peer} differs"
+        raise_violation("match-is-true", leader, message)
+
+
+def check_leader_disk_timeout(leader: NodeShadow) -> None:
+    """Checks that a node does not stay leader after its oldest persist has been pending for too long (thesis 6.2)."""
+    timeout_ns = leader.core.limits.check_quorum
+    number, issued_ns = next(iter(leader.persist_issued_ns.items()))
+    waited_ns = leader.host.clock.now() - issued_ns
+    if timeout_ns and waited_ns >= timeout_ns:
+        message = (
+            f"waits for persist {number} of its own disk for {waited_ns // MILLISECOND} ms"
+            f" and still leads term {leader.core.term}"
+        )
+        raise_violation("office-kept", leader, message)
