@@ -1,6 +1,6 @@
-"""What the layout promises: who imports whom, how large things are, what may touch the world, and no dead paths.
+"""Checks the rules of the source layout: allowed imports, function sizes, unused files and stale paths.
 
-Each test is one rule of the layout; ARCHITECTURE.md has the reasons.
+ARCHITECTURE.md gives the reasons for these rules.
 """
 
 from __future__ import annotations
@@ -14,21 +14,29 @@ from collections.abc import Iterator
 import pytest
 
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS
-from tests.support.source_tree import BESIDE, PACKAGES, ROOT, Module, imported_modules, kept_files, modules
+from tests.support.source_tree import (
+    DEVELOPMENT_FOLDERS,
+    PACKAGES,
+    ROOT,
+    Module,
+    imported_product_modules,
+    parse_modules,
+    repository_files,
+)
 
-pytestmark = pytest.mark.xdist_group("source tree")  # which one worker parses for all of them
+pytestmark = pytest.mark.xdist_group("source tree")  # One worker parses the source once for all these tests.
 
-# Who may import whom: package -> package -> the modules that it may use of it ("" is the package's own door).
-DOORS: dict[str, dict[str, set[str]]] = {
+# For each package, this lists the modules that it may import from the other packages. "" stands for `__init__.py`.
+ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
     "raftnode": {},
     "checker": {},
     "workloads": {"checker": {"", "history", "models.base", "user_models"}},
     "harness": {
-        # The simulated host is the second driver of the core beside `raftnode/server.py`: it needs what that one needs.
+        # The simulator drives the Raft core as `raftnode/server.py` does, so it needs the same modules.
         "raftnode": {
             "access",
             "answers",
-            # What a client does until a request is answered: clients under test do the same, and record each attempt.
+            # Clients under test use the same retry logic as the ordinary client, and record each attempt.
             "attempts",
             "bodies",
             "bugs",
@@ -62,8 +70,8 @@ DOORS: dict[str, dict[str, set[str]]] = {
     },
 }
 
-# Usable alone and under any name, so that `--build git:<rev>` can run the node of another revision from its folder.
-ALONE = {"raftnode", "checker"}
+# These packages use relative imports, so they work under any name. `--build git:REV` needs that to run an old node.
+STANDALONE_PACKAGES = {"raftnode", "checker"}
 # The modules that may import the built-in store: its adapter, the simulator, its commands, and the check of its disks.
 BUILTIN_STORE_USERS = (
     "harness.adapters.builtin.",
@@ -75,270 +83,277 @@ BUILTIN_STORE_USERS = (
     "harness.commands.kv",
     "harness.analysis.raft.disks",
 )
-# Circles that an import inside a function closes, with the reason.
-LATE = {
-    ("checker.history", "checker.formats.tables"),  # `history.to_frame()`: a method that hands over to pandas
-    ("checker.history", "checker.formats.files"),  # `History.open(path)`: the readers make histories
+# These imports are inside functions, and may form a cycle.
+ALLOWED_CYCLIC_IMPORTS = {
+    ("checker.history", "checker.formats.tables"),  # `History.to_frame` converts to pandas.
+    ("checker.history", "checker.formats.files"),  # `History.open` calls a reader, which returns a History.
 }
 
-FUNCTION_LINES = 70
-SENTENCE_LENGTH = 130
+ADAPTER_FILES = {adapter.file for adapter in SHIPPED_ADAPTERS.values()}
+MAX_FUNCTION_LINES = 70
+MAX_SUMMARY_LENGTH = 130
 
 
-def ours() -> tuple[Module, ...]:
-    return modules(*PACKAGES)
+def product_modules() -> tuple[Module, ...]:
+    return parse_modules(*PACKAGES)
 
 
-def test_packages_import_only_what_stands_below_them_and_by_its_door() -> None:
-    wrong = []
-    for module in ours():
-        for imported, line in imported_modules(module):
+def test_packages_import_only_the_allowed_modules_of_other_packages() -> None:
+    problems = []
+    for module in product_modules():
+        for imported, line in imported_product_modules(module):
             package, _, inner = imported.partition(".")
-            if package != module.package and inner not in DOORS[module.package].get(package, set()):
-                wrong.append(f"{module.place}:{line} imports {imported}")
-    assert wrong == []
+            if package != module.package and inner not in ALLOWED_IMPORTS[module.package].get(package, set()):
+                problems.append(f"{module.relative_path}:{line} imports {imported}")
+    assert problems == []
 
 
-def test_nothing_of_ours_imports_tests_or_benchmarks() -> None:
-    wrong = [
-        f"{module.place}:{each.line}"
-        for module in ours()
-        for each in module.imports
-        if each.module.split(".")[0] in BESIDE
+def test_product_does_not_import_tests_or_benchmarks() -> None:
+    problems = [
+        f"{module.relative_path}:{statement.line}"
+        for module in product_modules()
+        for statement in module.imports
+        if statement.module.split(".")[0] in DEVELOPMENT_FOLDERS
     ]
-    assert wrong == []
+    assert problems == []
 
 
-def test_our_own_node_is_one_store_of_many() -> None:
-    """What drives, disturbs and judges a cluster knows no store by name."""
-    wrong = [
-        f"{module.place}:{line} imports {imported}"
-        for module in ours()
+def test_generic_harness_imports_no_particular_store() -> None:
+    problems = [
+        f"{module.relative_path}:{line} imports {imported}"
+        for module in product_modules()
         if module.package != "raftnode" and not module.name.startswith(BUILTIN_STORE_USERS)
-        for imported, line in imported_modules(module)
+        for imported, line in imported_product_modules(module)
         if imported.startswith("raftnode")
     ]
-    adapters = tuple(
-        f"harness.adapters.{each.file.removesuffix('.py').replace('/', '.')}" for each in SHIPPED_ADAPTERS.values()
-    )
-    wrong += [
-        f"{module.place}:{line} imports {imported}"
-        for module in modules("harness/clusters")
-        for imported, line in imported_modules(module)
+    adapters = tuple(f"harness.adapters.{file.removesuffix('.py').replace('/', '.')}" for file in ADAPTER_FILES)
+    problems += [
+        f"{module.relative_path}:{line} imports {imported}"
+        for module in parse_modules("harness/clusters")
+        for imported, line in imported_product_modules(module)
         if imported.startswith(adapters)
     ]
-    assert wrong == []
+    assert problems == []
 
 
-def test_no_modules_import_each_other_in_a_circle() -> None:
-    """Neither by imports on top nor by those inside functions, but for the listed ones."""
-    below = {
-        module.name: {name for name, _ in imported_modules(module) if (module.name, name) not in LATE} - {module.name}
-        for module in ours()
+def test_there_are_no_import_cycles() -> None:
+    """Imports inside functions count too."""
+    dependencies = {
+        module.name: {
+            name for name, _ in imported_product_modules(module) if (module.name, name) not in ALLOWED_CYCLIC_IMPORTS
+        }
+        - {module.name}
+        for module in product_modules()
     }
-    # Take away what imports nothing that is left, again and again; what cannot be taken away stands in a circle.
-    while free := {name for name, needed in below.items() if not needed & below.keys()}:
-        below = {name: needed for name, needed in below.items() if name not in free}
-    assert below == {}
+    # Repeatedly remove the modules that import no remaining module. Whatever remains is in a cycle, or imports one.
+    while leaves := {name for name, needed in dependencies.items() if not needed & dependencies.keys()}:
+        dependencies = {name: needed for name, needed in dependencies.items() if name not in leaves}
+    assert dependencies == {}
 
 
 def test_imports_use_the_installed_name() -> None:
-    """`splitbrain.x` everywhere, so that nobody's own `checker` gets in between; relative in what can be used alone."""
-    wrong = []
-    for module in modules():
+    """Imports start with `splitbrain.`, so a user's `checker` cannot shadow ours. Standalone packages are relative."""
+    problems = []
+    for module in parse_modules():
         for node in module.nodes:
             if isinstance(node, ast.Import | ast.ImportFrom):
                 first = (node.names[0].name if isinstance(node, ast.Import) else node.module or "").split(".")[0]
                 relative = isinstance(node, ast.ImportFrom) and node.level > 0
-                if relative != (module.package in ALONE and (relative or first == "splitbrain")):
-                    wrong.append(f"{module.place}:{node.lineno} should {'not ' if relative else ''}be relative")
-                if not relative and first in PACKAGES:
-                    wrong.append(
-                        f"{module.place}:{node.lineno} imports {first} by a name under which it is not installed"
+                if relative != (module.package in STANDALONE_PACKAGES and (relative or first == "splitbrain")):
+                    problems.append(
+                        f"{module.relative_path}:{node.lineno} should {'not ' if relative else ''}be relative"
                     )
-    assert wrong == []
+                if not relative and first in PACKAGES:
+                    problems.append(
+                        f"{module.relative_path}:{node.lineno} imports {first} by a name under which it is not installed"
+                    )
+    assert problems == []
 
 
-def test_init_files_hold_one_sentence() -> None:
-    """Only checker/__init__.py hands on names: it is the door of a package that can be used alone."""
-    wrong = [
-        module.place
-        for module in ours()
-        if module.path.name == "__init__.py" and module.place != "checker/__init__.py" and len(module.tree.body) != 1
+def test_init_files_contain_only_a_docstring() -> None:
+    """The exception is checker/__init__.py, which re-exports the checker's public API."""
+    problems = [
+        module.relative_path
+        for module in product_modules()
+        if module.path.name == "__init__.py"
+        and module.relative_path != "checker/__init__.py"
+        and len(module.tree.body) != 1
     ]
-    assert wrong == []
+    assert problems == []
 
 
-def test_the_installed_package_has_all_folders_of_ours() -> None:
-    """A folder that is not linked there works in no clone; one that is linked twice would be two packages."""
+def test_installed_package_links_each_source_folder_once() -> None:
+    """A folder without a link could not be imported, and a folder with two links would be imported twice."""
     linked = {path.name: path.resolve() for path in (ROOT / "packaging/splitbrain").iterdir() if path.is_symlink()}
     assert linked == {name: ROOT / name for name in (*PACKAGES, "docker", "requirements")}
 
 
 def test_models_depend_on_their_arguments_alone() -> None:
-    """The checker as a whole may touch the world (a budget has seconds); what it decides by may not, but for numpy."""
+    """The checker needs a clock for its time budget, but its models may import nothing banned except numpy."""
     banned = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["ruff"]["lint"]["flake8-tidy-imports"][
         "banned-api"
     ]
-    wrong = [
-        f"{module.place}:{each.line} {each.module}"
-        for module in modules("checker/models")
-        for each in module.imports
-        if each.module.split(".")[0] in banned and each.module != "numpy"
+    problems = [
+        f"{module.relative_path}:{statement.line} {statement.module}"
+        for module in parse_modules("checker/models")
+        for statement in module.imports
+        if statement.module.split(".")[0] in banned and statement.module != "numpy"
     ]
-    assert wrong == []
+    assert problems == []
 
 
-def test_nobody_draws_from_the_hidden_global_generator() -> None:
-    """Randomness is an argument: `random.random()` is nobody's, a seeded Random has an owner."""
-    wrong = []
-    for module in modules():
-        for each in module.imports:
-            if each.module == "random" and not set(each.names) <= {"Random"}:
-                wrong.append(f"{module.place}:{each.line} takes {each.names or 'the module'} of random")
+def test_global_random_generator_is_not_used() -> None:
+    """Code must take a seeded `Random` as an argument, so that a seed repeats its behaviour."""
+    problems = []
+    for module in parse_modules():
+        for statement in module.imports:
+            if statement.module == "random" and not set(statement.names) <= {"Random"}:
+                problems.append(
+                    f"{module.relative_path}:{statement.line} takes {statement.names or 'the module'} of random"
+                )
         for node in module.nodes:
             match node:
                 case ast.Attribute(value=ast.Attribute(value=ast.Name(id="np" | "numpy"), attr="random"), attr=name):
                     if name not in {"default_rng", "Generator"}:
-                        wrong.append(f"{module.place}:{node.lineno} {ast.unparse(node)}")
-    assert wrong == []
+                        problems.append(f"{module.relative_path}:{node.lineno} {ast.unparse(node)}")
+    assert problems == []
 
 
-def test_functions_keep_their_size() -> None:
-    wrong = []
-    for module in modules():
+def test_functions_are_not_too_long() -> None:
+    problems = []
+    for module in parse_modules():
         for node in module.nodes:
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 size = (node.end_lineno or node.lineno) - node.lineno + 1
-                if size > FUNCTION_LINES:
-                    wrong.append(
-                        f"{module.place}:{node.lineno} {node.name} has {size} lines, {FUNCTION_LINES} are the most"
+                if size > MAX_FUNCTION_LINES:
+                    problems.append(
+                        f"{module.relative_path}:{node.lineno} {node.name} has {size} lines, {MAX_FUNCTION_LINES} are the most"
                     )
-    assert wrong == []
+    assert problems == []
 
 
-def test_modules_open_with_a_short_sentence_that_says_what_lives_there() -> None:
-    wrong = []
-    for module in modules(*PACKAGES, "benchmarks"):
+def test_module_docstrings_start_with_a_short_summary() -> None:
+    problems = []
+    for module in parse_modules(*PACKAGES, "benchmarks"):
         words = " ".join((ast.get_docstring(module.tree) or "").split())
         sentence = re.split(r"(?<=[.:;])\s", words, maxsplit=1)[0]
-        if not words or not sentence.endswith((".", ":", ";")) or len(sentence) > SENTENCE_LENGTH:
-            wrong.append(f"{module.place}: {sentence!r}")
+        if not words or not sentence.endswith((".", ":", ";")) or len(sentence) > MAX_SUMMARY_LENGTH:
+            problems.append(f"{module.relative_path}: {sentence!r}")
         if re.search(r"licen[cs]ed? under|copyright", module.text[:600], re.IGNORECASE):
-            wrong.append(f"{module.place}: a licence head takes the place of that sentence")
-    assert wrong == []
+            problems.append(f"{module.relative_path}: a licence head takes the place of that sentence")
+    assert problems == []
 
 
-def test_no_exception_of_any_kind_is_swallowed_and_nothing_is_left_to_do_later() -> None:
-    wrong = []
-    for module in modules():
+def test_there_are_no_swallowed_exceptions_todo_comments_or_vague_module_names() -> None:
+    problems = []
+    for module in parse_modules():
         for node in module.nodes:
             if isinstance(node, ast.ExceptHandler):
                 kind = ast.unparse(node.type) if node.type else "BaseException"
-                silent = all(isinstance(each, ast.Pass | ast.Continue) for each in node.body)
+                silent = all(isinstance(statement, ast.Pass | ast.Continue) for statement in node.body)
                 if silent and kind in {"Exception", "BaseException"}:
-                    wrong.append(f"{module.place}:{node.lineno} swallows {kind}")
+                    problems.append(f"{module.relative_path}:{node.lineno} swallows {kind}")
         for number, line in enumerate(module.text.splitlines(), 1):
             if re.search(r"#.*\b(TODO|FIXME|XXX|HACK)\b", line) and "re.search" not in line:
-                wrong.append(f"{module.place}:{number} {line.strip()}")
+                problems.append(f"{module.relative_path}:{number} {line.strip()}")
         if module.path.stem in {"utils", "helpers", "misc", "common"}:
-            wrong.append(f"{module.place}: a name that says nothing")
-    assert wrong == []
+            problems.append(f"{module.relative_path}: the name does not say what the module does")
+    assert problems == []
 
 
-def test_every_module_is_reached_from_something_that_is_run() -> None:
-    """Dead files: a module counts as run if it has a `__main__` guard, or if code starts it by its dotted name.
+def test_every_module_is_reachable_from_an_entry_point() -> None:
+    """An entry point is a command, an adapter, or a module with a `__main__` guard or whose dotted name is in a string.
 
-    Adapters are loaded by the names of their files.
+    Adapters are loaded by their file names.
     """
-    by_name = {module.name: module for module in ours()}
-    texts = [(module.name, module.text) for module in ours()] + [("", (ROOT / "splitbrain").read_text())]
+    by_name = {module.name: module for module in product_modules()}
+    texts = [(module.name, module.text) for module in product_modules()] + [("", (ROOT / "splitbrain").read_text())]
     commands = set(re.findall(r'(?m)^    "(\w+)": "', (ROOT / "harness/__main__.py").read_text()))
-    ahead = []
+    pending = []
     for name, module in by_name.items():
         started = any(re.search(rf'"splitbrain\.{re.escape(name)}"', text) for other, text in texts if other != name)
         command = name.startswith("harness.commands.") and name.rpartition(".")[2] in commands
-        adapter = module.place.removeprefix("harness/adapters/") in {each.file for each in SHIPPED_ADAPTERS.values()}
+        adapter = module.relative_path.removeprefix("harness/adapters/") in ADAPTER_FILES
         loaded = name.startswith("harness.adapters.") and (
             adapter or any(f'"{module.path.name}"' in text for _, text in texts)
         )
         if 'if __name__ == "__main__"' in module.text or name.endswith("__main__") or started or command or loaded:
-            ahead.append(name)
-    # By ./splitbrain, by `import splitbrain.runs`, and by `import splitbrain.testing`.
-    ahead += ["harness.bootstrap", "harness.reports.dataframes", "harness.testing"]
+            pending.append(name)
+    # `./splitbrain`, `splitbrain.runs` and `splitbrain.testing` import these modules.
+    pending += ["harness.bootstrap", "harness.reports.dataframes", "harness.testing"]
     reached: set[str] = set()
-    while ahead:
-        name = ahead.pop()
+    while pending:
+        name = pending.pop()
         if name not in reached:
             reached.add(name)
-            ahead += [imported for imported, _ in imported_modules(by_name[name])]
+            pending += [imported for imported, _ in imported_product_modules(by_name[name])]
     dead = [name for name, module in by_name.items() if name not in reached and module.path.name != "__init__.py"]
     assert dead == []
 
 
-def test_every_other_file_is_used_by_something_that_names_it_or_its_folder() -> None:
-    """Scenarios and histories by their folder, everything else by its name."""
-    texts = {place: _text(place) for place in kept_files()}
-    wrong = []
-    for place in kept_files():
-        path = ROOT / place
-        if path.suffix in {".py", ".md", ".in"} or "/" not in place or place.startswith("results/"):
+def test_every_data_file_is_referenced() -> None:
+    """Test data counts as used if its folder is named. Any other file must be named itself."""
+    texts = {relative_path: read_searchable_text(relative_path) for relative_path in repository_files()}
+    problems = []
+    for relative_path in repository_files():
+        path = ROOT / relative_path
+        if path.suffix in {".py", ".md", ".in"} or "/" not in relative_path or relative_path.startswith("results/"):
             continue
         folder = path.parent.name
-        named = [re.escape(path.name)] + (
-            [rf"\b{re.escape(folder)}\b"]
-            if place.startswith(("tests/", "harness/published/", "docs/findings/"))
-            else []
-        )
-        if not any(re.search("|".join(named), text) for other, text in texts.items() if other != place):
-            wrong.append(place)
-    assert wrong == []
+        named = [re.escape(path.name)]
+        if relative_path.startswith(("tests/", "harness/published/", "docs/findings/")):
+            named.append(rf"\b{re.escape(folder)}\b")
+        if not any(re.search("|".join(named), text) for other, text in texts.items() if other != relative_path):
+            problems.append(relative_path)
+    assert problems == []
 
 
-def _text(place: str) -> str:
-    path = ROOT / place
+def read_searchable_text(relative_path: str) -> str:
+    path = ROOT / relative_path
     if path.suffix in {".png", ".parquet", ".jsonl", ".lock"} or path.stat().st_size > 500_000:
         return ""
     return path.read_text(encoding="utf-8", errors="replace")
 
 
-def _paths_named_in(text: str, *, markdown: bool) -> Iterator[str]:
-    """Words that look like a path from the root: in a document those in code spans, links and blocks."""
-    tops = {place.split("/")[0] for place in kept_files() if "/" in place}
+def find_paths_in_text(text: str, *, markdown: bool) -> Iterator[str]:
+    """Yields the words that look like paths in the repository. In Markdown, only code spans and links count."""
+    top_folders = {relative_path.split("/")[0] for relative_path in repository_files() if "/" in relative_path}
     spans = re.findall(r"`([^`\n]+)`|\]\(([^)\s]+)\)", text) if markdown else re.findall(r"(\S+)()", text)
     for word in (part for span in spans for words in span for part in words.split()):
         path = word.strip("`'\".,;:()[]").removeprefix("./").split("#")[0].split("::")[0]
-        is_path = re.fullmatch(r"[\w.-]+(/[\w.*{},-]+)+/?", path) and path.split("/")[0] in tops
+        is_path = re.fullmatch(r"[\w.-]+(/[\w.*{},-]+)+/?", path) and path.split("/")[0] in top_folders
         if is_path and (markdown or re.search(r"\.(py|md|txt|toml|yaml|lock|html|js|css|jsonl)$", path)):
             yield path
 
 
-def _stand_for(path: str) -> list[str]:
-    """`a/{b,c}.py` stands for two paths."""
-    found = re.search(r"\{([^}]*)\}", path)
-    if not found:
+def expand_braces(path: str) -> list[str]:
+    """Expands `a/{b,c}.py` to two paths, as a shell does."""
+    braces = re.search(r"\{([^}]*)\}", path)
+    if not braces:
         return [path]
     return [
-        one for part in found[1].split(",") for one in _stand_for(path[: found.start()] + part + path[found.end() :])
+        expanded
+        for part in braces[1].split(",")
+        for expanded in expand_braces(path[: braces.start()] + part + path[braces.end() :])
     ]
 
 
-def test_every_path_that_a_document_or_a_comment_names_exists() -> None:
-    wrong = []
-    for place in kept_files():
-        if not place.endswith((".md", ".py", ".toml", ".yaml")) or place.startswith("results/"):
+def test_paths_in_documents_and_comments_exist() -> None:
+    problems = []
+    for relative_path in repository_files():
+        if not relative_path.endswith((".md", ".py", ".toml", ".yaml")) or relative_path.startswith("results/"):
             continue
-        for named in _paths_named_in(_text(place), markdown=place.endswith(".md")):
+        for named in find_paths_in_text(read_searchable_text(relative_path), markdown=relative_path.endswith(".md")):
             if named.startswith("results/") and not named.startswith("results/sample"):
-                continue  # what runs write
-            for path in _stand_for(named):
+                continue  # Runs create these files.
+            for path in expand_braces(named):
                 if not any(ROOT.glob(path.rstrip("/"))):
-                    wrong.append(f"{place} names {path}")
-    assert wrong == []
+                    problems.append(f"{relative_path} names {path}")
+    assert problems == []
 
 
-def test_bootstrap_needs_nothing_that_has_to_be_installed() -> None:
-    """`./splitbrain` is an executable of the standard library alone."""
-    bootstrap = next(module for module in ours() if module.place == "harness/bootstrap.py")
+def test_bootstrap_imports_only_the_standard_library() -> None:
+    """`./splitbrain` runs the bootstrap module before any package is installed."""
+    bootstrap = next(module for module in product_modules() if module.relative_path == "harness/bootstrap.py")
     allowed = set(sys.stdlib_module_names)
-    assert [each.module for each in bootstrap.imports if each.module.split(".")[0] not in allowed] == []
+    assert [statement.module for statement in bootstrap.imports if statement.module.split(".")[0] not in allowed] == []

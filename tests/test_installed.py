@@ -1,4 +1,8 @@
-"""Installed by pip: the checker works with four libraries alone, and the whole beside folders of the user's that have our names."""
+"""Tests Splitbrain after `pip install .`.
+
+The checker must work with only four libraries. The whole product must work in a folder that has the user's own packages
+named `checker`, `harness` and so on.
+"""
 
 from __future__ import annotations
 
@@ -12,11 +16,10 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness import bootstrap
-from tests.support.source_tree import PACKAGES, ROOT, kept_files
+from tests.support.source_tree import PACKAGES, ROOT, repository_files
 
-NEEDED = ("msgspec", "networkx", "numba", "numpy")
-"""What `checker/` imports of others."""
-NOT_NEEDED = (
+CHECKER_LIBRARIES = ("msgspec", "networkx", "numba", "numpy")
+MODULES_NOT_IMPORTED_BY_CHECKER = (
     *PACKAGES[:1],
     *PACKAGES[2:],
     "numba",
@@ -28,7 +31,7 @@ NOT_NEEDED = (
     "rich",
     "jinja2",
 )
-STALE = """
+INVALID_HISTORY = """
 {"process": 0, "type": "invoke", "f": "write", "value": 1}
 {"process": 0, "type": "ok", "f": "write", "value": 1}
 {"process": 1, "type": "invoke", "f": "read", "value": null}
@@ -36,97 +39,110 @@ STALE = """
 """
 
 
-def run(*command: str | Path, cwd: Path) -> subprocess.CompletedProcess[str]:
+def run_command(*command: str | Path, cwd: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
 
 
-def pins() -> str:
-    """The locked versions of what the checker needs, with their digests and what they need themselves."""
+def locked_checker_requirements() -> str:
+    """Returns the lock file's entries for the checker's libraries, and for llvmlite, which numba needs."""
     lock = (ROOT / "requirements" / "run.lock").read_text(encoding="utf-8")
     blocks = re.split(r"\n(?=[A-Za-z0-9])", lock)
-    return "\n".join(block for block in blocks if block.split("==")[0] in {*NEEDED, "llvmlite"}) + "\n"
+    return "\n".join(block for block in blocks if block.split("==")[0] in {*CHECKER_LIBRARIES, "llvmlite"}) + "\n"
 
 
 @pytest.fixture(scope="module")
-def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The Python of a clean environment that the project was installed into from a copy of its sources."""
+def installed_python(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Installs a clone of the project into a new virtual environment, and returns that environment's Python."""
     folder = tmp_path_factory.mktemp("installed")
-    (folder / "needed.txt").write_text(pins())
-    run("git", "clone", "-q", ROOT, folder / "sources", cwd=folder)
-    assert run(sys.executable, "-m", "venv", "--without-pip", folder / "venv", cwd=folder).returncode == 0
+    (folder / "needed.txt").write_text(locked_checker_requirements())
+    run_command("git", "clone", "-q", ROOT, folder / "sources", cwd=folder)
+    assert run_command(sys.executable, "-m", "venv", "--without-pip", folder / "venv", cwd=folder).returncode == 0
     python = folder / "venv" / "bin" / "python"
     installer = next(iter(bootstrap.find_installers(ROOT)), None)
     if installer is None:
         pytest.skip("these tests were not started by ./splitbrain selftest: neither uv nor pip is there")
-    into = ["--python", python] if installer.is_uv else ["--prefix", folder / "venv", "--ignore-installed"]
-    for words in (["-r", folder / "needed.txt"], ["--no-deps", folder / "sources"]):
-        done = installer.install(*map(str, [*into, *words]))
-        if bootstrap.INDEX_UNREACHABLE_PATTERN.search(done.stdout):
+    target_options = ["--python", python] if installer.is_uv else ["--prefix", folder / "venv", "--ignore-installed"]
+    for arguments in (["-r", folder / "needed.txt"], ["--no-deps", folder / "sources"]):
+        process = installer.install(*map(str, [*target_options, *arguments]))
+        if bootstrap.INDEX_UNREACHABLE_PATTERN.search(process.stdout):
             pytest.skip("no package index can be reached")
-        assert done.returncode == 0, done.stdout
+        assert process.returncode == 0, process.stdout
     return python
 
 
 @pytest.mark.slow
-def test_every_file_that_the_packages_need_is_installed(installed: Path) -> None:
-    (package,) = installed.parents[1].glob("lib/python3*/site-packages/splitbrain")
-    sources = installed.parents[2] / "sources"
+def test_every_file_of_the_packages_is_installed(installed_python: Path) -> None:
+    (package,) = installed_python.parents[1].glob("lib/python3*/site-packages/splitbrain")
+    sources = installed_python.parents[2] / "sources"
     # clock.c only documents the machine code in faketime.py.
-    needed = [name for name in kept_files() if name.split("/")[0] in PACKAGES and not name.endswith("/clock.c")]
+    needed = [name for name in repository_files() if name.split("/")[0] in PACKAGES and not name.endswith("/clock.c")]
     assert [name for name in needed if (sources / name).exists() and not (package / name).exists()] == []
 
 
-def examples() -> list[str]:
-    """Returns the blocks of Python on the page about models."""
+def documented_model_examples() -> list[str]:
+    """Returns the Python examples in docs/models.md."""
     blocks = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "docs" / "models.md").read_text(encoding="utf-8"))
     return [block for block in blocks if "from splitbrain.checker import" in block]
 
 
-def test_the_page_on_the_checker_shows_a_model_of_at_most_fifteen_lines() -> None:
-    """A model of one's own is short."""
-    models = [model for block in examples() for model in re.findall(r"(?m)^class .*\(Model\):\n(?:(?: .*)?\n)+", block)]
+def test_documented_model_has_at_most_fifteen_lines() -> None:
+    models = [
+        model
+        for block in documented_model_examples()
+        for model in re.findall(r"(?m)^class .*\(Model\):\n(?:(?: .*)?\n)+", block)
+    ]
     assert models
     assert all(len([line for line in model.splitlines() if line]) <= 15 for model in models)
 
 
 @pytest.mark.slow
-def test_the_example_of_the_page_works_where_only_the_checker_can(installed: Path, tmp_path: Path) -> None:
-    """`pip install .` in a clean environment, then the examples of the page."""
-    for block in examples():
-        done = run(installed, "-W", "error", "-c", block, cwd=tmp_path)
-        assert (done.returncode, done.stderr) == (0, ""), block
+def test_documented_model_runs_with_only_the_checker_libraries(installed_python: Path, tmp_path: Path) -> None:
+    for block in documented_model_examples():
+        process = run_command(installed_python, "-W", "error", "-c", block, cwd=tmp_path)
+        assert (process.returncode, process.stderr) == (0, ""), block
 
 
 @pytest.mark.slow
-def test_the_command_of_the_checker_works_where_it_is_alone(installed: Path, tmp_path: Path) -> None:
-    (tmp_path / "stale.jsonl").write_text(STALE.strip() + "\n")
-    done = run(installed, "-m", "splitbrain.checker", "stale.jsonl", "--model", "register", "--json", cwd=tmp_path)
-    assert (done.returncode, json.loads(done.stdout)["verdict"]) == (1, "invalid"), done.stderr
+def test_checker_command_runs_with_only_the_checker_libraries(installed_python: Path, tmp_path: Path) -> None:
+    (tmp_path / "stale.jsonl").write_text(INVALID_HISTORY.strip() + "\n")
+    process = run_command(
+        installed_python, "-m", "splitbrain.checker", "stale.jsonl", "--model", "register", "--json", cwd=tmp_path
+    )
+    assert (process.returncode, json.loads(process.stdout)["verdict"]) == (1, "invalid"), process.stderr
 
 
-def test_the_checker_imports_nothing_of_the_rest_and_nothing_heavy() -> None:
-    """The rest of the product is not imported, nor is compiled code before a history needs it."""
-    script = f"import sys; from splitbrain.checker import check; print([name for name in {NOT_NEEDED!r} if name in sys.modules])"
-    done = run(sys.executable, "-c", script, cwd=ROOT)
-    assert (done.returncode, done.stdout) == (0, "[]\n"), done.stderr
+def test_importing_the_checker_loads_no_other_package_and_no_heavy_library() -> None:
+    script = (
+        "import sys; from splitbrain.checker import check\n"
+        f"print([name for name in {MODULES_NOT_IMPORTED_BY_CHECKER!r} if name in sys.modules])"
+    )
+    process = run_command(sys.executable, "-c", script, cwd=ROOT)
+    assert (process.returncode, process.stdout) == (0, "[]\n"), process.stderr
 
 
 @pytest.fixture(scope="module")
-def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with packages of the user's own, which must not be imported in the place of ours."""
-    place = tmp_path_factory.mktemp("own")
+def user_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Returns a folder with a user's packages that have the same names as ours. Importing one of them fails."""
+    user_folder = tmp_path_factory.mktemp("own")
     for name in (*PACKAGES, "tests"):
-        (place / name).mkdir()
-        (place / name / "__init__.py").write_text(f"raise SystemExit('the user's own {name} was imported')\n")
-    return place
+        (user_folder / name).mkdir()
+        (user_folder / name / "__init__.py").write_text(f"raise SystemExit('the user's own {name} was imported')\n")
+    return user_folder
 
 
-def with_libraries(installed: Path, place: Path, *words: str) -> subprocess.CompletedProcess[str]:
-    """Runs what is installed on the libraries of the tests: to install them all again takes minutes."""
-    (site,) = installed.parents[1].glob("lib/python3*/site-packages")
-    command = [sys.executable, "-W", "error::ImportWarning", *words]
+def run_installed_package(
+    installed_python: Path, user_folder: Path, *arguments: str
+) -> subprocess.CompletedProcess[str]:
+    """Runs the installed package with the libraries of the test environment, which saves installing them again."""
+    (site,) = installed_python.parents[1].glob("lib/python3*/site-packages")
+    command = [sys.executable, "-W", "error::ImportWarning", *arguments]
     return subprocess.run(
-        command, cwd=place, env={**os.environ, "PYTHONPATH": str(site)}, capture_output=True, text=True, check=False
+        command,
+        cwd=user_folder,
+        env={**os.environ, "PYTHONPATH": str(site)},
+        capture_output=True,
+        text=True,
+        check=False,
     )
 
 
@@ -135,21 +151,21 @@ def with_libraries(installed: Path, place: Path, *words: str) -> subprocess.Comp
     "cluster",
     ["sim", pytest.param("local", marks=pytest.mark.thorough)],
 )
-def test_runs_go_to_the_folder_where_the_user_is_and_use_nothing_that_lies_there(
-    installed: Path, place: Path, cluster: str
+def test_run_writes_to_the_working_directory_and_imports_nothing_from_it(
+    installed_python: Path, user_folder: Path, cluster: str
 ) -> None:
-    words = ("run", "--time", "10", "--nodes", "3", "--rate", "40", "--faults", "none", "--json")
-    done = with_libraries(installed, place, "-m", "splitbrain", *words, "--cluster", cluster)
-    record = json.loads(done.stdout or "{}")
-    assert record.get("outcome") == "pass", done.stderr[-2000:]
-    assert Path(record["run"]).resolve().is_relative_to(place / "results")
+    arguments = ("run", "--time", "10", "--nodes", "3", "--rate", "40", "--faults", "none", "--json")
+    process = run_installed_package(installed_python, user_folder, "-m", "splitbrain", *arguments, "--cluster", cluster)
+    record = json.loads(process.stdout or "{}")
+    assert record.get("outcome") == "pass", process.stderr[-2000:]
+    assert Path(record["run"]).resolve().is_relative_to(user_folder / "results")
     assert record["command"].startswith("splitbrain run ")
-    done = with_libraries(installed, place, "-m", "splitbrain", "report", "latest")
-    assert done.returncode == 0, done.stderr[-2000:]
+    process = run_installed_package(installed_python, user_folder, "-m", "splitbrain", "report", "latest")
+    assert process.returncode == 0, process.stderr[-2000:]
 
 
 @pytest.mark.slow
-def test_programs_that_were_written_for_earlier_names_find_the_same_classes(installed: Path, tmp_path: Path) -> None:
+def test_top_level_aliases_give_the_same_classes(installed_python: Path, tmp_path: Path) -> None:
     script = """
 import checker, raftnode.client, splitbrain.checker, splitbrain.raftnode.client
 from checker.history import History
@@ -160,7 +176,7 @@ assert checker.History is History is splitbrain.checker.History
 assert checker.check is splitbrain.checker.check
 assert raftnode.client.Client is splitbrain.raftnode.client.Client
 """
-    done = with_libraries(installed, tmp_path, "-c", script)
-    assert (done.returncode, done.stderr) == (0, "")
-    assert '"wire"' in with_libraries(installed, tmp_path, "-m", "raftnode", "--formats").stdout
-    assert "--follow" in with_libraries(installed, tmp_path, "-m", "checker", "--help").stdout
+    process = run_installed_package(installed_python, tmp_path, "-c", script)
+    assert (process.returncode, process.stderr) == (0, "")
+    assert '"wire"' in run_installed_package(installed_python, tmp_path, "-m", "raftnode", "--formats").stdout
+    assert "--follow" in run_installed_package(installed_python, tmp_path, "-m", "checker", "--help").stdout

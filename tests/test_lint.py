@@ -3,58 +3,48 @@
 from __future__ import annotations
 
 import re
-import shutil
 import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
-from tests.support.source_tree import ROOT
+from tests.support.source_tree import ROOT, find_tool_or_skip
 
 
-def _tool(name: str) -> str:
-    beside = Path(sys.executable).parent / name
-    found = str(beside) if beside.exists() else shutil.which(name)
-    if found is None:
-        pytest.skip(f"{name} is not installed; ./splitbrain selftest brings it")
-    return found
-
-
-def _run(*command: str) -> subprocess.CompletedProcess[str]:
+def run_in_repository(*command: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
 
-def test_the_linter_finds_nothing() -> None:
-    done = _run(_tool("ruff"), "check", "--output-format", "concise", ".")
-    assert done.returncode == 0, done.stdout + done.stderr
+def test_linter_reports_no_errors() -> None:
+    process = run_in_repository(find_tool_or_skip("ruff"), "check", "--output-format", "concise", ".")
+    assert process.returncode == 0, process.stdout + process.stderr
 
 
 def test_imports_follow_the_layers() -> None:
-    done = _run(_tool("lint-imports"), "--no-cache")
-    assert done.returncode == 0, done.stdout + done.stderr
+    process = run_in_repository(find_tool_or_skip("lint-imports"), "--no-cache")
+    assert process.returncode == 0, process.stdout + process.stderr
 
 
 @pytest.mark.slow
-def test_the_strict_type_checker_finds_nothing() -> None:
-    done = _run(_tool("mypy"))
-    assert done.returncode == 0, done.stdout + done.stderr
+def test_strict_type_checker_reports_no_errors() -> None:
+    process = run_in_repository(find_tool_or_skip("mypy"))
+    assert process.returncode == 0, process.stdout + process.stderr
 
 
-def test_each_rule_that_is_ignored_has_its_reason() -> None:
+def test_every_ignored_lint_rule_has_a_reason() -> None:
+    """The reason is a comment on the rule's line, or a comment line above a group of rules."""
     text = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
-    wrong = []
-    above = False  # a comment line stands for the whole group below it
-    for line in re.search(r"(?ms)^ignore = \[\n(.*?)^\]", text)[1].splitlines():  # type: ignore[index]
+    rules_without_reason = []
+    is_in_commented_group = False
+    for line in re.search(r"(?ms)^ignore = \[\n(.*?)^\]", text)[1].splitlines():
         if line.strip().startswith("#"):
-            above = True
+            is_in_commented_group = True
         elif "#" in line:
-            above = False
-        elif not above:
-            wrong.append(line.strip())
-    assert wrong == []
+            is_in_commented_group = False
+        elif not is_in_commented_group:
+            rules_without_reason.append(line.strip())
+    assert rules_without_reason == []
 
 
-def test_no_line_switches_the_linter_off_without_naming_the_rule() -> None:
-    found = _run("git", "grep", "--untracked", "-nE", r"# (noqa|type: ignore)( |$)", "--", "*.py").stdout.splitlines()
-    assert [line for line in found if not line.startswith("tests/test_lint.py")] == []
+def test_every_suppression_comment_names_its_rule() -> None:
+    search = run_in_repository("git", "grep", "--untracked", "-nE", r"# (noqa|type: ignore)( |$)", "--", "*.py")
+    assert [line for line in search.stdout.splitlines() if not line.startswith("tests/test_lint.py")] == []

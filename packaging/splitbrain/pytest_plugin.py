@@ -1,9 +1,11 @@
-"""The plugin for pytest: fixtures `cluster`, `history` and `replay`, and the mark `splitbrain`. What they need is loaded when a test asks for it."""
+"""Provides the pytest fixtures `cluster`, `history` and `replay`, and the mark `splitbrain`.
+
+pytest loads this plugin in every session, so the harness is imported only when a test uses one of the fixtures.
+"""
 
 from __future__ import annotations
 
 import contextlib
-import importlib
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -24,39 +26,44 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def history() -> Any:
-    """Records operations, of `cluster` and of clients of your own."""
-    return importlib.import_module("splitbrain.harness.testing").Recorder()
+    """Records the operations of `cluster` and of your own clients."""
+    from splitbrain.harness.testing import Recorder
+
+    return Recorder()
 
 
 @pytest.fixture
 def cluster(request: pytest.FixtureRequest, tmp_path: Path, history: Any) -> Iterator[Any]:
-    """A cluster of the store that the mark names, for this test alone."""
+    """Starts a cluster of the store that the mark names, and stops it after the test."""
+    from splitbrain.harness.testing import open_test_cluster
+    from splitbrain.harness.util.errors import UsageError
+
     mark = request.node.get_closest_marker("splitbrain")
-    wanted = dict(mark.kwargs) if mark else {}
+    options = dict(mark.kwargs) if mark else {}
     if mark and mark.args:
         raise pytest.UsageError(f"@pytest.mark.splitbrain takes names, as in system=..., not {mark.args[0]!r}")
     for name in ("system", "workload"):
-        if PYTHON_FILE.fullmatch(str(wanted.get(name, ""))):
-            wanted[name] = str(request.path.parent / wanted[name])
-    testing = importlib.import_module("splitbrain.harness.testing")
-    with contextlib.ExitStack() as held:
+        if PYTHON_FILE.fullmatch(str(options.get(name, ""))):
+            options[name] = str(request.path.parent / options[name])
+    with contextlib.ExitStack() as stack:
         try:
-            started = held.enter_context(testing.open_test_cluster(wanted, tmp_path, history))
-        except testing.UsageError as error:
+            test_cluster = stack.enter_context(open_test_cluster(options, tmp_path, history))
+        except UsageError as error:
             pytest.fail(f"@pytest.mark.splitbrain: {error}", pytrace=False)
-        yield started
+        yield test_cluster
 
 
 @pytest.fixture
 def replay(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[..., None]:
-    """Repeats a scenario that stands beside the test, as `splitbrain shrink` writes it: `replay("scenario.json", times=5)`."""
+    """Returns a function that replays a scenario file next to the test: `replay("scenario.json", times=5)`."""
+    from splitbrain.harness.failures.replay import assert_scenario_passes
+    from splitbrain.harness.util.errors import UsageError
 
-    def repeat(scenario: str, times: int = 1, **more: Any) -> None:
+    def replay_scenario(scenario: str, times: int = 1, **options: Any) -> None:
         __tracebackhide__ = True
-        module = importlib.import_module("splitbrain.harness.failures.replay")
         try:
-            module.assert_scenario_passes(request.path.parent / scenario, times, tmp_path, **more)
-        except module.UsageError as error:
+            assert_scenario_passes(request.path.parent / scenario, times, tmp_path, **options)
+        except UsageError as error:
             pytest.fail(str(error), pytrace=False)
 
-    return repeat
+    return replay_scenario

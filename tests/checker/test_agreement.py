@@ -26,7 +26,7 @@ from splitbrain.checker.search.sweep import Reductions, Sweep
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome, Valid
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
-from tests.support.sampling import drawn, seeds
+from tests.support.sampling import sample_for_tier, seeds
 
 REGISTER_SHAPES: list[simulate.Shape] = [
     ("read", None, None),
@@ -139,7 +139,7 @@ def test_sampled_longer_histories_agree_with_brute_force(
 ) -> None:
     """Checks one history in every `one_in`, which is a prime where there are too many histories to check them all."""
     cases = itertools.product(simulate.interleavings(count), itertools.product(shapes, repeat=count))
-    for spans, op_shapes in drawn(itertools.islice(cases, 0, None, one_in)):
+    for spans, op_shapes in sample_for_tier(itertools.islice(cases, 0, None, one_in)):
         operations = simulate.build_operations(op_shapes, spans)
         assert find_disagreements(model, operations) == [], operations
 

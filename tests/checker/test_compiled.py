@@ -12,8 +12,6 @@ from random import Random
 
 import msgspec
 import pytest
-import test_agreement
-from test_agreement import LIST_SHAPES, LOCK_SHAPES, REGISTER_SHAPES, STRING_SHAPES
 
 from splitbrain.checker import algorithms, by_key, check
 from splitbrain.checker.budget import Budget, BudgetMeter
@@ -32,6 +30,8 @@ from splitbrain.checker.search.dispatch import ObjectSearch
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.transactions.jit import compile_threshold
 from splitbrain.checker.verdict import GaveUp, Invalid, Valid
+from tests.checker import test_agreement
+from tests.checker.test_agreement import LIST_SHAPES, LOCK_SHAPES, REGISTER_SHAPES, STRING_SHAPES
 from tests.support.checker import brute_force as referee
 from tests.support.checker import compiled_path as forced
 from tests.support.checker import random_histories as simulate
@@ -300,7 +300,7 @@ import sys
 from random import Random
 from tests.support.checker import random_histories as simulate
 from tests.support.checker import random_models as tables
-import test_agreement
+from tests.checker import test_agreement
 from splitbrain.checker import check, make_model
 history = simulate.register_history(Random(1), operations={operations}, clients=4, unanswered=0.05, values=3)
 verdict = check(history, make_model("register"), workers=1)

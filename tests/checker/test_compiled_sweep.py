@@ -9,8 +9,6 @@ from random import Random
 import msgspec
 import numpy as np
 import pytest
-from test_agreement import LIST_SHAPES, LOCK_SHAPES, REGISTER_SHAPES, STRING_SHAPES
-from test_compiled import make_meter
 
 from splitbrain.checker.budget import Budget, BudgetMeter, OutOfBudgetError
 from splitbrain.checker.history import FAIL, INFO, Op
@@ -25,6 +23,8 @@ from splitbrain.checker.search.compiled_sweep import CompiledSweep
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.search.sweep import ALL_REDUCTIONS, Reductions
 from splitbrain.checker.verdict import GaveUp
+from tests.checker.test_agreement import LIST_SHAPES, LOCK_SHAPES, REGISTER_SHAPES, STRING_SHAPES
+from tests.checker.test_compiled import make_meter
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import seeds

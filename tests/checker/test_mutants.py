@@ -1,4 +1,4 @@
-"""Mutation testing: the checks in `battery.py` must kill every mutant in `mutants.py`."""
+"""Mutation testing: the checks in `mutation_checks.py` must kill every mutant in `checker_mutants.py`."""
 
 from __future__ import annotations
 
@@ -6,32 +6,26 @@ import json
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from tests.support.checker import checker_mutants as mutants
-from tests.support.sampling import THOROUGH, drawn
+from tests.support.sampling import THOROUGH
 from tests.support.source_tree import ROOT
 
-HERE = Path(__file__).parent
 pytestmark = pytest.mark.timeout(7200)  # Takes two minutes on an idle core.
-
-
-MUTANTS = list(drawn(mutants.ALL))
-"""All mutants in a thorough run, and a sample when a change to the checker brings these tests into the normal run."""
 
 
 @pytest.fixture(scope="module")
 def failures() -> dict[str, str]:
     """Maps each mutant's name to the failure that killed it, or to "". The name "" stands for the unmutated checker."""
     process = subprocess.run(
-        [sys.executable, str(HERE / "mutation.py"), *(mutant.name for mutant in MUTANTS)],
+        [sys.executable, "-m", "tests.support.checker.run_mutants", *(mutant.name for mutant in mutants.ALL)],
         cwd=ROOT,
         env={
             **os.environ,
             "NUMBA_DISABLE_JIT": "1",
-            "PYTHONPATH": os.pathsep.join(map(str, [ROOT / "packaging", HERE, HERE.parent])),
+            "PYTHONPATH": str(ROOT / "packaging"),
             THOROUGH: "yes",  # Some mutants are killed only with all seeds.
         },
         capture_output=True,
@@ -41,7 +35,7 @@ def failures() -> dict[str, str]:
     return {line["name"]: line["caught"] for line in map(json.loads, process.stdout.splitlines())}
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", mutants.ALL, ids=lambda mutant: mutant.name)
 @pytest.mark.thorough
 def test_mutant_is_killed(mutant: mutants.Mutant, failures: dict[str, str]) -> None:
     assert failures[mutant.name], mutant.why

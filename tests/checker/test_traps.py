@@ -5,8 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-import test_agreement
-import test_compiled
 
 from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.history import Op
@@ -15,6 +13,7 @@ from splitbrain.checker.search import arrays
 from splitbrain.checker.search.compiled_sweep import CompiledSweep
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.verdict import GaveUp
+from tests.checker import test_agreement, test_compiled
 from tests.support.checker import fuzz_algorithms as fuzz
 
 Step = tuple[str, Any, int, int | None]

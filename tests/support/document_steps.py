@@ -1,8 +1,11 @@
-"""The documents as a reader goes through them: commands, what they print, and the files and changes that a page asks for, in order.
+"""Parses the Markdown pages into the steps that a reader follows: commands, expected output, files and edits.
 
-CONTRIBUTING.md describes the form. A block ```sh has one command per line, with `# exit N` after it if its status is not 0; a
-block ```text that follows shows lines of its output. A block under a sentence that ends in the name of a file, as in "Save this as
-`plan.toml`:", is that file. The lines of a block ```diff with "-" become those with "+" in the file that has them.
+CONTRIBUTING.md describes the conventions:
+
+- An `sh` block has one command per line. `# exit N` marks a command whose exit status is not 0.
+- A `text` block directly after an `sh` block has lines of the expected output.
+- A block after a sentence that ends with a file name, as in "Save this as `plan.toml`:", is the content of that file.
+- A `diff` block is an edit to the one file that contains its old lines.
 """
 
 from __future__ import annotations
@@ -11,88 +14,88 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from tests.support.source_tree import ROOT, kept_files
+from tests.support.source_tree import ROOT, repository_files
 
-NOT_DOCUMENTS = re.compile(r"results/|tests/")  # text that a run wrote, and licences of test data
-BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-NAMED = re.compile(r"`([\w.-]+\.\w+)`:\s*\Z")
-INLINE = re.compile(r"`((?:\./splitbrain|\.venv\S*/python) [^`]+)`")
-COMMENT = re.compile(r"\s+#\s*(?:exit (\d))?.*$")
+# Markdown in these folders is the output of a run, or the licence of test data.
+EXCLUDED_FOLDERS = ("results/", "tests/")
+CODE_BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+TRAILING_FILE_NAME = re.compile(r"`([\w.-]+\.\w+)`:\s*\Z")
+INLINE_COMMAND = re.compile(r"`((?:\./splitbrain|\.venv\S*/python) [^`]+)`")
+SHELL_COMMENT = re.compile(r"\s+#\s*(?:exit (\d))?.*$")
 
 PAGES = {
-    place: (ROOT / place).read_text(encoding="utf-8")
-    for place in kept_files()
-    if place.endswith(".md") and not NOT_DOCUMENTS.match(place)
+    path: (ROOT / path).read_text(encoding="utf-8")
+    for path in repository_files()
+    if path.endswith(".md") and not path.startswith(EXCLUDED_FOLDERS)
 }
 
 
 @dataclass(frozen=True)
 class Command:
     text: str
-    status: int = 0
+    exit_status: int = 0
 
 
 @dataclass(frozen=True)
-class Shown:
-    """Lines that the commands since the last one of these have printed."""
+class ExpectedOutput:
+    """Lines that the commands since the previous `ExpectedOutput` must have printed."""
 
     lines: tuple[str, ...]
 
 
 @dataclass(frozen=True)
-class File:
+class NewFile:
     name: str
     content: str
 
 
 @dataclass(frozen=True)
-class Change:
+class FileEdit:
     old: str
     new: str
 
 
-Step = Command | Shown | File | Change
+Step = Command | ExpectedOutput | NewFile | FileEdit
 
 
-def steps(text: str) -> Iterator[Step]:
-    """What a reader of a page does and sees, from top to bottom."""
-    end, after_commands = 0, False
-    for block in BLOCK.finditer(text):
-        before = text[end : block.start()]
-        yield from inline(before)
-        kind, content = block.groups()
-        if kind == "sh":
-            yield from commands(content)
-        elif kind == "text" and after_commands and not before.strip():
-            yield Shown(tuple(line for line in content.splitlines() if line.strip(" .")))
-        elif kind == "diff":
-            yield Change(_side(content, "-"), _side(content, "+"))
-        elif named := NAMED.search(before):
-            yield File(named[1], content)
-        end, after_commands = block.end(), kind == "sh"
-    yield from inline(text[end:])
+def parse_steps(page_text: str) -> Iterator[Step]:
+    previous_end = 0
+    follows_commands = False
+    for block in CODE_BLOCK.finditer(page_text):
+        prose = page_text[previous_end : block.start()]
+        yield from _parse_inline_commands(prose)
+        language, content = block.groups()
+        if language == "sh":
+            yield from _parse_shell_block(content)
+        elif language == "text" and follows_commands and not prose.strip():
+            yield ExpectedOutput(tuple(line for line in content.splitlines() if line.strip(" .")))
+        elif language == "diff":
+            yield FileEdit(_side_of_diff(content, "-"), _side_of_diff(content, "+"))
+        elif file_name := TRAILING_FILE_NAME.search(prose):
+            yield NewFile(file_name[1], content)
+        previous_end = block.end()
+        follows_commands = language == "sh"
+    yield from _parse_inline_commands(page_text[previous_end:])
 
 
-def inline(text: str) -> Iterator[Command]:
-    """Whole commands in sentences and tables."""
-    for found in INLINE.findall(text):
-        yield from commands(found.replace("\\|", "|"))
+def _parse_inline_commands(prose: str) -> Iterator[Command]:
+    for command in INLINE_COMMAND.findall(prose):
+        yield from _parse_shell_block(command.replace("\\|", "|"))
 
 
-def commands(block: str) -> Iterator[Command]:
-    """The commands of a block of shell lines, without comments."""
+def _parse_shell_block(block: str) -> Iterator[Command]:
     for line in block.replace("\\\n", " ").splitlines():
-        comment = COMMENT.search(f" {line}")
-        if typed := COMMENT.sub("", f" {line}").strip():
-            yield Command(typed, int(comment[1] or 0) if comment else 0)
+        comment = SHELL_COMMENT.search(f" {line}")
+        if text := SHELL_COMMENT.sub("", f" {line}").strip():
+            yield Command(text, int(comment[1] or 0) if comment else 0)
 
 
-def _side(change: str, sign: str) -> str:
-    """The lines of a change as they were (-) or as they will be (+)."""
-    return "".join(f"{line[1:]}\n" for line in change.splitlines() if line[:1] in {sign, " ", ""})
+def _side_of_diff(diff: str, sign: str) -> str:
+    """Returns the old text of a diff for the sign "-", and the new text for "+"."""
+    return "".join(f"{line[1:]}\n" for line in diff.splitlines() if line[:1] in {sign, " ", ""})
 
 
-def anchors(text: str) -> set[str]:
-    """What a link to a heading of a page can name, as GitHub makes it of the heading."""
-    headings = re.findall(r"^#+ (.*)$", BLOCK.sub("", text), re.MULTILINE)
+def heading_anchors(page_text: str) -> set[str]:
+    """Returns the anchors that GitHub generates for the headings of a page."""
+    headings = re.findall(r"^#+ (.*)$", CODE_BLOCK.sub("", page_text), re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}

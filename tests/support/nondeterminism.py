@@ -1,11 +1,11 @@
-"""What makes a simulated run depend on more than its seed, found in the syntax: clocks, hidden randomness, addresses, order of sets.
+"""Finds code that would make a simulated run depend on more than its seed, by inspecting syntax trees.
 
-Determinism is lost through sets and the randomness of the system first. Which modules may touch the
-world stands once, in pyproject.toml, beside the names that ruff bans in all others. Here is what ruff cannot tell.
+It looks for hidden randomness, memory addresses, and iteration over sets. Ruff finds the rest, such as clocks:
+pyproject.toml lists the banned imports, and the modules that may use them because no simulation runs these modules.
 
-A set is known by how it is written or annotated where it stands: a display, a call, an operation of sets or views, a local
-name or a parameter, an attribute or a function of any simulated module. A set in a list or a dict is not recognised, and
-neither is what other libraries return; the runs that are compared under several hash seeds are there for those.
+A set is recognized by its expression or its annotation: a literal, a call, an operation on sets or dictionary views, a
+variable, a parameter, or an attribute or function of any simulated module. Sets inside lists or dictionaries, and sets
+that libraries return, are not recognized. The tests that compare runs under several hash seeds cover those.
 """
 
 from __future__ import annotations
@@ -17,46 +17,65 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatch
 
-from tests.support.source_tree import PACKAGES, ROOT, Module, modules
+from tests.support.source_tree import PACKAGES, ROOT, Module, parse_modules
 
 SET_TYPES = {"set", "frozenset", "Set", "AbstractSet", "MutableSet"}
 SET_METHODS = {"union", "intersection", "difference", "symmetric_difference"}
-VIEWS = {"keys", "items"}
-KEEPS_ORDER = {"list", "tuple", "iter", "next", "enumerate", "zip", "map", "filter", "reversed", "deque", "dict"}
-TIES_IN_ORDER = {"sorted", "min", "max"}  # with a key: equal ones stay in the order in which they came
-FREE_OF_ORDER = {"all", "any", "frozenset", "len", "max", "min", "set", "sorted", "sum"}
-ADDRESSES = {"id", "hash"}
+DICT_VIEW_METHODS = {"keys", "items"}
+ORDER_PRESERVING_FUNCTIONS = {
+    "list",
+    "tuple",
+    "iter",
+    "next",
+    "enumerate",
+    "zip",
+    "map",
+    "filter",
+    "reversed",
+    "deque",
+    "dict",
+}
+# With a `key`, these functions break ties by the order of their input.
+TIE_BREAKING_FUNCTIONS = {"sorted", "min", "max"}
+ORDER_INDEPENDENT_FUNCTIONS = {"all", "any", "frozenset", "len", "max", "min", "set", "sorted", "sum"}
+ADDRESS_DEPENDENT_FUNCTIONS = {"id", "hash"}
 SCOPES = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 
 
 @dataclass(frozen=True)
-class Leak:
+class Nondeterminism:
     line: int
-    what: str
+    message: str
 
 
 @dataclass(frozen=True)
-class Declared:
-    """Names that stand for sets in any of some modules."""
+class DeclaredSets:
+    """The attributes that hold sets and the functions that return sets, across several modules."""
 
     attributes: frozenset[str]
     functions: frozenset[str]
 
 
-def simulated() -> tuple[Module, ...]:
-    """The modules of ours that may not touch the world: a simulation can run them."""
+def simulated_modules() -> tuple[Module, ...]:
+    """Returns the modules that a simulation may run: those in which ruff bans clocks, files and other I/O."""
     ignored = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["ruff"]["lint"]["per-file-ignores"]
-    shells = [pattern for pattern, rules in ignored.items() if "TID251" in rules]
-    return tuple(one for one in modules(*PACKAGES) if not any(fnmatch(one.place, pattern) for pattern in shells))
+    io_patterns = [pattern for pattern, rules in ignored.items() if "TID251" in rules]
+    return tuple(
+        module
+        for module in parse_modules(*PACKAGES)
+        if not any(fnmatch(module.relative_path, pattern) for pattern in io_patterns)
+    )
 
 
-def leaks(tree: ast.Module, declared: Declared) -> list[Leak]:
-    """All leaks of a module, by line."""
-    return sorted([*_hidden_randomness(tree), *_in_scope(tree, declared, {}, frozenset())], key=lambda leak: leak.line)
+def find_nondeterminism(tree: ast.Module, declared: DeclaredSets) -> list[Nondeterminism]:
+    """Returns the sources of nondeterminism in a module, ordered by line."""
+    return sorted(
+        [*_find_hidden_randomness(tree), *_find_in_scope(tree, declared, {}, frozenset())],
+        key=lambda finding: finding.line,
+    )
 
 
-def declared_sets(trees: Iterable[ast.Module]) -> Declared:
-    """Attributes and functions that some module declares to be sets, or to return them."""
+def find_declared_sets(trees: Iterable[ast.Module]) -> DeclaredSets:
     attributes: set[str] = set()
     functions: set[str] = set()
     for tree in trees:
@@ -64,110 +83,117 @@ def declared_sets(trees: Iterable[ast.Module]) -> Declared:
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and _is_set_type(node.returns):
                 functions.add(node.name)
             elif isinstance(node, ast.ClassDef):
-                attributes |= {name for name, kind in _annotated(node.body) if _is_set_type(kind)}
+                attributes |= {name for name, kind in _annotated_names(node.body) if _is_set_type(kind)}
             elif isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Attribute):
-                attributes |= {node.target.attr} if _is_set_type(node.annotation) else set()
+                if _is_set_type(node.annotation):
+                    attributes.add(node.target.attr)
             elif isinstance(node, ast.Assign) and _is_plain_set(node.value):
                 attributes |= {target.attr for target in node.targets if isinstance(target, ast.Attribute)}
-    return Declared(frozenset(attributes), frozenset(functions))
+    return DeclaredSets(frozenset(attributes), frozenset(functions))
 
 
-def _annotated(body: list[ast.stmt]) -> Iterator[tuple[str, ast.expr]]:
+def _annotated_names(body: list[ast.stmt]) -> Iterator[tuple[str, ast.expr]]:
     for node in body:
         if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
             yield node.target.id, node.annotation
 
 
 def _is_set_type(annotation: ast.expr | None) -> bool:
-    """Whether an annotation is a set, or a set or something else."""
+    """Returns whether an annotation is a set type, or a union that contains one."""
     if isinstance(annotation, ast.BinOp):
         return _is_set_type(annotation.left) or _is_set_type(annotation.right)
     outer = annotation.value if isinstance(annotation, ast.Subscript) else annotation
     return isinstance(outer, ast.Name) and outer.id in SET_TYPES
 
 
-def _called(node: ast.expr | None) -> str:
+def _called_function_name(node: ast.expr | None) -> str:
     return node.func.id if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) else ""
 
 
 def _is_plain_set(node: ast.expr | None) -> bool:
-    return isinstance(node, ast.Set | ast.SetComp) or _called(node) in SET_TYPES
+    return isinstance(node, ast.Set | ast.SetComp) or _called_function_name(node) in SET_TYPES
 
 
-def _hidden_randomness(tree: ast.Module) -> Iterator[Leak]:
+def _find_hidden_randomness(tree: ast.Module) -> Iterator[Nondeterminism]:
     for node in ast.walk(tree):
         if isinstance(node, ast.Import | ast.ImportFrom):
             module = node.module if isinstance(node, ast.ImportFrom) else ""
             for alias in node.names:
                 if "random" in {module, alias.name} and alias.name != "Random":
-                    yield Leak(node.lineno, f"imports {alias.name} of random: draw from a Random that is passed")
-        elif isinstance(node, ast.Call) and _called(node) == "Random" and not node.args + node.keywords:
-            yield Leak(node.lineno, "Random() is seeded by the system")
+                    yield Nondeterminism(node.lineno, f"imports {alias.name} from random: pass a seeded Random instead")
+        elif isinstance(node, ast.Call) and _called_function_name(node) == "Random" and not node.args + node.keywords:
+            yield Nondeterminism(node.lineno, "Random() is seeded by the system")
         elif isinstance(node, ast.FunctionDef) and node.name in {"__del__", "__hash__"}:
-            yield Leak(node.lineno, f"defines {node.name}: when it is called is not ours to say")
+            yield Nondeterminism(node.lineno, f"defines {node.name}: the interpreter decides when it is called")
 
 
-def _inside(scope: ast.AST) -> Iterator[ast.AST]:
-    """The nodes of a scope, without those of the scopes in it, but with the heads of these."""
+def _walk_scope(scope: ast.AST) -> Iterator[ast.AST]:
+    """Yields the nodes of a scope. For a nested function or class, it yields the definition but not the body."""
     for child in ast.iter_child_nodes(scope):
         yield child
         if not isinstance(child, SCOPES):
-            yield from _inside(child)
+            yield from _walk_scope(child)
 
 
-def _in_scope(
+def _find_in_scope(
     scope: ast.AST,
-    declared: Declared,
-    sets_around: dict[str, bool],
-    bound_around: frozenset[str],
-) -> Iterator[Leak]:
-    nodes = list(_inside(scope))
+    declared: DeclaredSets,
+    outer_is_set: dict[str, bool],
+    outer_names: frozenset[str],
+) -> Iterator[Nondeterminism]:
+    nodes = list(_walk_scope(scope))
     bound = {node.id for node in nodes if isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load)}
     bound |= {node.arg for node in nodes if isinstance(node, ast.arg)}
-    reader = _Reader(declared, {**sets_around, **dict.fromkeys(bound, False)})
-    reader.learn(nodes)
-    bound |= bound_around
+    analyzer = _SetAnalyzer(declared, {**outer_is_set, **dict.fromkeys(bound, False)})
+    analyzer.record_variables(nodes)
+    bound |= outer_names
     for node in nodes:
-        if isinstance(node, ast.Name) and node.id in ADDRESSES - bound and isinstance(node.ctx, ast.Load):
-            yield Leak(node.lineno, f"{node.id}() depends on an address or on the hash seed")
-        yield from reader.orders(node)
+        if (
+            isinstance(node, ast.Name)
+            and node.id in ADDRESS_DEPENDENT_FUNCTIONS - bound
+            and isinstance(node.ctx, ast.Load)
+        ):
+            yield Nondeterminism(node.lineno, f"{node.id}() depends on an address or on the hash seed")
+        yield from analyzer.find_order_dependencies(node)
         if isinstance(node, SCOPES):
-            # The names of a class are not those of its methods.
-            of_class = isinstance(scope, ast.ClassDef)
-            sets, names = (sets_around, bound_around) if of_class else (reader.sets, frozenset(bound))
-            yield from _in_scope(node, declared, sets, names)
+            # Methods do not see the names that the class body defines.
+            if isinstance(scope, ast.ClassDef):
+                yield from _find_in_scope(node, declared, outer_is_set, outer_names)
+            else:
+                yield from _find_in_scope(node, declared, analyzer.is_set_by_name, frozenset(bound))
 
 
-class _Reader:
-    """Tells sets in one scope, and where their order comes out."""
+class _SetAnalyzer:
+    """Recognizes the sets in one scope, and the expressions whose result depends on the order of a set."""
 
-    def __init__(self, declared: Declared, sets: dict[str, bool]) -> None:
+    def __init__(self, declared: DeclaredSets, is_set_by_name: dict[str, bool]) -> None:
         self.declared = declared
-        self.sets = sets  # name -> whether it is a set
-        self._consumed: list[ast.AST] = []  # generators whose order nobody sees
+        self.is_set_by_name = is_set_by_name
+        self._unordered_arguments: list[ast.AST] = []  # The order of these arguments cannot affect the result.
 
-    def learn(self, nodes: list[ast.AST]) -> None:
-        """Which names are sets: those annotated so, and those to which only sets are assigned."""
+    def record_variables(self, nodes: list[ast.AST]) -> None:
+        """Records that a variable is a set if it is annotated as one, or if only sets are assigned to it."""
         annotated = {node.arg: node.annotation for node in nodes if isinstance(node, ast.arg)}
         assigned: dict[str, list[ast.expr]] = {}
         for node in nodes:
             if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
                 annotated[node.target.id] = node.annotation
             elif isinstance(node, ast.Assign | ast.NamedExpr):
-                for target in node.targets if isinstance(node, ast.Assign) else [node.target]:
+                targets = node.targets if isinstance(node, ast.Assign) else [node.target]
+                for target in targets:
                     if isinstance(target, ast.Name):
                         assigned.setdefault(target.id, []).append(node.value)
-            elif isinstance(node, ast.Call) and self._hides_order(node):
-                self._consumed += node.args
-        self.sets.update({name: _is_set_type(kind) for name, kind in annotated.items()})
+            elif isinstance(node, ast.Call) and self._is_order_independent(node):
+                self._unordered_arguments += node.args
+        self.is_set_by_name.update({name: _is_set_type(kind) for name, kind in annotated.items()})
         for name, values in assigned.items():
             if name not in annotated:
-                self.sets[name] = all(self.is_set(value) for value in values)
+                self.is_set_by_name[name] = all(self.is_set(value) for value in values)
 
     def is_set(self, node: ast.expr | None) -> bool:
         match node:
             case ast.Name(id=name):
-                return self.sets.get(name, False)
+                return self.is_set_by_name.get(name, False)
             case ast.Attribute(attr=name):
                 return name in self.declared.attributes
             case ast.Call(func=ast.Name(id=name)):
@@ -185,38 +211,43 @@ class _Reader:
         return _is_plain_set(node)
 
     @staticmethod
-    def _hides_order(call: ast.Call) -> bool:
-        name = _called(call)
-        return name in FREE_OF_ORDER and not (name in TIES_IN_ORDER and call.keywords)
+    def _is_order_independent(call: ast.Call) -> bool:
+        name = _called_function_name(call)
+        return name in ORDER_INDEPENDENT_FUNCTIONS and not (name in TIE_BREAKING_FUNCTIONS and call.keywords)
 
     @staticmethod
     def _is_view(node: ast.expr) -> bool:
-        return isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr in VIEWS
+        return (
+            isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr in DICT_VIEW_METHODS
+        )
 
-    def orders(self, node: ast.AST) -> Iterator[Leak]:
-        """What of this node lets the order of a set out."""
-        for value in self._ordered(node):
+    def find_order_dependencies(self, node: ast.AST) -> Iterator[Nondeterminism]:
+        for value in self._iterated_expressions(node):
             if self.is_set(value):
-                yield Leak(value.lineno, f"the order of the set `{ast.unparse(value)}` comes out: sort it")
+                yield Nondeterminism(
+                    value.lineno, f"the order of the set `{ast.unparse(value)}` affects the result: sort it"
+                )
 
-    def _ordered(self, node: ast.AST) -> Iterable[ast.expr]:
+    def _iterated_expressions(self, node: ast.AST) -> Iterable[ast.expr]:
         match node:
             case ast.For(iter=value) | ast.YieldFrom(value=value):
                 return [value]
-            case ast.ListComp() | ast.DictComp() | ast.GeneratorExp() if node not in self._consumed:
-                return [each.iter for each in node.generators]
+            case ast.ListComp() | ast.DictComp() | ast.GeneratorExp() if node not in self._unordered_arguments:
+                return [generator.iter for generator in node.generators]
             case ast.List(elts=values) | ast.Tuple(elts=values):
                 return [value.value for value in values if isinstance(value, ast.Starred)]
             case ast.Assign(targets=[ast.Tuple() | ast.List()], value=value):
                 return [value]
             case ast.Call():
-                return self._ordered_by_call(node)
+                return self._iterated_arguments(node)
         return []
 
-    def _ordered_by_call(self, node: ast.Call) -> Iterable[ast.expr]:
+    def _iterated_arguments(self, node: ast.Call) -> Iterable[ast.expr]:
         starred = [value.value for value in node.args if isinstance(value, ast.Starred)]
         match node.func:
-            case ast.Name(id=name) if name in KEEPS_ORDER or (name in TIES_IN_ORDER and node.keywords):
+            case ast.Name(id=name) if name in ORDER_PRESERVING_FUNCTIONS or (
+                name in TIE_BREAKING_FUNCTIONS and node.keywords
+            ):
                 return [*starred, *node.args]
             case ast.Attribute(attr="join" | "extend" | "fromkeys" | "extendleft"):
                 return [*starred, *node.args]
@@ -225,7 +256,7 @@ class _Reader:
         return starred
 
 
-def planted(text: str) -> list[str]:
-    """What is found in a text that stands for a module."""
+def messages_for_source(text: str) -> list[str]:
+    """Returns the messages for a module that is given as source text."""
     tree = ast.parse(text)
-    return [re.sub(r"\s+", " ", leak.what) for leak in leaks(tree, declared_sets([tree]))]
+    return [re.sub(r"\s+", " ", finding.message) for finding in find_nondeterminism(tree, find_declared_sets([tree]))]

@@ -1,4 +1,4 @@
-"""How many seeds the loops of the tests take: a share in the gate, all of them in the thorough suite."""
+"""Scales the loops of randomized tests: the gate runs a share of their seeds, and the thorough suite runs all."""
 
 from __future__ import annotations
 
@@ -9,24 +9,26 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-GATE = 0.2
-"""The one number that scales them. What the thorough suite finds becomes a test of its own, with its seed."""
+GATE_SHARE = 0.2
+"""The share of the seeds that the gate runs. If another seed fails in the thorough suite, give it its own test."""
 THOROUGH = "SPLITBRAIN_THOROUGH"
-"""Set in the environment by `--thorough`, before any test module is read, and for the processes that tests start."""
+"""`--thorough` sets this environment variable before test modules are imported. Subprocesses of tests inherit it."""
 
 
 def some(count: int) -> int:
-    """So many of `count`: all in the thorough suite, at least one in the gate."""
-    return count if THOROUGH in os.environ else max(1, round(GATE * count))
+    """Returns `count` in the thorough suite, and a share of it, but at least 1, in the gate."""
+    if THOROUGH in os.environ:
+        return count
+    return max(1, round(GATE_SHARE * count))
 
 
 def seeds(first: int, end: int | None = None) -> range:
-    """`range(first, end)` in the thorough suite, or `range(first)`; in the gate its beginning."""
-    everything = range(first) if end is None else range(first, end)
-    return everything[: some(len(everything))]
+    """Returns a range of seeds, with the arguments of `range`. The gate gets only the first part of the range."""
+    all_seeds = range(first) if end is None else range(first, end)
+    return all_seeds[: some(len(all_seeds))]
 
 
-def drawn(items: Iterable[T]) -> Iterator[T]:
-    """All items in the thorough suite; in the gate a share, always the same."""
-    draw = Random(1)
-    return (item for item in items if THOROUGH in os.environ or draw.random() < GATE)
+def sample_for_tier(items: Iterable[T]) -> Iterator[T]:
+    """Yields all items in the thorough suite, and a fixed random sample of them in the gate."""
+    rng = Random(1)
+    return (item for item in items if THOROUGH in os.environ or rng.random() < GATE_SHARE)

@@ -1,36 +1,40 @@
-"""The tree as tests see it: its Python files parsed once, who imports whom, and the files that git would keep."""
+"""Gives tests access to the repository: its parsed Python modules, their imports, and the list of its files."""
 
 from __future__ import annotations
 
 import ast
 import functools
+import shutil
 import subprocess
+import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from importlib.util import resolve_name
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("raftnode", "checker", "workloads", "harness")
-BESIDE = ("tests", "benchmarks")
+DEVELOPMENT_FOLDERS = ("tests", "benchmarks")
 
 
 @dataclass(frozen=True)
 class Import:
-    module: str  # the imported module in full; ours without the `splitbrain.` under which they are installed
-    names: tuple[str, ...]  # what is taken from it; empty for `import module`
+    module: str  # This is the absolute name, but without the prefix `splitbrain.` of our own packages.
+    names: tuple[str, ...]  # The tuple is empty for a plain `import module`.
     line: int
 
 
 @dataclass(frozen=True)
 class Module:
-    name: str  # dotted; a package's own module is named as the package
+    name: str  # This is the dotted name. An `__init__.py` has the name of its package.
     path: Path
     text: str
     tree: ast.Module
 
     @property
-    def place(self) -> str:
+    def relative_path(self) -> str:
         return self.path.relative_to(ROOT).as_posix()
 
     @property
@@ -39,77 +43,87 @@ class Module:
 
     @functools.cached_property
     def nodes(self) -> tuple[ast.AST, ...]:
-        """All nodes of the tree, which a dozen tests go through."""
+        """All nodes of the syntax tree. They are cached because a dozen tests iterate over them."""
         return tuple(ast.walk(self.tree))
 
     @functools.cached_property
     def imports(self) -> tuple[Import, ...]:
-        inside = self.name if self.path.name == "__init__.py" else self.name.rpartition(".")[0]
-        return tuple(_imports(self.nodes, inside))
+        parent_package = self.name if self.path.name == "__init__.py" else self.name.rpartition(".")[0]
+        return tuple(_find_imports(self.nodes, parent_package))
 
 
-def _imports(nodes: Iterable[ast.AST], inside: str) -> Iterator[Import]:
-    """The imports of a module in the package `inside`."""
-
-    def in_full(name: str) -> str:
-        return resolve_name(name, inside).removeprefix("splitbrain.")
+def _find_imports(nodes: Iterable[ast.AST], parent_package: str) -> Iterator[Import]:
+    def absolute_name(name: str) -> str:
+        return resolve_name(name, parent_package).removeprefix("splitbrain.")
 
     for node in nodes:
         match node:
             case ast.Import():
                 for alias in node.names:
-                    yield Import(in_full(alias.name), (), node.lineno)
+                    yield Import(absolute_name(alias.name), (), node.lineno)
             case ast.ImportFrom():
                 names = tuple(alias.name for alias in node.names)
-                yield Import(in_full("." * node.level + (node.module or "")), names, node.lineno)
+                yield Import(absolute_name("." * node.level + (node.module or "")), names, node.lineno)
             case ast.Call(func=ast.Attribute(attr="import_module"), args=[ast.Constant(value=str(name)), *_]):
-                yield Import(in_full(name), (), node.lineno)
+                yield Import(absolute_name(name), (), node.lineno)
 
 
 @functools.cache
-def modules(*folders: str) -> tuple[Module, ...]:
-    """Every Python file below the folders (by default our packages, the tests and the benchmarks), parsed."""
-    return tuple(
-        _module(path) for folder in folders or (*PACKAGES, *BESIDE) for path in sorted((ROOT / folder).rglob("*.py"))
-    )
+def parse_modules(*folders: str) -> tuple[Module, ...]:
+    """Parses every Python file below the folders. The default is all packages, the tests and the benchmarks."""
+    folders = folders or (*PACKAGES, *DEVELOPMENT_FOLDERS)
+    return tuple(_parse_module(path) for folder in folders for path in sorted((ROOT / folder).rglob("*.py")))
 
 
 @functools.cache
-def _module(path: Path) -> Module:
-    parts = path.relative_to(ROOT).with_suffix("").parts
-    name = ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
+def _parse_module(path: Path) -> Module:
+    name = ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
     text = path.read_text(encoding="utf-8")
     return Module(name, path, text, ast.parse(text))
 
 
-def imported_modules(module: Module) -> Iterator[tuple[str, int]]:
-    """The modules of ours that a module imports, with the line; `from package import module` counts as that module.
-
-    A name that the package hands on itself (`from checker import check`) counts as the package.
-    """
-    ours = modules(*PACKAGES)
-    names = {each.name for each in ours}
-    handed_on = {
-        f"{each.name}.{name}"
-        for each in ours
-        if each.path.name == "__init__.py"
-        for imported in each.imports
-        for name in imported.names
-    }
-    for each in module.imports:
-        inner = [f"{each.module}.{name}" for name in each.names if f"{each.module}.{name}" not in handed_on]
-        for name in [name for name in inner if name in names] or [each.module]:
-            if name in names:
-                yield name, each.line
+@functools.cache
+def _product_module_names() -> frozenset[str]:
+    return frozenset(module.name for module in parse_modules(*PACKAGES))
 
 
 @functools.cache
-def kept_files() -> tuple[str, ...]:
-    """Every file that git keeps or would keep, by its path from the root."""
-    listed = subprocess.run(
-        ["git", "-C", str(ROOT), "ls-files", "--cached", "--others", "--exclude-standard"],
-        capture_output=True,
-        text=True,
-        check=True,
-    ).stdout
-    return tuple(line for line in sorted(set(listed.splitlines())) if (ROOT / line).is_file())
+def _reexported_names() -> frozenset[str]:
+    """Returns the dotted names that an `__init__.py` re-exports, such as `checker.check`."""
+    return frozenset(
+        f"{module.name}.{name}"
+        for module in parse_modules(*PACKAGES)
+        if module.path.name == "__init__.py"
+        for statement in module.imports
+        for name in statement.names
+    )
+
+
+def imported_product_modules(module: Module) -> Iterator[tuple[str, int]]:
+    """Yields the name of each module of the product that `module` imports, with the line number of the import.
+
+    `from package import submodule` counts as an import of the submodule. A re-exported name, as in
+    `from checker import check`, counts as an import of the package.
+    """
+    for statement in module.imports:
+        full_names = [f"{statement.module}.{name}" for name in statement.names]
+        submodules = [name for name in full_names if name in _product_module_names() - _reexported_names()]
+        for name in submodules or [statement.module]:
+            if name in _product_module_names():
+                yield name, statement.line
+
+
+@functools.cache
+def repository_files() -> tuple[str, ...]:
+    """Returns the relative paths of all tracked files, and of the untracked files that git does not ignore."""
+    command = ["git", "-C", str(ROOT), "ls-files", "--cached", "--others", "--exclude-standard"]
+    listing = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    return tuple(path for path in sorted(set(listing.splitlines())) if (ROOT / path).is_file())
+
+
+def find_tool_or_skip(name: str) -> str:
+    """Returns the path of a development tool such as ruff. Skips the current test if the tool is not installed."""
+    path = shutil.which(name, path=Path(sys.executable).parent) or shutil.which(name)
+    if path is None:
+        pytest.skip(f"{name} is not installed; ./splitbrain selftest installs it")
+    return path

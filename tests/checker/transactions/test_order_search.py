@@ -33,7 +33,7 @@ def _single_process_history(*texts: str) -> History:
 
 
 def test_verdicts_on_random_histories_agree_with_brute_force() -> None:
-    """Covers registers and lists under each fully decided model. `fuzz_orders.py` runs many more seeds."""
+    """Covers registers and lists under each fully decided model. `fuzz_transactions.py` runs more seeds."""
     failures = []
     for seed in seeds(1_500):
         _, disagreements = fuzz_orders.check_seed(seed)

@@ -1,9 +1,9 @@
 """Compares every checking algorithm with a reference on small random histories, and prints any disagreements.
 
-The histories cover all built-in models and random table-driven ones (`tables.py`). The reference is brute force
-(`referee.py`) or the model's definition (`plainly.py`). Run it from the root of the repository:
+The histories cover all built-in models and random table-driven ones (`random_models.py`). The reference is
+`brute_force.py`, or the model's definition in `naive_checkers.py`. Run it from the root of the repository:
 
-    .venv-selftest/bin/python tests/support/checker/fuzz_algorithms.py 0..1000000 [--model NAME] [--processes N]
+    .venv-selftest/bin/python -m tests.support.checker.fuzz_algorithms 0..1000000 [--model NAME] [--processes N]
 
 A seed gives the same history as long as no model is added, so each disagreement is printed with the command that
 reproduces it. The exit status is 1 after a disagreement.
@@ -20,20 +20,14 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial
-from pathlib import Path
 from random import Random
 from typing import NamedTuple
 from unittest import mock
 
-if __name__ == "__main__":
-    sys.path.insert(0, str(Path(__file__).parents[1]))
-
-import test_agreement
-import test_compiled
-
 from splitbrain.checker import Budget, History, Op, check, make_model
 from splitbrain.checker.models.base import Model
 from splitbrain.checker.models.registers import Register
+from tests.checker import test_agreement, test_compiled
 from tests.support.checker import atomic_histories as atomic
 from tests.support.checker import brute_force as referee
 from tests.support.checker import compiled_path as forced
@@ -103,7 +97,7 @@ def check_seed(seed: int, model_name: str | None, one_in: int) -> tuple[str, str
     """Returns the name of the model, the correct verdict, and the disagreements with that verdict.
 
     Every history goes through `check`. Three more comparisons each run on one in `one_in` histories: the compiled
-    algorithms, their pure Python counterparts, and `check` with the algorithms for large histories (`forced.py`).
+    algorithms, their pure Python counterparts, and `check` with the algorithms for large histories.
     """
     name, model, checked_model, operations = generate_case(seed, model_name)
     if name in INVARIANT_MODELS:
@@ -167,7 +161,7 @@ def check_batch(
 
 
 def _print_failure(seed: int, model_name: str | None, disagreements: list[str]) -> None:
-    command = f"fuzz.py {seed}..{seed + 1} --share 1"
+    command = f"python -m tests.support.checker.fuzz_algorithms {seed}..{seed + 1} --share 1"
     if model_name:
         command += f" --model {model_name}"
     print(f"DISAGREEMENT at seed {seed} ({command}): {'; '.join(disagreements)}", flush=True)

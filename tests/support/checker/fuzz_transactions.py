@@ -2,10 +2,11 @@
 
 Run it from the root of the repository:
 
-    .venv-selftest/bin/python tests/support/checker/fuzz_transactions.py 0..200000 [--processes N]
+    .venv-selftest/bin/python -m tests.support.checker.fuzz_transactions 0..200000 [--processes N]
 
 Each seed gives one history of registers or lists, which is checked against half of the consistency models in
-`brute.py`. One history in ten is also checked with the `txn` model's search. The exit status is 1 after a disagreement.
+`brute_force_transactions.py`. One history in ten is also checked with the `txn` model's search. The exit status is 1
+after a disagreement.
 """
 
 from __future__ import annotations
@@ -17,11 +18,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Sequence
-from pathlib import Path
 from random import Random
-
-if __name__ == "__main__":
-    sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from splitbrain.checker import Budget, History, check, make_model
 from splitbrain.checker.budget import BudgetMeter

@@ -1,6 +1,6 @@
 """A fast selection of the test suite's checks, for mutation testing. Each check yields a message per failure.
 
-`mutation.py` imports this module after installing a mutant. The checks reuse the suite's functions with fewer seeds.
+`run_mutants.py` imports this module after installing a mutant. The checks reuse the suite's functions with fewer seeds.
 """
 
 from __future__ import annotations
@@ -9,11 +9,6 @@ import itertools
 from collections.abc import Callable, Iterable, Iterator
 from random import Random
 
-import test_agreement
-import test_history
-import test_models
-import test_traps
-import test_verdicts
 from transactions import test_serial_orders
 
 from splitbrain.checker import History, Op, check
@@ -29,6 +24,7 @@ from splitbrain.checker.search.arrays import OrderFound, Refuted
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.search.sweep import Sweep
 from splitbrain.checker.verdict import GaveUp, Valid
+from tests.checker import test_agreement, test_history, test_models, test_traps, test_verdicts
 from tests.support.checker import atomic_histories as atomic
 from tests.support.checker import brute_force as referee
 from tests.support.checker import compiled_path as forced
@@ -243,7 +239,7 @@ CHECKS: dict[str, Callable[[], Iterator[str]]] = {
     "tables": check_table_models,
     "transactions": check_transactions,
 }
-"""The checks, by the names that `mutants.py` uses for them."""
+"""The checks, by the names that `checker_mutants.py` uses for them."""
 
 
 def find_first_failure(first_check: str) -> str | None:

@@ -1,7 +1,7 @@
 """Checks a folder of published histories against the verdicts in its `verdicts.csv` (columns: file, model, verdict).
 
-Run `.venv/bin/python -m tests.checker.published FOLDER [--seconds 60]` from the root of the repository. It prints one
-line per history and a summary, and exits with status 1 if any verdict contradicts its label.
+Run `.venv/bin/python -m tests.support.checker.published_histories FOLDER [--seconds 60]` from the root of the
+repository. It prints one line per history and a summary, and exits with status 1 if any verdict contradicts its label.
 """
 
 from __future__ import annotations

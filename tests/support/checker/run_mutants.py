@@ -1,8 +1,9 @@
-"""Runs the checks in `battery.py` against mutated checkers. `test_mutants.py` starts this script as a subprocess.
+"""Runs the checks in `mutation_checks.py` against mutated checkers. `test_mutants.py` starts it as a subprocess.
 
-`python tests/support/checker/run_mutants.py [NAME...]` prints one JSON line per mutant, with its name and the failure that killed
-it, or an empty string if it survived. Large dependencies are imported once. Each mutant then runs in a forked process,
-which imports the checker with the mutated source. The caller must set NUMBA_DISABLE_JIT, so that nothing is compiled.
+`python -m tests.support.checker.run_mutants [NAME...]` prints one JSON line per mutant, with its name and the failure
+that killed it, or an empty string if it survived. Large dependencies are imported once. Each mutant then runs in a
+forked process, which imports the checker with the mutated source. The caller must set NUMBA_DISABLE_JIT, so that
+nothing is compiled.
 """
 
 from __future__ import annotations
@@ -80,7 +81,7 @@ def run_mutant(mutant: Mutant | None) -> tuple[str, str]:
         if mutant:
             sys.meta_path.insert(0, MutantImporter(mutant))
         # The battery imports the checker, so it must be imported after the import hook is installed.
-        battery = importlib.import_module("battery")
+        battery = importlib.import_module("tests.support.checker.mutation_checks")
         return name, battery.find_first_failure(first_check) or ""
     except CpuLimitExceeded:
         return name, "runs for ever"

@@ -112,7 +112,7 @@ class Node:
 
 
 class Watcher:
-    """Receives callbacks for everything that happens. `harness/sim/invariants/step_checks.py` has one that checks them."""
+    """Receives a callback for each event in the cluster. The simulator's invariant checker has the same interface."""
 
     def before_step(self, node: Node, event: Event) -> None:
         """Called before a step."""

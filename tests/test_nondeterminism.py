@@ -1,49 +1,54 @@
-"""Lint of what a simulation runs: the same seed must go the same way, in any process and under any hash seed.
+"""Checks that simulated code is deterministic: a seed must give the same run in any process and with any hash seed.
 
-Wall clocks, the functions of `random`, `id` and unordered sets are banned where they matter. Each rule is shown to find a planted
-violation, and to leave alone what is right.
+Each rule is also tested on examples that violate it, and on examples that do not.
 """
 
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-from tests.support.nondeterminism import declared_sets, leaks, planted, simulated
-from tests.support.source_tree import ROOT
+from tests.support.nondeterminism import find_declared_sets, find_nondeterminism, messages_for_source, simulated_modules
+from tests.support.source_tree import ROOT, find_tool_or_skip
 
-pytestmark = pytest.mark.xdist_group("source tree")  # as in test_architecture.py
-
-
-def test_nothing_that_a_simulation_runs_depends_on_more_than_the_seed() -> None:
-    found = simulated()
-    declared = declared_sets(module.tree for module in found)
-    wrong = [f"{module.place}:{leak.line} {leak.what}" for module in found for leak in leaks(module.tree, declared)]
-    assert wrong == []
+pytestmark = pytest.mark.xdist_group("source tree")  # One worker parses the source once for all these tests.
 
 
-def test_the_node_the_workloads_and_the_simulator_are_among_what_a_simulation_runs() -> None:
-    places = {module.place for module in simulated()}
-    assert {f"raftnode/{name}.py" for name in ("core", "rules", "storage", "answers", "http_api")} <= places
+def test_simulated_modules_depend_on_the_seed_alone() -> None:
+    modules = simulated_modules()
+    declared = find_declared_sets(module.tree for module in modules)
+    problems = [
+        f"{module.relative_path}:{finding.line} {finding.message}"
+        for module in modules
+        for finding in find_nondeterminism(module.tree, declared)
+    ]
+    assert problems == []
+
+
+def test_simulated_modules_include_the_node_the_workloads_and_the_simulator() -> None:
+    paths = {module.relative_path for module in simulated_modules()}
+    assert {f"raftnode/{name}.py" for name in ("core", "rules", "storage", "answers", "http_api")} <= paths
     simulator = {path.relative_to(ROOT).as_posix() for path in (ROOT / "harness" / "sim").rglob("*.py")}
-    assert simulator - {"harness/sim/setup.py"} <= places
-    assert {path.relative_to(ROOT).as_posix() for path in (ROOT / "workloads").glob("*.py")} <= places
+    assert simulator - {"harness/sim/setup.py"} <= paths
+    assert {path.relative_to(ROOT).as_posix() for path in (ROOT / "workloads").glob("*.py")} <= paths
 
 
-SHELLS = {"raftnode/files.py"}  # its interface is what the simulated disk has; what is behind it is the real one
+# The simulator imports the interface that this module defines, but does not use its implementation with real files.
+IMPORTED_IO_MODULES = {"raftnode/files.py"}
 
 
-def test_all_of_the_node_that_a_simulation_loads_is_looked_at() -> None:
-    """A new room of the core is not forgotten in the list of pyproject.toml."""
-    code = "import sys, splitbrain.harness.sim.run; print(*sorted(name for name in sys.modules if name.startswith('splitbrain.raftnode.')))"
+def test_every_node_module_that_the_simulator_imports_is_checked() -> None:
+    """Fails if pyproject.toml allows I/O in a module of the node that the simulator imports."""
+    code = (
+        "import sys, splitbrain.harness.sim.run\n"
+        "print(*sorted(name for name in sys.modules if name.startswith('splitbrain.raftnode.')))"
+    )
     loaded = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    places = {f"{name.removeprefix('splitbrain.').replace('.', '/')}.py" for name in loaded.split()}
-    assert places - {module.place for module in simulated()} == SHELLS & places
+    paths = {f"{name.removeprefix('splitbrain.').replace('.', '/')}.py" for name in loaded.split()}
+    assert paths - {module.relative_path for module in simulated_modules()} == IMPORTED_IO_MODULES & paths
 
 
 @pytest.mark.parametrize(
@@ -57,7 +62,7 @@ def test_all_of_the_node_that_a_simulation_loads_is_looked_at() -> None:
     ],
 )
 def test_hidden_randomness_is_found(text: str) -> None:
-    assert len(planted(text)) == 1
+    assert len(messages_for_source(text)) == 1
 
 
 @pytest.mark.parametrize(
@@ -71,7 +76,7 @@ def test_hidden_randomness_is_found(text: str) -> None:
     ],
 )
 def test_addresses_hashes_and_finalisers_are_found(text: str) -> None:
-    assert len(planted(text)) == 1
+    assert len(messages_for_source(text)) == 1
 
 
 @pytest.mark.parametrize(
@@ -110,15 +115,15 @@ def test_addresses_hashes_and_finalisers_are_found(text: str) -> None:
         "def heal(links: set[str] | None):\n    for link in links or (): ...",
         "def heal():\n    cut = set(links)\n    def again():\n        for link in cut: ...",
         "class Loop:\n    healing: set[str]\ndef end(loop):\n    for fault in loop.healing: ...",
-        "class Loop:\n    def __init__(self):\n        self.cut = set()\n    def end(self):\n        for link in self.cut: ...",
-        "class Loop:\n    def __init__(self):\n        self.cut: set[str] = start()\n    def end(self):\n        self.cut.pop()",
+        "class A:\n    def __init__(self):\n        self.s = set()\n    def f(self):\n        for x in self.s: ...",
+        "class A:\n    def __init__(self):\n        self.s: set[str] = g()\n    def f(self):\n        self.s.pop()",
         "def members() -> set[str]: ...\nfor node in members(): ...",
         "def members() -> frozenset[str]: ...\nfound = [node for node in cluster.members()]",
         "if (cut := set(links)):\n    for link in cut: ...",
     ],
 )
-def test_the_order_of_a_set_that_comes_out_is_found(text: str) -> None:
-    assert len([what for what in planted(text) if "comes out" in what]) >= 1
+def test_dependence_on_set_order_is_found(text: str) -> None:
+    assert any("affects the result" in message for message in messages_for_source(text))
 
 
 @pytest.mark.parametrize(
@@ -143,11 +148,9 @@ def test_the_order_of_a_set_that_comes_out_is_found(text: str) -> None:
         "parts = a | b\nfor part in parts: ...",
     ],
 )
-def test_what_does_not_depend_on_hashes_is_left_alone(text: str) -> None:
-    assert planted(text) == []
+def test_deterministic_code_is_not_reported(text: str) -> None:
+    assert messages_for_source(text) == []
 
-
-# --- what ruff bans ----------------------------------------------------------------------------------------------------
 
 CLOCKS_AND_ENTROPY = [
     "import time\ntime.time()",
@@ -168,30 +171,27 @@ CLOCKS_AND_ENTROPY = [
 ]
 
 
-def banned(place: str, text: str) -> list[str]:
-    """What ruff would ban in a text that stands at a place in the tree."""
-    beside = Path(sys.executable).parent / "ruff"
-    ruff = str(beside) if beside.exists() else shutil.which("ruff")
-    if ruff is None:
-        pytest.skip("ruff is not installed; ./splitbrain selftest brings it")
-    command = [ruff, "check", "--select", "TID251", "--output-format", "json", "--stdin-filename", place, "-"]
-    done = subprocess.run(command, cwd=ROOT, input=text, capture_output=True, text=True, check=False)
-    return [each["message"] for each in json.loads(done.stdout)]
+def find_banned_imports(path: str, text: str) -> list[str]:
+    """Returns ruff's messages about banned imports, as if the text were the content of the file at `path`."""
+    ruff = find_tool_or_skip("ruff")
+    command = [ruff, "check", "--select", "TID251", "--output-format", "json", "--stdin-filename", path, "-"]
+    process = subprocess.run(command, cwd=ROOT, input=text, capture_output=True, text=True, check=False)
+    return [error["message"] for error in json.loads(process.stdout)]
 
 
 @pytest.mark.parametrize("text", CLOCKS_AND_ENTROPY)
-def test_clocks_threads_and_entropy_are_banned_in_what_a_simulation_runs(text: str) -> None:
-    assert banned("raftnode/core.py", text)
-    assert banned("raftnode/bugs.py", text)
-    assert banned("raftnode/events.py", text)
-    assert banned("workloads/new.py", text)
-    assert banned("harness/sim/new.py", text)
+def test_clocks_threads_and_entropy_are_banned_in_simulated_modules(text: str) -> None:
+    assert find_banned_imports("raftnode/core.py", text)
+    assert find_banned_imports("raftnode/bugs.py", text)
+    assert find_banned_imports("raftnode/events.py", text)
+    assert find_banned_imports("workloads/new.py", text)
+    assert find_banned_imports("harness/sim/new.py", text)
 
 
-def test_the_shells_keep_their_clocks() -> None:
-    for place in ("raftnode/server.py", "harness/clusters/local_cluster.py", "tests/test_leaks.py"):
-        assert banned(place, "\n".join(CLOCKS_AND_ENTROPY)) == []
+def test_io_modules_may_use_clocks_threads_and_entropy() -> None:
+    for path in ("raftnode/server.py", "harness/clusters/local_cluster.py", "tests/test_nondeterminism.py"):
+        assert find_banned_imports(path, "\n".join(CLOCKS_AND_ENTROPY)) == []
 
 
-def test_a_random_that_is_passed_is_not_banned() -> None:
-    assert banned("raftnode/core.py", "from random import Random\n\n\ndef draw(source: Random): ...") == []
+def test_random_generator_passed_as_an_argument_is_allowed() -> None:
+    assert find_banned_imports("raftnode/core.py", "from random import Random\n\n\ndef draw(source: Random): ...") == []
